@@ -200,7 +200,7 @@ mod tests {
         wrap.rewrite("TERM:0").unwrap();
         assert!(!wrap.shuts_down(15));
         let said = wrap.kill_after("30").unwrap_err();
-        assert_eq!(said, "30 is not a whole number and ms, s, m or h, such as \"10s\"");
+        assert_eq!(said, "30 is not a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"");
     }
 
     #[test]

@@ -42,9 +42,13 @@ pub(super) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Unable> {
             if are_good { shown } else { Ok(CONFIGURATION) }
         }
         Err(mistakes) => {
-            let refused = unusable(&mistakes, "PID 1 would refuse it whole");
             let theirs = texts.iter().filter(|(_, text)| foreign::is_service_of_systemd(text));
             let tables: Vec<String> = theirs.map(|(name, text)| systemd_unit::translated(name, text)).collect();
+            let next = match tables[..] {
+                [] => "PID 1 would refuse it whole",
+                _ => "standard output has it as a unit table: write that into a file that ends in .toml",
+            };
+            let refused = unusable(&mistakes, next);
             // The exit code says that the table is wrong, whether or not its translation is read.
             drop(print(tables.join("\n")));
             Err(refused)

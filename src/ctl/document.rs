@@ -406,7 +406,8 @@ pub(super) fn hint(cause: &io::Error, of: &Target) -> &'static str {
         io::ErrorKind::PermissionDenied => "try as root",
         _ if of.pid.is_some() => "is that process the PID 1 of a node?",
         io::ErrorKind::NotFound if ours() => {
-            "PID 1 has no unit table, or cannot write there: then mount a tmpfs; its own output has the lines of all units"
+            "PID 1 has no unit table, or cannot write there: then have the Dockerfile make that folder for its user \
+             (install -d -o USER), or mount a tmpfs that the user can write; its own output has the lines of all units"
         }
         _ => "is clusteros-init running here? For a container seen from outside there is --pid",
     }

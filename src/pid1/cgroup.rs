@@ -155,7 +155,7 @@ impl Cgroups {
     pub fn membership(&mut self, unit: &Unit, role: Role) -> Option<Membership> {
         let folder = self.folder(&unit.name)?;
         self.over.remove(&unit.name);
-        let old = folder.exists();
+        let old = is_there(&folder);
         let mut place = folder.clone();
         if role == Role::Main {
             let count = if old { kills(&folder) } else { 0 };
@@ -211,7 +211,7 @@ impl Cgroups {
 
     /// The processes in the unit's cgroup and below it; `None` if the unit has no cgroup.
     pub fn members(&self, name: &str) -> Option<Vec<i32>> {
-        let folder = self.folder(name).filter(|folder| folder.exists())?;
+        let folder = self.folder(name).filter(|folder| is_there(folder))?;
         Some(pids(&folder))
     }
 
@@ -297,7 +297,12 @@ fn removed(folder: &Path) -> bool {
         // Fails for a cgroup that is still in use, and for those above it.
         let _ = fs::remove_dir(one);
     }
-    !folder.exists()
+    !is_there(folder)
+}
+
+/// Whether the cgroup exists. One that the kernel does not show for an error may have processes, and counts.
+fn is_there(folder: &Path) -> bool {
+    folder.try_exists().unwrap_or(true)
 }
 
 /// Whether the cgroup has enabled controllers for its child cgroups. The kernel then allows no process in it.

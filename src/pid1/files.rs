@@ -86,7 +86,11 @@ pub fn texts(chosen: Option<&Path>) -> Result<Texts, String> {
         },
         Err(error) => {
             let cause = dangling(&path, &error).unwrap_or_else(|| say::cause(&error));
-            Err(format!("unable to read {}: {cause}", path.display()))
+            let hint = match error.kind() {
+                io::ErrorKind::IsADirectory => " (Docker makes one if the file that it should mount does not exist)",
+                _ => "",
+            };
+            Err(format!("unable to read {}: {cause}{hint}", path.display()))
         }
     };
     paths.into_iter().map(read).collect()
@@ -203,3 +207,17 @@ const CONSOLE: &str = r#"[unit.console]
 exec = ["/bin/sh", "-c", "exec /bin/sh -i </dev/console >/dev/console 2>&1"]
 stop-signal = "HUP"
 "#;
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::texts;
+
+    #[test]
+    fn a_folder_in_the_place_of_a_table_is_explained() {
+        let refused =
+            "unable to read /: is a directory (Docker makes one if the file that it should mount does not exist)";
+        assert_eq!(texts(Some(Path::new("/"))), Err(refused.to_owned()));
+    }
+}

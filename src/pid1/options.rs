@@ -352,7 +352,7 @@ mod tests {
         assert_eq!(typed(&["--budget=55s", "--units=x"]).unwrap().budget, Some(Duration::from_secs(55)));
         assert_eq!(
             typed(&["--budget", "0s"]).unwrap_err(),
-            "unable to read the option --budget: 0s is not a whole number and ms, s, m or h, such as \"10s\""
+            "unable to read the option --budget: 0s is not a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\""
         );
         assert_eq!(typed(&["--units"]).unwrap_err(), "unable to read the option --units: its value is missing");
     }
@@ -364,7 +364,7 @@ mod tests {
             (&["--rewrite", "TREM:0"], "unable to read the option --rewrite: there is no signal TREM"),
             (
                 &["--kill-after=9"],
-                "unable to read the option --kill-after: 9 is not a whole number and ms, s, m or h, such as \"10s\"",
+                "unable to read the option --kill-after: 9 is not a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"",
             ),
             (&["-e256"], "unable to read the option -e: 256 is not an exit status from 0 to 255"),
             (&["-gp"], "unable to read the option -p: its value is missing"),

@@ -76,7 +76,18 @@ impl Runtime {
             }
             Err(error) => {
                 let (base, cause) = (base(), say::cause(&error));
-                log::warn!("unable to make {} anew: {cause}; status is in the log alone (SIGUSR1)", base.display());
+                let remedy = match error.kind() {
+                    io::ErrorKind::PermissionDenied => format!(
+                        "; for initctl make it in the Dockerfile: RUN install -d -o {} {}",
+                        process::own_user(),
+                        base.display()
+                    ),
+                    _ => String::new(),
+                };
+                log::warn!(
+                    "unable to make {} anew: {cause}; status is in the log alone (SIGUSR1){remedy}",
+                    base.display()
+                );
                 runtime.try_later(now, &error);
             }
         }

@@ -2,18 +2,30 @@
 
 use std::time::Duration;
 
-use super::size::quantity;
-
 /// How to write a duration, for the end of a message.
-pub const HOW: &str = "a whole number and ms, s, m or h, such as \"10s\"";
+pub const HOW: &str = "a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"";
+
+/// The units, the largest first, with their milliseconds.
+const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// The longest duration that is accepted: a year. Anything longer is a typing error, and sums cannot overflow.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Parses a duration: `250ms`, `10s`, `5m`, `1h`, up to a year. `None` for any other text.
+/// Parses a duration: `250ms`, `10s`, `1m30s`, `1h`, up to a year. Each unit may occur once, the largest first. `None`
+/// for any other text.
 pub fn parse(text: &str) -> Option<Duration> {
-    let millis = quantity(text, &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)])?;
-    Some(Duration::from_millis(millis)).filter(|span| *span <= LONGEST)
+    let (mut rest, mut units, mut millis) = (text, UNITS.as_slice(), 0_u64);
+    loop {
+        let (number, after) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
+        let (unit, after) = after.split_at_checked(after.bytes().take_while(u8::is_ascii_alphabetic).count())?;
+        let place = units.iter().position(|(name, _)| *name == unit)?;
+        let (_, factor) = units.get(place)?;
+        millis = number.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(millis)?;
+        (rest, units) = (after, units.get(place + 1..)?);
+        if rest.is_empty() {
+            return Some(Duration::from_millis(millis)).filter(|span| *span <= LONGEST);
+        }
+    }
 }
 
 /// Formats `span` with at most two units: `250ms`, `1.5s`, `12s`, `3m10s`, `2h5m`, `3d4h`.
@@ -45,9 +57,30 @@ mod tests {
         assert_eq!(parse("5m"), Some(Duration::from_secs(300)));
         assert_eq!(parse("1h"), Some(Duration::from_secs(3600)));
         assert_eq!(parse("0s"), Some(Duration::ZERO));
-        for bad in
-            ["", "s", "10", "10 s", "-1s", "+1s", "1.5s", "1d", "1S", "10sec", "99999999999999999999s", "8761h", "١s"]
-        {
+        assert_eq!(parse("1m10s"), Some(Duration::from_secs(70)));
+        assert_eq!(parse("2h5m1s9ms"), Some(Duration::from_millis(7_501_009)));
+        for bad in [
+            "",
+            "s",
+            "10",
+            "10 s",
+            "-1s",
+            "+1s",
+            "1.5s",
+            "1d",
+            "1S",
+            "10sec",
+            "99999999999999999999s",
+            "8761h",
+            "١s",
+            "1m30",
+            "1m 30s",
+            "30s1m",
+            "1s1s",
+            "1m-1s",
+            "8760h1ms",
+            "18446744073709551615ms1ms",
+        ] {
             assert_eq!(parse(bad), None, "{bad}");
         }
         assert_eq!(parse("18446744073709551615h"), None);

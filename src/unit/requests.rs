@@ -58,7 +58,7 @@ impl Machine {
             _ if cell.skip.is_some() => Some(SKIPPED),
             State::Skipped(_) => Some(SKIPPED),
             _ if request.wish != Wish::Reload => None,
-            _ if unit.reload_signal.is_none() => Some("it has no reload-signal"),
+            _ if unit.reload_signal.is_none() => Some("the unit table gives it no reload-signal, such as \"HUP\""),
             State::Up { .. } => None,
             State::Off
             | State::Waiting

@@ -3,16 +3,21 @@
 /// How to write a size, for the end of a message.
 pub const HOW: &str = "a whole number and K, M or G, such as \"4M\"";
 
-/// Parses a size: `64K`, `4M`, `1G` (K is 1,024 bytes). `None` for any other text.
+/// Parses a size: `64K`, `4M`, `1G` (K is 1,024 bytes), also as `4m`, `4MB` and `4MiB`, which mean the same in compose
+/// files and in supervisord. `None` for any other text.
 pub fn parse(text: &str) -> Option<u64> {
-    quantity(text, &[("K", 1 << 10), ("M", 1 << 20), ("G", 1 << 30)])
-}
-
-/// Parses a whole number with one of `units`, and multiplies it by the factor of the unit.
-pub(super) fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let (number, unit) = text.split_at_checked(text.bytes().take_while(u8::is_ascii_digit).count())?;
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
+    let (unit, rest) = unit.split_at_checked(1)?;
+    if !["", "B", "iB"].iter().any(|ending| rest.eq_ignore_ascii_case(ending)) {
+        return None;
+    }
+    let factor = match unit {
+        "K" | "k" => 1 << 10,
+        "M" | "m" => 1 << 20,
+        "G" | "g" => 1 << 30,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 #[cfg(test)]
@@ -24,7 +29,10 @@ mod tests {
         assert_eq!(parse("64K"), Some(65_536));
         assert_eq!(parse("4M"), Some(4 << 20));
         assert_eq!(parse("1G"), Some(1 << 30));
-        for bad in ["", "M", "4", "4 M", "-4M", "+4M", "1.5M", "4m", "4MB", "4MiB", "99999999999999999999K"] {
+        for same in ["4m", "4MB", "4mb", "4MiB"] {
+            assert_eq!(parse(same), parse("4M"), "{same}");
+        }
+        for bad in ["", "M", "4", "4B", "4 M", "-4M", "+4M", "1.5M", "4Mi", "4MM", "4µ", "99999999999999999999K"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
         assert_eq!(parse("18446744073709551615G"), None);

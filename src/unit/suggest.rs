@@ -3,7 +3,10 @@
 /// Longer words are not compared: no name in a table is that long, and the cost grows with the square of the length.
 const LONGEST: usize = 64;
 
-/// The candidate that is nearest to `word`, if at most a third of the letters differ.
+/// The shortest beginning of a name that is taken for the name.
+const SHORTEST: usize = 3;
+
+/// The candidate that begins with `word`, or else the nearest one, if at most a third of the letters differ.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word: Vec<char> = word.chars().map(plain).take(LONGEST + 1).collect();
     if word.len() > LONGEST {
@@ -15,7 +18,8 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
             let other: Vec<char> = candidate.chars().map(plain).collect();
             let allowed = word.len().max(other.len()).div_ceil(3);
             let apart = distance(&word, &other);
-            (apart <= allowed && apart < other.len()).then_some((apart, candidate))
+            let begins = word.len() >= SHORTEST && other.starts_with(&word);
+            (begins || apart <= allowed && apart < other.len()).then_some(((!begins, apart), candidate))
         })
         .min_by_key(|(apart, _)| *apart)
         .map(|(_, candidate)| candidate)
@@ -87,6 +91,9 @@ mod tests {
         assert_eq!(nearest("stop_timeout", names), Some("stop-timeout"));
         assert_eq!(nearest("Stop-Timout", names), Some("stop-timeout"));
         assert_eq!(nearest("zebra", names), None);
+        assert_eq!(nearest("stat", ["start", "status"]), Some("status"));
+        assert_eq!(nearest("php", ["nginx", "php-fpm"]), Some("php-fpm"));
+        assert_eq!(nearest("ph", ["nginx", "php-fpm"]), None);
         assert_eq!(nearest("", names), None);
         assert_eq!(nearest(&"x".repeat(100_000), names), None);
     }

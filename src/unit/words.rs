@@ -137,8 +137,13 @@ pub(super) fn slow(unit: &Unit, after: Duration) -> String {
 }
 
 pub(super) fn retrying(unit: &Unit, why: &Why, delay: Duration) -> String {
-    let next =
-        if delay.is_zero() { "starting it again now".to_owned() } else { format!("trying again in {}", span(delay)) };
+    let next = match why {
+        _ if delay.is_zero() => "starting it again now".to_owned(),
+        Why::Ended(ExitReason::Code(0)) if unit.kind == Kind::Service => {
+            format!("trying again in {}; a task that ends has type = \"oneshot\"", span(delay))
+        }
+        _ => format!("trying again in {}", span(delay)),
+    };
     format!("unable to {} {}: {}; {next}", verb(why), unit.name, cause(unit, why))
 }
 

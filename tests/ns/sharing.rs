@@ -101,6 +101,7 @@ fn where_there_is_no_folder_for_the_status_the_way_to_it_is_named() {
     assert!(
         node.read("out").contains("unable to make /run/cluster-os-65534 anew: permission denied; status is in the log")
     );
+    assert!(node.read("out").contains("RUN install -d -o 65534 /run/cluster-os-65534"), "{}", node.read("out"));
     let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
     assert_eq!((code, out.as_str()), (Some(111), ""), "{err}");
     assert!(err.contains("if it may not write to /run, SIGUSR1 prints the status to its own output"), "{err}");

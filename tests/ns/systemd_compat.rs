@@ -86,7 +86,11 @@ fn hands_that_know_systemd_find_their_way() {
     assert_eq!(ask("systemctl is-active wbe.service"), plain(4, "inactive\n"));
     assert_eq!(
         ask("systemctl reload web"),
-        error("systemctl", 1, "unable to reload web: it has no reload-signal; nothing was changed")
+        error(
+            "systemctl",
+            1,
+            "unable to reload web: the unit table gives it no reload-signal, such as \"HUP\"; nothing was changed"
+        )
     );
 
     // The properties have the current values.

@@ -251,6 +251,10 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
         "{path}:1:1: unable to read this file: it is a unit file of systemd; \"initctl check\" of this file prints it as a unit table\n"
     );
     assert!(told.starts_with(&cause) && told.lines().count() == 2, "{told}");
+    assert!(
+        told.ends_with("standard output has it as a unit table: write that into a file that ends in .toml\n"),
+        "{told}"
+    );
     fs::write(&path, table).expect("written");
     assert_eq!(said(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
 }
