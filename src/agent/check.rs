@@ -1,6 +1,7 @@
 //! `node-agent config`: checks node.yaml, and prints what the start of a machine needs of it.
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::config::{self, Config, read};
 use super::login::Login;
@@ -52,6 +53,7 @@ pub enum Part {
 pub fn check(paths: &Paths, part: Part) -> Result<(), Failure> {
     let path = paths.node_yaml();
     let text = files::read(&path).map_err(|error| node::unreadable(&path, &error, "correct it"))?;
+    let missing = text.is_none();
     let text = text.as_deref().map_or("", String::as_str);
     let (login, _) = Login::read(text);
     match part {
@@ -70,6 +72,9 @@ pub fn check(paths: &Paths, part: Part) -> Result<(), Failure> {
         return Err(Failure::configuration(config::complaint(&path, &mistakes)));
     }
     match part {
+        Part::Summary if missing => {
+            say(&format!("{}: no such file; the environment and the defaults apply\n", path.display()))
+        }
         Part::Summary => say(&format!("{}: no mistakes\n{}", path.display(), login.described())),
         _ => Ok(()),
     }
@@ -89,18 +94,48 @@ fn runs_k3s(text: &str) -> bool {
     read::<Kubernetes>(text).ok().and_then(|file| file.roles?.k3s).unwrap_or_default()
 }
 
+/// The most mistakes in keys and types that are shown. The text is read once for each.
+const MOST: usize = 20;
+
 /// Every mistake in the text of node.yaml, with its line.
 fn mistakes(text: &str) -> Vec<String> {
-    let mut all = match Config::parse(text) {
-        Ok(config) => config.mistakes().into_iter().map(|mistake| placed(text, mistake)).collect(),
-        Err(cause) => vec![cause],
-    };
+    let mut all = Vec::new();
+    let mut rest = text.to_owned();
+    loop {
+        match Config::parse(&rest) {
+            Ok(config) => {
+                all.extend(config.mistakes().into_iter().map(|mistake| placed(text, mistake)));
+                break;
+            }
+            Err(cause) => {
+                let next = without(&rest, &cause);
+                all.push(cause);
+                match next {
+                    Some(next) if all.len() < MOST => rest = next,
+                    _ => break,
+                }
+            }
+        }
+    }
     for mistake in Settings::read(text).err().unwrap_or_default().into_iter().chain(Login::read(text).1) {
         if !all.contains(&mistake) {
             all.push(mistake);
         }
     }
     all
+}
+
+/// The text without the key of a mistake of the form `line N, ...`, and without what is indented below it. The other
+/// lines keep their numbers. `None` if the text is not even YAML: its other lines may then mean anything.
+fn without(text: &str, mistake: &str) -> Option<String> {
+    read::<IgnoredAny>(text).ok()?;
+    let number: usize = mistake.strip_prefix("line ")?.split_once(',')?.0.parse().ok()?;
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let own = indent(text.lines().nth(number.checked_sub(1)?)?);
+    let is_below = |line: &str| line.trim().is_empty() || indent(line) > own;
+    let end = number + text.lines().skip(number).take_while(|line| is_below(line)).count();
+    let kept = text.lines().enumerate().map(|(at, line)| if (number - 1..end).contains(&at) { "" } else { line });
+    Some(kept.collect::<Vec<_>>().join("\n"))
 }
 
 /// Adds the line to a mistake of the form `SECTION.KEY: CAUSE`.
@@ -158,6 +193,18 @@ mod tests {
                 "line 6: address: 10.0.0.7 has no prefix: write 10.0.0.7/24 if the netmask is 255.255.255.0, or /32 if it is 255.255.255.255",
             ]
         );
+        let text = "discovery:\n  nodename: a\n  bind_port: many\n  expect: 99\nclutser:\n  auth_key: b\nnetworking: {mtu: big}\n";
+        let starts = [
+            "line 2, column 3: unknown field `nodename`, ",
+            "line 3, column 14: not a number from 0 to 65535",
+            "line 5, column 1: unknown field `clutser`, ",
+            "line 7, column 19: not a whole number",
+            "line 4: discovery.expect: 99 is not between 1 and 9",
+        ];
+        let found = mistakes(text);
+        assert!(found.len() == starts.len(), "{found:?}");
+        assert!(found.iter().zip(starts).all(|(mistake, start)| mistake.starts_with(start)), "{found:?}");
+        assert_eq!(mistakes(&(0..50).map(|n| format!("key{n}:\n")).collect::<String>()).len(), super::MOST);
         assert_eq!(mistakes("cluster:\n auth_key: \"x\n"), ["line 2, column 12: unclosed quote"]);
         assert_eq!(mistakes("network: {address: 10.0.0.7/24}\n"), Vec::<String>::new());
         let advice = "not the hash of a password; write password_hash with what 'openssl passwd -6' prints";

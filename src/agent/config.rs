@@ -450,6 +450,9 @@ fn cause(text: &str) -> &str {
     let text = text.rfind(" at line ").and_then(|end| text.get(..end)).unwrap_or(text);
     match text {
         "invalid u16" => "not a number from 0 to 65535",
+        "invalid u32" => "not a whole number",
+        "expected mapping start" => "not keys with values",
+        "expected string scalar" => "not a text",
         _ => text.split(", set DuplicateKeyPolicy").next().unwrap_or(text),
     }
 }
@@ -564,12 +567,13 @@ mod tests {
             ),
             ("discovery:\n  bind_port: many\n", "line 2, column 14: not a number from 0 to 65535"),
             ("discovery:\n  bind_port: 70000\n", "line 2, column 14: not a number from 0 to 65535"),
-            ("cluster:\n  auth_key: [secret]\n", "line 2, column 13: expected string scalar"),
+            ("networking:\n  mtu: big\n", "line 2, column 8: not a whole number"),
+            ("cluster:\n  auth_key: [secret]\n", "line 2, column 13: not a text"),
             ("cluster:\n auth_key: \"sec\n", "line 2, column 12: unclosed quote"),
             ("discovery: {}\ndiscovery: {}\n", "line 2, column 1: duplicate mapping key: discovery"),
             (
                 "discovery:\n  bind_port:\u{a0}7946\n",
-                "line 2, column 3: expected mapping start; it has an unusual blank, such as a no-break space: write an \
+                "line 2, column 3: not keys with values; it has an unusual blank, such as a no-break space: write an \
                  ordinary one",
             ),
         ] {

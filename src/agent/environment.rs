@@ -3,6 +3,7 @@
 use super::config::{self, Config};
 use super::yaml;
 use crate::mesh::Subnet;
+use crate::unit::suggest::nearest;
 
 /// The variables, in the order in which they are applied, each with the key that it sets.
 pub const VARIABLES: [(&str, &str); 12] = [
@@ -19,6 +20,9 @@ pub const VARIABLES: [(&str, &str); 12] = [
     ("NODE_ADVERTISE", "discovery.advertise"),
     ("NODE_SUBNET", "networking.subnet"),
 ];
+
+/// The variables that set no key of node.yaml.
+const OTHERS: [&str; 4] = ["NODE_ADDRESS", "NODE_GATEWAY", "NODE_INTERFACE", "NODE_K3S_IGNORE"];
 
 /// The key that the word `lan` in `NODE_JOIN` sets.
 const LAN: &str = "discovery.lan";
@@ -49,6 +53,18 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
         }
     }
     if mistakes.is_empty() { Ok(changes) } else { Err(mistakes) }
+}
+
+/// The variables in `names` that look like misspelt ones, each with the one that is probably meant. All others may belong
+/// to another program, as `NODE_ENV` does.
+pub fn misspelt(names: impl Iterator<Item = String>) -> Vec<(String, &'static str)> {
+    let known = || VARIABLES.iter().map(|(name, _)| *name).chain(OTHERS).filter_map(|name| name.strip_prefix("NODE_"));
+    let meant = |name: String| {
+        let word = name.strip_prefix("NODE_").filter(|word| !known().any(|known| known == *word))?;
+        let near = nearest(word, known())?;
+        Some((name, near))
+    };
+    names.filter_map(meant).collect()
 }
 
 /// Checks the value of one variable, and sets its key in `config`.
@@ -107,7 +123,7 @@ fn port(value: &str) -> Result<u16, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Change, apply};
+    use super::{Change, apply, misspelt};
     use crate::agent::config::Config;
 
     const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -164,6 +180,35 @@ mod tests {
         let pairs = [("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_INTERFACE", "eth0")];
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap(), []);
         assert_eq!(config.networking.interface, "wg0");
+    }
+
+    #[test]
+    fn a_misspelt_variable_is_named_and_one_of_another_program_is_not() {
+        let meant = |name: &str| misspelt([name.to_owned()].into_iter()).first().map(|(_, meant)| *meant);
+        for (name, known) in [("NODE_JION", "JOIN"), ("NODE_ROLE", "ROLES"), ("NODE_SUBNETS", "SUBNET")] {
+            assert_eq!(meant(name), Some(known), "{name}");
+        }
+        for name in [
+            "NODE_JOIN",
+            "NODE_GATEWAY",
+            "NODE_ENV",
+            "NODE_PATH",
+            "NODE_OPTIONS",
+            "NODE_VERSION",
+            "NODE_DEBUG",
+            "NODE_HOST",
+            "NODE_PORT",
+            "NODE_IP",
+            "NODE_ID",
+            "NODE_RANK",
+            "NODE_TLS_REJECT_UNAUTHORIZED",
+            "NODE_EXTRA_CA_CERTS",
+            "NODE_",
+            "JOIN",
+            "PATH",
+        ] {
+            assert_eq!(meant(name), None, "{name}");
+        }
     }
 
     #[test]

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use serde::Serialize;
@@ -15,13 +17,19 @@ use super::node::{self, Node};
 use super::paths::Paths;
 use super::{Failure, k3s, keyring, random, say, say_json, seeds, serf, underlay};
 use crate::agent::config::Config;
-use crate::agent::environment::Change;
+use crate::agent::environment::{Change, misspelt};
 use crate::cluster::Member;
 use crate::mesh::{Identity, Subnet, ula};
+
+/// How long the first address may take. DHCP needs some seconds, and so does a link that has just been switched on.
+const ADDRESS_LIMIT: Duration = Duration::from_secs(10);
 
 /// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
 pub fn init(paths: &Paths) -> Result<(), Failure> {
     let (config, changes) = node::configuration(paths)?;
+    for (name, meant) in misspelt(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
+        warn!("{name} has no effect; is NODE_{meant} meant?");
+    }
     serf::gossip_key(&config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
     let identity = identity(&paths.resolve(&config.identity.path))?;
@@ -32,6 +40,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     // A failure, for example on a full disk, is only logged: the identity is already stored.
     keep(paths, &node);
 
+    await_address(&node);
     gossip(paths, &node)?;
     info!("node {}: id {}, mesh address {}", node.name, node.identity.node_id(), node.address);
     if k3s::is_missing(&node.config) {
@@ -246,6 +255,19 @@ fn keep_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
         Err(cause) => {
             warn!("unable to write {}: {cause}; the environment counts for as long as this node runs", path.display())
         }
+    }
+}
+
+/// Waits until this node has an address to announce. Gives up after [`ADDRESS_LIMIT`].
+fn await_address(node: &Node) {
+    let has_one = || reachable(&node.config, node.subnet).is_some();
+    if has_one() {
+        return;
+    }
+    info!("waiting for an address: no interface has one that other nodes can reach");
+    let end = Instant::now() + ADDRESS_LIMIT;
+    while !has_one() && Instant::now() < end {
+        sleep(Duration::from_millis(50));
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::config::GOSSIP_PORT;
 use super::leave::Gossip;
 use super::paths::Paths;
+use super::reasons::failed_joins;
 use super::rpc::{Client, Error};
 use super::{Failure, init, node, runtime, say, say_json, underlay};
 use crate::cluster::Status;
@@ -81,7 +82,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
     };
     let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
         Error::Said(cause) => failed(
-            cause.trim().replace('\n', " "),
+            said(&cause),
             "is it the address of a node's gossip, is its port open for TCP and UDP, is the cluster key the same?",
         ),
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
@@ -91,4 +92,30 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         return say_json(&Joined { version: 1, asked: targets.len(), answered: joined });
     }
     say(&format!("joined through {joined} of {}; 'node-agent peers' shows the members that come in\n", targets.len()))
+}
+
+/// The text of gossip's error without the frame of Go's `multierror`.
+fn said(error: &str) -> String {
+    let failed: Vec<(&str, &str)> = failed_joins(error).collect();
+    match *failed {
+        [] => error.trim().replace('\n', " "),
+        [(_, cause)] => cause.to_owned(),
+        _ => failed.iter().map(|(target, cause)| format!("{target}: {cause}")).collect::<Vec<_>>().join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::said;
+
+    #[test]
+    fn an_error_of_gossip_is_one_line() {
+        let one = "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: connect: no route to host\n";
+        assert_eq!(said(&format!("1 error occurred:\n\t{one}\n")), "no route to host");
+        assert_eq!(
+            said(&format!("2 errors occurred:\n\t{one}\t* Failed to resolve seed: lookup seed: no such host\n\n")),
+            "10.0.0.9: no route to host, seed: lookup seed: no such host"
+        );
+        assert_eq!(said("no such command\n"), "no such command");
+    }
 }

@@ -67,6 +67,10 @@ impl Reasons {
     }
 }
 
+/// What to do after a change of the key that one of two nodes missed. The log does not show which of the two.
+const KEYRING: &str = "copy /var/lib/cluster-os/keyring to that one from the other, then run 'initctl restart gossip' \
+                       there";
+
 /// The reasons that a log line of `gossipd` or of Serf gives, each with its remedy.
 fn reasons_in_line(line: &str) -> Vec<Reason> {
     let one = |kind, text| vec![Reason { kind, text }];
@@ -83,8 +87,8 @@ fn reasons_in_line(line: &str) -> Vec<Reason> {
     if line.contains("no key here opens it") || line.contains("No installed keys could decrypt the message") {
         let from = from();
         let text = format!(
-            "{} uses a key that this node does not have: it is of another cluster (see CLUSTER_AUTH_KEY), or the key was changed \
-             while this node was away: copy /var/lib/cluster-os/keyring from there, then 'initctl restart gossip'",
+            "{} uses a key that this node does not have: it is of another cluster (see CLUSTER_AUTH_KEY), or one of the two \
+             was away when the key was changed: {KEYRING}",
             from.rsplit_once(':').map_or(&*from, |(host, _)| host)
         );
         return one(Kind::Key, text);
@@ -100,19 +104,31 @@ fn reasons_in_line(line: &str) -> Vec<Reason> {
         return one(Kind::Udp, text);
     }
     let Some(errors) = after("error joining: ") else { return Vec::new() };
-    let answered = |error: &str| {
-        let (target, cause) = error.trim().split_once(": ")?;
+    let reason = |(target, cause): (&str, &str)| {
+        let remedy = match cause {
+            CLOSED => {
+                format!("; is its cluster key the same? If one of the two was away when the key was changed: {KEYRING}")
+            }
+            _ => String::new(),
+        };
+        Reason { kind: Kind::Unanswered, text: format!("unable to join {target}: {cause}{remedy}") }
+    };
+    failed_joins(errors).map(reason).collect()
+}
+
+/// Gossip closes the connection of a node with another key, without an error.
+const CLOSED: &str = "it closes the connection";
+
+/// The targets of a join that failed, each with its cause, from the text that gossip has for them.
+pub fn failed_joins(errors: &str) -> impl Iterator<Item = (&str, &str)> {
+    errors.split("* Failed to ").filter_map(|error| {
+        let (target, cause) =
+            error.strip_prefix("join ").or(error.strip_prefix("resolve "))?.trim().split_once(": ")?;
         let cause =
             cause.strip_prefix("dial tcp ").and_then(|cause| cause.split_once(": ")).map_or(cause, |(_, rest)| rest);
-        // Gossip closes the connection of a node with another key, without an error.
-        let cause = if cause == "EOF" { "it closes the connection; is its cluster key the same?" } else { cause };
-        let text = format!("unable to join {target}: {}", cause.strip_prefix("connect: ").unwrap_or(cause));
-        Some(Reason { kind: Kind::Unanswered, text })
-    };
-    errors
-        .split("* Failed to ")
-        .filter_map(|error| answered(error.strip_prefix("join ").or(error.strip_prefix("resolve "))?))
-        .collect()
+        let cause = cause.strip_prefix("connect: ").unwrap_or(cause);
+        Some((target, if cause == "EOF" { CLOSED } else { cause }))
+    })
 }
 
 /// Reads gossip's log, also after each restart of gossip, until `reasons` has no receiver any more.
@@ -158,6 +174,13 @@ mod tests {
         ] {
             let meant = reasons_in_line(line);
             assert!(meant.len() == 1 && meant[0].text.starts_with(reason), "{line}: {meant:?}");
+        }
+        // The node that has the new key must not be told to take the old one.
+        for line in
+            ["Stream refused: no key here opens it from=10.0.0.1:1", "error joining: * Failed to join 10.0.0.1: EOF"]
+        {
+            let text = &reasons_in_line(line)[0].text;
+            assert!(text.contains("keyring to that one from the other"), "{text}");
         }
         assert_eq!(reasons_in_line("[WARN] serf: received old event mesh from time 2 (current: 9)"), []);
         let joining = "[WARN] agent: error joining: 2 errors occurred: * Failed to join 10.0.0.1: dial tcp 10.0.0.1:7946: connect: \

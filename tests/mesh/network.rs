@@ -1,7 +1,8 @@
 //! Tests `node-agent network` on a machine whose network is still down.
 
+use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
-use std::process::Output;
+use std::process::{Output, Stdio};
 
 use crate::need;
 use crate::world::{Namespace, Node, no_network};
@@ -84,9 +85,13 @@ fn an_address_to_announce_may_come_late() {
     let line = "node-agent: error: unable to find an address that other nodes can reach: no interface has one yet; trying \
                 again, or set NODE_ADVERTISE\n";
     assert!(text.ends_with(line), "{text}");
+    let mut late = node.namespace.enter(|| node.command(&["init"]).stderr(Stdio::piped()).spawn().expect("node-agent"));
+    let mut lines = BufReader::new(late.stderr.take().expect("its messages")).lines().map(|line| line.expect("text"));
+    let waits = "node-agent: info: waiting for an address: no interface has one that other nodes can reach";
+    assert!(lines.any(|line| line == waits), "it does not wait");
     node.namespace.wire(&other);
-    let (text, code) = said(&node.run(&["init"]));
-    assert_eq!(code, Some(0), "{text}");
-    assert!(text.contains("announcing 192.0.2.1 to the other nodes"), "{text}");
+    let rest: Vec<String> = lines.collect();
+    assert!(late.wait().expect("its end").success(), "{rest:?}");
+    assert!(rest.iter().any(|line| line.ends_with("announcing 192.0.2.1 to the other nodes")), "{rest:?}");
     assert_eq!(identity(), before);
 }
