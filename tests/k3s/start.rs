@@ -254,6 +254,24 @@ fn its_lines_have_the_names_that_they_had() {
     assert!(!server.exists() && std::fs::read_to_string(&agent).expect("a log") == "mine\n");
 }
 
+/// A k3s that joins as a server ends at once if the other one is not ready. All first servers start at the same time.
+#[test]
+fn a_server_waits_until_the_other_one_has_started() {
+    need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
+    let mut scene = Scene::new("early", &[("NODE_ROLES", "server")]);
+    scene.set("STAND_IN_KUBECTL", &scene.path("kubectl").display().to_string());
+    scene.write("kubectl.starting", "");
+    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let mut child = scene.start(&["k3s"]);
+    let line = "info: waiting until k3s on 10.42.0.7 has started\n";
+    kit::wait_until("it asks again", kit::SOON, || scene.text("kubectl").lines().count() > 1);
+    assert!(scene.text("err").matches(line).count() == 1 && !scene.path("report").exists(), "{}", scene.text("err"));
+    std::fs::remove_file(scene.path("kubectl.starting")).expect("taken away");
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
+    assert_eq!(scene.reported("words"), "server");
+    assert!(scene.text("kubectl").contains(" --server=https://10.42.0.7:6443 "), "{}", scene.text("kubectl"));
+}
+
 /// Further servers: embedded etcd accepts them only if their cluster settings are the same as the first server's.
 #[test]
 fn a_further_server_joins_the_server_that_gossip_shows() {

@@ -49,8 +49,12 @@ if [ "$1" = kubectl ]; then
         exit 1
     fi
     # Files beside it have answers: .pods the pods that are left after a drain, .refused why nothing is drained, .node the
-    # state of this node, .args how k3s was started on each.
+    # state of this node, .args how k3s was started on each. While there is .starting, no server can be joined.
     case $1-$2 in
+    get---raw=/cacerts)
+        [ ! -e "$STAND_IN_KUBECTL.starting" ] || {{ echo 'Error from server (ServiceUnavailable)' >&2 && exit 1; }}
+        exit
+        ;;
     get-pods) exec cat "$STAND_IN_KUBECTL.pods" ;;
     get-node) exec cat "$STAND_IN_KUBECTL.node" ;;
     get-nodes) case $* in *node-args*) exec cat "$STAND_IN_KUBECTL.args" ;; esac ;;

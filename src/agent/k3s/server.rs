@@ -1,17 +1,21 @@
-//! Chooses the k3s server to join. It is found through gossip and stored for the next boot.
+//! Chooses the k3s server to join, and waits for its k3s. The server is found through gossip and stored for the next
+//! boot.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::time::Duration;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use log::{info, warn};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use super::Plan;
 use super::election::Election;
+use super::start::clean;
+use super::{Plan, call};
 use crate::agent::files::{self, Place};
 use crate::agent::paths::Paths;
 use crate::agent::report::Document;
@@ -22,6 +26,11 @@ use crate::cluster::k3s::role::{Start, choose, start};
 
 /// Timeout for a connection to k3s on a server. A running k3s accepts it sooner.
 const ANSWER: Duration = Duration::from_secs(2);
+/// How long the k3s of the chosen server may take to start. Afterwards k3s is executed all the same, and logs why it
+/// cannot join.
+const START: Duration = Duration::from_secs(120);
+/// The pause between two questions to that k3s.
+const PACE: Duration = Duration::from_secs(2);
 
 /// Decides whether k3s begins a cluster, continues with its own, or joins a server. Waits for a server without a time
 /// limit, and stores the chosen one.
@@ -86,6 +95,31 @@ pub(super) fn begin(paths: &Paths, plan: &Plan, has_data: bool) -> Result<Start,
             }
             Some(watch) => changed(watch, pause),
         }
+    }
+}
+
+/// Waits until the k3s of `server` hands out the certificates of its cluster. Before that, a new server that joins it
+/// ends at once. An agent waits by itself.
+pub(super) fn wait_for(binary: &Path, server: Ipv4Addr) {
+    let until = Instant::now() + START;
+    let mut said = false;
+    while Instant::now() < until {
+        let mut command = Command::new(binary);
+        command.args(["kubectl", "get", "--raw=/cacerts", "--insecure-skip-tls-verify", "--token=none"]);
+        command.args([format!("--server=https://{server}:{PORT}"), "--request-timeout=5s".to_owned()]);
+        command.env("KUBECONFIG", "/dev/null");
+        clean(&mut command);
+        // Without an answer in time, or if it cannot be executed, k3s itself reports the cause.
+        let Ok(Some(output)) = call::output(&mut command, "", until) else { return };
+        if output.status.success() {
+            return;
+        }
+        if !said {
+            info!("waiting until k3s on {server} has started");
+            notify::status(&format!("waiting until k3s on {server} has started"));
+            said = true;
+        }
+        sleep(PACE);
     }
 }
 

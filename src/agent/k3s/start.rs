@@ -33,6 +33,12 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
             "unable to start k3s: this node has no address; run 'node-agent init' first",
         ));
     };
+    if let Start::Join(server) = begin
+        && plan.role == Role::Server
+        && !has_data
+    {
+        server::wait_for(binary, server);
+    }
     write_token(paths, plan)?;
     let text = configuration::text(&Wish {
         role: plan.role,
