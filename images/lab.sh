@@ -609,5 +609,8 @@ up | start | stop | down)
         ;;
     esac
     ;;
-*) usage ;;
+*)
+    printf 'lab: error: unable to read the command line: there is no command "%s"; there are these:\n' "$command" >&2
+    usage
+    ;;
 esac

@@ -56,7 +56,9 @@ await() {
 verified() { ask "$1" /run/cluster-os/peers.json '[.peers[] | select(.verified)] | length'; }
 # K: peers that have shaken hands within the 180 s that a session lasts. From the device: the file is some seconds late.
 connected() {
-    inside "$1" wg show wg0 latest-handshakes 2>/dev/null | awk -v since=$(($(date +%s) - 180)) '$2 > since { n++ } END { print n + 0 }'
+    # By the node's clock: that of an emulated machine may be slow.
+    inside "$1" sh -c 'date +%s && wg show wg0 latest-handshakes' 2>/dev/null |
+        awk 'NR == 1 { since = $1 - 180 } $2 > since { n++ } END { print n + 0 }'
 }
 units() {
     ask "$1" /run/cluster-os/status.json '[.units[] | select(.state != "off" and .state != "skipped")] |

@@ -21,7 +21,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 logs=$target/test-logs
 groups=(style unit ns sim build nodes)
 # Minutes on 2 processors, with nothing built yet. What finds most faults is first.
-declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=10 [build]=5 [nodes]=15 [lab]=6 [image]=3 [boot]=12)
+declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=10 [build]=5 [nodes]=18 [lab]=10 [image]=3 [boot]=12)
 # No group may hang for ever.
 limit=${GROUP_LIMIT:-1800}
 
@@ -271,27 +271,32 @@ programs() {
     fi
 }
 
-# They wait more than they work.
+# They wait more than they work. Only the disks have the processors to themselves at first.
 group_nodes() {
     programs || return
-    at_once group_boot labs
+    at_once rest crowd
+}
+crowd() {
+    disks
+    at_once machines labs
 }
 labs() {
-    group_lab
+    at_once namespaces containers stick
     group_image
 }
-# With the k3s that K3S or PATH names, else with a stand-in. The two labs wait more than they work, so machines that boot
-# from disks are started beside them.
+# With the k3s that K3S or PATH names, else with a stand-in.
 group_lab() {
     programs || return
-    at_once namespaces containers disks
+    disks
+    at_once namespaces containers stick
 }
+disks() { script tests/boot/disk.sh; }
 namespaces() { script tests/lab/run.sh; }
 containers() { K3S=${K3S:-$(command -v k3s)} script tests/image/run.sh; }
-disks() {
+stick() {
     script tests/boot/install.sh
-    script tests/boot/disk.sh
-    script tests/boot/upgrade.sh
+    # With the programs that the one before has installed.
+    script tests/boot/lease.sh
 }
 group_image() {
     script tests/image/clone.sh

@@ -17,7 +17,7 @@ pub fn install(disk: &[OsString], erase: bool) -> Result<(), Failure> {
         ErrorKind::NotFound => Failure {
             code: 1,
             text: "unable to install: this system was not started from a disk with clusteros.img; build one with \
-                   images/appliance/disk/build"
+                   images/appliance/build"
                 .to_owned(),
         },
         _ => Failure::internal(format!("unable to execute {SCRIPT}: {error}; nothing was changed")),

@@ -60,6 +60,12 @@ impl Paths {
         self.root.join("run/esp")
     }
 
+    /// The disks of this system, one on each line: the one that the machine was started from, and the one that has the
+    /// node, if it is another.
+    pub fn disks(&self) -> PathBuf {
+        self.root.join("run/disks")
+    }
+
     /// The version of the system, for the status.
     pub fn system(&self) -> PathBuf {
         self.root.join("run/cluster-os/system")

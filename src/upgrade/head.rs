@@ -79,7 +79,7 @@ impl Head {
                 "it is a system without a signature; name the file clusteros.upgrade, which is made with APPLIANCE_KEY"
                     .to_owned()
             } else {
-                "it is no upgrade; name a file clusteros.upgrade of images/appliance/disk/build".to_owned()
+                "it is no upgrade; name a file clusteros.upgrade of images/appliance/build".to_owned()
             });
         }
         let damaged = || "its head is damaged; copy the file again".to_owned();

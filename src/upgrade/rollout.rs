@@ -236,7 +236,7 @@ impl Plan {
         servers.append(&mut agents);
         plan.others = servers;
         if plan.others.is_empty() && plan.done.is_empty() && !plan.own {
-            return Err(never("no node boots from a disk of images/appliance/disk/build".to_owned()));
+            return Err(never("no node boots from a disk of images/appliance/build".to_owned()));
         }
         Ok(plan)
     }

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Two machines that boot from copies of one disk, in QEMU with a UEFI firmware: they get their addresses by DHCP, find
-# each other, lose their power, and are the same nodes again, also with a late router and another node's disk beside their
-# own. One whose data is damaged makes no new identity.
+# Three machines that boot from copies of one disk, in QEMU with a UEFI firmware. They get their addresses by DHCP, find
+# each other, lose their power, and are the same nodes again. One takes a system that panics, and has the old one back
+# after three tries; it keeps a good one, which brings k3s and which one command then installs on all machines. What is
+# not signed, changed or old is refused. A machine whose data is damaged makes no new identity.
 #
 #   tests/boot/disk.sh              LAB_BIN names built programs; else cargo builds release ones
 #
@@ -18,41 +19,69 @@ if [ "$(uname -m)" != x86_64 ] || grep -qsx ID=ubuntu /etc/os-release || [ "$(id
     exit
 fi
 run=$(mktemp -d)
-export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=linux-image-cloud-amd64
+export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=linux-image-cloud-amd64 APPLIANCE_KEY=$run/key.pem
+url=http://10.99.0.254/clusteros.upgrade
+old=0.1.0-20270101.000000 bad=0.1.0-20270102.000000 good=0.1.0-20270103.000000
 appliance() { "$repo/images/appliance/run" "$@"; }
+inside() { appliance exec 1 "$@"; }
 # shellcheck disable=SC2329 # called by the trap
 clean() {
     appliance stop >/dev/null
+    wait
     rm -rf "$run"
 }
 trap clean EXIT
 
-# Two runs give the same bytes.
+# FILE DAY [WORDS [ARGUMENT...]]: writes a system of that day of January 2027 into FILE, with more words for its kernel.
 build() {
-    "$repo/images/appliance/disk/build" && mv "$run/image" "$run/first" && "$repo/images/appliance/disk/build" || return
-    cmp "$run/first" "$run/image" || because "a second run gave another disk" || return
-    rm "$run/first"
+    APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=${3:-} \
+        "$repo/images/appliance/disk/build" "${@:4}"
 }
-identities() { appliance exec 1 node-agent info && appliance exec 2 node-agent info; }
+first() { openssl genpkey -algorithm ed25519 -out "$run/key.pem" && build image 0; }
+later() {
+    # No program is called so, and no disk is named as the root.
+    build bad 1 'rdinit=/none panic=1' && printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s" &&
+        build good 2 '' --k3s "$run/k3s"
+}
+# NAME: what the machines find at $url from now on.
+offer() { mv "$run/$1.upgrade" "$run/image.upgrade"; }
+
+identities() {
+    local k
+    for k in 1 2 3; do appliance exec "$k" node-agent info || return; done
+}
+same() {
+    identities >"$run/after" 2>&1
+    cmp "$run/before" "$run/after" || because "other nodes: $(<"$run/after")"
+}
 cluster() {
-    appliance --disks 2 || because "the nodes do not find each other" || return
-    identities >"$run/before" || because "the nodes have no identity: $(<"$run/before")" || return
-    [ "$(sort -u "$run/before" | grep -c '^node id')" = 2 ] || because "both have one identity: $(<"$run/before")"
+    appliance 3 || because "the nodes do not find each other" || return
+    identities >"$run/before" 2>&1 || because "the nodes have no identity: $(<"$run/before")" || return
+    [ "$(sort -u "$run/before" | grep -c '^node id')" = 3 ] || because "some have one identity: $(<"$run/before")" || return
+    ! grep -ahE ' (warning|error): ' "$run"/node?/console.log >"$run/complaints" ||
+        because "an ordinary start complains: $(<"$run/complaints")"
 }
-# The plug is pulled while both write. Then node1 has a second disk with the same labels: that of node2.
+
+# TEXT: the status of node1 has it.
+status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
+install() { inside node-agent upgrade "$url" || because "the node does not take the upgrade"; }
+# The plugs are pulled while all write, and node1 has just got a system that panics. Then node1 has a second disk with the
+# same labels, that of node2, and the router is late.
 power_cut() {
-    local router
-    appliance exec 1 sh -c 'while :; do date >>/var/log/dates; done & sync' || return
+    local k router
+    wait "$builds" && offer bad && install || return
+    for k in 1 2 3; do
+        appliance exec "$k" sh -c 'while :; do date >>/var/log/dates; done & sync' || return
+    done
     appliance stop && rm "$run/node0/pid" && cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
     late_router >"$run/late" &
     router=$!
-    appliance --disks 2 || because "no cluster after a power cut" || return
+    appliance 3 || because "no cluster after a power cut" || return
     wait "$router" || because "$(<"$run/late")" || return
-    identities >"$run/after"
-    cmp "$run/before" "$run/after" || because "other nodes after a power cut: $(<"$run/after")" || return
     rm "$run/disks/node1.second"
+    same
 }
-# The router answers only once the screen has said that it does not.
+# The router answers only once the screen of node2 has said that it does not.
 late_router() {
     local pid ended=0
     within 60 test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
@@ -61,9 +90,61 @@ late_router() {
     [ "$ended" = 0 ] || echo "the screen does not ask for a DHCP server, but says: $(screen)"
     return "$ended"
 }
-screen() { appliance exec 1 cat /dev/vcs1; }
+screen() { appliance exec 2 cat /dev/vcs1; }
 lacks_address() { [[ $(screen) == *'no address yet'* ]]; }
-refuses() { [[ $(appliance exec 1 initctl status identity) == *failed* ]]; }
+panics() {
+    status_has "system     $old again, because $bad did not become good" && status_has panic ||
+        because "the status does not say why: $(inside node-agent status)" || return
+    [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "it was not tried three times"
+}
+stays() {
+    offer good && install && inside initctl reboot || return
+    within 240 status_has "system     $good"$'\n' ||
+        because "it does not keep the new system: $(inside node-agent status)" || return
+    same
+}
+
+# FILE CAUSE: the node does not take it, and says why.
+refuses() {
+    local said
+    ! said=$(inside node-agent upgrade "$1") || because "it takes $1: $said" || return
+    [[ $said == *"$2"* ]] || because "it does not say \"$2\", but: $said"
+}
+refusals() {
+    refuses "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
+    # One byte of the system, and all of the head.
+    inside sh -c 'cp /var/good /var/changed && printf x | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
+        tail -n +7 /var/good >/var/unsigned &&
+        sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
+    refuses /var/changed 'not what was signed' && refuses /var/unsigned 'without a signature' &&
+        refuses /var/newer 'signature is not of' && refuses /var/none 'no such file' || return
+    [ "$(inside sh -c 'rm /var/good /var/changed /var/unsigned /var/newer; cat /run/cluster-os/system')" = "$good" ] ||
+        because "the status has another system"
+}
+# The file is on node2, which is the last one: its restart ends the command.
+all() {
+    local said
+    appliance exec 2 wget -q -O /var/good "$url" || return
+    said=$(appliance exec 2 node-agent upgrade /var/good --all)
+    [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
+        because "the command does not upgrade the others: $said" || return
+    within 240 finds_nothing_to_do || because "node2 does not keep the new system: $said" || return
+    same
+}
+finds_nothing_to_do() {
+    said=$(appliance exec 2 node-agent upgrade /var/good --all) && [[ $said == *'done: 3 machines have '* ]]
+}
+# The program is a stand-in. What the real one needs of the machine is there.
+fits_k3s() {
+    local said
+    said=$(inside node-agent k3s --check) || because "k3s would not start: $said" || return
+    # The root of a pod takes the place of the machine's.
+    inside unshare -m sh -c \
+        'mkdir /run/pod && mount -t tmpfs pod /run/pod && mkdir /run/pod/old && pivot_root /run/pod /run/pod/old' ||
+        because "no pod can start there"
+}
+
+fails() { [[ $(inside initctl status identity) == *failed* ]]; }
 damaged() {
     local image=$run/disks/node1.img start
     appliance stop || return
@@ -71,16 +152,26 @@ damaged() {
     # The first group, with its descriptors and the table of the first files.
     dd if=/dev/urandom of="$image" bs=512 seek="$start" count=65536 conv=notrunc status=none
     # No cluster comes of it.
-    APPLIANCE_WAIT=1 appliance --disks 1
-    within 120 refuses || because "the unit identity does not fail: $(appliance exec 1 initctl status identity)" || return
-    [[ $(appliance exec 1 cat /run/disk) == *damaged* ]] || because "it does not say why" || return
-    ! appliance exec 1 test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
+    APPLIANCE_WAIT=1 appliance 1
+    within 120 fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
+    [[ $(inside cat /run/disk) == *damaged* ]] || because "it does not say why" || return
+    ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
+reproducible() { build again 0 && cmp "$run/image" "$run/again"; }
 
-check disk-is-reproducible build
+check disk first
 if [ "$failed" = 0 ]; then
+    later >"$run/builds" 2>&1 &
+    builds=$!
     check cluster-by-dhcp-and-key cluster
     check power-cut power_cut
+    check a-system-that-panics-is-given-up panics
+    check a-good-system-stays stays
+    printf 'took %d s until here\n' "$SECONDS"
+    check a-bad-file-is-refused refusals
+    check all-machines all
+    check a-disk-for-k3s fits_k3s
     check damaged-data-makes-no-identity damaged
+    check disk-is-reproducible reproducible
 fi
 summary

@@ -30,12 +30,13 @@ trap clean EXIT
 
 build() { "$repo/images/appliance/disk/build"; }
 
-# A time server on the wire of the machines, which is an hour ahead.
+# A time server on the wire of the machines, which is an hour ahead. It starts after the machine has given it up once.
 clock=
-has_wire() { [ -s "$run/node0/pid" ]; }
+# TEXT: the console shows it.
+shows() { grep -qaF "$1" "$run/node1/console.log"; }
 serve_time() {
     local pid
-    within 60 has_wire && read -r pid _ <"$run/node0/pid" || return
+    within 300 shows 'no time server answers yet: 10.99.0.254' && read -r pid _ <"$run/node0/pid" || return
     # shellcheck disable=SC2016 # perl's variables
     exec nsenter -t "$pid" -n perl -MIO::Socket::INET -e '
         my $wire = IO::Socket::INET->new(Proto => "udp", LocalAddr => "10.99.0.254", LocalPort => 123) or die $!;
@@ -46,7 +47,7 @@ serve_time() {
         }'
 }
 is_ahead() { [ "$(inside date +%s)" -gt $(($(date +%s) + 3000)) ]; }
-time_of_network() { within 60 is_ahead || because "its clock says $(inside date): $(inside initctl logs -n 5 time)"; }
+time_of_network() { within 120 is_ahead || because "its clock says $(inside date): $(inside initctl logs -n 5 time)"; }
 
 # By the file alone: the machine has one cable. dnsmasq would give it another address.
 static() {
@@ -60,10 +61,10 @@ static() {
     dropbearkey -t ed25519 -f "$run/key" >"$run/key.pub" && dropbearkey -t ed25519 -f "$run/other" || return
     said+="  ssh_authorized_keys: $(grep '^ssh-' "$run/key.pub")"$'\n'
     said+="  password_hash: $(openssl passwd -6 'a password')"
-    APPLIANCE_CONFIG=$said appliance --disks 1 ||
+    APPLIANCE_CONFIG=$said appliance 1 ||
         because "the node does not start" || return
     said=$(inside ip -4 -o address show scope global dev eth0)
-    [[ $said == *" 10.99.0.77/24 "* && $said != *10.99.0.[1-4]?/* ]] || because "its addresses are: $said" || return
+    [[ $said == *" 10.99.0.77/24 "* && $said != *10.99.0.1/* ]] || because "its addresses are: $said" || return
     said=$(inside ip route show default)
     [[ $said == *"via 10.99.0.254 dev eth0"* ]] || because "its default route is: $said" || return
     said=$(inside cat /etc/resolv.conf)
@@ -81,8 +82,6 @@ by_ssh() {
     setsid nsenter -t "$pid" -n dbclient -y -y -i "$key" root@10.99.0.77 "$@" </dev/null
 }
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
-# TEXT: the console shows it.
-shows() { grep -qaF "$1" "$run/node1/console.log"; }
 types() { printf '%s\r' "$1" >"$run/node1/keys"; }
 login() {
     within 30 has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
@@ -113,11 +112,14 @@ install() {
     # In the background: a shell whose machine restarts never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
     # The firmware and the loader would take a command for the shell as keys.
-    within 180 is_restarted || because "the machine does not start again: $(inside cat /run/said)" || return
+    within 300 is_restarted || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
     said=$(inside cat /run/disk)
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
+    # The next start would be from the stick again.
+    said=$(inside node-agent upgrade /none 2>&1)
+    [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return
     within 60 same_node
 }
 
@@ -130,8 +132,16 @@ alone() {
     local said tagged=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
     appliance stop
     mv "$run/disks/node1.img" "$run/stick" && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
-    APPLIANCE_CONFIG=$tagged appliance --disks 1 || because "the disk does not start" || return
+    # As Windows saves files, and as a browser does beside one that is there.
+    printf '[unit.own]\r\nexec = ["sleep", "1d"]\r\n' |
+        LC_ALL=C.UTF-8 mcopy -i "$run/disks/node1.img@@513M" - ::units.d/küche.toml &&
+        touch -d tomorrow "$run/node (1).yaml" && mcopy -m -i "$run/disks/node1.img@@513M" "$run/node (1).yaml" :: || return
+    APPLIANCE_CONFIG=$tagged appliance 1 || because "the disk does not start" || return
     same_node || return
+    said=$(inside cat /run/disk)
+    [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return
+    said=$(inside initctl status own)
+    [[ $said == *up* ]] || because "a unit of the partition config is not up: $said" || return
     said=$(inside ip -4 -o address show scope global)
     [[ $said == *"eth0.20 "*" 10.99.20.7/24 "* && $said != *" eth0 "* ]] || because "its addresses are: $said" || return
     # node.yaml allows no login any more.

@@ -86,7 +86,7 @@ machines() { pgrep -f "qemu-system-x86_64 .*$run/initramfs.cpio"; }
 interrupted() {
     local runner ended=0
     # A shell without job control has what is in the background ignore INT.
-    env --default-signal=INT "$repo/images/appliance/run" 1 &
+    env --default-signal=INT "$repo/images/appliance/run" --initramfs 1 &
     runner=$!
     within 30 machines || because "there is no machine to end" || return
     kill -INT "$runner"
@@ -194,7 +194,7 @@ no_panic() {
     done
 }
 
-build() { "$repo/images/appliance/build"; }
+build() { "$repo/images/appliance/build" --initramfs; }
 check build build
 if [ "$failed" != 0 ]; then
     summary

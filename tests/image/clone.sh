@@ -82,5 +82,5 @@ case $(uname -m) in x86_64) other=arm64 ;; *) other=amd64 ;; esac
 check open-to-others open_to_others
 check node-by-sudo by_sudo images/build node
 check cross-built-by-sudo by_sudo images/build --arch "$other" command
-check appliance-by-sudo by_sudo images/appliance/build
+check appliance-by-sudo by_sudo images/appliance/build --initramfs
 summary

@@ -87,6 +87,8 @@ impl Machine {
             fs::write(root.join("esp/loader/entries").join(good.name()), good.text()).expect("an entry");
             fs::write(root.join("esp/EFI/clusteros/1.efi"), "good").expect("a system");
             fs::write(root.join("run/esp"), root.join("esp").display().to_string()).expect("its place");
+            // This kernel may have no vfat.
+            script(&root.join("bin/mount"), "[ \"$2\" = vfat ] && exec mount --bind \"$5\" \"$6\"\n");
             let public = key().verifying_key();
             let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
             fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
@@ -220,8 +222,8 @@ fn machines_are_upgraded_one_after_another() {
     let stopped = format!(
         "{left_out}{first}: 2 is installed\n{first}: its pods are on other nodes\nnode-agent: error: unable to upgrade all \
          nodes: {first}: it has its old system again: the new one did not become good; it stopped before its units \
-         started, as by a panic of its kernel; not begun: {second}, {own}; correct that, and run the same command again \
-         to go on"
+         started, as by a panic or a hang of its kernel; not begun: {second}, {own}; correct that, and run the same \
+         command again to go on"
     );
     assert_eq!((code, said), (Some(1), stopped));
     assert_eq!(versions(&machines), ["1", "1", "1"]);
@@ -243,6 +245,10 @@ fn machines_are_upgraded_one_after_another() {
         "drain {first}\nuncordon {first}\ndrain {first}\nuncordon {first}\ndrain {second}\nuncordon {second}\ndrain {own}\n"
     );
     assert_eq!(told, expected);
+
+    // Hundreds of questions are no news for an operator.
+    let log = fs::read_to_string(machines[1].life().node.root.join("gossip.log")).expect("its log");
+    assert!(log.contains("Received event: member-") && !log.contains("clusteros-upgrade"), "{log}");
 
     // Run again, it finds nothing to do.
     connected(&machines.iter().map(Machine::life).collect::<Vec<_>>());

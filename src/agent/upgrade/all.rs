@@ -14,9 +14,10 @@ use super::super::node::{self, Node};
 use super::super::paths::Paths;
 use super::super::rpc::Client;
 use super::super::{k3s, runtime};
-use super::requests::{QUERY, report, restart};
+use super::requests::{report, restart};
 use super::{Checked, Failure, Running, Source, is_url, refused, say, web};
 use crate::cluster::{Member, Status};
+use crate::gossip::node::UPGRADE_QUERY;
 use crate::mesh::Record;
 use crate::say::reason;
 use crate::upgrade::head::claimed_version;
@@ -216,7 +217,7 @@ impl Run<'_> {
             if !members.iter().any(|member| member.name == node && member.status == Status::Alive) {
                 return Ok(None);
             }
-            client.query(QUERY, &request, node, ANSWER).await
+            client.query(UPGRADE_QUERY, &request, node, ANSWER).await
         });
         serde_json::from_slice(&answer.ok()??).ok()
     }

@@ -25,7 +25,7 @@ const LOOKS: u32 = 3;
 /// Waits until the running system is good, if it is on trial. After `limit` it restarts the machine: a try is used up.
 pub fn confirm(paths: &Paths, limit: Duration) -> Result<(), Failure> {
     let Some((running, disk)) = Running::read(paths).zip(Disk::open(paths, false)?) else {
-        info!("this system did not boot from a disk of images/appliance/disk/build: there is nothing to confirm");
+        info!("this system did not boot from a disk of images/appliance/build: there is nothing to confirm");
         return Ok(());
     };
     let version = running.version;

@@ -7,10 +7,11 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use log::warn;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MntFlags, umount2};
 use nix::unistd::syncfs;
 use sha2::{Digest, Sha256};
 
@@ -43,12 +44,13 @@ impl Disk {
             fs::create_dir_all(&folder)?;
             // Left behind by a process that was killed.
             umount2(&folder, MntFlags::empty()).unwrap_or_default();
-            let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
-            let flags = if writable { flags } else { flags | MsFlags::MS_RDONLY };
-            // A folder can stand for the partition, where the kernel has no vfat.
-            let flags = if Path::new(device).is_dir() { MsFlags::MS_BIND } else { flags };
-            mount(Some(device), &folder, Some("vfat"), flags, Some("umask=077"))?;
-            Ok(lock)
+            let options = format!("{},noexec,nodev,nosuid,noatime,umask=077", if writable { "rw" } else { "ro" });
+            let mount = Command::new("mount").args(["-t", "vfat", "-o", &options, device]).arg(&folder).output()?;
+            if mount.status.success() {
+                return Ok(lock);
+            }
+            let said = String::from_utf8_lossy(&mount.stderr);
+            Err(io::Error::other(said.trim().lines().last().unwrap_or("mount failed").to_owned()))
         })();
         let lock = mounted.map_err(|error: io::Error| Failure {
             code: 1,

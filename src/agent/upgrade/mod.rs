@@ -76,6 +76,7 @@ impl Checked {
     fn new(paths: &Paths, path: &OsStr) -> Result<Checked, Failure> {
         let name = &*path.to_string_lossy();
         let running = Running::on_disk(paths).ok_or_else(|| elsewhere(name))?;
+        starts_from_its_disk(paths).map_err(|cause| refused(name, cause))?;
         let trusted = trusted(paths).map_err(|cause| refused(name, cause))?;
         let source = Source::open(paths, path)?;
         let start = source.start()?;
@@ -122,9 +123,20 @@ impl Checked {
     }
 }
 
+/// Fails if the machine was started from the stick that the node has left: the next start would ignore the upgrade.
+fn starts_from_its_disk(paths: &Paths) -> Result<(), String> {
+    let disks = fs::read_to_string(paths.disks()).unwrap_or_default();
+    match disks.lines().collect::<Vec<_>>().as_slice() {
+        [stick, .., disk] => Err(format!(
+            "this machine was started from {stick}, and the node is on {disk}; take {stick} out, and start the machine again"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// The refusal of a node that is no machine with a disk.
 fn elsewhere(source: &str) -> Failure {
-    refused(source, "this system did not boot from a disk of images/appliance/disk/build; replace its image instead")
+    refused(source, "this system did not boot from a disk of images/appliance/build; replace its image instead")
 }
 
 /// The file of an upgrade, not checked yet.
@@ -175,7 +187,12 @@ fn trusted(paths: &Paths) -> Result<Trusted, String> {
         }
         text => text.unwrap_or_default(),
     };
-    let trusted = Trusted::read(&text).map_err(|cause| format!("{}: {cause}; correct it", path.display()))?;
+    let trusted = Trusted::read(&text).map_err(|cause| {
+        format!(
+            "{}: {cause}; correct or delete upgrade.pub on the partition config, and start the machine again",
+            path.display()
+        )
+    })?;
     if trusted.is_empty() {
         return Err(
             "this system has no key for upgrades, because it was built without APPLIANCE_KEY; write the public \

@@ -20,12 +20,10 @@ use super::super::paths::Paths;
 use super::super::rpc::{Client, Error};
 use super::super::{k3s, view};
 use super::{Checked, Failure, Running, is_url, refused, state};
+use crate::gossip::node::UPGRADE_QUERY;
 use crate::mesh::record::Tags;
 use crate::upgrade::Standing;
 use crate::upgrade::rollout::{Act, Phase, Report, Request};
-
-/// The name of the query.
-pub(super) const QUERY: &str = "clusteros-upgrade";
 
 /// Delay before reconnecting to gossip.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -60,7 +58,7 @@ async fn listen(
     task: &Arc<Mutex<Task>>,
     tags: &mut watch::Receiver<Tags>,
 ) -> Result<(), Error> {
-    client.offer(&[QUERY]).await?;
+    client.offer(&[UPGRADE_QUERY]).await?;
     loop {
         let question = tokio::select! {
             question = client.question() => question?,

@@ -49,6 +49,9 @@ use swim::Event as swim_event;
 /// Number of past log lines that a new monitor gets.
 const LINES: usize = 512;
 
+/// The name of the queries with which `node-agent upgrade --all` follows the other nodes.
+pub const UPGRADE_QUERY: &str = "clusteros-upgrade";
+
 /// The configuration of a node.
 #[derive(Debug)]
 pub struct Setup {
@@ -399,7 +402,8 @@ impl Node {
             Output::Leave => self.swim.handle(now, swim_event::Leave { within }, dice, &mut self.serf),
             Output::Left => self.left(),
             Output::Event(event) => {
-                self.log(Level::Info, format!("agent: Received event: {}", called(&event)));
+                let level = if is_own(&event) { Level::Debug } else { Level::Info };
+                self.log(level, format!("agent: Received event: {}", called(&event)));
                 self.sessions.values_mut().for_each(|session| session.event(now, &event));
                 self.look_for_company(now, &event);
                 self.actions.push_back(Action::Happened(event));
@@ -434,6 +438,11 @@ impl Node {
         }
         self.lines.push_back(line);
     }
+}
+
+/// Whether the event is a question of `node-agent`. It asks every two seconds, and logs itself what comes of it.
+fn is_own(event: &serf::Event) -> bool {
+    matches!(event, serf::Event::Query { name, .. } if name.bytes() == UPGRADE_QUERY.as_bytes())
 }
 
 /// The name of an event in the log.
