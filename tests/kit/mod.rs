@@ -281,6 +281,16 @@ impl Node {
         self.pid_in(&self.unit(unit))
     }
 
+    /// The same, once the status document names a process that runs. The document may be 100 ms late.
+    pub fn running(&self, unit: &str) -> i32 {
+        let mut pid = None;
+        wait_until(&format!("{unit} runs"), SOON, || {
+            pid = self.unit_pid(unit);
+            pid.is_some()
+        });
+        pid.expect("its pid")
+    }
+
     /// The main process in this line of the status document.
     pub fn pid_in(&self, line: &str) -> Option<i32> {
         let inner: i32 = line.split("\"pid\":").nth(1)?.split(',').next()?.parse().ok()?;

@@ -96,7 +96,7 @@ fn a_killed_logd_costs_no_line() {
         node.wait_state("logd", "up");
         let before = size(&node);
         wait_until("lines are kept", SOON, || size(&node) != before);
-        let logd = node.unit_pid("logd").expect("its pid");
+        let logd = node.running("logd");
         kit::kill(logd, 9);
         wait_until("it is another process", SOON, || node.unit_pid("logd").is_some_and(|now| now != logd));
     }
@@ -205,12 +205,12 @@ fn the_lines_of_the_process_before_are_its_own() {
     let node = Plan::new("before").table(&table).start();
     node.wait_for("log/cluster-os/web.log", "5 ends");
     assert_eq!(shown(&node, &["--previous"]), ["4 begins", "4 ends"]);
-    let pid = node.unit_pid("web").expect("its pid");
+    let pid = node.running("web");
     kit::kill(pid, 9);
     node.wait_for("log/cluster-os/web.log", "6 ends");
     assert_eq!(shown(&node, &["--previous"]), ["5 begins", "5 ends"]);
     std::fs::write(node.dir.join("n"), "x\nx\n").expect("written");
-    kit::kill(node.unit_pid("web").expect("its pid"), 9);
+    kit::kill(node.running("web"), 9);
     // The process without output, followed by the fourth and the fifth.
     wait_until("the fifth", SOON, || node.read("log/cluster-os/web.log").matches("5 ends").count() == 2);
     assert_eq!(shown(&node, &["--previous", "-n", "1"]), ["4 ends"]);
@@ -272,10 +272,10 @@ fn nodes_that_share_a_log_folder_keep_their_own_lines() {
         assert_eq!(shown(node, &["-n", "all"]), whole(name));
     }
     // A restarted logd continues with its own files. Files that no node uses any more go to the next node.
-    let logd = nodes[1].1.unit_pid("logd").expect("its pid");
+    let logd = nodes[1].1.running("logd");
     kit::kill(logd, 9);
     wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
-    kit::kill(nodes[1].1.unit_pid("web").expect("its pid"), 9);
+    kit::kill(nodes[1].1.running("web"), 9);
     wait_until("it begins again", SOON, || shown(&nodes[1].1, &["-n", "all"]).len() == 40000);
     assert_eq!(shown(&nodes[1].1, &["--previous", "-n", "all"]), whole("two"));
     nodes[0].1.signal(15);
@@ -295,7 +295,7 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
         "[unit.web]\nexec = [\"sleep\", \"1000\"]\nfinish = [\"true\"]\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("held").table(table).start();
     node.wait_state("web", "up");
-    let pid = node.unit_pid("web").expect("its pid");
+    let pid = node.running("web");
     let pipe = std::fs::File::options().write(true).open(format!("/proc/{pid}/fd/1")).expect("its log pipe");
     let (idle, end) = std::os::unix::net::UnixStream::pair().expect("a pair");
     // The kernel holds the lock of the pipe until data arrives on the socket.

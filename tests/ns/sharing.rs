@@ -36,7 +36,7 @@ fn two_that_share_a_folder_do_not_hurt_each_other() {
         wait_until("the other one is up", SOON, || of_other(unit, "up"));
     }
     fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
-    let unshare = node.unit_pid("other").expect("it runs");
+    let unshare = node.running("other");
     let inner = kit::children(unshare)[0];
     let (pid, inner) = (node.pid.to_string(), inner.to_string());
     let units = |pid: &str| {
@@ -75,7 +75,8 @@ fn another_users_pid_1_has_a_status_of_its_own() {
     let node = Plan::new("users").table(&format!("{WEB}{other}")).started_as(&shared).start();
     let document = node.dir.join("run/cluster-os-65534/status.json");
     wait_until("it has a document", SOON, || fs::read_to_string(&document).is_ok_and(|text| text.contains("theirs")));
-    let inner = kit::children(node.unit_pid("other").expect("it runs"))[0];
+    node.wait_state("web", "up");
+    let inner = kit::children(node.running("other"))[0];
     for (pid, own, foreign) in [(inner, "theirs", "web"), (node.pid, "web", "theirs")] {
         let (code, out, err) = initctl(&["status", "--json", "--pid", &pid.to_string()]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -259,7 +260,7 @@ fn children_from_before_are_left_alone() {
                 node.wait_for("out", "broken too often");
             }
         }
-        let web = node.unit_pid("web").expect("it runs");
+        let web = node.running("web");
         node.signal(15);
         assert_eq!(node.end(), status);
         assert!(kit::lives(before) && !kit::lives(web), "{signal} {times}: {}", node.read("out"));

@@ -187,7 +187,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
     // The program has not gone into the background, or its daemon runs and the program waits for it.
     let ways = [
         ("here", "echo $$ > @/NAME.pid; exec tail -f @/NAME.pid"),
-        ("there", "setsid tail -f @/NAME.pid & echo $! > @/NAME.pid; exec sleep 1000"),
+        ("there", ": > @/NAME.pid; setsid tail -f @/NAME.pid & echo $! > @/NAME.pid; exec sleep 1000"),
     ];
     let kills = ["main", "group", "cgroup"];
     let names: Vec<(String, &str, &str)> =
