@@ -278,7 +278,7 @@ group_nodes() {
 }
 crowd() {
     disks
-    at_once machines labs
+    at_once machines labs faults
 }
 labs() {
     at_once namespaces containers stick
@@ -288,9 +288,10 @@ labs() {
 group_lab() {
     programs || return
     disks
-    at_once namespaces containers stick
+    at_once namespaces containers stick faults
 }
 disks() { script tests/boot/disk.sh; }
+faults() { script tests/boot/faults.sh; }
 namespaces() { script tests/lab/run.sh; }
 containers() { K3S=${K3S:-$(command -v k3s)} script tests/image/run.sh; }
 stick() {

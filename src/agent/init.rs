@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::files::{self, Place};
 use super::node::{self, Node};
 use super::paths::Paths;
-use super::{Failure, k3s, keyring, random, say, say_json, seeds, serf, underlay};
+use super::{Failure, k3s, keyring, random, say, say_json, seeds, serf, storage, underlay};
 use crate::agent::config::Config;
 use crate::agent::environment::{Change, misspelt};
 use crate::cluster::Member;
@@ -32,7 +32,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     }
     serf::gossip_key(&config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
-    let identity = identity(&paths.resolve(&config.identity.path))?;
+    let identity = identity(paths, &paths.resolve(&config.identity.path))?;
     keyring::keep(paths, &config)?;
     let mut node = Node::new(paths, config, identity)?;
     node.follow_configured();
@@ -190,11 +190,17 @@ fn own_addresses(advertise: Option<IpAddr>) -> Vec<IpAddr> {
     underlay::own().into_iter().chain(advertise).collect()
 }
 
-/// Reads the identity from the file at `path`. Creates a new one if there is no file.
-fn identity(path: &Path) -> Result<Identity, Failure> {
+/// Reads the identity from the file at `path`. Creates a new one if there is no file, unless a disk has lost it.
+fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
     if let Some(identity) = node::identity(path)? {
         close(path, "this node's private key");
         return Ok(identity);
+    }
+    if let Some(why) = storage::lost_identity(paths) {
+        return Err(Failure::configuration(format!(
+            "unable to find {}, and no new one is made: {why}",
+            path.display()
+        )));
     }
     let mut seed = Zeroizing::new([0; 32]);
     random(&mut seed)?;

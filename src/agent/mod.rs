@@ -36,6 +36,7 @@ pub mod rpc;
 pub mod seeds;
 pub mod serf;
 pub mod state;
+mod storage;
 pub mod supervisor;
 pub mod turn;
 pub mod underlay;

@@ -66,6 +66,11 @@ impl Paths {
         self.root.join("run/disks")
     }
 
+    /// Why the machine runs from memory, without the data on its disk. `/init` writes it.
+    pub fn in_memory(&self) -> PathBuf {
+        self.root.join("run/in-memory")
+    }
+
     /// The version of the system, for the status.
     pub fn system(&self) -> PathBuf {
         self.root.join("run/cluster-os/system")

@@ -13,7 +13,7 @@ use super::report::{Document, Peer, VERSION, expelled};
 use super::rpc::{self, Client};
 use super::state::{State, lasted};
 use super::wg::{self, Device, LinkStatus, Mode};
-use super::{Failure, k3s, node, runtime, say, say_json, upgrade};
+use super::{Failure, k3s, node, runtime, say, say_json, storage, upgrade};
 use crate::cli::columns::table;
 use crate::cli::size;
 use crate::cluster::Status;
@@ -102,6 +102,7 @@ fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<Document, Fa
 /// Reads the last report, and adds the present state of gossip and of the device.
 fn look(paths: &Paths, now: u64) -> Result<Document, Failure> {
     let mut document = read(paths)?;
+    document.trouble.extend(storage::trouble(paths));
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     match runtime.block_on(observe(&mut document, now)) {
@@ -158,9 +159,9 @@ async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
 /// Reads peers.json.
 fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
-    let failed = |cause: String| Failure {
-        code: 1,
-        text: format!("unable to read {}: {cause}; is 'node-agent start' running?", path.display()),
+    let failed = |cause: String| {
+        let next = storage::trouble(paths).unwrap_or_else(|| "is 'node-agent start' running?".to_owned());
+        Failure { code: 1, text: format!("unable to read {}: {cause}; {next}", path.display()) }
     };
     let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
     let document = document.ok_or_else(|| failed("no such file".to_owned()))?;

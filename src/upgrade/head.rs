@@ -46,6 +46,12 @@ impl Trusted {
         Ok(Trusted(keys.collect::<Result<_, _>>()?))
     }
 
+    /// These keys and those of `other`.
+    pub fn and(mut self, other: Trusted) -> Trusted {
+        self.0.extend(other.0);
+        self
+    }
+
     /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -86,7 +86,7 @@ impl Trial {
     pub fn reason(&self) -> String {
         match &self.wrong {
             Some(wrong) => format!("when it was last seen, {wrong}"),
-            None => "it stopped before its units started, as by a panic or a hang of its kernel".to_owned(),
+            None => "it stopped before its units started, as by a panic, a hang or an unreadable disk".to_owned(),
         }
     }
 }

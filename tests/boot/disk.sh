@@ -9,42 +9,14 @@
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
 set -uo pipefail
 
-repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-# shellcheck source=tests/kit/check.sh
-. "$repo/tests/kit/check.sh"
-
-if [ "$(uname -m)" != x86_64 ] || grep -qsx ID=ubuntu /etc/os-release || [ "$(id -u)" != 0 ]; then
-    skip disk "it needs root on Debian for amd64"
-    summary
-    exit
-fi
-run=$(mktemp -d)
-export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=linux-image-cloud-amd64 APPLIANCE_KEY=$run/key.pem
-url=http://10.99.0.254/clusteros.upgrade
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 old=0.1.0-20270101.000000 bad=0.1.0-20270102.000000 good=0.1.0-20270103.000000
-appliance() { "$repo/images/appliance/run" "$@"; }
-inside() { appliance exec 1 "$@"; }
-# shellcheck disable=SC2329 # called by the trap
-clean() {
-    appliance stop >/dev/null
-    wait
-    rm -rf "$run"
-}
-trap clean EXIT
 
-# FILE DAY [WORDS [ARGUMENT...]]: writes a system of that day of January 2027 into FILE, with more words for its kernel.
-build() {
-    APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=${3:-} \
-        "$repo/images/appliance/disk/build" "${@:4}"
-}
-first() { openssl genpkey -algorithm ed25519 -out "$run/key.pem" && build image 0; }
 later() {
     # No program is called so, and no disk is named as the root.
-    build bad 1 'rdinit=/none panic=1' && printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s" &&
-        build good 2 '' --k3s "$run/k3s"
+    build bad 1 'rdinit=/none panic=1' && build good 2 '' --k3s "$run/k3s"
 }
-# NAME: what the machines find at $url from now on.
-offer() { mv "$run/$1.upgrade" "$run/image.upgrade"; }
 
 identities() {
     local k
@@ -62,8 +34,6 @@ cluster() {
         because "an ordinary start complains: $(<"$run/complaints")"
 }
 
-# TEXT: the status of node1 has it.
-status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
 install() { inside node-agent upgrade "$url" || because "the node does not take the upgrade"; }
 # The plugs are pulled while all write, and node1 has just got a system that panics. Then node1 has a second disk with the
 # same labels, that of node2, and the router is late.
@@ -74,6 +44,18 @@ power_cut() {
         appliance exec "$k" sh -c 'while :; do date >>/var/log/dates; done & sync' || return
     done
     appliance stop && rm "$run/node0/pid" && cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
+    # In the place of k3s: it notes the state of the system in which it starts.
+    mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
+[unit.k3s]
+exec = ["sh", "-c", "cp /run/cluster-os/system /run/k3s-saw; exec sleep 1d"]
+when = { program = "k3s" }
+ready = "exec"
+
+[unit.k3s-pods]
+exec = ["true"]
+stop = ["true"]
+when = { program = "k3s" }
+TOML
     late_router >"$run/late" &
     router=$!
     appliance 3 || because "no cluster after a power cut" || return
@@ -101,6 +83,8 @@ stays() {
     offer good && install && inside initctl reboot || return
     within 240 status_has "system     $good"$'\n' ||
         because "it does not keep the new system: $(inside node-agent status)" || return
+    within 30 inside test -s /run/k3s-saw && [ "$(inside cat /run/k3s-saw)" = "$good" ] ||
+        because "k3s does not start after the trial, but in: $(inside cat /run/k3s-saw)" || return
     same
 }
 
@@ -146,15 +130,13 @@ fits_k3s() {
 
 fails() { [[ $(inside initctl status identity) == *failed* ]]; }
 damaged() {
-    local image=$run/disks/node1.img start
     appliance stop || return
-    start=$(sfdisk --dump "$image" 2>/dev/null | sed -n 's/.*img3 : start= *\([0-9]*\).*/\1/p')
     # The first group, with its descriptors and the table of the first files.
-    dd if=/dev/urandom of="$image" bs=512 seek="$start" count=65536 conv=notrunc status=none
+    dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
     # No cluster comes of it.
     APPLIANCE_WAIT=1 appliance 1
     within 120 fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
-    [[ $(inside cat /run/disk) == *damaged* ]] || because "it does not say why" || return
+    status_has 'the data on /dev/vda3 is damaged' || because "it does not say why: $(inside node-agent status)" || return
     ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 reproducible() { build again 0 && cmp "$run/image" "$run/again"; }

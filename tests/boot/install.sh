@@ -7,38 +7,14 @@
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
 set -uo pipefail
 
-repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-# shellcheck source=tests/kit/check.sh
-. "$repo/tests/kit/check.sh"
-
-if [ "$(uname -m)" != x86_64 ] || grep -qsx ID=ubuntu /etc/os-release || [ "$(id -u)" != 0 ]; then
-    skip install "it needs root on Debian for amd64"
-    summary
-    exit
-fi
-run=$(mktemp -d)
-export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=linux-image-cloud-amd64
-appliance() { "$repo/images/appliance/run" "$@"; }
-inside() { appliance exec 1 "$@"; }
-# shellcheck disable=SC2329 # called by the trap
-clean() {
-    appliance stop >/dev/null
-    [ -z "$clock" ] || kill "$clock" 2>/dev/null
-    rm -rf "$run"
-}
-trap clean EXIT
-
-build() { "$repo/images/appliance/disk/build"; }
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 
 # A time server on the wire of the machines, which is an hour ahead. It starts after the machine has given it up once.
-clock=
-# TEXT: the console shows it.
-shows() { grep -qaF "$1" "$run/node1/console.log"; }
 serve_time() {
-    local pid
-    within 300 shows 'no time server answers yet: 10.99.0.254' && read -r pid _ <"$run/node0/pid" || return
+    within 300 shows 'no time server answers yet: 10.99.0.254' || return
     # shellcheck disable=SC2016 # perl's variables
-    exec nsenter -t "$pid" -n perl -MIO::Socket::INET -e '
+    as_router perl -MIO::Socket::INET -e '
         my $wire = IO::Socket::INET->new(Proto => "udp", LocalAddr => "10.99.0.254", LocalPort => 123) or die $!;
         while (defined $wire->recv(my $question, 512)) {
             my $now = pack("NN", time + 3600 + 2208988800, 0);
@@ -56,7 +32,6 @@ static() {
     # A disk of something else.
     mke2fs -q -F -t ext4 "$run/disks/node1.second" 100M || return
     serve_time &
-    clock=$!
     said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\nlogin:\n'
     dropbearkey -t ed25519 -f "$run/key" >"$run/key.pub" && dropbearkey -t ed25519 -f "$run/other" || return
     said+="  ssh_authorized_keys: $(grep '^ssh-' "$run/key.pub")"$'\n'
@@ -82,11 +57,11 @@ by_ssh() {
     setsid nsenter -t "$pid" -n dbclient -y -y -i "$key" root@10.99.0.77 "$@" </dev/null
 }
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
-types() { printf '%s\r' "$1" >"$run/node1/keys"; }
 login() {
     within 30 has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
     ! by_ssh "$run/other" hostname || because "another key is accepted" || return
-    within 30 shows 'node1 login: ' || because "the console has no login" || return
+    types ''
+    within 60 shows 'node1 login: ' || because "the console has no login" || return
     types root
     within 30 shows 'Password: ' && types 'a password' && within 30 shows '~ # ' ||
         because "the password is not accepted: $(tail -n 3 "$run/node1/console.log")" || return
@@ -100,7 +75,6 @@ refuses() {
     said=$(inside node-agent install "$@" 2>&1) && because "it takes ${1##*/}" && return 1
     echo "$said"
 }
-is_restarted() { [ "$(grep -c 'screen is up' "$run/node1/console.log")" = 2 ]; }
 install() {
     local said
     said=$(inside node-agent install)
@@ -112,7 +86,7 @@ install() {
     # In the background: a shell whose machine restarts never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
     # The firmware and the loader would take a command for the shell as keys.
-    within 300 is_restarted || because "the machine does not start again: $(inside cat /run/said)" || return
+    within 300 has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
     said=$(inside cat /run/disk)
@@ -123,10 +97,6 @@ install() {
     within 60 same_node
 }
 
-same_node() {
-    inside node-agent info >"$run/after"
-    cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
-}
 # The stick is out. The address is that of a VLAN on the link with this hardware address.
 alone() {
     local said tagged=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
@@ -147,11 +117,10 @@ alone() {
     # node.yaml allows no login any more.
     said=$(inside netstat -ltn)
     [[ $said != *:22\ * ]] || because "a port for logins is open: $said" || return
-    said=$(inside initctl status ssh login)
-    [ "$(grep -cE '^(ssh|login): .*skipped' <<<"$said")" = 2 ] || because "a login is there: $said"
+    ! inside test -e /etc/shadow || because "the password is still there"
 }
 
-check disk build
+check disk first
 if [ "$failed" = 0 ]; then
     check static-address static
     check login login

@@ -222,7 +222,7 @@ fn machines_are_upgraded_one_after_another() {
     let stopped = format!(
         "{left_out}{first}: 2 is installed\n{first}: its pods are on other nodes\nnode-agent: error: unable to upgrade all \
          nodes: {first}: it has its old system again: the new one did not become good; it stopped before its units \
-         started, as by a panic or a hang of its kernel; not begun: {second}, {own}; correct that, and run the same \
+         started, as by a panic, a hang or an unreadable disk; not begun: {second}, {own}; correct that, and run the same \
          command again to go on"
     );
     assert_eq!((code, said), (Some(1), stopped));

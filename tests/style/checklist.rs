@@ -1,6 +1,6 @@
 //! Checks that every test named in `tests/CHECKLIST.md` exists.
 
-use super::source::{Finding, files};
+use super::source::{Finding, files, scripts};
 
 /// The names of tests in a text: `FILE::TEST` between backquotes.
 fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -31,8 +31,7 @@ fn every_test_that_is_named_is_there() {
     let list = files("tests/CHECKLIST.md").remove(0).text;
     let sources = ["src", "tests"].into_iter().flat_map(super::source::rust);
     let mut texts: Vec<_> = sources.map(|source| (source.path, source.text)).collect();
-    let scripts = ["tests/run.sh", "tests/image/inside.sh"];
-    texts.extend(scripts.map(|path| (path.to_owned(), files(path).remove(0).text)));
+    texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
     assert!(named(&list).count() > 80);
     super::none(&missing(&list, &texts));
 }

@@ -43,6 +43,12 @@ pub fn confirm(paths: &Paths, limit: Duration) -> Result<(), Failure> {
         tell(paths, &standing.text(&version));
         return Ok(());
     }
+    // `/init` gives such a system up, unless the loader could not count this start. Then each restart would bring it back.
+    if paths.in_memory().exists() {
+        warn!("unable to keep {version} or to give it up: the disk cannot be written; it stays on trial");
+        tell(paths, &Standing::OnTrial.text(&version));
+        return Ok(());
+    }
     let trial = noted.filter(|noted| noted.version == version.to_string());
     let trial = trial.unwrap_or_else(|| Trial::unknown(version.to_string()));
     info!("{version} is new: it stays if its units are up within {} s", limit.as_secs());

@@ -77,6 +77,10 @@ impl Checked {
         let name = &*path.to_string_lossy();
         let running = Running::on_disk(paths).ok_or_else(|| elsewhere(name))?;
         starts_from_its_disk(paths).map_err(|cause| refused(name, cause))?;
+        // A new system would fail at the same data, and be given up for it.
+        if let Ok(cause) = fs::read_to_string(paths.in_memory()) {
+            return Err(refused(name, cause.trim()));
+        }
         let trusted = trusted(paths).map_err(|cause| refused(name, cause))?;
         let source = Source::open(paths, path)?;
         let start = source.start()?;
@@ -180,19 +184,15 @@ fn is_url(source: &str) -> bool {
 
 /// The keys whose upgrades this system accepts.
 fn trusted(paths: &Paths) -> Result<Trusted, String> {
-    let path = paths.resolve(Path::new("/etc/cluster-os/upgrade.pub"));
-    let text = match fs::read_to_string(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(format!("{}: {}", path.display(), reason(&error)));
-        }
-        text => text.unwrap_or_default(),
+    // The key of the image, and the copy of upgrade.pub on the partition config.
+    let keys = |name: &str, next: &str| {
+        let path = paths.resolve(Path::new("/etc/cluster-os")).join(name);
+        let text = files::read(&path).map_err(|error| reason(&error));
+        let keys = text.and_then(|text| Trusted::read(text.as_deref().map_or("", String::as_str)));
+        keys.map_err(|cause| format!("{}: {cause}; {next}", path.display()))
     };
-    let trusted = Trusted::read(&text).map_err(|cause| {
-        format!(
-            "{}: {cause}; correct or delete upgrade.pub on the partition config, and start the machine again",
-            path.display()
-        )
-    })?;
+    let next = "correct or delete upgrade.pub on the partition config, and start the machine again";
+    let trusted = keys("upgrade.pub", "build the image again")?.and(keys("upgrade-config.pub", next)?);
     if trusted.is_empty() {
         return Err(
             "this system has no key for upgrades, because it was built without APPLIANCE_KEY; write the public \

@@ -1,0 +1,83 @@
+#!/usr/bin/env bash
+# Pulls the plug of a machine that boots from a disk, at random moments: of its first start, a later start, its run, the
+# keeping of a new system, an upgrade, and its end. Each time its data must be whole, and the same node must come back.
+#
+#   tests/boot/cuts.sh [ROUNDS]     a round has a new disk and these six cuts; 9 by default, about 3 minutes each
+#
+# SEED repeats the moments. LAB_BIN names built programs; else cargo builds release ones.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each cut, and the sum as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+seed=${SEED:-$RANDOM}
+RANDOM=$seed
+echo "SEED=$seed"
+
+# SECONDS: pulls the plug at a random moment within that time.
+cut_within() {
+    local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
+    sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
+    power_off
+}
+# On a copy, so that the machine finds what the cut has left. For the data the journal alone must be enough. The boot
+# partition has none: it may be marked as in use, and have clusters that no file has.
+is_whole() {
+    local copy=$run/copy
+    cp --sparse=always "$run/disks/node1.img" "$copy" || return
+    dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none
+    fsck.fat -n "$run/esp" | tee "$run/said"
+    ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
+        because "the boot partition is not whole" || return
+    # A first start may be cut before it has made the data.
+    [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
+    copy+="?offset=$(data_offset)"
+    e2fsck -p -E journal_only "$copy"
+    e2fsck -f -n "$copy" || because "the data is not whole"
+}
+start() {
+    local began=$SECONDS
+    appliance 1 || because "the node does not come back" || return
+    starting=$((SECONDS - began + 1))
+    ! inside test -s /run/disk || because "the start complains: $(inside cat /run/disk)"
+}
+comes_back() { is_whole && start && same_node; }
+
+# In turn: while it makes its partition, and while it makes its identity.
+first_start() {
+    local made signs=('making the partition' 'dhcp is up')
+    appliance stop && rm -rf "$run/disks" && power_on && within 120 shows "${signs[round % 2]}" && cut_within 3 || return
+    made=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
+    is_whole && start && inside node-agent info >"$run/before" || return
+    [ -z "$made" ] || grep -qF "$made" "$run/before" || because "it was $made, and is another node now"
+}
+later_start() { appliance stop && power_on && cut_within "$starting" && comes_back; }
+running() {
+    inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' && cut_within 10 && comes_back
+}
+# VERSION: the node runs it, and has kept it.
+keeps() { within 120 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
+# While it writes that the new system stays. That takes about two seconds on a disk that is so slow.
+keeping() {
+    local began=$SECONDS
+    offer second && inside node-agent upgrade "$url" || return
+    upgrading=$((SECONDS - began + 1))
+    appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on && within 120 shows 'shell is up' || return
+    inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -qx "[0-9.-]*" /run/cluster-os/system; do sleep 0.05; done'
+    cut_within 2 && comes_back && keeps 0.1.0-20270102.000000
+}
+# Afterwards the node has the new system, or takes it.
+upgrade() {
+    offer third && inside sh -c "node-agent upgrade $url >/dev/null &" && cut_within "$upgrading" && comes_back || return
+    status_has 'system     0.1.0-20270103.000000' || inside node-agent upgrade "$url"
+}
+ending() { inside sh -c 'initctl poweroff >/dev/null &' && cut_within 2 && comes_back && keeps 0.1.0-20270103.000000; }
+
+systems() { { command -v fsck.fat || because "it needs dosfstools"; } && first && build second 1 && build third 2; }
+check disk systems
+for ((round = 1; round <= ${1:-9} && failed == 0; round++)); do
+    for moment in first_start later_start running keeping upgrade ending; do
+        [ "$failed" != 0 ] || check "${moment/_/-}-$round" "$moment"
+    done
+done
+summary

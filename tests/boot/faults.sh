@@ -1,0 +1,134 @@
+#!/usr/bin/env bash
+# A machine that boots from a disk, in QEMU with a UEFI firmware, and what may go wrong with it: its disk is full, fails,
+# loses its partition, is read-only or damaged; its PID 1 hangs; its start hangs. It is always the same node, and says what
+# is wrong. Also its serial port, and the router of IPv6.
+#
+#   tests/boot/faults.sh            LAB_BIN names built programs; else cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+image=$run/disks/node1.img
+
+start() { appliance 1 || because "the node does not start: $(tail -n 5 "$APPLIANCE_RUN/node1/console.log")"; }
+first_start() { start && inside node-agent info >"$run/before"; }
+# FILE: becomes that file of the partition config.
+configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
+# TEXT: the status has it as something wrong, and the console, too.
+complains() {
+    status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
+    ! inside node-agent status --check || because "the node counts as healthy" || return
+    types ''
+    within 60 shows "wrong      $1" || because "the console does not say \"$1\""
+}
+is_healthy() { inside node-agent status --check; }
+
+has_page() { grep -qax 'This machine is node1.' "$run/node1/console.log"; }
+serial() {
+    within 90 shows '| peers      0, 0 connected' || because "the state is not in the log" || return
+    ! has_page && types '' && within 60 has_page || because "Enter does not show the state" || return
+    ! within 10 shows 'login:' || because "there is a login, which node.yaml does not allow"
+}
+
+has_ipv6() {
+    [[ $(inside ip -6 -o address show dev eth0) == *' fd99::5054:ff:fe99:1/64 '* ]] &&
+        [[ $(inside ip -6 route show default) == *'via fe80::'* ]]
+}
+# With forwarding, which k3s switches on.
+ipv6() {
+    inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' && (as_router ip address add fd99::1/64 dev lan nodad) || return
+    as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
+        --pid-file= --leasefile-ro --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only >/dev/null 2>&1 &
+    within 60 has_ipv6 || because "no address or no route: $(inside sh -c 'ip -6 address; ip -6 route')"
+}
+
+megabytes() { inside df -m /var | awk 'END { print $2 }'; }
+# The owner of the key in upgrade.pub has saved it with PowerShell.
+larger() {
+    local key=$run/other.pem
+    appliance stop && truncate -s +1001M "$image" && openssl genpkey -algorithm ed25519 -out "$key" || return
+    openssl pkey -in "$key" -pubout | sed 's/$/\r/' | iconv -t UTF-16 | configure upgrade.pub && start && same_node || return
+    [ "$(megabytes)" -gt 2300 ] || because "/var has $(megabytes) MB" || return
+    APPLIANCE_KEY=$key build other 0 && offer other || return
+    [[ $(inside node-agent upgrade "$url") == *'the same as'* ]] || because "$(inside node-agent upgrade "$url")"
+}
+full() {
+    is_healthy || return
+    # shellcheck disable=SC2016 # for the shell there
+    inside sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 999999)) /var/large
+        cat /dev/zero >/var/rest; sync'
+    complains '/var is full'
+}
+# As a tool for partitions does it. The disk is still full.
+missing() {
+    appliance stop && sfdisk --quiet --delete "$image" 3 && start && same_node || return
+    shows 'the partition for data was missing' || because "the console does not say so" || return
+    complains '/var is full' && inside sh -c 'rm /var/large /var/rest && sync' && is_healthy
+}
+failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && complains '/var cannot be written any more'; }
+# PID 1 takes no SIGSTOP. The start then repairs the disk of the check before.
+frozen() {
+    inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
+    within 300 has_started 2 || because "the machine does not restart" || return
+    within 120 is_healthy && same_node
+}
+read_only() {
+    appliance stop || return
+    APPLIANCE_CONFIG='roles: {k3s: true}' APPLIANCE_QEMU='-set drive.disk.readonly=on' start && same_node &&
+        complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' || return
+    [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
+}
+# The folder of the logs has lost its entries.
+damaged() {
+    local data
+    appliance stop && data="$image?offset=$(data_offset)" || return
+    e2fsck -p "$data"
+    debugfs -w -f - "$data" <<<$'zap_block -f /log/cluster-os -p 0x55 0\nssv state 2' && start && same_node &&
+        complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
+}
+
+# `e2fsck -p` deletes such a file, and reports success. The table disables the unit `watchdog`.
+repaired() {
+    local data
+    appliance stop && data="$image?offset=$(data_offset)" || return
+    e2fsck -f -y "$data"
+    debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
+    printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml && power_on || return
+    within 240 shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
+    ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
+}
+is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
+unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
+
+# On a machine of its own, beside the other checks. /init writes the name into a pipe that has no reader.
+hang() {
+    export APPLIANCE_RUN=$run/hang
+    start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
+    within 600 shows 'the start has made no progress' || because "it hangs for ever" || return
+    within 120 has_loaded 3 || because "the machine does not restart"
+}
+# NUMBER: the firmware has started the loader so often.
+has_loaded() { [ "$(grep -ac 'BdsDxe: starting' "$APPLIANCE_RUN/node1/console.log")" -ge "$1" ]; }
+hung() { wait "$hanging" || because "$(tail -n 1 "$run/hung")"; }
+
+check disk first --k3s "$run/k3s"
+[ "$failed" != 0 ] || check start first_start
+if [ "$failed" = 0 ]; then
+    hang >"$run/hung" 2>&1 &
+    hanging=$!
+    check the-state-on-the-serial-port serial
+    check ipv6-by-the-router ipv6
+    check a-larger-disk-and-another-key larger
+    check a-full-disk full
+    check a-missing-partition missing
+    check a-failing-disk failing
+    check a-pid-1-that-hangs frozen
+    check a-read-only-disk read_only
+    check damaged-data-that-can-be-read damaged
+    check a-repair-makes-no-identity repaired
+    check no-watchdog-without-its-unit unwatched
+    check a-start-that-hangs hung
+fi
+summary
