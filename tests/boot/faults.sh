@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A machine that boots from a disk, in QEMU with a UEFI firmware, and what may go wrong with it: its disk is full, fails,
-# loses its partition, is read-only or damaged; its PID 1 hangs; its start hangs. It is always the same node, and says what
-# is wrong. Also its serial port, and the router of IPv6.
+# loses its partition, is read-only or damaged; its PID 1 hangs; its start hangs. It never becomes another node, and says
+# what is wrong. Also its serial port, the router of IPv6, and a larger disk.
 #
 #   tests/boot/faults.sh            LAB_BIN names built programs; else cargo builds release ones
 #
@@ -45,7 +45,7 @@ ipv6() {
 }
 
 megabytes() { inside df -m /var | awk 'END { print $2 }'; }
-# The owner of the key in upgrade.pub has saved it with PowerShell.
+# With a second key for upgrades, as PowerShell saves it. An upgrade that is refused for its version was signed well.
 larger() {
     local key=$run/other.pem
     appliance stop && truncate -s +1001M "$image" && openssl genpkey -algorithm ed25519 -out "$key" || return
@@ -78,6 +78,7 @@ read_only() {
     appliance stop || return
     APPLIANCE_CONFIG='roles: {k3s: true}' APPLIANCE_QEMU='-set drive.disk.readonly=on' start && same_node &&
         complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' || return
+    [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
     [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
 }
 # The folder of the logs has lost its entries.

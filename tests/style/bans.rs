@@ -32,6 +32,7 @@ const BANNED: &[&str] = &[
 /// Tests that may sleep, with the reason. All others wait for a condition with a time limit.
 const SLEEPS: &[(&str, &str)] = &[
     ("tests/bench/gossip/trial.rs", "the length of a measurement: a cluster at rest; and the pauses between looks"),
+    ("tests/boot/cuts.sh", "the random moment at which a machine loses its power"),
     ("tests/kit/check.sh", "the pause of the one loop that waits for a condition"),
     ("tests/kit/mod.rs", "the pause of the loops that wait for a condition"),
     ("tests/ns/ending.rs", "the pace of three equal signals: the kernel merges those not yet read"),
