@@ -202,8 +202,11 @@ meet() {
     done
     # shellcheck disable=SC2046
     join_kubernetes $(seq "$n")
+    # A single node has no ping that could fail.
     # shellcheck disable=SC2046
-    table $(seq "$n") || fail "unable to bring every node up: see above; $lab logs NODE shows more"
+    if ! table $(seq "$n") || [ "$(mesh_address 1)" = - ]; then
+        fail "unable to bring every node up: see above; $lab logs NODE shows more"
+    fi
 }
 
 # --- building ------------------------------------------------------------------------------------------------------

@@ -133,8 +133,7 @@ damaged() {
     appliance stop || return
     # The first group, with its descriptors and the table of the first files.
     dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
-    # No cluster comes of it.
-    APPLIANCE_WAIT=1 appliance 1
+    ! APPLIANCE_WAIT=1 appliance 1 || because "it counts as a cluster" || return
     within 120 fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
     status_has 'the data on /dev/vda3 is damaged' || because "it does not say why: $(inside node-agent status)" || return
     ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
