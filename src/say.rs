@@ -39,6 +39,9 @@ impl fmt::Display for Message<'_> {
 pub fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let plain = text.split(" (os error").next().unwrap_or_default();
+    if plain.starts_with("I/O") {
+        return plain.to_owned();
+    }
     let mut letters = plain.chars();
     letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
 }

@@ -71,6 +71,9 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
 
 /// The line of [`check`].
 pub fn health(paths: &Paths) -> Result<String, Failure> {
+    if let Some(trouble) = storage::trouble(paths) {
+        return Err(Failure { code: 1, text: format!("unable to use the disk: {trouble}") });
+    }
     let document = with_kubernetes(paths, node::now(), true)?;
     let (config, _) = node::configuration(paths)?;
     let text = document

@@ -19,7 +19,7 @@ configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
 # TEXT: the status has it as something wrong, and the console, too.
 complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
-    ! inside node-agent status --check || because "the node counts as healthy" || return
+    ! is_healthy >"$run/said" && grep -q 'unable to use the disk' "$run/said" || because "its check says: $(<"$run/said")" || return
     types ''
     within 60 shows "wrong      $1" || because "the console does not say \"$1\""
 }
@@ -103,6 +103,13 @@ repaired() {
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
+# TEXT: the console shows it at the next start.
+explains() { power_off && power_on && { within 240 shows "$1" || because "it does not say \"$1\""; }; }
+mistake() {
+    APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6, column 1: unknown'
+}
+no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
+
 # On a machine of its own, beside the other checks. /init writes the name into a pipe that has no reader.
 hang() {
     export APPLIANCE_RUN=$run/hang
@@ -130,6 +137,8 @@ if [ "$failed" = 0 ]; then
     check damaged-data-that-can-be-read damaged
     check a-repair-makes-no-identity repaired
     check no-watchdog-without-its-unit unwatched
+    check a-mistake-is-shown mistake
+    check a-missing-key-is-shown no_key
     check a-start-that-hangs hung
 fi
 summary

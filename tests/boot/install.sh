@@ -81,6 +81,7 @@ install() {
     echo "$said"
     grep -q '^/dev/vda .* this system$' <<<"$said" || because "the stick is not known: $said" || return
     grep -q '^/dev/vdb .*3.2 GB .* data (ext4)$' <<<"$said" || because "the disk is not known: $said" || return
+    [[ $(refuses /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
     [[ $(refuses /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
     [[ $(refuses /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
     # In the background: a shell whose machine restarts never answers.
