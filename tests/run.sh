@@ -21,7 +21,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 logs=$target/test-logs
 groups=(style unit ns sim build nodes)
 # Minutes on 2 processors, with nothing built yet. What finds most faults is first.
-declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=10 [build]=5 [nodes]=18 [lab]=10 [image]=3 [boot]=12)
+declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=10 [build]=5 [nodes]=22 [lab]=12 [image]=3 [boot]=12)
 # No group may hang for ever.
 limit=${GROUP_LIMIT:-1800}
 
