@@ -27,6 +27,7 @@ is_whole() {
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
     dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none
     fsck.fat -n "$run/esp" | tee "$run/said"
+    grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
     # A first start may be cut before it has made the data.

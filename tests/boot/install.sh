@@ -118,6 +118,8 @@ alone() {
     # node.yaml allows no login any more.
     said=$(inside netstat -ltn)
     [[ $said != *:22\ * ]] || because "a port for logins is open: $said" || return
+    said=$(inside initctl status ssh)
+    grep -q '^ssh: .*skipped' <<<"$said" || because "SSH is there: $said" || return
     ! inside test -e /etc/shadow || because "the password is still there"
 }
 
