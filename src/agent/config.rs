@@ -61,6 +61,10 @@ pub struct Config {
     /// The logins of a machine that boots from a disk, which [`super::login::Login`] reads. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<Value>,
+    /// Which packets from outer interfaces pass. It is parsed on its own: a mistake there must not keep the node out of
+    /// the cluster. Extension.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<Value>,
     /// The node's roles.
     #[serde(deserialize_with = "or_default")]
     pub roles: Roles,
