@@ -36,7 +36,7 @@ fail() {
 # COMMAND:PACKAGE, or for apt-get a pattern of packages: not every release has docker-cli or docker-compose-v2
 tools=(
     cc:gcc c++:g++ readelf:binutils serf:serf wg:wireguard-tools ip:iproute2 ping:iputils-ping
-    iptables-restore:iptables qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod shellcheck:shellcheck unshare:util-linux setpriv:util-linux jq:jq
+    iptables-restore:iptables nft:nftables qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod shellcheck:shellcheck unshare:util-linux setpriv:util-linux jq:jq
     tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace valgrind:valgrind scriptreplay:bsdutils zsh:zsh fish:fish groff:groff-base
     dockerd:docker.io 'docker:^docker(\.io|-cli)$' debootstrap:debootstrap podman:podman
     runc:runc mke2fs:e2fsprogs sysctl:procps dh:debhelper lintian:lintian

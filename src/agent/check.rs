@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::config::{self, Config, read};
+use super::firewall::Section;
 use super::login::Login;
 use super::network::Settings;
 use super::paths::Paths;
@@ -37,7 +38,7 @@ struct Roles {
 
 /// What `node-agent config` prints of node.yaml.
 pub enum Part {
-    /// That there are no mistakes, and which logins it allows.
+    /// That there are no mistakes, and which logins and ports it allows.
     Summary,
     /// The name of the node.
     Name,
@@ -75,7 +76,9 @@ pub fn check(paths: &Paths, part: Part) -> Result<(), Failure> {
         Part::Summary if missing => {
             say(&format!("{}: no such file; the environment and the defaults apply\n", path.display()))
         }
-        Part::Summary => say(&format!("{}: no mistakes\n{}", path.display(), login.described())),
+        Part::Summary => {
+            say(&format!("{}: no mistakes\n{}{}", path.display(), login.described(), Section::read(text).described()))
+        }
         _ => Ok(()),
     }
 }
@@ -117,7 +120,8 @@ fn mistakes(text: &str) -> Vec<String> {
             }
         }
     }
-    for mistake in Settings::read(text).err().unwrap_or_default().into_iter().chain(Login::read(text).1) {
+    let sections = [Settings::read(text).err().unwrap_or_default(), Login::read(text).1, Section::read(text).mistakes];
+    for mistake in sections.concat() {
         if !all.contains(&mistake) {
             all.push(mistake);
         }

@@ -10,6 +10,7 @@ pub mod environment;
 mod expel;
 mod expelled;
 pub mod files;
+mod firewall;
 pub mod gossip;
 pub mod hosts;
 pub mod init;

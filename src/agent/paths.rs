@@ -54,6 +54,11 @@ impl Paths {
         self.root.join("run/cluster-os/peers.json")
     }
 
+    /// The state of the firewall, as of its last load.
+    pub fn firewall_json(&self) -> PathBuf {
+        self.root.join("run/cluster-os/firewall.json")
+    }
+
     /// The partition with the systems of this machine, if it boots from a disk of `images/appliance/disk`. `/init`
     /// writes it.
     pub fn esp(&self) -> PathBuf {

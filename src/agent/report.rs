@@ -65,6 +65,9 @@ pub struct Document {
     /// The version of the system, on a machine that boots from a disk. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
+    /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<super::firewall::Status>,
 }
 
 /// This node.
@@ -234,6 +237,7 @@ impl Document {
             overlap: None,
             kubernetes: None,
             system: None,
+            firewall: None,
             expelled_by: local.expelled.of(&record.node_id).map(|one| one.by.clone()),
         }
     }
@@ -414,6 +418,7 @@ pub(super) mod tests {
             overlap: None,
             kubernetes: None,
             system: None,
+            firewall: None,
         };
         for peer in &mut document.peers {
             State::of(peer).word().clone_into(&mut peer.state);

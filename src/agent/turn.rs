@@ -70,6 +70,7 @@ async fn run(paths: &Paths, node: &mut Node) -> std::io::Result<Option<BTreeSet<
     let (out, mut memberships) = mpsc::channel(1);
     let interface = node.config.networking.interface.clone();
     let mut keys = keyring::Watch::new(&paths.keyring());
+    let _firewall = super::firewall::Keeper::spawn(paths, node);
     let mut agent = Agent::new(paths, node, &interface);
     tokio::spawn(gossip::follow(agent.own(), out));
     tokio::spawn(expelled::serve(paths.clone(), agent.own(), agent.better.subscribe()));

@@ -13,7 +13,7 @@ use super::report::{Document, Peer, VERSION, expelled};
 use super::rpc::{self, Client};
 use super::state::{State, lasted};
 use super::wg::{self, Device, LinkStatus, Mode};
-use super::{Failure, k3s, node, runtime, say, say_json, storage, upgrade};
+use super::{Failure, firewall, k3s, node, runtime, say, say_json, storage, upgrade};
 use crate::cli::columns::table;
 use crate::cli::size;
 use crate::cluster::Status;
@@ -79,6 +79,13 @@ pub fn health(paths: &Paths) -> Result<String, Failure> {
     let text = document
         .mesh(config.discovery.bootstrap == Some(true), node::since_boot())
         .map_err(|cause| Failure { code: 1, text: format!("unable to reach the mesh: {cause}") })?;
+    let text = match &document.firewall {
+        Some(firewall) if firewall.is_unhealthy() => {
+            return Err(Failure { code: 1, text: format!("unable to apply firewall.allow: {}", firewall.text()) });
+        }
+        Some(firewall) if firewall.mesh == firewall::Mesh::Open => format!("{text}; {}", firewall.text()),
+        Some(_) | None => text,
+    };
     match &document.kubernetes {
         None => Ok(text),
         Some(condition) => match condition.problem() {
@@ -98,7 +105,8 @@ fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<Document, Fa
         let condition = scope.spawn(|| k3s::condition(paths, recent));
         let document = look(paths, now);
         let kubernetes = condition.join().unwrap_or_default();
-        document.map(|document| Document { kubernetes, system: upgrade::state(paths), ..document })
+        let firewall = firewall::Status::present(paths);
+        document.map(|document| Document { kubernetes, firewall, system: upgrade::state(paths), ..document })
     })
 }
 
@@ -199,6 +207,12 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
         own.address,
         if gossip.is_empty() { "no members".to_owned() } else { gossip.join(", ") },
     );
+    if let Some(firewall) = &document.firewall {
+        text.push_str(&format!("firewall   {}\n", printable(&firewall.text())));
+        for mistake in &firewall.mistakes {
+            text.push_str(&format!("mistake    node.yaml, {}\n", printable(mistake)));
+        }
+    }
     if let Some(system) = &document.system {
         text.push_str(&format!("system     {}\n", printable(system)));
     }

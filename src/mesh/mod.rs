@@ -4,6 +4,7 @@
 pub mod address;
 pub mod endpoints;
 pub mod expelled;
+pub mod firewall;
 pub mod handshake;
 pub mod hosts;
 pub mod identity;

@@ -32,7 +32,8 @@ static() {
     # A disk of something else.
     mke2fs -q -F -t ext4 "$run/disks/node1.second" 100M || return
     serve_time &
-    said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\nlogin:\n'
+    said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\n'
+    said+=$'firewall:\n  allow: [22]\nlogin:\n'
     dropbearkey -t ed25519 -f "$run/key" >"$run/key.pub" && dropbearkey -t ed25519 -f "$run/other" || return
     said+="  ssh_authorized_keys: $(grep '^ssh-' "$run/key.pub")"$'\n'
     said+="  password_hash: $(openssl passwd -6 'a password')"
@@ -59,6 +60,8 @@ by_ssh() {
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
 login() {
     within 30 has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
+    [[ $(inside node-agent status) == *'the mesh is closed; open ports: 22, gossip, WireGuard'* ]] ||
+        because "the firewall is not loaded: $(inside node-agent status)" || return
     ! by_ssh "$run/other" hostname || because "another key is accepted" || return
     types ''
     within 60 shows 'node1 login: ' || because "the console has no login" || return

@@ -8,7 +8,7 @@ set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
 
-need mesh 'mesh on a kernel with WireGuard' bash ip wg wg-quick
+need mesh 'mesh on a kernel with WireGuard' bash ip nft wg wg-quick
 # shellcheck disable=SC2086 # an option and its value
 build mesh ${BENCH_PROFILE:+--profile "$BENCH_PROFILE"}
 # The tests are added to the appliance's system.
@@ -22,11 +22,11 @@ done
 # The tools that ours is compared with.
 mkdir -p "$root"/usr/{bin,lib,lib64}
 ln -s usr/lib "$root/lib" && ln -s usr/lib64 "$root/lib64"
-tools bash ip wg
+tools bash ip nft wg
 cp "$(command -v wg-quick)" "$root/usr/bin/"
 printf 'export BENCH_PEERS="%s" BENCH_ROUNDS="%s" REST_MINUTES="%s"\n' "${BENCH_PEERS:-8}" "${BENCH_ROUNDS:-1}" "${REST_MINUTES:-4}" >"$root/mesh/sizes"
 # In the order of their dependencies.
-modules=(veth llc stp bridge)
+modules=(veth llc stp bridge nf_nat nft_nat nft_chain_nat)
 for name in "${modules[@]}"; do
     module=$(find "$built/kernel/lib/modules" -name "$name.ko*" | head -n 1)
     [ -n "$module" ] || fail "unable to find the module $name in $built/kernel: it is not there; run images/appliance/build again"
@@ -41,10 +41,10 @@ cat >"$root/mesh/init" <<'SH'
 export PATH=/bin:/sbin:/usr/bin:/usr/sbin
 mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
 mount -t tmpfs tmp /tmp && mount -t tmpfs tmp /var/tmp && mount -t tmpfs run /run
-ln -s /proc/self/fd /dev/fd
+ln -s /proc/self/fd /dev/fd && ln -s fd/0 /dev/stdin
 . /mesh/sizes
-for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
 for module in $(sed 's/#.*//' /etc/cluster-os/modules); do modprobe "$module"; done
+for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
 # These tests run on the host: those that need a kernel without WireGuard or a tool that is missing here, and those with
 # too many gossip processes for an emulated processor.
 AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh $(cat /mesh/only) --test-threads=1 --nocapture --skip without_the_capability --skip without_a_tun_device \

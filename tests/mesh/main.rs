@@ -13,6 +13,7 @@ mod collision;
 mod crowd;
 mod expel;
 mod figures;
+mod firewall;
 mod heal;
 mod insider;
 mod kernel;

@@ -265,7 +265,8 @@ impl Node {
         });
         let agent = Agent { child: Some(child), notices, log };
         let mut text = [0; 256];
-        let length = agent.notices.recv(&mut text).unwrap_or_else(|error| panic!("ready: {error}; {}", agent.log()));
+        let length =
+            receive(|| agent.notices.recv(&mut text)).unwrap_or_else(|error| panic!("ready: {error}; {}", agent.log()));
         (agent, String::from_utf8_lossy(&text[..length]).into_owned())
     }
 
@@ -397,6 +398,16 @@ impl Drop for Agent {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
+        }
+    }
+}
+
+/// Repeats `recv` after EINTR. A socket with a timeout is not restarted after the SIGCHLD of another test's child.
+pub fn receive(mut recv: impl FnMut() -> std::io::Result<usize>) -> std::io::Result<usize> {
+    loop {
+        match recv() {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            received => return received,
         }
     }
 }

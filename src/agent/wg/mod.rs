@@ -64,6 +64,26 @@ pub async fn sight(name: &str, ula: Option<Ipv6Addr>) -> LinkStatus {
     look().await.unwrap_or_default()
 }
 
+/// Which link has the name of this node's interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// A link with this node's mark.
+    Ours,
+    /// No link, or one that `--down` is about to delete.
+    Absent,
+    /// A link without this node's mark.
+    Foreign,
+}
+
+/// Finds out which link has the name of this node's interface.
+pub async fn presence(settings: &Settings) -> io::Result<Presence> {
+    Ok(match Links::open()?.find(&settings.interface).await? {
+        Some(link) if link.alias == Some(settings.mark()) => Presence::Ours,
+        Some(link) if !settings.marked(&link) => Presence::Foreign,
+        Some(_) | None => Presence::Absent,
+    })
+}
+
 /// Adds the IPv6 address to the link. Returns false if it already has it. The error is the reason why it cannot have
 /// one.
 async fn set_ula(links: &Links, link: &Link, ula: Ipv6Addr) -> Result<bool, String> {

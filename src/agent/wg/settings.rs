@@ -4,13 +4,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use zeroize::Zeroizing;
 
-use super::Link;
+use super::{Link, Presence};
 use crate::agent::config::Networking;
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
-use crate::agent::{Failure, clock, hosts, init, k3s, underlay};
+use crate::agent::{Failure, clock, firewall, hosts, init, k3s, runtime, underlay};
 use crate::mesh::overlap;
 use crate::mesh::peers::WgKey;
+use crate::unit::stopping::{REASON, Reason};
 
 /// The MTU of the mesh's link, unless the link below has a small one. With what WireGuard adds, a packet fits into 1500
 /// bytes, also over IPv6.
@@ -32,6 +33,10 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     let settings = Settings::of(&node);
     if down {
         super::down(&settings)?;
+        // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
+        if std::env::var(REASON).as_deref() != Ok(Reason::Restart.word()) {
+            firewall::remove(paths);
+        }
         if let Err(error) = hosts::clear(paths) {
             log::warn!(
                 "unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere until wg0 is back"
@@ -41,6 +46,10 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     }
     check_overlap(&node)?;
     clock::restore(paths);
+    // The rules precede the address. A host whose interface belongs to another program is left as it is.
+    if runtime()?.block_on(super::presence(&settings)).ok() != Some(Presence::Foreign) {
+        firewall::load(paths, &node);
+    }
     super::up(&settings, userspace)
 }
 

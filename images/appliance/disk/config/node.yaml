@@ -8,6 +8,11 @@ discovery:
   lan: true              # finds the other machines of this network by itself
   # node_name: kitchen   # else a name such as node-3f9a2c
 
+# The ports that other computers may reach, such as [22, 80, 443, 30000-32767]. 22 is SSH. Those of the cluster itself
+# are always open, and so is every port within the mesh.
+firewall:
+  allow: [22]
+
 # The addresses of this machine, if not by DHCP:
 # network:
 #   address: 192.168.1.10/24

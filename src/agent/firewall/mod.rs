@@ -1,0 +1,172 @@
+//! Loads the rules of [`crate::mesh::firewall`] into nftables, keeps them there, and removes them.
+//!
+//! `node-agent wg0` loads the tables before it creates the interface, and `node-agent wg0 --down` deletes them after
+//! the interface. In between they belong to no process, so a crash or a restart of the agent opens nothing.
+
+mod expression;
+mod keeper;
+mod nftables;
+mod section;
+mod status;
+
+use std::io;
+
+use netlink_packet_netfilter::NetfilterProtoFamily as Family;
+
+pub use keeper::Keeper;
+pub use section::Section;
+pub use status::{Mesh, Status};
+
+use super::config::Config;
+use super::node::Node;
+use super::paths::Paths;
+use super::{files, wg};
+use crate::cluster::k3s::ranges::Ranges;
+use crate::mesh::Subnet;
+use crate::mesh::firewall::rule::Chain;
+use crate::mesh::firewall::{self, Host, Policy};
+use crate::say::reason;
+use nftables::Nftables;
+
+/// Loads the tables for `node-agent wg0`. If the kernel refuses, the mesh works without them, and the status says so.
+pub fn load(paths: &Paths, node: &Node) {
+    let host = Host { holdings: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
+    let plan = Plan::new(&configured(paths).unwrap_or_else(|| Section::read("")), &host);
+    match Nftables::open() {
+        Ok(nftables) => plan.apply(&nftables),
+        Err(error) => plan.refused(&error),
+    }
+    .status
+    .record(paths);
+}
+
+/// Deletes the tables and the status.
+pub fn remove(paths: &Paths) {
+    if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
+        && Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
+    {
+        log::warn!("unable to remove the firewall: {}; its rules stay in force", reason(&error));
+        return;
+    }
+    drop(std::fs::remove_file(paths.firewall_json()));
+}
+
+fn delete(nftables: &Nftables) -> io::Result<()> {
+    nftables.delete(Family::Inet).and(nftables.delete(Family::ARP))
+}
+
+/// The section as it is in node.yaml now; `None` if the file cannot be used, as in the middle of an edit.
+fn configured(paths: &Paths) -> Option<Section> {
+    let text = files::read(&paths.node_yaml()).ok()??;
+    (!text.trim().is_empty() && Config::parse(&text).is_ok()).then(|| Section::read(&text))
+}
+
+/// The facts about this node, without the addresses and routes of its host.
+fn host(node: &Node) -> Host {
+    let Config { networking, discovery, roles, .. } = &node.config;
+    Host {
+        interface: networking.interface.clone(),
+        address: node.address,
+        mesh: node.subnet,
+        ranges: ranges(&node.config, node.subnet),
+        k3s: roles.k3s == Some(true),
+        wireguard_port: networking.listen_port,
+        gossip_port: discovery.bind_port,
+        holdings: Vec::new(),
+    }
+}
+
+/// The networks of pods and services. Only servers take them as options, so `k3s.server` counts on every node.
+fn ranges(config: &Config, mesh: Subnet) -> Vec<Subnet> {
+    let configured = |key: &str| config.k3s.server.get(key)?.as_str();
+    let ranges = Ranges::choose(mesh, configured("cluster-cidr"), configured("service-cidr"))
+        .or_else(|_| Ranges::choose(mesh, None, None));
+    ranges.iter().flat_map(Ranges::both).filter_map(|range| range.to_string().parse().ok()).collect()
+}
+
+/// The tables that the kernel should have.
+#[derive(Clone, PartialEq, Eq)]
+struct Plan {
+    section: Section,
+    /// `None` if the firewall is off.
+    tables: Option<Tables>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Tables {
+    inet: Vec<Chain>,
+    /// The same without the list of ports, for a kernel that has no conntrack.
+    mesh_only: Vec<Chain>,
+    arp: Chain,
+}
+
+/// The result of loading a plan.
+struct Outcome {
+    status: Status,
+    /// Whether the kernel lacked a resource, so that another attempt may succeed.
+    retry: bool,
+}
+
+impl Plan {
+    fn new(section: &Section, host: &Host) -> Plan {
+        let tables = section.policy.as_ref().map(|policy| Tables {
+            inet: firewall::chains(policy, host),
+            mesh_only: firewall::chains(&Policy { allow: None, ..policy.clone() }, host),
+            arp: firewall::arp_chain(policy, host),
+        });
+        Plan { section: section.clone(), tables }
+    }
+
+    /// Loads as much of the plan as the kernel supports.
+    fn apply(&self, nftables: &Nftables) -> Outcome {
+        let Some(Tables { inet, mesh_only, arp }) = &self.tables else {
+            // A kernel that refuses this has none of our tables.
+            drop(delete(nftables));
+            return Outcome { status: self.status(Mesh::Off), retry: false };
+        };
+        let (loaded, error) = match nftables.replace(Family::Inet, inet) {
+            Ok(()) => (inet, None),
+            // A lack of memory must not replace a loaded list by a table without one.
+            Err(error) if !is_transient(&error) && nftables.replace(Family::Inet, mesh_only).is_ok() => {
+                (mesh_only, Some(error))
+            }
+            Err(error) => return self.refused(&error),
+        };
+        let arp_error = nftables.replace(Family::ARP, std::slice::from_ref(arp)).err();
+        let mut status = self.status(Mesh::Closed);
+        status.rules = loaded.iter().map(|chain| chain.rules.len()).sum();
+        status.ports_closed = status.allow.is_some() && error.is_none();
+        let arp_cause = |error| format!("ARP for the mesh address is answered: {}", cause(error, "the family arp"));
+        status.cause = error.map(|error| cause(&error, "nft_ct")).or_else(|| arp_error.as_ref().map(arp_cause));
+        Outcome { status, retry: arp_error.as_ref().is_some_and(is_transient) }
+    }
+
+    /// The outcome if nothing could be loaded.
+    fn refused(&self, error: &io::Error) -> Outcome {
+        if self.tables.is_none() {
+            return Outcome { status: self.status(Mesh::Off), retry: false };
+        }
+        let cause = Some(cause(error, "nf_tables or nft_fib_inet"));
+        Outcome { status: Status { cause, ..self.status(Mesh::Open) }, retry: is_transient(error) }
+    }
+
+    fn status(&self, mesh: Mesh) -> Status {
+        let Section { policy, mistakes } = self.section.clone();
+        let allow = policy.and_then(|policy| policy.allow);
+        Status { mesh, allow, ports_closed: false, cause: None, mistakes, rules: 0 }
+    }
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOMEM | libc::ENOBUFS | libc::EAGAIN | libc::EMFILE | libc::ENFILE))
+}
+
+/// Explains an error of the kernel. `feature` is what the kernel lacks if it does not know the request.
+fn cause(error: &io::Error, feature: &str) -> String {
+    match error.raw_os_error() {
+        Some(libc::EPROTONOSUPPORT | libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::ENOENT | libc::EINVAL) => {
+            format!("this kernel lacks {feature}; load the module on the host, then restart node-agent")
+        }
+        _ => format!("nftables refuses the table {}: {}", nftables::TABLE, reason(error)),
+    }
+}

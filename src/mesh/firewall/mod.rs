@@ -1,0 +1,265 @@
+//! The firewall of a node: computes the rules that close the mesh, and optionally all other ports, to the outer
+//! interfaces.
+//!
+//! An interface is *inner* if only this host, its pods, its containers or members of the mesh can send on it. Every
+//! other interface is *outer*, so one that appears later is closed without a new rule.
+
+pub mod ports;
+pub mod rule;
+
+use std::net::Ipv4Addr;
+
+use super::overlap::Holding;
+use super::{Subnet, ula};
+use ports::{Ports, Protocol};
+use rule::{Chain, ChainName, Interface, Match, Network, Rule, Verdict};
+
+/// The UDP port of flannel's VXLAN. The kernel binds it on every address, and does not authenticate the packets.
+const VXLAN_PORT: u16 = 8472;
+/// The UDP ports of the clients of DHCP and DHCPv6. Conntrack does not match an answer with a request that was
+/// broadcast or multicast.
+const DHCP_PORTS: [u16; 2] = [68, 546];
+
+/// The interfaces of flannel, behind which the pods are.
+const POD_INTERFACES: [&str; 2] = ["cni0", "flannel*"];
+/// The interfaces of Calico and Cilium, which may take flannel's place in k3s.
+const OTHER_POD_INTERFACES: [&str; 5] = ["cali*", "vxlan.calico", "tunl0", "cilium_*", "lxc*"];
+/// The bridges of Docker and Podman that have fixed names.
+const CONTAINER_INTERFACES: [&str; 3] = ["docker*", "podman*", "cni-podman*"];
+
+/// What `firewall:` in node.yaml asks for, unless it is `false`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The only ports that are open on the outer interfaces; `None` if no port is closed.
+    pub allow: Option<Vec<Ports>>,
+    /// Additional inner interfaces.
+    pub trust: Vec<Interface>,
+}
+
+/// The facts about a node from which its rules follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Host {
+    /// The name of the WireGuard interface.
+    pub interface: String,
+    /// The node's address in the mesh.
+    pub address: Ipv4Addr,
+    /// The subnet of the mesh.
+    pub mesh: Subnet,
+    /// The networks of pods and services.
+    pub ranges: Vec<Subnet>,
+    /// Whether k3s is enabled on this node.
+    pub k3s: bool,
+    /// The port of WireGuard.
+    pub wireguard_port: u16,
+    /// The port of gossip.
+    pub gossip_port: u16,
+    /// The addresses and routes of the other interfaces.
+    pub holdings: Vec<Holding>,
+}
+
+/// The chains of the family `inet`. A chain comes before those that refer to it.
+///
+/// Without a list of allowed ports no rule uses conntrack, so the default does not make a host track its connections.
+pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
+    let inner = inner_interfaces(policy, host);
+    let hooked = |name, rules| Chain { name, rules: [accept_from(&inner), rules].concat() };
+    let prerouting = hooked(ChainName::Prerouting, address_rules(host, &inner));
+    let cluster = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
+    let vxlan = rule([Match::Protocol(Protocol::Udp), Match::Port(VXLAN_PORT..=VXLAN_PORT)], Verdict::Drop);
+    let mut input = [accept_ports(&cluster, Match::Port), vec![vxlan]].concat();
+    let Some(allow) = &policy.allow else { return vec![prerouting, hooked(ChainName::Input, input)] };
+
+    // A NodePort, a hostPort or a port of Docker is allowed by the number that the client used, not by its target.
+    let tracked =
+        vec![rule([Match::Established], Verdict::Accept), rule([Match::Dnat], Verdict::Goto(ChainName::Published))];
+    let closed = Protocol::ALL.map(|protocol| rule([Match::Protocol(protocol)], Verdict::Drop)).to_vec();
+    let dhcp = DHCP_PORTS.map(|port| Ports::one(port, Some(Protocol::Udp)));
+    input.extend(
+        [&tracked, &accept_ports(&dhcp, Match::Port), &accept_ports(allow, Match::Port), &closed]
+            .into_iter()
+            .flatten()
+            .cloned(),
+    );
+    let published =
+        Chain { name: ChainName::Published, rules: [accept_ports(allow, Match::OriginalPort), closed].concat() };
+    vec![published, prerouting, hooked(ChainName::Input, input), hooked(ChainName::Forward, tracked)]
+}
+
+/// The chain of the family `arp`. Linux answers a request for any address of the host on every interface, and
+/// `arp_ignore` cannot be set where `/proc/sys` is read-only.
+pub fn arp_chain(policy: &Policy, host: &Host) -> Chain {
+    let inner = inner_interfaces(policy, host);
+    let hidden = hidden_addresses(host).into_iter().map(|address| rule([Match::ArpRequest(address)], Verdict::Drop));
+    Chain { name: ChainName::Arp, rules: accept_from(&inner).into_iter().chain(hidden).collect() }
+}
+
+/// The rules on the addresses of a packet from an outer interface. They apply before DNAT, so a NodePort on the address
+/// of that interface passes, and the address of a service does not.
+fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
+    let ula = Network { address: ula::network(host.mesh).into(), length: ula::LENGTH };
+    let closed: Vec<Network> = [&host.mesh].into_iter().chain(&host.ranges).map(|subnet| (*subnet).into()).collect();
+    let mut rules = vec![rule([Match::Source(ula)], Verdict::Drop), rule([Match::Destination(ula)], Verdict::Drop)];
+    // A LAN may overlap these networks. Its hosts have a reverse path, and a forged member or pod has none.
+    rules.extend(closed.iter().map(|network| rule([Match::Source(*network), Match::NoReversePath], Verdict::Drop)));
+    let hidden = hidden_addresses(host).into_iter();
+    rules.extend(hidden.map(|address| rule([Match::Destination(address.into())], Verdict::Drop)));
+    rules.extend([Match::ToInterfaceAddress, Match::ToInterfaceBroadcast].map(|own| rule([own], Verdict::Accept)));
+    // An agent of k3s may not know the network of the pods, but it has routes to them.
+    rules.extend(POD_INTERFACES.map(|name| rule([Match::RoutedTo(Interface::pattern(name))], Verdict::Drop)));
+    rules.extend(routed_lans(host, inner).into_iter().map(|lan| rule([Match::Destination(lan)], Verdict::Accept)));
+    rules.extend(closed.iter().map(|network| rule([Match::Destination(*network)], Verdict::Drop)));
+    rules
+}
+
+/// The outer networks within the ranges of pods and services, on a host without k3s. Such a host may be their router or
+/// their bridge.
+fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
+    let mut lans = Vec::new();
+    for holding in host.holdings.iter().filter(|_| !host.k3s) {
+        let (Holding::Address(address, length, name) | Holding::Route(address, length, Some(name))) = holding else {
+            continue;
+        };
+        let Some(range) = host.ranges.iter().find(|range| holding.overlaps(**range)) else { continue };
+        // The mesh stays closed, also if the LAN is wider than the range.
+        let length = range.length().max(*length);
+        let address = Ipv4Addr::from_bits(address.to_bits() & u32::MAX << 32u8.saturating_sub(length));
+        let lan = Network { address: address.into(), length };
+        if !inner.iter().any(|interface| interface.matches(name)) && !lans.contains(&lan) {
+            lans.push(lan);
+        }
+    }
+    lans
+}
+
+/// The host's own addresses in the mesh and among the pods. An address that another interface has too is left out,
+/// because the owner may reach the host by it.
+fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
+    let of_pods = |name: &str| POD_INTERFACES.iter().any(|pattern| Interface::pattern(pattern).matches(name));
+    let addresses = host.holdings.iter().filter_map(|holding| match holding {
+        Holding::Address(address, _, name) => Some((*address, of_pods(name))),
+        Holding::Route(..) => None,
+    });
+    let all: Vec<(Ipv4Addr, bool)> = addresses.collect();
+    let only_of_pods = all.iter().map(|(address, _)| *address).filter(|address| !all.contains(&(*address, false)));
+    [host.address].into_iter().chain(only_of_pods).collect()
+}
+
+/// The inner interfaces of the host.
+fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
+    let other_pods = OTHER_POD_INTERFACES.into_iter().filter(|_| host.k3s);
+    let fixed = ["lo"].into_iter().chain(POD_INTERFACES).chain(other_pods).chain(CONTAINER_INTERFACES);
+    let bridges = host.holdings.iter().filter_map(|holding| match holding {
+        Holding::Address(_, _, name) if is_docker_bridge(name) => Some(Interface::Named(name.clone())),
+        Holding::Address(..) | Holding::Route(..) => None,
+    });
+    let mut inner = vec![Interface::Named(host.interface.clone())];
+    inner.extend(fixed.map(Interface::pattern).chain(bridges).chain(policy.trust.iter().cloned()));
+    inner
+}
+
+/// Whether Docker has named this bridge: `br-` and 12 digits of a network's id. The prefix alone would include a bridge
+/// such as `br-lan`.
+fn is_docker_bridge(name: &str) -> bool {
+    name.strip_prefix("br-").is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+fn accept_from(interfaces: &[Interface]) -> Vec<Rule> {
+    interfaces.iter().map(|interface| rule([Match::From(interface.clone())], Verdict::Accept)).collect()
+}
+
+fn accept_ports(all: &[Ports], port: fn(std::ops::RangeInclusive<u16>) -> Match) -> Vec<Rule> {
+    let pairs = all.iter().flat_map(|ports| ports.protocols().into_iter().map(|one| (one, ports.range.clone())));
+    pairs.map(|(protocol, range)| rule([Match::Protocol(protocol), port(range)], Verdict::Accept)).collect()
+}
+
+fn rule<const N: usize>(matches: [Match; N], verdict: Verdict) -> Rule {
+    Rule { matches: matches.into(), verdict }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::ports::Protocol;
+    use super::rule::{ChainName, Interface, Match, Verdict};
+    use super::{Host, Policy, chains, hidden_addresses, inner_interfaces, routed_lans};
+    use crate::mesh::Subnet;
+    use crate::mesh::overlap::Holding;
+
+    /// A node without k3s that has these addresses, each as `INTERFACE ADDRESS/LENGTH`.
+    fn host(addresses: &[&str]) -> Host {
+        let holding = |text: &&str| {
+            let parts: Vec<&str> = text.split([' ', '/']).collect();
+            Holding::Address(parts[1].parse().unwrap(), parts[2].parse().unwrap(), parts[0].to_owned())
+        };
+        Host {
+            interface: "mesh0".to_owned(),
+            address: Ipv4Addr::new(10, 42, 0, 7),
+            mesh: Subnet::DEFAULT,
+            ranges: vec!["10.44.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap()],
+            k3s: false,
+            wireguard_port: 51000,
+            gossip_port: 7000,
+            holdings: addresses.iter().map(holding).collect(),
+        }
+    }
+
+    #[test]
+    fn an_interface_is_outer_unless_it_is_known() {
+        let host = host(&["br-0123456789ab 172.18.0.1/16", "br-lan 192.168.1.2/24", "br-office-second 10.0.0.1/8"]);
+        let policy = Policy { trust: vec![Interface::pattern("virbr*")], allow: None };
+        let is_inner = |host: &Host, name| inner_interfaces(&policy, host).iter().any(|one| one.matches(name));
+        for name in ["lo", "mesh0", "cni0", "flannel.1", "docker0", "br-0123456789ab", "virbr1"] {
+            assert!(is_inner(&host, name), "{name}");
+        }
+        for name in ["eth0", "wg0", "mesh01", "lowpan0", "br-lan", "br-office-second", "tunl0"] {
+            assert!(!is_inner(&host, name), "{name}");
+        }
+        assert!(is_inner(&Host { k3s: true, ..host }, "tunl0"));
+    }
+
+    #[test]
+    fn only_a_host_without_k3s_routes_a_lan_within_the_ranges() {
+        let host = host(&["eth0 10.43.7.2/24", "eth1 10.44.9.2/8", "eth2 192.168.1.2/24", "cni0 10.44.0.1/24"]);
+        let lans = |host: &Host| -> Vec<String> {
+            let lans = routed_lans(host, &inner_interfaces(&Policy::default(), host));
+            lans.iter().map(|lan| format!("{}/{}", lan.address, lan.length)).collect()
+        };
+        assert_eq!(lans(&host), ["10.43.7.0/24", "10.44.0.0/16"]);
+        assert_eq!(lans(&Host { k3s: true, ..host }), Vec::<String>::new());
+    }
+
+    #[test]
+    fn an_address_of_the_lan_is_never_hidden_for_the_pods() {
+        let host = host(&["eth0 10.44.0.1/16", "cni0 10.44.0.1/24", "flannel.1 10.44.0.0/32", "docker0 172.17.0.1/16"]);
+        assert_eq!(hidden_addresses(&host), [host.address, Ipv4Addr::new(10, 44, 0, 0)]);
+    }
+
+    #[test]
+    fn the_default_needs_no_conntrack() {
+        let tracks = |policy: &Policy| {
+            let mut all =
+                chains(policy, &host(&[])).into_iter().flat_map(|chain| chain.rules).flat_map(|one| one.matches);
+            all.any(|one| matches!(one, Match::Established | Match::Dnat | Match::OriginalPort(_)))
+        };
+        assert!(!tracks(&Policy::default()));
+        assert!(tracks(&Policy { allow: Some(Vec::new()), trust: Vec::new() }));
+    }
+
+    #[test]
+    fn no_list_opens_vxlan_or_closes_the_ports_of_the_cluster() {
+        let verdict = |allow: &str, port: u16| {
+            let policy = Policy { allow: Some(vec![allow.parse().unwrap()]), trust: Vec::new() };
+            let input = chains(&policy, &host(&[])).into_iter().find(|chain| chain.name == ChainName::Input).unwrap();
+            let holds = |one: &Match| {
+                *one == Match::Protocol(Protocol::Udp) || matches!(one, Match::Port(range) if range.contains(&port))
+            };
+            input.rules.into_iter().find(|rule| rule.matches.iter().all(holds)).map(|rule| rule.verdict)
+        };
+        assert_eq!(verdict("1-65535", 8472), Some(Verdict::Drop));
+        assert_eq!(verdict("53/tcp", 53), Some(Verdict::Drop));
+        for port in [22, 51000, 7000, 68, 546] {
+            assert_eq!(verdict("22", port), Some(Verdict::Accept), "{port}");
+        }
+    }
+}

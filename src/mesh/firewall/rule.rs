@@ -1,0 +1,130 @@
+//! The parts of an nftables rule set, as far as the firewall uses them.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+
+use super::ports::Protocol;
+use crate::mesh::Subnet;
+
+/// The name of one interface, or the prefix of several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Interface {
+    /// The interface with this name.
+    Named(String),
+    /// Every interface whose name begins with this text.
+    Prefixed(String),
+}
+
+impl Interface {
+    /// The interface `text`. As in nftables, a final `*` makes it a prefix.
+    pub fn pattern(text: &str) -> Interface {
+        match text.strip_suffix('*') {
+            Some(prefix) => Interface::Prefixed(prefix.to_owned()),
+            None => Interface::Named(text.to_owned()),
+        }
+    }
+
+    /// Whether the interface `name` is meant.
+    pub fn matches(&self, name: &str) -> bool {
+        match self {
+            Interface::Named(own) => name == own,
+            Interface::Prefixed(prefix) => name.starts_with(prefix),
+        }
+    }
+}
+
+/// An IPv4 or IPv6 network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    /// An address in it. The host bits are ignored.
+    pub address: IpAddr,
+    /// The length of its prefix in bits.
+    pub length: u8,
+}
+
+impl From<Subnet> for Network {
+    fn from(subnet: Subnet) -> Network {
+        Network { address: subnet.network().into(), length: subnet.length() }
+    }
+}
+
+impl From<Ipv4Addr> for Network {
+    fn from(address: Ipv4Addr) -> Network {
+        Network { address: address.into(), length: 32 }
+    }
+}
+
+/// A condition on a packet. The kernel evaluates those on routes for each packet, so they follow a new lease at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Match {
+    /// It arrived on this interface.
+    From(Interface),
+    /// Its source address is in this network.
+    Source(Network),
+    /// Its destination address is in this network.
+    Destination(Network),
+    /// The route to its source address does not use the interface on which it arrived.
+    NoReversePath,
+    /// Its destination is an IPv4 address of the interface on which it arrived.
+    ToInterfaceAddress,
+    /// Its destination is the IPv4 broadcast address of the interface on which it arrived.
+    ToInterfaceBroadcast,
+    /// The route to its IPv4 destination uses this interface.
+    RoutedTo(Interface),
+    /// It has this transport protocol.
+    Protocol(Protocol),
+    /// Its destination port is in this range. [`Match::Protocol`] must precede it.
+    Port(RangeInclusive<u16>),
+    /// Its destination port before DNAT is in this range. [`Match::Protocol`] must precede it.
+    OriginalPort(RangeInclusive<u16>),
+    /// Conntrack has seen a reply in its connection, or it is related to such a connection.
+    Established,
+    /// Its connection has been redirected by DNAT.
+    Dnat,
+    /// It is an ARP request for this address.
+    ArpRequest(Ipv4Addr),
+}
+
+/// What happens to a packet that matches a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It leaves this chain. The tables of other programs still see it.
+    Accept,
+    /// It is dropped, whatever other tables say.
+    Drop,
+    /// It continues in this chain, and does not return.
+    Goto(ChainName),
+}
+
+/// A rule: the verdict applies if all conditions hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// The conditions, in the order of their evaluation.
+    pub matches: Vec<Match>,
+    /// The verdict.
+    pub verdict: Verdict,
+}
+
+/// The chains of the firewall.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChainName {
+    /// Sees every packet that arrives, before conntrack and DNAT.
+    Prerouting,
+    /// Sees the packets for this host, after DNAT.
+    Input,
+    /// Sees the packets that this host forwards, after DNAT.
+    Forward,
+    /// Has no hook. It decides on connections that DNAT has redirected.
+    Published,
+    /// Sees every ARP packet that arrives.
+    Arp,
+}
+
+/// A chain. A packet that matches none of its rules is accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Chain {
+    /// Its name, which decides its hook.
+    pub name: ChainName,
+    /// Its rules, in order.
+    pub rules: Vec<Rule>,
+}
