@@ -133,6 +133,16 @@ NODE_K3S_IGNORE=NAME,... overrides requirements.",
         ..PLAIN
     },
     Command {
+        names: &["invite"],
+        brief: "print the configuration of a new node",
+        text: "\
+Prints a node.yaml with which a new node joins this cluster now, as an agent if the cluster runs k3s. Its one secret is \
+cluster.auth_key: the configured key, or a join key once the cluster's key or the token of k3s has changed. It is valid for \
+any number of nodes, until the next such change. Keep it readable by root alone.",
+        options: &[Flag::new(&["--env"], "print variables instead, for `docker run --env-file` or a shell")],
+        ..PLAIN
+    },
+    Command {
         names: &["join"],
         operands: Operands::Texts {
             label: "ADDRESS...",

@@ -14,6 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::auth_key::AuthKey;
 use super::yaml::{list, or_default};
 use crate::cluster::k3s::configuration::Extra;
 use crate::cluster::k3s::election::MOST;
@@ -86,6 +87,10 @@ pub struct K3s {
     /// Names of findings of `node-agent k3s` that do not prevent k3s from starting.
     #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
+    /// The file with the token of k3s, which then does not follow from `cluster.auth_key`. Only the commands that need
+    /// the token check it: a mistake there must not keep the node out of the mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
     /// Additional keys for the config.yaml of a k3s server.
     #[serde(deserialize_with = "or_default", skip_serializing_if = "Extra::is_empty")]
     pub server: Extra,
@@ -238,7 +243,7 @@ pub struct Cluster {
     /// Datacenter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datacenter: Option<String>,
-    /// The cluster key: base64 of at least 32 bytes.
+    /// The cluster key, which is base64 of at least 32 bytes, or a join key: see [`AuthKey`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_key: Option<String>,
     /// Accepted; not used.
@@ -284,6 +289,16 @@ impl Config {
         Ok(Zeroizing::new(format!("{HEADER}{}", body.as_str())))
     }
 
+    /// Parses `cluster.auth_key`; `None` if it is not set. The error names the key, and never has its value.
+    pub fn auth_key(&self) -> Result<Option<AuthKey>, String> {
+        self.cluster
+            .auth_key
+            .as_deref()
+            .map(AuthKey::parse)
+            .transpose()
+            .map_err(|cause| format!("cluster.auth_key: {cause}"))
+    }
+
     /// Checks the values whose type does not rule out mistakes. Returns each mistake as `KEY: CAUSE`.
     pub fn mistakes(&self) -> Vec<String> {
         let mut mistakes = Vec::new();
@@ -311,7 +326,7 @@ impl Config {
         check("discovery.expect", both.then(|| BOTH.to_owned()));
         let encrypt_key = self.discovery.encrypt_key.as_deref().filter(|text| !text.is_empty());
         check("discovery.encrypt_key", encrypt_key.and_then(|text| gossip_key(text).err()));
-        check("cluster.auth_key", self.cluster.auth_key.as_deref().and_then(|text| cluster_key(text).err()));
+        check("cluster.auth_key", self.cluster.auth_key.as_deref().and_then(|text| AuthKey::parse(text).err()));
         check("identity.path", (!self.identity.path.is_absolute()).then(|| "not an absolute path".to_owned()));
         mistakes
     }
@@ -345,10 +360,15 @@ fn wireguard_port<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
 
 /// Decodes base64. Ignores white space: `base64` wraps its output after 76 characters.
 pub fn bytes(text: &str) -> Result<Zeroizing<Vec<u8>>, DecodeError> {
+    BASE64.decode(without_white_space(text).as_str()).map(Zeroizing::new)
+}
+
+/// Copies a secret without its white space.
+pub(super) fn without_white_space(text: &str) -> Zeroizing<String> {
     // Allocated at full size: a buffer that grows would leave an unwiped copy of the secret in memory.
     let mut letters = Zeroizing::new(String::with_capacity(text.len()));
     letters.extend(text.chars().filter(|letter| !letter.is_ascii_whitespace()));
-    BASE64.decode(letters.as_str()).map(Zeroizing::new)
+    letters
 }
 
 /// Decodes a cluster key: at least 32 bytes.
@@ -520,7 +540,7 @@ mod tests {
             "identity:\ndiscovery:\nnetworking: ~\nroles:\nlogging: null\ncluster:\nk3s:\n",
             "identity:\n  path:\ndiscovery:\n  bind_addr:\n  bind_port:\n  advertise:\n  bootstrap_peers:\n  node_name:\n",
             "networking:\n  interface:\n  listen_port:\n  subnet:\n  mtu:\n  endpoints:\nroles:\n  enabled:\n  k3s:\n",
-            "k3s:\n  ignore:\n  server:\n  agent:\ncluster:\n  auth_key:\n",
+            "k3s:\n  token_file:\n  ignore:\n  server:\n  agent:\ncluster:\n  auth_key:\n",
         ] {
             let config = Config::parse(text).unwrap_or_else(|cause| panic!("{text:?}: {cause}"));
             assert!(config == Config::default(), "{text}");

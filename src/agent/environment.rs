@@ -1,5 +1,6 @@
 //! The environment variables that configure a node, as ClusterOS names them, and the keys of node.yaml that they set.
 
+use super::auth_key::AuthKey;
 use super::config::{self, Config};
 use super::yaml;
 use crate::mesh::Subnet;
@@ -93,7 +94,7 @@ fn set(config: &mut Config, variable: &str, key: &str, value: String) -> Result<
         "SERF_BIND_PORT" => config.discovery.bind_port = port(&value)?,
         "WIREGUARD_PORT" => config.networking.listen_port = port(&value)?,
         "CLUSTER_AUTH_KEY" => {
-            config::cluster_key(&value)?;
+            AuthKey::parse(&value)?;
             config.cluster.auth_key = Some(value);
         }
         "NODE_ADVERTISE" => {

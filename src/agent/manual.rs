@@ -50,7 +50,8 @@ pub(super) fn page() -> String {
     FILES.iter().for_each(|(file, text)| roff.tagged(file, text));
     roff.heading("EXAMPLES");
     roff.example(
-        "node-agent peers\nnode-agent status --check\nnode-agent mesh --svg >mesh.svg\nnode-agent keys rotate",
+        "node-agent peers\nnode-agent status --check\nnode-agent mesh --svg >mesh.svg\nnode-agent keys rotate\n\
+         (umask 077; node-agent invite >node.yaml)",
     );
     roff.see_also([("clusteros-init", 8), ("gossipd", 8), ("initctl", 1), ("units", 5)].into_iter())
 }

@@ -1,6 +1,7 @@
 //! `node-agent`: manages the node's identity and configuration files, the WireGuard link, and its peers, which are the
 //! members of gossip. [`crate::mesh`] and [`crate::cluster`] make the decisions; this module performs them.
 
+pub mod auth_key;
 mod call;
 mod check;
 pub mod clock;
@@ -16,6 +17,8 @@ pub mod hosts;
 pub mod init;
 mod install;
 pub mod interface;
+mod invitation;
+mod invite;
 pub mod join;
 pub mod k3s;
 pub mod keyring;
@@ -144,6 +147,8 @@ fn run(line: Line) -> Result<(), Failure> {
         "mesh" => view::mesh_svg(paths),
         "keys" => of_keys(paths, typed),
         "expel" => expel::expel(paths, &typed.word(), json),
+        "invite" if typed.has("--env") => invite::invite(paths, invite::Form::Variables),
+        "invite" => invite::invite(paths, invite::Form::Yaml),
         "join" => join::join(paths, &typed.texts(), json),
         "status" if typed.has("--check") => view::check(paths),
         "status" => view::show(paths, View::Status, json),

@@ -62,18 +62,14 @@ pub(super) fn name(paths: &Paths) -> Option<String> {
     serde_json::from_str(&text).ok().map(|Named { node_name }| node_name)
 }
 
-/// The gossip key: `discovery.encrypt_key` if it is set, otherwise derived from the cluster key by [`fitting`]. The
-/// error names the missing or invalid key.
+/// The gossip key: `discovery.encrypt_key` if it is set, otherwise that of `cluster.auth_key`. The error names the
+/// missing or invalid key.
 pub fn gossip_key(config: &Config) -> Result<Zeroizing<Vec<u8>>, String> {
     if let Some(key) = config.discovery.encrypt_key.as_deref().filter(|key| !key.is_empty()) {
         return config::gossip_key(key).map_err(|cause| format!("discovery.encrypt_key: {cause}"));
     }
-    let key = config
-        .cluster
-        .auth_key
-        .as_deref()
-        .ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {}", config::MAKE_A_KEY))?;
-    Ok(fitting(config::cluster_key(key).map_err(|cause| format!("cluster.auth_key: {cause}"))?))
+    let key = config.auth_key()?.ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {}", config::MAKE_A_KEY))?;
+    Ok(key.gossip_key())
 }
 
 /// Converts a key to a gossip key: unchanged up to 32 bytes, otherwise its BLAKE2b-256 hash after a label.

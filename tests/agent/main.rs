@@ -1,6 +1,7 @@
 //! Runs `node-agent` as a user and as PID 1 do, and checks its files, messages and exit codes.
 
 mod host;
+mod invite;
 mod refusals;
 mod shells;
 

@@ -20,6 +20,7 @@ mod refusals;
 #[path = "../kit/seeded.rs"]
 mod seeded;
 mod start;
+mod token;
 #[path = "../cgroup/tree.rs"]
 #[expect(dead_code, reason = "shared with the tests of cgroups")]
 mod tree;

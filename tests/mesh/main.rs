@@ -16,6 +16,7 @@ mod figures;
 mod firewall;
 mod heal;
 mod insider;
+mod invite;
 mod kernel;
 mod keys;
 mod lan;

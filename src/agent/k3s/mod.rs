@@ -7,19 +7,23 @@ mod call;
 mod down;
 mod drain;
 mod election;
+mod exposure;
 mod facts;
 mod lines;
 mod pods;
 mod readiness;
 mod server;
 mod start;
+mod token;
 mod trial;
 mod vacate;
 
 pub(super) use address::{follow_address, has_etcd, must_keep_address};
 pub(super) use down::{clear, down};
 pub(super) use drain::{ENDING, drain, forget_node, uncordon};
+pub use exposure::exposure;
 pub(super) use readiness::{condition, place};
+pub(super) use token::{server_token, token};
 pub(super) use vacate::{is_server, readmit, vacate};
 
 use std::collections::BTreeSet;
@@ -32,6 +36,7 @@ use log::{error, info, warn};
 use super::config::{Config, Discovery};
 use super::node::{self, Node};
 use super::paths::Paths;
+use super::report::Document;
 use super::{CONFIGURATION, Failure, files, notify, say, say_json};
 use crate::cluster::k3s::cgroups::{of_the_unit, take_v1};
 use crate::cluster::k3s::configuration::{self, Extra};
@@ -87,6 +92,17 @@ pub(super) fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
 /// Whether this node has the data of a k3s server.
 fn has_data(paths: &Paths) -> bool {
     [ETCD, SQLITE].iter().any(|path| paths.resolve(Path::new(path)).exists())
+}
+
+/// Whether k3s is enabled on this node, or has run here and is not disabled.
+fn is_here(paths: &Paths, config: &Config) -> bool {
+    config.roles.k3s.unwrap_or_else(|| paths.k3s_address().exists())
+}
+
+/// Whether the cluster runs k3s: on this node, or on a server that `report` shows.
+pub(super) fn is_in_cluster(paths: &Paths, config: &Config, report: Option<&Document>) -> bool {
+    is_here(paths, config)
+        || report.is_some_and(|report| report.peers.iter().any(|peer| peer.verified && peer.k3s.is_some()))
 }
 
 /// Whether k3s is enabled on this node but not installed.
@@ -173,6 +189,8 @@ impl Plan {
                 )));
             }
         };
+        // A token file that cannot be used is reported before the host is changed, and by `--check`.
+        token::in_file(paths, &config)?;
         let bootstrap = config.discovery.bootstrap == Some(true);
         let (name, own) = match Node::load(paths) {
             Ok(node) => (node.name, Some((node.identity.node_id().to_string(), node.address))),

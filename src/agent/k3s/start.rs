@@ -7,8 +7,7 @@ use std::process::Command;
 
 use log::info;
 
-use super::{Plan, address as kept, has_data, is_temporary, readiness, server};
-use crate::agent::config::cluster_key;
+use super::{Plan, address as kept, has_data, is_temporary, readiness, server, token};
 use crate::agent::files::{self, Place};
 use crate::agent::init::unwritable;
 use crate::agent::node::Node;
@@ -18,10 +17,9 @@ use crate::cluster::k3s::configuration::{self, MARK, Wish};
 use crate::cluster::k3s::environment;
 use crate::cluster::k3s::facts::Facts;
 use crate::cluster::k3s::role::{Role, Start};
-use crate::cluster::k3s::token::token;
 
 const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml";
-/// Under /run, so that the token is never on a disk.
+/// Under /run, so that node-agent writes the token to no disk.
 const TOKEN: &str = "/run/cluster-os/k3s-token";
 
 /// Writes the configuration of k3s and executes k3s. Returns only after an error.
@@ -113,14 +111,19 @@ pub(super) fn clean(command: &mut Command) {
     }
 }
 
-/// Derives the k3s token from the cluster key and writes it.
+/// Writes the token for k3s. It is read only now, because the owner may have changed it during the wait for a server.
 fn write_token(paths: &Paths, plan: &Plan) -> Result<(), Failure> {
-    let wrong = |cause: String| Failure::configuration(format!("unable to make the token of k3s: {cause}"));
-    let key = plan.config.cluster.auth_key.as_deref();
-    let key = key.ok_or_else(|| wrong(format!("CLUSTER_AUTH_KEY is not set; {}", config::MAKE_A_KEY)))?;
-    let key = cluster_key(key).map_err(|cause| wrong(format!("cluster.auth_key: {cause}")))?;
+    let token = token(paths, &plan.config)?.ok_or_else(|| {
+        let cause = match plan.config.cluster.auth_key {
+            Some(_) => {
+                "the join key has none; take one from 'node-agent invite' on a server, or set k3s.token_file".to_owned()
+            }
+            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::MAKE_A_KEY),
+        };
+        Failure::configuration(format!("unable to make the token of k3s: {cause}"))
+    })?;
     let path = paths.resolve(Path::new(TOKEN));
-    files::replace(&path, &token(&key), true, Place::Run).map_err(|error| unwritable(&path, &error))
+    files::replace(&path, token.as_str(), true, Place::Run).map_err(|error| unwritable(&path, &error))
 }
 
 /// Writes config.yaml if it has changed. Fails if the existing file was not written by this program.

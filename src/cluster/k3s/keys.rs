@@ -155,8 +155,8 @@ const OURS: &[(&str, &str)] = &[
     ("protect-kernel-defaults", "kubelet would fail where it can set a value itself"),
     ("rootless", "k3s would leave the network that the mesh is in"),
     ("server", "it is found by gossip"),
-    ("token", "it follows from the cluster key"),
-    ("token-file", "it follows from the cluster key"),
+    ("token", "it follows from the cluster key, unless k3s.token_file names a file"),
+    ("token-file", "name the file in k3s.token_file"),
     ("vpn-auth", "the mesh is its network"),
     ("vpn-auth-file", "the mesh is its network"),
 ];

@@ -8,6 +8,8 @@ pub mod containerd;
 pub mod election;
 pub mod ending;
 pub mod environment;
+pub mod equal;
+pub mod exposure;
 pub mod facts;
 pub mod finding;
 pub mod host;

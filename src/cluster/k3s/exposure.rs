@@ -1,0 +1,201 @@
+//! What an expelled node still holds of the cluster's Kubernetes, where it can use that, and the remedies.
+//!
+//! An expulsion closes the mesh and changes the gossip key. It changes no credential of k3s, and k3s on a server listens
+//! on every interface.
+
+use std::fmt::{self, Display, Formatter};
+
+use serde::ser::SerializeStruct;
+use serde::{Serialize, Serializer};
+
+use super::TAG;
+use super::configuration::PORT;
+use super::role::Role;
+use crate::mesh::record::Tags;
+
+/// The line of node.yaml that closes the API on the outer interfaces.
+const CLOSING: &str = "'firewall: {allow: [...]}' without 6443";
+
+/// What an expelled node can still do to Kubernetes, as far as one node can tell.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Exposure {
+    /// The name of the expelled node.
+    pub node: String,
+    /// Whether it was a server, according to its gossip tag; `None` if gossip has forgotten the node.
+    pub was_server: Option<bool>,
+    /// What it holds. If its role is not known, the list has what a server holds.
+    pub holds: Vec<Credential>,
+    /// The state of the API's port on the outer interfaces of this node.
+    pub api_port: ApiPort,
+    /// The names of the other servers, whose ports this node cannot see.
+    pub other_servers: Vec<String>,
+}
+
+/// A secret of Kubernetes on the disk of a node. In JSON it is an object with `what` and `remedy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The token. Agents have the same one as servers, and a server hands out the CA keys for it.
+    Token,
+    /// The certificates of kubelet, kube-proxy and k3s's controller. Kubernetes has no revocation list.
+    ClientCertificates,
+    /// The keys of the certificate authorities, and the key that signs the tokens of service accounts.
+    CaKeys,
+    /// A copy of etcd, and its snapshots.
+    Datastore,
+    /// The kubeconfig of `system:admin`.
+    AdminKubeconfig,
+}
+
+/// The state of port 6443 on the outer interfaces of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ApiPort {
+    /// This node is a server, and its firewall lets the port through.
+    Open,
+    /// This node is a server, and its firewall closes the port.
+    Closed,
+    /// This node is not a server.
+    Unused,
+}
+
+impl Credential {
+    /// Its name in JSON.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Credential::Token => "token",
+            Credential::ClientCertificates => "client_certificates",
+            Credential::CaKeys => "ca_keys",
+            Credential::Datastore => "datastore",
+            Credential::AdminKubeconfig => "admin_kubeconfig",
+        }
+    }
+
+    /// What it is, and what it allows.
+    const fn description(self) -> &'static str {
+        match self {
+            Credential::Token => "the token of k3s, with which it can join as a server",
+            Credential::ClientCertificates => "its client certificates, valid for up to a year",
+            Credential::CaKeys => "the CA keys, with which it can sign any certificate",
+            Credential::Datastore => "a copy of the datastore, with every Secret",
+            Credential::AdminKubeconfig => "an admin kubeconfig",
+        }
+    }
+
+    /// What the owner does about it.
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Credential::Token => {
+                "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in k3s.md"
+            }
+            Credential::ClientCertificates | Credential::AdminKubeconfig => {
+                "Kubernetes revokes no certificate, so keep port 6443 closed or replace the CA"
+            }
+            Credential::CaKeys => {
+                "replace them with 'k3s certificate rotate-ca --force' after the token, or create a new cluster"
+            }
+            Credential::Datastore => "change every password and key that a Secret has",
+        }
+    }
+}
+
+impl Serialize for Credential {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut object = to.serialize_struct("Credential", 2)?;
+        object.serialize_field("what", self.word())?;
+        object.serialize_field("remedy", self.remedy())?;
+        object.end()
+    }
+}
+
+impl Exposure {
+    /// Assesses the expulsion of `node`, which had `tags` in gossip. `own` is the role of this node, `is_api_closed`
+    /// whether its firewall closes port 6443, and `servers` are the names of the other servers that it knows.
+    pub fn new(node: &str, tags: Option<&Tags>, own: Option<Role>, is_api_closed: bool, servers: &[&str]) -> Exposure {
+        // A server that still waits for an election has another tag, and has no data yet.
+        let was_server = tags.map(|tags| tags.get(TAG).is_some_and(|tag| tag == Role::Server.word()));
+        let mut holds = vec![Credential::Token, Credential::ClientCertificates];
+        if was_server != Some(false) {
+            holds.extend([Credential::CaKeys, Credential::Datastore, Credential::AdminKubeconfig]);
+        }
+        let api_port = match own {
+            Some(Role::Server) if is_api_closed => ApiPort::Closed,
+            Some(Role::Server) => ApiPort::Open,
+            Some(Role::Agent) | None => ApiPort::Unused,
+        };
+        let other_servers = servers.iter().filter(|name| **name != node).map(|name| (*name).to_owned()).collect();
+        Exposure { node: node.to_owned(), was_server, holds, api_port, other_servers }
+    }
+}
+
+/// Writes whole lines, each with its line feed.
+impl Display for Exposure {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let node = &self.node;
+        match self.was_server {
+            Some(true) => writeln!(f, "Kubernetes: {node} was a server, and still holds")?,
+            Some(false) => writeln!(f, "Kubernetes: {node} still holds")?,
+            None => {
+                writeln!(f, "Kubernetes: gossip does not show the role of {node}; if it was a server, it still holds")?
+            }
+        }
+        for credential in &self.holds {
+            writeln!(f, "  - {}: {}", credential.description(), credential.remedy())?;
+        }
+        match self.api_port {
+            ApiPort::Open => writeln!(
+                f,
+                "Port {PORT} of this server is open to {node} on the outer interfaces: write {CLOSING} into node.yaml, \
+                 and restart this node"
+            )?,
+            ApiPort::Closed => writeln!(f, "Port {PORT} of this server is closed on the outer interfaces")?,
+            ApiPort::Unused => writeln!(f, "This node is not a server: k3s does not listen on its port {PORT}")?,
+        }
+        let others = match (self.other_servers.as_slice(), self.api_port) {
+            ([], ApiPort::Unused) => "each server".to_owned(),
+            ([], ApiPort::Open | ApiPort::Closed) => "any other server".to_owned(),
+            (names, _) => format!("{} and any other server", names.join(", ")),
+        };
+        writeln!(f, "Check node.yaml on {others}: port {PORT} is open to {node} there unless it has {CLOSING}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{ApiPort, Credential, Exposure, Role, Tags};
+    use crate::golden::assert_golden;
+
+    fn tags(k3s: &str) -> Tags {
+        Tags::from([("k3s".to_owned(), k3s.to_owned())])
+    }
+
+    #[test]
+    fn only_a_node_that_is_known_to_be_no_server_lacks_the_ca_keys() {
+        let has_ca =
+            |tags: Option<&Tags>| Exposure::new("a", tags, None, false, &[]).holds.contains(&Credential::CaKeys);
+        assert_eq!([has_ca(Some(&tags("server"))), has_ca(None)], [true, true]);
+        assert_eq!([has_ca(Some(&Tags::new())), has_ca(Some(&tags("3")))], [false, false]);
+    }
+
+    #[test]
+    fn the_port_is_open_on_a_server_without_a_firewall() {
+        let port = |own, is_closed| Exposure::new("a", None, own, is_closed, &[]).api_port;
+        assert_eq!([port(Some(Role::Server), false), port(Some(Role::Server), true)], [ApiPort::Open, ApiPort::Closed]);
+        assert_eq!([port(Some(Role::Agent), false), port(None, true)], [ApiPort::Unused; 2]);
+    }
+
+    #[test]
+    fn text_and_json_have_each_remedy() {
+        let server = Exposure::new("node3", Some(&tags("server")), Some(Role::Server), false, &["node2", "node3"]);
+        let agent = Exposure::new("node4", Some(&Tags::new()), Some(Role::Server), true, &[]);
+        let forgotten = Exposure::new("node5", None, Some(Role::Agent), false, &[]);
+        assert_golden("node-agent-expel-k3s.txt", &format!("{server}\n{agent}\n{forgotten}"));
+        let holds = [("token", Credential::Token), ("client_certificates", Credential::ClientCertificates)]
+            .map(|(what, credential)| json!({"what": what, "remedy": credential.remedy()}));
+        assert_eq!(
+            serde_json::to_value(agent).unwrap(),
+            json!({"node": "node4", "was_server": false, "holds": holds, "api_port": "closed", "other_servers": []})
+        );
+    }
+}
