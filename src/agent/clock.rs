@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::files::{self, Place};
 use super::node;
 use super::paths::Paths;
+use crate::cluster::reconciler::CLOCK_STEP_SECS;
 use crate::mesh::peers::Observed;
 use crate::sys::clock::{EARLIEST, local};
 use crate::sys::process;
@@ -23,26 +24,6 @@ const PACE: Duration = Duration::from_secs(300);
 
 /// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
 const YEARS: u64 = 10 * 31_556_952;
-
-/// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
-/// every five seconds.
-const STEP: u64 = 5;
-
-/// Detects that the clock was set back, by comparing it with the time since boot.
-#[derive(Default)]
-pub struct BackwardStepDetector {
-    /// The boot time according to the clock, in seconds since 1970.
-    began: Option<u64>,
-}
-
-impl BackwardStepDetector {
-    /// Whether the clock was set back since the last call. `now` is the clock's time, `since_boot` the seconds since
-    /// boot.
-    pub fn went_back(&mut self, now: u64, since_boot: u64) -> bool {
-        let began = now.saturating_sub(since_boot);
-        self.began.replace(began).is_some_and(|before| began + STEP <= before)
-    }
-}
 
 /// Corrects handshake times after the clock was set forward. The kernel stores the time that the clock showed at the
 /// handshake, so live sessions would look expired.
@@ -61,7 +42,7 @@ impl HandshakeTimeCorrection {
     pub fn correct(&mut self, observed: &mut Observed, now: u64, since_boot: u64) {
         let began = now.saturating_sub(since_boot);
         let last = self.began.replace(began).unwrap_or(began);
-        if last.abs_diff(began) >= STEP {
+        if last.abs_diff(began) >= CLOCK_STEP_SECS {
             self.by = began.saturating_sub(last);
             self.before = now.saturating_sub(self.by);
         }
@@ -196,10 +177,7 @@ fn date(time: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        BackwardStepDetector, EARLIEST, HandshakeTimeCorrection, STEP, YEARS, check_plausible, correction_target, read,
-        text,
-    };
+    use super::{EARLIEST, HandshakeTimeCorrection, YEARS, check_plausible, correction_target, read, text};
     use crate::mesh::peers::{Observed, ObservedPeer, WgKey};
     use crate::mesh::{Psk, endpoints};
 
@@ -222,19 +200,6 @@ mod tests {
         }
         // A host without a hardware clock starts in 1970.
         assert_eq!(correction_target(0, Some(NOW), Some(NOW - DAY)), Some((NOW, up)));
-    }
-
-    #[test]
-    fn a_step_back_is_told_once_and_a_slow_clock_never() {
-        let mut steps = BackwardStepDetector::default();
-        let looks = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
-        for (since_boot, back, told) in looks {
-            assert_eq!(steps.went_back(NOW + since_boot - back, since_boot), told, "{since_boot}");
-        }
-        // A step forward, and a step back that is shorter than the handshake interval, are not reported.
-        assert!(!steps.went_back(NOW + 9 * DAY, 4 * DAY));
-        assert!(!steps.went_back(NOW + 9 * DAY - STEP + 1, 4 * DAY));
-        assert!(steps.went_back(0, 5 * DAY));
     }
 
     #[test]

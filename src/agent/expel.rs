@@ -3,6 +3,7 @@
 //! which the old cluster key cannot decrypt.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
@@ -118,7 +119,7 @@ impl ExpulsionPlan {
 /// Sends the steps of an expulsion to other nodes.
 struct Expeller {
     gossip: Gossip,
-    identity: Identity,
+    identity: Arc<Identity>,
     key: Zeroizing<String>,
     thrown: Option<Expulsion>,
 }

@@ -16,7 +16,7 @@ use super::paths::Paths;
 use super::rpc::codec::Question;
 use super::rpc::{Client, Error};
 use super::{keyring, node};
-use crate::cluster::{Member, Roster, Status};
+use crate::cluster::Member;
 use crate::mesh::{Expelled, Expulsion, Record, expelled, sealed};
 
 /// Name of the query that sends a step of an expulsion to one node. Its payload is encrypted for that node.
@@ -135,16 +135,6 @@ fn refuse(paths: &Paths, thrown: Vec<Expulsion>) -> io::Result<()> {
         return Ok(());
     }
     files::replace(&path, &text, false, Place::State)
-}
-
-/// Finds a member that refuses identities unknown to this node. It must be alive and verified.
-pub(super) fn node_with_more(own: &Expelled, members: &[Member], roster: &Roster) -> Option<String> {
-    let knows = |member: &&Member| {
-        member.status == Status::Alive
-            && member.tags.get(expelled::TAG).is_some_and(|mark| own.asks(mark))
-            && roster.is_verified(&member.name)
-    };
-    members.iter().find(knows).map(|member| member.name.clone())
 }
 
 /// Answers the expulsion queries of other nodes, and fetches the list of the node that `better` names. Reconnects

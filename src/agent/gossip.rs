@@ -1,5 +1,5 @@
 //! Follows gossip: reads the whole membership after each change, and reconnects after each restart of gossip. Also
-//! announces this node's tags and address, and joins other nodes.
+//! announces this node's tags and address, and performs the joins that the reconciler asks for.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use log::{info, warn};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc::{self, Sender, UnboundedSender};
+use tokio::sync::mpsc::Sender;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
 use super::rpc::{Client, Error};
-use super::{init, node, supervisor};
-use crate::cluster::{Member, Search, Status, k3s};
+use super::supervisor;
+use crate::cluster::reconciler::{Event, socket};
+use crate::cluster::{Member, k3s};
 use crate::mesh::expelled;
 use crate::mesh::record::{FIRST, TAGS, Tags};
 
@@ -27,8 +28,6 @@ pub(super) const LONGEST: Duration = Duration::from_secs(2);
 const BURST: Duration = Duration::from_millis(100);
 /// The membership is read this often without any event.
 const REFRESH: Duration = Duration::from_secs(60);
-/// A node that is alone tries to join others this often.
-const ALONE: Duration = Duration::from_secs(10);
 /// Time limit for a test connection to a lost node, before gossip is asked to join it.
 const KNOCK: Duration = Duration::from_secs(5);
 
@@ -45,33 +44,14 @@ pub struct Own {
     pub tags: watch::Receiver<Tags>,
     /// The address at which gossip should show this node; `None` to keep the current one.
     pub place: watch::Receiver<Option<IpAddr>>,
-    /// The addresses to join. A node that is alone joins all of them; otherwise those without a living member are tried
-    /// one after another.
-    pub targets: watch::Receiver<Vec<String>>,
     /// The port for targets that have none.
     pub port: u16,
 }
 
-impl Own {
-    /// The targets at which no living member is. Host names are left out: only gossip resolves them.
-    fn lost(&self, members: &[Member]) -> Vec<String> {
-        let alive = members.iter().filter(|member| member.status == Status::Alive);
-        let alive: BTreeSet<SocketAddr> =
-            alive.map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
-        let lost = |target: &&String| init::socket(target, self.port).is_some_and(|at| !alive.contains(&at));
-        self.targets.borrow().iter().filter(lost).cloned().collect()
-    }
-}
-
-/// Replaces the tags that [`follow`] announces; receivers are woken only if they differ.
-pub fn tell(said: &watch::Sender<Tags>, tags: Tags) {
-    said.send_if_modified(|said| std::mem::replace(said, tags) != *said);
-}
-
-/// Sends the whole membership to `out` at the start, after each change and every minute, and `None` when gossip stops
-/// answering. Returns when `out` is closed.
-pub async fn follow(own: Own, out: Sender<Option<Vec<Member>>>) {
-    let (mut delay, mut said, mut stuck, mut search) = (SHORTEST, false, None, Search::default());
+/// Sends the whole membership to `out` at the start, after each change and every minute. Also reports when gossip
+/// begins and stops answering. Returns when `out` is closed.
+pub async fn follow(own: Own, out: Sender<Event>) {
+    let (mut delay, mut said, mut stuck) = (SHORTEST, false, None);
     while !out.is_closed() {
         let error = match Client::connect(&own.rpc, &own.password).await {
             Ok(client) => {
@@ -79,14 +59,14 @@ pub async fn follow(own: Own, out: Sender<Option<Vec<Member>>>) {
                     info!("gossip at {} answers", own.rpc);
                 }
                 delay = SHORTEST;
-                let Err(error) = listen(client, &own, &out, &mut stuck, &mut search).await else { return };
+                let Err(error) = listen(client, &own, &out, &mut stuck).await else { return };
                 error
             }
             Err(error) => error,
         };
         if !std::mem::replace(&mut said, true) {
             info!("waiting for gossip at {}: {error}; the peers stay as they are", own.rpc);
-            drop(out.send(None).await);
+            drop(out.send(Event::GossipLost).await);
         }
         sleep(delay).await;
         delay = (delay * 2).min(LONGEST);
@@ -94,19 +74,12 @@ pub async fn follow(own: Own, out: Sender<Option<Vec<Member>>>) {
 }
 
 /// Follows gossip over one connection until that breaks. Returns `Ok` when `out` is closed.
-async fn listen(
-    mut client: Client,
-    own: &Own,
-    out: &Sender<Option<Vec<Member>>>,
-    stuck: &mut Option<IpAddr>,
-    search: &mut Search,
-) -> Result<(), Error> {
+async fn listen(mut client: Client, own: &Own, out: &Sender<Event>, stuck: &mut Option<IpAddr>) -> Result<(), Error> {
     client.subscribe().await?;
-    let mut asked: Option<Instant> = None;
-    let mut alone = false;
-    let (refuse, mut refused) = mpsc::unbounded_channel::<String>();
-    let mut keys = None;
-    let (mut tags, mut targets) = (own.tags.clone(), own.targets.clone());
+    if out.send(Event::GossipConnected).await.is_err() {
+        return Ok(());
+    }
+    let mut tags = own.tags.clone();
     loop {
         let begun = Instant::now();
         let members = client.members().await?;
@@ -117,43 +90,11 @@ async fn listen(
             return Ok(());
         }
         tags.mark_unchanged();
-        targets.mark_unchanged();
         introduce(&mut client, own, &members).await?;
         place(&mut client, own, &members, stuck).await?;
-        let was_alone = std::mem::replace(&mut alone, is_alone(own, &members));
-        let nodes = members.iter().filter(|member| member.status == Status::Alive).count();
-        let lost = own.lost(&members);
-        if out.send(Some(members)).await.is_err() {
+        if out.send(Event::Members(members)).await.is_err() {
             return Ok(());
         }
-        while let Ok(target) = refused.try_recv() {
-            search.refuse(&target, node::since_boot());
-        }
-        let held = own.tags.borrow().get("keys").cloned();
-        if keys != held {
-            search.clear_refusals();
-            keys = held;
-        }
-        let asking = own.targets.borrow().clone();
-        let ask = alone && !asking.is_empty();
-        if ask && !was_alone {
-            info!("no other node answers: asking {}", asking.join(", "));
-        }
-        let mut due = None;
-        if !alone {
-            if let Some(target) = search.next(&own.name, &lost, nodes, node::since_boot()) {
-                tokio::spawn(seek(own.clone(), target, refuse.clone()));
-            }
-            due = search.due();
-        }
-        let now = Instant::now();
-        if ask && asked.is_none_or(|last| now >= last + ALONE) {
-            asked = Some(now);
-            // A join may take long, and this connection must stay free for events.
-            tokio::spawn(join(own.clone(), search.alone(&asking, node::since_boot()), refuse.clone()));
-        }
-        let left = due.map(|due| Duration::from_secs(due.saturating_sub(node::since_boot())));
-        let next = if ask { asked.unwrap_or(now) + ALONE } else { now + left.unwrap_or(REFRESH).min(REFRESH) };
         tokio::select! {
             stirred = client.stirred() => {
                 stirred?;
@@ -162,8 +103,7 @@ async fn listen(
             }
             // If the sender is gone, this branch is disabled: the tags cannot change any more.
             Ok(()) = tags.changed() => {}
-            Ok(()) = targets.changed() => {}
-            () = sleep_until(next) => {}
+            () = sleep(REFRESH) => {}
             () = out.closed() => return Ok(()),
         }
     }
@@ -223,35 +163,27 @@ async fn look(client: &mut Client) -> Result<(), Error> {
     }
 }
 
-/// Whether gossip shows no other living member.
-fn is_alone(own: &Own, members: &[Member]) -> bool {
-    !members.iter().any(|member| member.name != own.name && member.status == Status::Alive)
-}
-
 /// Joins through a lost node, if it accepts connections again. Without this test gossip would log an error each time.
-async fn seek(own: Own, target: String, refuse: UnboundedSender<String>) {
-    let Some(at) = init::socket(&target, own.port) else { return };
+pub async fn seek(own: Own, target: String, out: Sender<Event>) {
+    let Some(at) = socket(&target, own.port) else { return };
     if let Ok(Ok(_)) = timeout(KNOCK, TcpStream::connect(at)).await {
-        join(own, vec![target], refuse).await;
+        join(own, vec![target], out).await;
     }
 }
 
-/// Joins through `targets`, and sends those that accepted the connection but refused the join to `refuse`.
-async fn join(own: Own, targets: Vec<String>, refuse: UnboundedSender<String>) {
-    if targets.is_empty() {
-        return;
-    }
+/// Joins through `targets`, and reports those that accepted the connection but refused the join. Uses a connection of
+/// its own, because a join may take long.
+pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
     let Ok(mut client) = Client::connect(&own.rpc, &own.password).await else { return };
     match client.join(&targets).await {
         Ok(_) => drop(look(&mut client).await),
         // A failed join is not logged: the log already says that this node is alone, and the join is tried again.
         Err(Error::Said(errors)) => {
             let hosts = refusing(&errors);
-            let is_refused = |target: &String| {
-                init::socket(target, own.port).is_some_and(|at| hosts.contains(&at.ip().to_canonical()))
-            };
+            let is_refused =
+                |target: &String| socket(target, own.port).is_some_and(|at| hosts.contains(&at.ip().to_canonical()));
             for target in targets.into_iter().filter(is_refused) {
-                drop(refuse.send(target));
+                drop(out.send(Event::JoinRefused(target)).await);
             }
         }
         Err(_) => {}

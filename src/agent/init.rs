@@ -1,7 +1,6 @@
 //! `node-agent init`: creates the files that a node needs before gossip and WireGuard start, from the environment and
 //! the existing files. Running it again with the same environment changes nothing. Also `node-agent info`.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -19,6 +18,8 @@ use super::{Failure, k3s, keyring, random, say, say_json, seeds, serf, storage, 
 use crate::agent::config::Config;
 use crate::agent::environment::{Change, misspelt};
 use crate::cluster::Member;
+pub(super) use crate::cluster::reconciler::socket;
+use crate::cluster::reconciler::{Discovery, OwnRecord};
 use crate::mesh::{Identity, Subnet, ula};
 
 /// How long the first address may take. DHCP needs some seconds, and so does a link that has just been switched on.
@@ -61,7 +62,8 @@ pub(super) fn begin(paths: &Paths) -> Result<Node, Failure> {
 /// Writes serf.json. Fails if this node has no address to announce.
 pub(super) fn gossip(paths: &Paths, node: &Node) -> Result<(), Failure> {
     let advertise = advertised(node)?;
-    let mut join = join(&node.config, seeds::read(paths), &own_addresses(Some(advertise)));
+    let own: Vec<IpAddr> = underlay::own().into_iter().chain([advertise]).collect();
+    let mut join = discovery(node).targets(&seeds::read(paths), &own);
     if node.config.discovery.lan == Some(true) {
         join.push(Ipv4Addr::BROADCAST.to_string());
     }
@@ -75,23 +77,28 @@ pub(super) fn gossip(paths: &Paths, node: &Node) -> Result<(), Failure> {
     files::replace(&path, &text, true, Place::Run).map_err(|error| unwritable(&path, &error))
 }
 
-/// Moves the node to another mesh address that is not in `taken`, and updates the files that contain the address.
-pub(super) fn relocate(paths: &Paths, node: Node, taken: &BTreeSet<Ipv4Addr>) -> Result<Node, Failure> {
-    let moved = node.moved(paths, taken).map_err(|error| {
-        Failure::internal(format!(
-            "unable to move to another mesh address and keep it in {}: {error}; trying again",
-            paths.address_json().display()
-        ))
-    })?;
+/// Stores the record with which the node has `moved` to another mesh address, and updates the files that contain the
+/// address. Fails if the record cannot be stored: after a restart the node would return to the address that it lost.
+pub(super) fn relocate(paths: &Paths, node: &mut Node, moved: OwnRecord) -> Result<(), Failure> {
+    node.set_own(moved);
+    node.keep(paths).map_err(|error| unmovable(paths, &error.to_string()))?;
     warn!(
         "another node has this node's mesh address, and had it first or has the smaller id: it is {} from now on",
-        moved.address
+        node.address
     );
     // If gossip restarts, it must not announce the old address.
-    if let Err(failure) = gossip(paths, &moved) {
+    if let Err(failure) = gossip(paths, node) {
         warn!("{}", failure.text);
     }
-    Ok(moved)
+    Ok(())
+}
+
+/// The error of a node that has lost its mesh address and cannot take another one.
+pub(super) fn unmovable(paths: &Paths, cause: &str) -> Failure {
+    Failure::internal(format!(
+        "unable to move to another mesh address and keep it in {}: {cause}; trying again",
+        paths.address_json().display()
+    ))
 }
 
 /// Writes address.json. A failure is only logged.
@@ -162,32 +169,17 @@ pub fn info(paths: &Paths, json: bool) -> Result<(), Failure> {
     ))
 }
 
-/// The addresses at which this node searches for others while it is alone.
-pub(super) fn targets(paths: &Paths, node: &Node) -> Vec<String> {
-    let advertise = node.config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
-    join(&node.config, seeds::read(paths), &own_addresses(advertise))
-}
-
-/// The addresses to join: the configured and the stored ones, without duplicates and without this node's own. Joining
-/// itself would succeed, and gossip would then stop searching.
-fn join(config: &Config, seeds: Vec<String>, own: &[IpAddr]) -> Vec<String> {
-    let port = config.discovery.bind_port;
-    let is_own = |target: &String| socket(target, port).is_some_and(|at| at.port() == port && own.contains(&at.ip()));
-    let mut all: Vec<String> = Vec::new();
-    for target in config.discovery.bootstrap_peers.iter().cloned().chain(seeds) {
-        let same = |other: &String| {
-            *other == target || socket(other, port).is_some_and(|at| Some(at) == socket(&target, port))
-        };
-        if !is_own(&target) && !all.iter().any(same) {
-            all.push(target);
-        }
+/// The settings by which this node finds other nodes, and is found by them.
+pub(super) fn discovery(node: &Node) -> Discovery {
+    let config = &node.config;
+    Discovery {
+        join: config.discovery.bootstrap_peers.clone(),
+        port: config.discovery.bind_port,
+        advertise: config.discovery.advertise.as_deref().and_then(|text| text.parse().ok()),
+        is_pinned: is_placed_by_hand(config, node.subnet),
+        has_ipv6: can_send_to(config, Ipv6Addr::UNSPECIFIED.into()),
+        endpoints: node::configured_endpoints(config),
     }
-    all
-}
-
-/// The addresses of this host, and the announced one.
-fn own_addresses(advertise: Option<IpAddr>) -> Vec<IpAddr> {
-    underlay::own().into_iter().chain(advertise).collect()
 }
 
 /// Reads the identity from the file at `path`. Creates a new one if there is no file, unless a disk has lost it.
@@ -325,7 +317,7 @@ fn peers(config: &Config) -> Vec<SocketAddr> {
 }
 
 /// Whether gossip can send to `address`. It cannot send to IPv6 if it listens only on IPv4.
-pub(super) fn can_send_to(config: &Config, address: IpAddr) -> bool {
+fn can_send_to(config: &Config, address: IpAddr) -> bool {
     address.is_ipv4() || config.discovery.bind_addr.parse().is_ok_and(|bind: IpAddr| bind.is_ipv6())
 }
 
@@ -334,13 +326,6 @@ pub(super) fn is_placed_by_hand(config: &Config, subnet: Subnet) -> bool {
     let advertise = config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
     let bind: Option<IpAddr> = config.discovery.bind_addr.parse().ok();
     advertise.is_some_and(|address| !subnet.contains(address)) || bind.is_some_and(|bind| !bind.is_unspecified())
-}
-
-/// Parses `target` as an address with an optional port; `port` is the default. `None` for host names: gossip resolves
-/// them.
-pub(super) fn socket(target: &str, port: u16) -> Option<SocketAddr> {
-    let bare = target.trim_start_matches('[').trim_end_matches(']');
-    target.parse().ok().or_else(|| Some(SocketAddr::new(bare.parse().ok()?, port)))
 }
 
 /// The error for a file that cannot be written, with advice that fits the cause.
@@ -355,21 +340,16 @@ pub(super) fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{Config, join, peers, socket};
+    use super::{Config, peers};
 
     #[test]
-    fn a_node_does_not_join_itself() {
+    fn routes_are_looked_up_only_for_targets_that_gossip_can_send_to() {
         let mut config = Config::default();
         config.discovery.bootstrap_peers =
             ["10.0.0.1", "10.0.0.2:7946", "10.0.0.1:7947", "node1", "[fd00::1]:7946"].map(str::to_owned).to_vec();
-        let own = ["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()];
-        let seeds = ["10.0.0.2:7946", "10.0.0.1:7946", "10.0.0.3:7946"].map(str::to_owned).to_vec();
-        assert_eq!(join(&config, seeds, &own), ["10.0.0.2:7946", "10.0.0.1:7947", "node1", "10.0.0.3:7946"]);
         // Gossip that listens only on IPv4 cannot join the IPv6 address.
         assert_eq!(peers(&config).len(), 3);
         config.discovery.bind_addr = "::".to_owned();
         assert_eq!(peers(&config).len(), 4);
-        assert_eq!(socket("fd00::2", 1).unwrap().to_string(), "[fd00::2]:1");
-        assert_eq!(socket("[fd00::2]", 1).unwrap().to_string(), "[fd00::2]:1");
     }
 }

@@ -1,23 +1,18 @@
-//! The link of the mesh as `node-agent start` maintains it: reads its state now and then, keeps track of that state in
-//! between, and makes its peers those of the roster.
+//! The link of the mesh as `node-agent start` maintains it: performs the reconciler's actions on the device, and repairs
+//! what other programs have changed on the link.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use log::{info, warn};
-use tokio::time::Instant;
 
 use super::clock::HandshakeTimeCorrection;
 use super::wg::{self, Device, Mode, Question, Scout, Settings};
 use super::{node, supervisor};
-use crate::cluster::{Peering, Roster, Verified};
+use crate::cluster::reconciler::{DeviceFailure, Probe};
 use crate::mesh::WgKey;
 use crate::mesh::endpoints::lives;
-use crate::mesh::known::{awaken, displaced, doubtful, perform, remember};
-use crate::mesh::peers::{OFTEN, Observed, Operation, SELDOM};
-
-/// A link that is missing for this long has been deleted: a restart of its unit recreates it sooner.
-const GONE: Duration = Duration::from_secs(2);
+use crate::mesh::known::{awaken, displaced, perform, remember};
+use crate::mesh::peers::{Observed, Operation};
 
 /// After this host has changed its address, each peer gets a packet at this many reads of the device, because a peer
 /// sends to the address from which it last received one. A packet may be lost, and the next one would come with the
@@ -28,12 +23,6 @@ const WAKEUPS: u8 = 3;
 #[derive(Default)]
 pub struct Interface {
     device: Option<Device>,
-    /// The state of the device: as it was last read, with the changes since.
-    known: Option<Observed>,
-    /// Compares the device with the roster.
-    peering: Peering,
-    /// Since when the kernel's link is missing.
-    lost: Option<Instant>,
     /// Whether the last device was one of the kernel. Kept after [`Interface::release`]: the device may fail with
     /// another error before its link is found missing.
     kernel: bool,
@@ -50,21 +39,22 @@ impl Interface {
         self.device.as_ref().map(Device::mode)
     }
 
-    /// The last known state of the device.
-    pub fn observed(&self) -> Option<&Observed> {
-        self.known.as_ref().filter(|_| self.device.is_some())
-    }
-
-    /// Reads the whole device. Repairs what other programs have changed on the link, and the endpoints of peers;
-    /// [`Interface::follow`] repairs the rest. `own` is this node's public key.
-    pub async fn look(&mut self, settings: &Settings, own: WgKey) -> Result<(), wg::Error> {
+    /// Reads the whole device, and returns its state. Repairs what other programs have changed on the link, and the
+    /// endpoints of peers; the reconciler repairs the rest. `own` is this node's public key, and `known` the last known
+    /// state of the device.
+    pub async fn check(
+        &mut self,
+        settings: &Settings,
+        own: WgKey,
+        known: Option<&Observed>,
+    ) -> Result<Observed, wg::Error> {
         let name = &settings.interface;
         let begins = self.device.is_none();
         let device = match &mut self.device {
             Some(device) => device,
             None => self.device.insert(Device::open(name).await?),
         };
-        let mut observed = seen(device, &mut self.clock, self.known.as_ref()).await?;
+        let mut observed = seen(device, &mut self.clock, known).await?;
         let changed = wg::repair(settings, own, device, &observed).await?;
         if !changed.is_empty() {
             // Not logged at the first read: the unit wg0 may still be configuring the link, and this node may have a
@@ -72,9 +62,9 @@ impl Interface {
             if !begins {
                 info!("{name} was changed by another program; restored: {}", changed.join(", "));
             }
-            observed = seen(device, &mut self.clock, self.known.as_ref()).await?;
+            observed = seen(device, &mut self.clock, known).await?;
         }
-        if let (Some(before), Mode::Kernel, false) = (&self.known, device.mode(), begins) {
+        if let (Some(before), Mode::Kernel, false) = (known, device.mode(), begins) {
             let back = displaced(before, &observed);
             device.apply(&back).await?;
             perform(&mut observed, &back);
@@ -90,50 +80,27 @@ impl Interface {
             device.apply(&awaken(&observed, |peer| !begins || lives(peer, now))).await?;
             self.words -= 1;
         }
-        self.known = Some(observed);
-        self.peering.widen();
-        (self.lost, self.kernel) = (None, false);
-        Ok(())
+        self.kernel = false;
+        Ok(observed)
     }
 
-    /// Takes the changes of the roster since the last call.
-    pub fn take_changes(&mut self, roster: &mut Roster) {
-        self.peering.hear(roster, node::now());
+    /// Reads the open device without repairing it. `known` is its last known state.
+    pub async fn read(&mut self, settings: &Settings, known: Option<&Observed>) -> Result<Observed, wg::Error> {
+        let device = self.device.as_mut().ok_or_else(|| closed(settings))?;
+        seen(device, &mut self.clock, known).await
     }
 
-    /// Gives the device the roster's peers; returns whether anything had to change. `alone`: gossip shows no other
-    /// member, since it has just started; then the tunnels that an earlier agent opened are not closed. `translated`:
-    /// this node is behind address translation, and sends keepalives more often.
-    pub async fn follow(
-        &mut self,
-        settings: &Settings,
-        roster: &Roster,
-        translated: bool,
-        alone: bool,
-    ) -> Result<bool, wg::Error> {
-        let (Some(device), Some(known)) = (&mut self.device, &mut self.known) else { return Ok(false) };
-        let often = translated || device.mode() == Mode::Userspace;
-        let keepalive = if often { OFTEN } else { SELDOM };
-        let mut difference = self.peering.difference(known, roster, keepalive, alone, node::now());
-        if doubtful(known, &difference.operations, node::now()) {
-            *known = seen(device, &mut self.clock, Some(&*known)).await?;
-            self.peering.widen();
-            difference = self.peering.difference(known, roster, keepalive, alone, node::now());
-        }
-        let changes = !difference.operations.is_empty();
-        if changes {
-            device.apply(&difference.operations).await?;
-            for peer in anew(&difference.operations, roster) {
-                let name = &peer.record().name;
-                info!("the tunnel to node {name} is made anew: it was dead, or its host has rebooted");
-            }
-            perform(known, &difference.operations);
-        }
-        let asked = self.peering.done(difference).into_iter();
-        let psk = |key: &WgKey| known.peers.iter().find(|peer| peer.key == *key).map(|peer| peer.psk.clone());
-        let questions = asked.filter_map(|(key, places)| Some(Question { key, psk: psk(&key)?, places }));
-        self.scout.ask(&settings.private_key, device.mode(), questions.collect());
-        Ok(changes)
+    /// Applies `operations` to the open device.
+    pub async fn write(&mut self, settings: &Settings, operations: &[Operation]) -> Result<(), wg::Error> {
+        self.device.as_mut().ok_or_else(|| closed(settings))?.apply(operations).await
+    }
+
+    /// Sends a handshake to each endpoint of these peers.
+    pub fn probe(&mut self, settings: &Settings, probes: Vec<Probe>) {
+        let Some(mode) = self.mode() else { return };
+        let questions =
+            probes.into_iter().map(|Probe { key, psk, endpoints }| Question { key, psk, places: endpoints });
+        self.scout.ask(&settings.private_key, mode, questions.collect());
     }
 
     /// This host has a new address: at the next reads of the device each peer gets a packet, and then sends to that
@@ -142,41 +109,23 @@ impl Interface {
         self.words = WAKEUPS;
     }
 
-    /// Waits until a silent peer answers a probe; the next [`Interface::follow`] sets the endpoint at which it
-    /// answered. Dropping the future loses nothing.
-    pub async fn answered(&mut self) {
-        let (key, place) = self.scout.answer().await;
-        self.peering.answer(key, place);
+    /// Waits until a silent peer answers a probe, and returns its key and the endpoint. Dropping the future loses
+    /// nothing.
+    pub async fn answered(&mut self) -> (WgKey, SocketAddr) {
+        self.scout.answer().await
     }
 
-    /// Whether another endpoint of any peer is to be tried soon.
-    pub fn has_trials(&self) -> bool {
-        self.peering.tries()
-    }
-
-    /// Drops the device after an error; `absent`: because its link is missing. Returns whether there was a device.
-    pub fn release(&mut self, absent: bool) -> bool {
+    /// Closes the device after an error; `absent`: because its link is missing.
+    pub fn release(&mut self, absent: bool) -> DeviceFailure {
         let held = self.device.take();
         self.kernel |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
-        if absent && std::mem::take(&mut self.kernel) {
-            self.lost = Some(Instant::now());
-        }
-        held.is_some()
+        DeviceFailure { was_open: held.is_some(), link_deleted: absent && std::mem::take(&mut self.kernel) }
     }
 
-    /// When a missing link is to be recreated; `None` if it is not missing, or was taken down on purpose.
-    pub fn overdue(&self) -> Option<Instant> {
-        self.lost.map(|since| since + GONE)
-    }
-
-    /// Recreates a deleted link once it is overdue. PID 1 restarts the unit wg0 and the units bound to it; if PID 1
-    /// cannot, the link is recreated here. `alias` is the last alias of the link: `node-agent wg0 --down` leaves a mark
-    /// there, and then the link stays deleted.
-    pub async fn revive(&mut self, settings: &Settings, alias: Option<&str>) {
-        if self.overdue().is_none_or(|due| due > Instant::now()) {
-            return;
-        }
-        self.lost = None;
+    /// Recreates a deleted link. PID 1 restarts the unit wg0 and the units bound to it; if PID 1 cannot, the link is
+    /// recreated here. `alias` is the last alias of the link: `node-agent wg0 --down` leaves a mark there, and then the
+    /// link stays deleted.
+    pub async fn revive(settings: &Settings, alias: Option<&str>) {
         if alias == Some(settings.removal_mark().as_str()) {
             return;
         }
@@ -209,17 +158,9 @@ async fn seen(
     Ok(observed)
 }
 
-/// The peers that `operations` remove and add again.
-fn anew<'a>(operations: &[Operation], roster: &'a Roster) -> Vec<&'a Verified> {
-    let gone = operations.iter().filter_map(|operation| match operation {
-        Operation::Remove(key) => Some(key),
-        Operation::Add(_) | Operation::Update { .. } => None,
-    });
-    let gone: BTreeSet<&WgKey> = gone.collect();
-    if gone.is_empty() {
-        return Vec::new();
-    }
-    roster.verified().filter(|peer| gone.contains(&peer.record().key)).collect()
+/// The error for an action on a device that is not open.
+fn closed(settings: &Settings) -> wg::Error {
+    wg::Error::Absent(settings.interface.clone())
 }
 
 #[cfg(test)]
@@ -229,10 +170,10 @@ mod tests {
     #[test]
     fn a_link_that_failed_and_was_missed_only_then_is_lost() {
         let mut link = Interface { kernel: true, ..Interface::default() };
-        assert!(!link.release(false) && link.overdue().is_none());
-        assert!(!link.release(true) && link.overdue().is_some());
+        assert!(!link.release(false).link_deleted);
+        assert!(link.release(true).link_deleted);
         // A link that never existed is not lost.
         let mut link = Interface::default();
-        assert!(!link.release(true) && link.overdue().is_none());
+        assert!(!link.release(true).link_deleted);
     }
 }

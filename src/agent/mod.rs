@@ -34,7 +34,6 @@ pub mod paths;
 pub mod picture;
 pub mod reasons;
 mod report;
-mod roaming;
 mod rotation;
 pub mod rpc;
 pub mod seeds;

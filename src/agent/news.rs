@@ -21,16 +21,6 @@ pub struct News {
 }
 
 impl News {
-    /// Records that gossip reported the membership at `now`.
-    pub fn hear(&mut self, now: u64) {
-        *self = News { heard: Some(now), silent: None };
-    }
-
-    /// Records that gossip did not answer at `now`.
-    pub fn miss(&mut self, now: u64) {
-        self.silent = self.silent.or(Some(now));
-    }
-
     /// Why the report is outdated at `now`; `None` if it is not.
     pub fn stale(self, now: u64) -> Option<String> {
         if let Some(since) = self.silent
@@ -55,9 +45,8 @@ mod tests {
 
     #[test]
     fn a_report_is_an_answer_for_a_minute_and_a_half() {
-        let mut news = News::default();
-        assert_eq!(news.stale(1000), None);
-        news.hear(1000);
+        assert_eq!(News::default().stale(1000), None);
+        let news = News { heard: Some(1000), silent: None };
         assert_eq!([1000, 1089].map(|now| news.stale(now)), [None, None]);
         assert!(news.stale(1090).is_some_and(|why| why.contains("node-agent")));
         assert!(news.stale(999).is_some_and(|why| why.contains("before the host started")));
@@ -65,13 +54,8 @@ mod tests {
 
     #[test]
     fn gossip_may_restart_and_not_stay_away() {
-        let mut news = News::default();
-        news.hear(1000);
-        news.miss(1050);
-        news.miss(1055);
+        let news = News { heard: Some(1000), silent: Some(1050) };
         assert_eq!(news.stale(1059), None);
         assert_eq!(news.stale(1070).as_deref(), Some("gossip has not answered for 20s; look at the unit gossip"));
-        news.hear(1071);
-        assert_eq!(news.stale(1090), None);
     }
 }

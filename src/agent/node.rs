@@ -1,10 +1,10 @@
 //! This node's settings and state, from its files and the environment: configuration, identity, name, address, record.
 
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::warn;
 use nix::time::{ClockId, clock_gettime};
@@ -16,23 +16,21 @@ use super::environment::{self, Change};
 use super::files::{self, Place};
 use super::paths::Paths;
 use super::{expelled, init, k3s as service, keyring, serf};
-use crate::cluster::Local;
-use crate::cluster::k3s;
-use crate::mesh::address::{address, next};
-use crate::mesh::expelled::TAG;
-use crate::mesh::record::{self, Tags};
-use crate::mesh::{Expelled, Identity, Keyring, Record, Subnet, ula};
+use crate::cluster::reconciler::{Now, OwnRecord, endpoints};
+use crate::mesh::address::address;
+use crate::mesh::record::Tags;
+use crate::mesh::{Expelled, Identity, Keyring, Subnet, ula};
 
 /// Advice for a damaged identity.json.
 const MEND: &str =
     "restore the file from a backup, or move it away to give this node a new identity (nothing was changed)";
 
-/// This node.
+/// This node, as its files describe it. The fields of the record change only through [`Node::set_own`].
 pub struct Node {
     /// The configuration: node.yaml, overridden by the environment.
     pub config: Config,
     /// Its identity.
-    pub identity: Identity,
+    pub identity: Arc<Identity>,
     /// The name in gossip.
     pub name: String,
     /// The subnet of the mesh addresses.
@@ -111,7 +109,8 @@ impl Node {
         let holds = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
         let made_of = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
         let expelled = expelled::Source::new(paths).read().unwrap_or_default();
-        let endpoints = match endpoints(&config, subnet, init::reachable(&config, subnet)) {
+        let host = init::reachable(&config, subnet);
+        let endpoints = match endpoints(&configured_endpoints(&config), host, config.networking.listen_port, subnet) {
             // No address was found: an interface may get its address late, or lose it for a moment. Uses the stored
             // endpoints.
             found if found.is_empty() => kept.as_ref().map(|kept| kept.endpoints.clone()).unwrap_or_default(),
@@ -135,7 +134,7 @@ impl Node {
             expelled,
             made_of,
             config,
-            identity,
+            identity: Arc::new(identity),
         };
         if kept.is_none_or(|kept| node.stored_state() != kept) {
             node.renew();
@@ -153,18 +152,6 @@ impl Node {
         files::replace(&path, &text, false, Place::State)
     }
 
-    /// Moves the node to its next address that is not in `taken`, and stores it. Fails if it cannot be stored: after a
-    /// restart the node would return to the address that it lost.
-    pub(super) fn moved(self, paths: &Paths, taken: &BTreeSet<Ipv4Addr>) -> std::io::Result<Node> {
-        let free = next(self.identity.node_id(), self.subnet, self.attempt, taken);
-        let (attempt, address) =
-            free.ok_or_else(|| std::io::Error::other(format!("no address of {} is free", self.subnet)))?;
-        let generation = now().max(self.generation.saturating_add(1));
-        let node = Node { address, attempt, settled: false, generation, ..self };
-        node.keep(paths)?;
-        Ok(node)
-    }
-
     /// Records that the keyring was made from the configured key, or contains it.
     pub(super) fn follow_configured(&mut self) {
         self.made_of = serf::configured(&self.config);
@@ -172,22 +159,36 @@ impl Node {
 
     /// Increases the generation of the record, so that it is newer than all earlier ones.
     pub(super) fn renew(&mut self) {
-        self.generation = now().max(self.generation.saturating_add(1));
-        self.first.get_or_insert(self.generation);
+        let mut own = self.own();
+        own.renew(now());
+        self.set_own(own);
     }
 
-    /// Handles a clock that was set back. As after a reboot, other nodes must accept WireGuard handshakes with older
-    /// timestamps than before.
-    pub(super) fn set_back(&mut self) {
-        self.run = self.run.map(|run| run.wrapping_add(1));
-        self.set_back = self.set_back.wrapping_add(1);
-        self.renew();
+    /// The state from which this node makes its record.
+    pub(super) fn own(&self) -> OwnRecord {
+        OwnRecord {
+            identity: Arc::clone(&self.identity),
+            name: self.name.clone(),
+            subnet: self.subnet,
+            attempt: self.attempt,
+            port: self.config.networking.listen_port,
+            endpoints: self.endpoints.clone(),
+            settled: self.settled,
+            run: self.run,
+            set_back: self.set_back,
+            generation: self.generation,
+            first: self.first,
+            keyring: self.keyring.clone(),
+            expelled: self.expelled.clone(),
+        }
     }
 
-    /// Announces `place`, the host's new address, in the record.
-    pub(super) fn set_endpoint(&mut self, place: IpAddr) {
-        self.endpoints = endpoints(&self.config, self.subnet, Some(place));
-        self.renew();
+    /// Takes the changes of a value that [`Node::own`] has returned.
+    pub(super) fn set_own(&mut self, own: OwnRecord) {
+        (self.address, self.attempt, self.settled) = (own.address(), own.attempt, own.settled);
+        (self.endpoints, self.run, self.set_back) = (own.endpoints, own.run, own.set_back);
+        (self.generation, self.first) = (own.generation, own.first);
+        (self.keyring, self.expelled) = (own.keyring, own.expelled);
     }
 
     /// The state to store in address.json.
@@ -215,41 +216,15 @@ impl Node {
         (self.config.networking.ipv6 != Some(false)).then(|| ula::address(self.identity.node_id(), self.subnet))
     }
 
-    /// The values of this node against which the records of other members are checked.
-    pub fn local(&self) -> Local {
-        let (keyring, expelled) = (self.keyring.clone(), self.expelled.clone());
-        Local { record: self.record(), subnet: self.subnet, keyring, expelled }
-    }
-
-    /// The tags of this node in gossip: the signed record, the k3s tag, and the mark of the expelled identities.
+    /// The tags of this node in gossip.
     pub fn tags(&self, paths: &Paths) -> Tags {
-        let mut tags = self.record().tags(&self.identity, &self.keyring);
-        let now = configuration(paths).map(|(config, _)| config);
-        let says = super::k3s::gossip_tag(paths, now.as_ref().unwrap_or(&self.config));
-        tags.extend(says.map(|says| (k3s::TAG.to_owned(), says)));
-        if let Some(mark) = self.expelled.mark().filter(|mark| record::fits(&tags, TAG, mark)) {
-            tags.insert(TAG.to_owned(), mark);
-        }
-        self.record().add_first(&mut tags);
-        tags
+        self.own().tags(self.k3s_tag(paths).as_deref())
     }
 
-    /// The record that this node announces.
-    pub fn record(&self) -> Record {
-        Record {
-            node_id: self.identity.node_id().clone(),
-            name: self.name.clone(),
-            key: self.identity.wireguard_key(),
-            address: self.address,
-            port: self.config.networking.listen_port,
-            generation: self.generation,
-            keys: self.keyring.fingerprints(),
-            settled: self.settled,
-            run: self.run,
-            mtu: None,
-            endpoints: self.endpoints.clone(),
-            first: self.first,
-        }
+    /// The k3s tag of this node, by the present configuration.
+    pub(super) fn k3s_tag(&self, paths: &Paths) -> Option<String> {
+        let present = configuration(paths).map(|(config, _)| config);
+        service::gossip_tag(paths, present.as_ref().unwrap_or(&self.config))
     }
 }
 
@@ -279,16 +254,9 @@ fn run() -> Option<u32> {
     u32::from_str_radix(text.get(..8)?, 16).ok()
 }
 
-/// The endpoints to announce: the configured ones, then the host's own address. Leaves out addresses in the mesh.
-fn endpoints(config: &Config, subnet: Subnet, own: Option<IpAddr>) -> Vec<SocketAddr> {
-    let own = own.map(|address| SocketAddr::new(address, config.networking.listen_port));
-    let mut all: Vec<SocketAddr> = Vec::new();
-    for at in config.networking.endpoints.iter().filter_map(|text| config::endpoint(text).ok()).chain(own) {
-        if !subnet.contains(at.ip()) && !all.contains(&at) {
-            all.push(at);
-        }
-    }
-    all
+/// The endpoints of WireGuard that the configuration names.
+pub(super) fn configured_endpoints(config: &Config) -> Vec<SocketAddr> {
+    config.networking.endpoints.iter().filter_map(|text| config::endpoint(text).ok()).collect()
 }
 
 /// Reads the configuration: node.yaml if it exists, overridden by the environment. Also returns what the environment
@@ -327,6 +295,15 @@ pub(super) fn unreadable(path: &Path, error: &std::io::Error, mend: &str) -> Fai
     }
     let next = if error.kind() == ErrorKind::PermissionDenied { "run as root" } else { "trying again" };
     Failure::internal(format!("unable to read {}: {error}; {next}", path.display()))
+}
+
+/// Reads both clocks. A clock that shows a time before 1970 counts as 0.
+pub(super) fn clocks() -> Now {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    Now {
+        boot_ms: clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into())),
+        unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis),
+    }
 }
 
 /// Seconds since 1970; 0 if the clock shows an earlier time.

@@ -14,6 +14,7 @@ use super::wg::LinkStatus;
 use crate::cluster::k3s;
 use crate::cluster::k3s::condition::Condition;
 use crate::cluster::member::claimed_id;
+pub use crate::cluster::reconciler::Lost;
 use crate::cluster::{Local, Member, Roster, Status};
 use crate::mesh::WgKey;
 use crate::mesh::endpoints::lives;
@@ -149,20 +150,9 @@ pub struct Peer {
     pub tx: u64,
 }
 
-/// The state of a tunnel at the first read of the device after gossip lost the member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Lost {
-    /// The time of that read, in seconds since 1970.
-    pub at: u64,
-    /// Bytes received until then.
-    pub rx: u64,
-}
-
-impl Lost {
-    /// Whether the tunnel has received anything since then: the member is still alive.
-    fn is_belied(self, seen: &ObservedPeer) -> bool {
-        seen.rx > self.rx || seen.handshake.is_some_and(|at| at > self.at)
-    }
+/// Whether the tunnel has received anything since gossip lost the member, which is then still alive.
+fn has_traffic_since(lost: Lost, seen: &ObservedPeer) -> bool {
+    seen.rx > lost.rx || seen.handshake.is_some_and(|at| at > lost.at)
 }
 
 impl Document {
@@ -258,7 +248,7 @@ impl Document {
             peer.handshake = seen.and_then(|seen| seen.handshake).or(peer.handshake);
             // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
             // alive.
-            let heard = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| lost.is_belied(seen));
+            let heard = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
             peer.connected = seen.is_some_and(|seen| lives(seen, now) && (!failed || heard(seen)));
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));

@@ -1,7 +1,7 @@
 //! Decides which members of gossip become WireGuard peers.
 //!
 //! [`member::verify`] judges one member on its own, and [`Roster`] compares all of them. Only a [`Verified`] member can
-//! become a peer.
+//! become a peer. [`Reconciler`] is the loop of the agent, which uses both.
 
 pub mod census;
 pub mod contest;
@@ -10,6 +10,7 @@ pub mod delta;
 pub mod k3s;
 pub mod member;
 pub mod peering;
+pub mod reconciler;
 pub mod roster;
 pub mod search;
 
@@ -18,5 +19,6 @@ pub use copies::{Copies, Original};
 pub use delta::Delta;
 pub use member::{Local, Member, Refusal, Status, Verified, verify};
 pub use peering::{Difference, Peering};
+pub use reconciler::Reconciler;
 pub use roster::Roster;
 pub use search::Search;

@@ -5,8 +5,9 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use clusteros_init::agent::gossip::{Own, follow};
+use clusteros_init::agent::gossip::{Own, follow, join};
 use clusteros_init::agent::rpc::{Client, Error};
+use clusteros_init::cluster::reconciler::Event;
 use clusteros_init::cluster::{Local, Member, Refusal, Status, verify};
 use clusteros_init::mesh::record::{Flaw, Tags};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet};
@@ -198,14 +199,21 @@ fn following_survives_every_restart_of_gossip(program: Program) {
             name: "one".to_owned(),
             tags: watch::channel(tags(&[("v", "1"), ("id", "me")])).1,
             place: watch::channel(None).1,
-            targets: watch::Sender::new(vec![two.gossip.clone()]).subscribe(),
             port: 7946,
         };
-        let following = tokio::spawn(follow(own, out));
+        let following = tokio::spawn(follow(own.clone(), out.clone()));
         for round in 0..3 {
             let waiting = async {
                 loop {
-                    let members = memberships.recv().await.expect("following goes on").unwrap_or_default();
+                    let members = match memberships.recv().await.expect("following goes on") {
+                        Event::Members(members) => members,
+                        // The reconciler would ask for this join, since a gossip that has just started is alone.
+                        Event::GossipConnected => {
+                            tokio::spawn(join(own.clone(), vec![two.gossip.clone()], out.clone()));
+                            continue;
+                        }
+                        _ => continue,
+                    };
                     let tagged = members.iter().any(|member| member.name == "one" && member.tags.contains_key("id"));
                     if tagged && statuses(&members).get("two") == Some(&Status::Alive) {
                         return;

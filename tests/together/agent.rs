@@ -1,281 +1,251 @@
-//! Simulates `node-agent` without sockets and files: runs its pure code on a given membership.
+//! The shell of a simulated `node-agent start`: performs the actions of its [`Reconciler`] on a simulated disk, device
+//! and gossip.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
-use clusteros_init::cluster::search::remembered;
-use clusteros_init::cluster::{Copies, Local, Member, Peering, Roster, Search, Status};
-use clusteros_init::gossip::Name;
+use clusteros_init::cluster::Reconciler;
+use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
 use clusteros_init::gossip::wire::crypt::{self, Key};
 use clusteros_init::gossip::wire::tags;
-use clusteros_init::mesh::address::{address, next};
-use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet, WgKey, ula};
+use clusteros_init::gossip::{Name, node};
+use clusteros_init::mesh::peers::{OFTEN, Operation};
+use clusteros_init::mesh::record::Tags;
+use clusteros_init::mesh::{Expelled, Identity, Keyring, Subnet, WgKey, ula};
 use clusteros_init::unit::Time;
 
 use super::device::Device;
+use super::village::Village;
+use super::world::address;
+
 /// In clusters up to this size, each update of the device is compared with a complete one.
 const SMALL: usize = 100;
 
 /// The start of the simulation, in seconds since 1970.
 pub const EPOCH: u64 = 1_800_000_000;
 
-/// Seconds between keepalives, as by default.
-const KEEPALIVE: u16 = 25;
+/// Minimum interval between turns while the membership keeps changing.
+pub const TURN: Duration = Duration::from_millis(100);
 
-/// Interval in seconds at which a node that is alone tries all known addresses.
-const ALONE: u64 = 10;
+/// The port of every gossip.
+const GOSSIP_PORT: u16 = 7946;
 
+/// The agent of one machine, with its files and its device.
 pub struct Agent {
-    seed: [u8; 32],
-    identity: Identity,
+    pub reconciler: Reconciler,
+    pub disk: Disk,
+    pub device: Device,
     /// The WireGuard key of the identity. Stored, because deriving it takes as long as a handshake.
     pub key: WgKey,
     ula: Ipv6Addr,
-    address: Ipv4Addr,
-    name: String,
-    subnet: Subnet,
-    /// The stored keyring, as gossip and as the mesh represent it.
-    pub ring: crypt::Keyring,
-    keyring: Keyring,
-    attempt: u32,
-    settled: bool,
-    generation: u64,
-    /// The generation of the first record under this name.
-    first: u64,
-    /// The time of the host's clock, in seconds since 1970.
-    pub clock: u64,
-    pub port: u16,
-    roster: Roster,
-    peering: Peering,
-    pub device: Device,
     /// Number of moves to another mesh address.
     pub moves: usize,
-    copies: Copies,
-    /// The stored gossip addresses of other nodes.
-    pub seeds: Vec<String>,
-    search: Search,
-    /// The time of the last attempt to reach all of them.
-    asked: Option<u64>,
+}
+
+/// The files of a node, which outlive its agent.
+#[derive(Clone)]
+pub struct Disk {
+    /// The record as it was last stored.
+    pub own: OwnRecord,
+    /// The keyring file, as gossip and as the mesh represent it.
+    pub ring: crypt::Keyring,
+    keyring: Keyring,
+    seeds: Vec<String>,
+}
+
+impl Disk {
+    /// The disk of a new node whose identity is derived from `seed`.
+    pub fn new(name: &Name, seed: [u8; 32], subnet: Subnet, ring: crypt::Keyring) -> Disk {
+        let own = OwnRecord {
+            identity: Arc::new(Identity::from_seed(&seed)),
+            name: name.to_string(),
+            subnet,
+            attempt: 0,
+            port: 51820,
+            endpoints: Vec::new(),
+            settled: false,
+            run: None,
+            set_back: 0,
+            generation: 0,
+            first: None,
+            keyring: keyring(&ring),
+            expelled: Expelled::default(),
+        };
+        Disk { keyring: own.keyring.clone(), own, ring, seeds: Vec::new() }
+    }
+
+    /// A copy of this disk in a machine called `name`. Under another name the node is neither settled nor has a first
+    /// record.
+    pub fn copy(&self, name: &Name) -> Disk {
+        let mut copy = self.clone();
+        if copy.own.name != name.to_string() {
+            (copy.own.name, copy.own.settled, copy.own.first) = (name.to_string(), false, None);
+        }
+        copy
+    }
+
+    /// Takes the keyring that gossip has written.
+    pub fn store_ring(&mut self, ring: &crypt::Keyring) {
+        (self.ring, self.keyring) = (ring.clone(), keyring(ring));
+    }
+
+    /// Starts a reconciler with these files. As in the program, the record gets a new generation first.
+    fn load(&mut self, now: Now) -> Reconciler {
+        self.own.keyring = self.keyring.clone();
+        self.own.renew(now.unix_secs());
+        reconciler(self.own.clone(), now)
+    }
 }
 
 impl Agent {
-    /// Creates an agent whose identity is derived from `seed`.
-    pub fn new(name: &Name, seed: [u8; 32], subnet: Subnet, ring: crypt::Keyring) -> Agent {
-        let (name, keyring, identity) = (name.to_string(), keyring(&ring), Identity::from_seed(&seed));
-        let (key, first) = (identity.wireguard_key(), address(identity.node_id(), subnet, 0));
-        let ula = ula::address(identity.node_id(), subnet);
-        let record = Record {
-            node_id: identity.node_id().clone(),
-            name: name.clone(),
-            key,
-            address: first,
-            port: 51820,
-            generation: 1,
-            keys: keyring.fingerprints(),
-            settled: false,
-            run: None,
-            mtu: None,
-            endpoints: Vec::new(),
-            first: None,
-        };
+    /// Starts an agent on a machine with an empty device.
+    pub fn new(mut disk: Disk, now: Time) -> Agent {
+        let reconciler = disk.load(clocks(now));
+        let key = reconciler.local().record.key;
+        let ula = ula::address(disk.own.identity.node_id(), disk.own.subnet);
         let mut device = Device::default();
         device.seen.public_key = Some(key);
-        let roster = Roster::new(Local { record, subnet, keyring: keyring.clone(), expelled: Expelled::default() });
-        Agent {
-            seed,
-            identity,
-            key,
-            ula,
-            address: first,
-            name,
-            subnet,
-            ring,
-            keyring,
-            attempt: 0,
-            settled: false,
-            generation: 1,
-            first: 1,
-            clock: EPOCH,
-            port: 51820,
-            roster,
-            peering: Peering::default(),
-            device,
-            moves: 0,
-            copies: Copies::default(),
-            seeds: Vec::new(),
-            search: Search::default(),
-            asked: None,
-        }
+        Agent { reconciler, disk, device, key, ula, moves: 0 }
     }
 
-    /// An agent on another machine that starts with a copy of this one's disk, named `name`.
-    pub fn with_disk(&self, name: &Name) -> Agent {
-        let mut agent = Agent::new(name, self.seed, self.subnet, self.ring.clone());
-        (agent.attempt, agent.address) = (self.attempt, self.address);
-        agent.settled = self.settled && agent.name == self.name;
-        (agent.generation, agent.clock, agent.seeds) = (self.generation, self.clock, self.seeds.clone());
-        agent.renew();
-        agent.first = if agent.name == self.name { self.first } else { agent.generation };
-        agent.begin();
-        agent
+    /// Restarts the agent. Its files and its device stay.
+    pub fn restart(&mut self, now: Time) {
+        self.reconciler = self.disk.load(clocks(now));
     }
 
-    /// Stores the addresses of other nodes. Returns those to try, because nodes are missing.
-    pub fn seek(&mut self, members: &[Member], now: Time) -> Vec<String> {
-        let now = now.since(Time::ZERO).as_secs();
-        let place = |member: &Member| format!("{}:{}", member.addr, member.port);
-        let alive: Vec<&Member> = members.iter().filter(|member| member.status == Status::Alive).collect();
-        let others = alive.iter().filter(|member| self.roster.is_verified(&member.name));
-        let others: Vec<String> = others.map(|member| place(member)).collect();
-        if !others.is_empty() {
-            let gone = members.iter().filter(|member| matches!(member.status, Status::Leaving | Status::Left));
-            self.seeds = remembered(&self.name, others, &self.seeds, &gone.map(place).collect());
-        }
-        if alive.iter().any(|member| member.name != self.name) {
-            let there: Vec<String> = alive.iter().map(|member| place(member)).collect();
-            let lost: Vec<String> = self.seeds.iter().filter(|seed| !there.contains(seed)).cloned().collect();
-            return self.search.next(&self.name, &lost, alive.len(), now).into_iter().collect();
-        }
-        if self.asked.is_some_and(|asked| now < asked + ALONE) {
-            return Vec::new();
-        }
-        self.asked = Some(now);
-        self.seeds.clone()
+    pub fn address(&self) -> Ipv4Addr {
+        self.reconciler.local().record.address
     }
 
-    pub const fn address(&self) -> Ipv4Addr {
-        self.address
+    /// The WireGuard port.
+    pub fn port(&self) -> u16 {
+        self.disk.own.port
     }
 
     /// The mesh addresses, as other devices list them.
     pub fn networks(&self) -> [(IpAddr, u8); 2] {
-        [(self.address.into(), 32), (self.ula.into(), 128)]
+        [(self.address().into(), 32), (self.ula.into(), 128)]
     }
 
     /// The signed record as gossip tags.
     pub fn tags(&self) -> tags::Tags {
-        let record = self.local().record;
-        let mut tags = record.tags(&self.identity, &self.keyring);
-        record.add_first(&mut tags);
-        tags.iter().map(|(key, value)| (Name::from(key.as_str()), Name::from(value.as_str()))).collect()
-    }
-
-    /// Announces another WireGuard port.
-    pub fn announce(&mut self, port: u16) {
-        self.port = port;
-        self.renew();
-        self.begin();
-    }
-
-    /// Reads the keyring that gossip has written. Returns whether it has changed: the record, which names the keys, is
-    /// then new.
-    pub fn hold(&mut self, ring: &crypt::Keyring) -> bool {
-        let keyring = keyring(ring);
-        let news = keyring != self.keyring;
-        if news {
-            (self.ring, self.keyring) = (ring.clone(), keyring);
-            self.renew();
-            self.roster.renew(self.local());
-        }
-        news
-    }
-
-    /// Increases the generation of the record, so that it is newer than all earlier ones.
-    fn renew(&mut self) {
-        self.generation = self.clock.max(self.generation + 1);
+        gossip_tags(self.reconciler.tags())
     }
 
     /// The keyring as the mesh represents it.
     pub fn keyring(&self) -> &Keyring {
-        &self.keyring
+        &self.reconciler.own().keyring
     }
 
-    /// Restarts the agent. Its files and its device stay.
-    pub fn begin(&mut self) {
-        self.roster = Roster::new(self.local());
-        self.roster.recall(&self.device.seen);
-        self.peering = Peering::default();
+    /// Checks that a comparison of all peers finds nothing to do for those that `operations` have just changed. For
+    /// other peers another endpoint may be due.
+    fn assert_complete(&self, operations: &[Operation], now: Now) {
+        let members = self.reconciler.members().map_or(0, <[_]>::len);
+        if members > SMALL {
+            return;
+        }
+        let mut whole = self.reconciler.peering().clone();
+        whole.widen();
+        let known = self.reconciler.observed().expect("the device is open");
+        let again = whole.difference(known, self.reconciler.roster(), OFTEN, members < 2, now.unix_secs()).operations;
+        let twice = again.iter().find(|again| operations.iter().any(|done| done.key() == again.key()));
+        assert!(twice.is_none(), "what was done need not be done again: {twice:?}");
+    }
+}
+
+impl Village {
+    /// Passes an event to the agent `at`, and performs the actions that follow.
+    pub(super) fn handle(&mut self, at: usize, event: Event) {
+        // A new reconciler has its first turn before its first event.
+        self.drain(at);
+        self.agents[at].reconciler.handle(clocks(self.world.now), event);
+        self.drain(at);
     }
 
-    /// Records that the device was read: the next turn compares all peers.
-    pub fn look(&mut self) {
-        self.peering.widen();
+    fn drain(&mut self, at: usize) {
+        while let Some(action) = self.agents[at].reconciler.next() {
+            self.perform(at, action);
+        }
     }
 
-    /// Updates the device for this membership. Returns true if the agent's own record has changed, since it has moved
-    /// to another address or become settled. Then the caller announces it and calls this again.
-    pub fn turn(&mut self, members: &[Member], now: Time) -> bool {
-        let seconds = now.since(Time::ZERO).as_secs();
-        self.roster.update(members, seconds);
-        if self.settled && self.roster.original().is_some() {
-            self.settled = false;
-            self.renew();
-            self.roster.renew(self.local());
-            return true;
+    /// Performs one action of the agent `at`, and passes its answer to the reconciler.
+    fn perform(&mut self, at: usize, action: Action) {
+        let (now, agent) = (clocks(self.world.now), &mut self.agents[at]);
+        match action {
+            Action::ReadKeys => {
+                let keyring = Some(agent.disk.keyring.clone());
+                agent.reconciler.handle(now, Event::Keys { keyring, expelled: None });
+            }
+            Action::InspectHost => {
+                let own = address(at).ip();
+                agent
+                    .reconciler
+                    .handle(now, Event::Host(Host { addresses: vec![own], routed: Some(own), has_etcd: false }));
+            }
+            Action::ReadSeeds => agent.reconciler.handle(now, Event::Seeds(agent.disk.seeds.clone())),
+            Action::StoreSeeds(seeds) => {
+                agent.disk.seeds.clone_from(&seeds);
+                agent.reconciler.handle(now, Event::Seeds(seeds));
+            }
+            Action::ReadK3sTag => agent.reconciler.handle(now, Event::K3sTag(None)),
+            Action::StoreRecord(own) => agent.disk.own = *own,
+            Action::Announce(tags) => self.world.handle(at, node::Event::Tags(gossip_tags(&tags))),
+            Action::Move(moved) => {
+                (agent.disk.own, agent.moves) = (*moved, agent.moves + 1);
+                agent.reconciler = reconciler(agent.disk.own.clone(), now);
+                self.introduce(at);
+            }
+            Action::Join(targets) => targets.iter().for_each(|target| self.ask(at, target)),
+            Action::Seek(target) => self.ask(at, &target),
+            Action::CheckDevice => {
+                // The simulated tunnels carry a packet every 25 s, as those of a device in user space do.
+                let observed = agent.device.seen.clone();
+                agent.reconciler.handle(now, Event::DeviceChecked { observed, userspace: true });
+            }
+            Action::ReadDevice => agent.reconciler.handle(now, Event::DeviceRead(agent.device.seen.clone())),
+            Action::WriteDevice(operations) => {
+                agent.device.apply(&operations);
+                agent.reconciler.handle(now, Event::DeviceWritten);
+                agent.assert_complete(&operations, now);
+            }
+            Action::Report { .. } => agent.reconciler.handle(now, Event::Reported),
+            // Probes get no answer, so the reconciler tries the endpoints in turn.
+            Action::Log(_) | Action::Probe(_) => {}
+            Action::SubnetFull => panic!("node {at}: there are more addresses than nodes"),
+            // A simulated machine keeps its address, its clock and its link while it runs, and no node is expelled.
+            Action::Advertise(_) | Action::WakePeers | Action::ReviveLink | Action::FetchExpelled(_) => {
+                panic!("node {at} has no reason for {action:?}")
+            }
         }
-        if let Some(generation) = self.copies.follow(members, &self.roster, &self.local()) {
-            self.generation = self.generation.max(generation);
-            self.renew();
-            self.roster.renew(self.local());
-            return true;
-        }
-        if let Some(taken) = self.roster.lost() {
-            let free = next(self.identity.node_id(), self.subnet, self.attempt, &taken);
-            (self.attempt, self.address) = free.expect("there are more addresses than nodes");
-            self.settled = false;
-            self.renew();
-            self.moves += 1;
-            self.begin();
-            return true;
-        }
-        if self.roster.settles(seconds) {
-            self.settled = true;
-            self.renew();
-            self.roster.renew(self.local());
-            return true;
-        }
-        let now = EPOCH + seconds;
-        self.peering.hear(&mut self.roster, now);
-        let alone = members.len() < 2;
-        let difference = self.peering.difference(&self.device.seen, &self.roster, KEEPALIVE, alone, now);
-        self.device.apply(&difference.operations);
-        let changed: Vec<WgKey> = difference.operations.iter().map(|operation| *operation.key()).collect();
-        self.peering.done(difference);
-        if !changed.is_empty() && members.len() <= SMALL {
-            // The comparison starts from the current trials, so that an endpoint that was just given up is not chosen
-            // again. For other peers another endpoint may be due.
-            let mut whole = self.peering.clone();
-            whole.widen();
-            let again = whole.difference(&self.device.seen, &self.roster, KEEPALIVE, alone, now).operations;
-            let twice = again.iter().find(|operation| changed.contains(operation.key()));
-            assert!(twice.is_none(), "what was done need not be done again: {twice:?}");
-        }
-        false
     }
 
-    fn local(&self) -> Local {
-        let record = Record {
-            node_id: self.identity.node_id().clone(),
-            name: self.name.clone(),
-            key: self.key,
-            address: self.address,
-            port: self.port,
-            generation: self.generation,
-            keys: self.keyring.fingerprints(),
-            settled: self.settled,
-            run: None,
-            mtu: None,
-            endpoints: Vec::new(),
-            first: Some(self.first),
-        };
-        Local { record, subnet: self.subnet, keyring: self.keyring.clone(), expelled: Expelled::default() }
+    /// Has gossip show the record of an agent that has just started, and send it the membership.
+    pub(super) fn introduce(&mut self, at: usize) {
+        self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
+        self.world.hosts[at].news = true;
     }
+}
+
+/// Both clocks of a machine at the time `now` of the simulation.
+pub fn clocks(now: Time) -> Now {
+    let boot_ms = now.nanos() / 1_000_000;
+    Now { boot_ms, unix_ms: EPOCH * 1000 + boot_ms }
+}
+
+/// A reconciler without configured join targets. It is connected: a simulated gossip runs whenever its agent does.
+fn reconciler(own: OwnRecord, now: Now) -> Reconciler {
+    let mut reconciler = Reconciler::new(now, own, None, Discovery { port: GOSSIP_PORT, ..Discovery::default() });
+    reconciler.handle(now, Event::GossipConnected);
+    reconciler
+}
+
+/// Converts the agent's tags to those of gossip.
+fn gossip_tags(tags: &Tags) -> tags::Tags {
+    tags.iter().map(|(key, value)| (Name::from(key.as_str()), Name::from(value.as_str()))).collect()
 }
 
 /// Converts gossip's keyring to that of the mesh.
 fn keyring(ring: &crypt::Keyring) -> Keyring {
     Keyring::new(ring.keys().map(Key::bytes))
 }
-
-/// Minimum interval between turns while the membership keeps changing.
-pub const TURN: Duration = Duration::from_millis(100);

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::cluster::reconciler;
 use clusteros_init::gossip::node::{Event, Link};
 use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::swim::{LAN, Profile};
@@ -13,7 +14,7 @@ use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Identity, Subnet};
 use clusteros_init::unit::Time;
 
-use super::agent::{Agent, EPOCH, TURN};
+use super::agent::{Agent, Disk, EPOCH, TURN, clocks};
 use super::seeded::Seeded;
 use super::told::Told;
 use super::world::{Host, World, address, keyring, name};
@@ -169,8 +170,9 @@ impl Village {
 
     /// Changes the WireGuard port of a node.
     pub fn announce(&mut self, at: usize, port: u16) {
-        self.agents[at].announce(port);
-        self.tell(at);
+        self.agents[at].disk.own.port = port;
+        self.agents[at].restart(self.world.now);
+        self.introduce(at);
     }
 
     /// Stops a node without a leave.
@@ -355,8 +357,8 @@ impl Village {
     /// Starts a machine with a copy of a running node's disk, under another name.
     fn copy(&mut self, of: usize) -> usize {
         let at = self.agents.len();
-        let agent = self.agents[of].with_disk(&name(at));
-        self.appear(agent, name(at), Vec::new());
+        let disk = self.agents[of].disk.copy(&name(at));
+        self.appear(disk, name(at), Vec::new());
         self.present[at] = false;
         self.copies.push((at, of));
         at
@@ -368,8 +370,8 @@ impl Village {
         self.kill(from);
         self.present[from] = false;
         self.rest(MINUTE);
-        let agent = self.agents[from].with_disk(&name);
-        self.appear(agent, name, Vec::new());
+        let disk = self.agents[from].disk.copy(&name);
+        self.appear(disk, name, Vec::new());
         self.world.side(at, side);
         self.copies.iter_mut().filter(|(_, of)| *of == from).for_each(|(_, of)| *of = at);
         at
@@ -394,15 +396,15 @@ impl Village {
     /// Starts a new node. It joins one of the first `through` nodes.
     fn born(&mut self, identity: [u8; 32], through: Option<usize>) {
         let at = self.agents.len();
-        let agent = Agent::new(&name(at), identity, self.subnet, keyring(7));
+        let disk = Disk::new(&name(at), identity, self.subnet, keyring(7));
         let seeds = self.seeds(at, through);
-        self.appear(agent, name(at), seeds);
+        self.appear(disk, name(at), seeds);
     }
 
     /// Starts an agent on a new machine.
-    fn appear(&mut self, agent: Agent, name: Name, seeds: Vec<String>) {
-        let at = self.agents.len();
-        let (tags, ring) = (agent.tags(), agent.ring.clone());
+    fn appear(&mut self, disk: Disk, name: Name, seeds: Vec<String>) {
+        let (at, agent) = (self.agents.len(), Agent::new(disk, self.world.now));
+        let (tags, ring) = (agent.tags(), agent.disk.ring.clone());
         self.agents.push(agent);
         self.present.push(true);
         self.told.push(Told::default());
@@ -417,16 +419,17 @@ impl Village {
             setup.serf.encrypted = true;
         });
         assert_eq!(born, at);
+        self.world.hosts[at].news = true;
     }
 
     /// Restarts a node with the files on its disk.
     pub(super) fn start(&mut self, at: usize, through: Option<usize>) {
         self.hold(at);
-        self.agents[at].begin();
+        self.agents[at].restart(self.world.now);
         self.present[at] = true;
         let (tags, seeds, name) = (self.agents[at].tags(), self.seeds(at, through), self.names[at].clone());
         self.clients.remove(&at);
-        let (profile, ring) = (self.profile, self.agents[at].ring.clone());
+        let (profile, ring) = (self.profile, self.agents[at].disk.ring.clone());
         self.world.restart(at, |setup| {
             setup.serf.name = name;
             setup.serf.tags = tags;
@@ -435,6 +438,7 @@ impl Village {
             setup.profile = profile;
             setup.serf.encrypted = true;
         });
+        self.world.hosts[at].news = true;
     }
 
     /// Up to three other nodes among the first `through`. With a single one that is down, the node would be alone until
@@ -451,8 +455,11 @@ impl Village {
         self.ask(at, &address(other).ip().to_string());
     }
 
-    /// Sends a join request for `host` to the agent's own gossip.
-    fn ask(&mut self, at: usize, host: &str) {
+    /// Sends a join request for `host` to the agent's own gossip, unless that has exited.
+    pub(super) fn ask(&mut self, at: usize, host: &str) {
+        if self.world.hosts[at].exit.is_some() {
+            return;
+        }
         let client = *self.clients.entry(at).or_insert_with(|| self.world.client(at));
         let mut bytes = b"\x82\xa7Command\xa4join\xa3Seq\x02\x82\xa8Existing\x91".to_vec();
         bytes.push(0xa0 | host.len() as u8);
@@ -461,43 +468,31 @@ impl Village {
         self.world.say(at, client, &bytes);
     }
 
-    /// Updates the tags of a node in gossip.
-    fn tell(&mut self, at: usize) {
-        let tags = self.agents[at].tags();
-        self.world.handle(at, Event::Tags(tags));
-    }
-
     /// Simulates the time `span`. Agents react to changes of the membership.
     pub fn pass(&mut self, span: Duration) {
         let end = self.world.now + span;
         while self.world.now < end {
             self.world.run(self.pace.min(end.since(self.world.now)));
             let now = self.world.now;
-            let clock = EPOCH + now.since(Time::ZERO).as_secs();
-            self.agents.iter_mut().for_each(|agent| agent.clock = clock);
             for (_, blow, at) in self.later.extract_if(.., |(due, ..)| *due <= now) {
                 match blow {
                     Blow::Cut => self.world.side(at, 1),
                     Blow::Off => self.world.kill(at),
                 }
             }
-            // Without a change, an agent reads its device once a minute.
-            let second = self.world.now.since(Time::ZERO).as_millis() % 1000 < self.pace.as_millis();
+            // Without a change, an agent reads the membership once a minute.
             let minute = self.world.now >= self.looked + MINUTE;
             if minute {
                 self.looked = self.world.now;
             }
             for at in 0..self.agents.len() {
-                if self.world.hosts[at].node.is_some() && (std::mem::take(&mut self.world.hosts[at].news) || minute) {
-                    if minute {
-                        self.agents[at].look();
-                    }
-                    self.look(at);
+                if self.world.hosts[at].node.is_none() {
+                    continue;
                 }
-                if self.world.hosts[at].node.is_some() && self.world.hosts[at].exit.is_none() && second {
-                    for seed in self.agents[at].seek(&self.told[at].members, self.world.now) {
-                        self.ask(at, seed.trim_end_matches(":7946"));
-                    }
+                if std::mem::take(&mut self.world.hosts[at].news) || minute {
+                    self.look(at);
+                } else if self.agents[at].reconciler.deadline() <= clocks(now).boot_ms {
+                    self.handle(at, reconciler::Event::Wake);
                 }
             }
             if self.world.now >= self.spoken + KEEPALIVE {
@@ -519,30 +514,28 @@ impl Village {
                 let (a, b) = (here.key, there.key);
                 let ends = here.device.peer(&b).zip(there.device.peer(&a));
                 let mutual = ends.is_some_and(|(one, other)| one.psk == other.psk);
-                let known = here.device.reaches(&b, there.port) || there.device.reaches(&a, here.port);
+                let known = here.device.reaches(&b, there.port()) || there.device.reaches(&a, here.port());
                 if sides[one].is_some() && sides[one] == sides[other] && mutual && known {
-                    here.device.hear(&b, there.port, now);
-                    there.device.hear(&a, here.port, now);
+                    here.device.hear(&b, there.port(), now);
+                    there.device.hear(&a, here.port(), now);
                 }
             }
         }
     }
 
-    /// Reads the keyring that the node's gossip has written. Returns whether it has changed.
-    fn hold(&mut self, at: usize) -> bool {
-        self.world.hosts[at].keyring.as_ref().is_some_and(|ring| self.agents[at].hold(ring))
+    /// Copies the keyring that the node's gossip has written to the agent's disk.
+    fn hold(&mut self, at: usize) {
+        if let Some(ring) = &self.world.hosts[at].keyring {
+            self.agents[at].disk.store_ring(ring);
+        }
     }
 
-    /// Passes the current membership to an agent, which updates its device.
+    /// Passes the current membership to an agent.
     pub(super) fn look(&mut self, at: usize) {
-        if self.hold(at) {
-            self.tell(at);
-        }
+        self.hold(at);
         let Some(node) = &self.world.hosts[at].node else { return };
         self.told[at].follow(node.serf().members(), &mut self.read);
-        while self.agents[at].turn(&self.told[at].members, self.world.now) {
-            self.tell(at);
-        }
+        self.handle(at, reconciler::Event::Members(self.told[at].members.clone()));
     }
 
     /// Waits until [`Village::wrong`] finds no error, and checks that it stays so. `began` is the start of the change,
@@ -611,7 +604,7 @@ impl Village {
                 let peer = device.peer(&self.agents[*other].key);
                 let right = peer.is_some_and(|peer| {
                     peer.allowed == self.agents[*other].networks()
-                        && peer.endpoint.is_some_and(|endpoint| endpoint.port() == self.agents[*other].port)
+                        && peer.endpoint.is_some_and(|endpoint| endpoint.port() == self.agents[*other].port())
                 });
                 if !right {
                     return Some(format!("node {at} has {other} as {peer:?}"));

@@ -4,6 +4,8 @@ use log::{Level, info, log, warn};
 
 use super::Agent;
 use crate::agent::files::{self, Place};
+use crate::agent::hosts::Names;
+use crate::agent::news::News;
 use crate::agent::reasons::{Kind, Reason};
 use crate::agent::report::Document;
 use crate::agent::wg::{self, Mode};
@@ -11,39 +13,64 @@ use crate::agent::{node, notify, underlay};
 use crate::cluster::{Member, Original, Status};
 use crate::mesh::overlap::Clash;
 
+/// What the outputs show at present, so that each change is written once.
+#[derive(Default)]
+pub(super) struct Outputs {
+    names: Names,
+    /// Whether the names in `/etc/hosts` are those of the last membership.
+    named: bool,
+    /// An address or route of this host that overlaps the mesh.
+    overlap: Option<Clash>,
+    complaint: String,
+    status: String,
+    ready: bool,
+    peers_json: String,
+}
+
 impl Agent<'_> {
+    /// Updates all outputs at the end of a turn.
+    pub(super) async fn publish(&mut self, device_failed: bool, new_members: bool) {
+        if !device_failed && !std::mem::take(&mut self.outputs.complaint).is_empty() {
+            info!("{} is up, and its peers are up to date", self.interface);
+        }
+        self.outputs.named &= !new_members;
+        self.name(!device_failed);
+        self.report(device_failed).await;
+    }
+
     /// Updates the mesh names in `/etc/hosts` while the link exists (`there`). The command that removes the link also
     /// removes the names.
-    pub(super) fn name(&mut self, there: bool) {
+    fn name(&mut self, there: bool) {
         if self.node.config.networking.hosts == Some(false) {
-            if std::mem::take(&mut self.unnamed) {
-                self.names.clear(self.paths);
+            if !std::mem::replace(&mut self.outputs.named, true) {
+                self.outputs.names.clear(self.paths);
             }
-        } else if let Some(members) = self.members.as_ref().filter(|_| there) {
-            if std::mem::take(&mut self.unnamed) {
-                self.names.keep(self.paths, &self.local, &self.roster, members);
+        } else if let Some(members) = self.reconciler.members().filter(|_| there) {
+            if !std::mem::replace(&mut self.outputs.named, true) {
+                self.outputs.names.keep(self.paths, self.reconciler.local(), self.reconciler.roster(), members);
             }
         } else {
-            self.unnamed = true;
+            self.outputs.named = false;
         }
     }
 
     /// Writes peers.json, and reports the status to the supervisor.
-    pub(super) async fn report(&mut self, failed: bool) {
-        let Some(members) = &self.members else {
+    async fn report(&mut self, failed: bool) {
+        let Some(members) = self.reconciler.members() else {
             return self.tell(if failed { "waiting for wg0 and gossip" } else { "waiting for gossip" }.to_owned());
         };
-        let targets = self.targets.borrow().clone();
-        let mut document = Document::new(&self.local, self.node.ula(), self.interface, members, &self.roster, &targets);
-        document.since(&self.since);
-        document.news = self.news;
-        document.overlap.clone_from(&self.overlap);
+        let (reconciler, history) = (&self.reconciler, self.reconciler.history());
+        let (local, roster, targets) = (reconciler.local(), reconciler.roster(), reconciler.targets());
+        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
+        document.since(&history.peer_since);
+        document.news = News { heard: history.heard, silent: history.silent_since };
+        document.overlap.clone_from(&self.outputs.overlap);
         document.trouble = self.trouble();
         let shared = self.shares_address(members);
-        document.alone_since = self.alone_since;
-        document.searching = self.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
-        let mut reasons = self.reasons.borrow().standing(self.alone_since.is_some(), node::since_boot());
-        document.lost(&self.lost);
+        document.alone_since = history.alone_since;
+        document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
+        let mut reasons = self.reasons.borrow().standing(history.alone_since.is_some(), node::since_boot());
+        document.lost(&history.lost);
         match shared {
             Some(Ok(trouble)) => document.trouble.push(trouble),
             Some(Err(text)) => reasons.push(Reason { kind: Kind::Address, text }),
@@ -52,26 +79,26 @@ impl Agent<'_> {
         reasons.sort();
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
         let sight = wg::sight(self.interface, self.node.ula()).await;
-        document.observe(Mode::word(self.link.mode()), sight, self.link.observed(), node::now());
+        document.observe(Mode::word(self.link.mode()), sight, reconciler.observed(), node::now());
         let (peers, connected) = document.counts();
         let path = self.paths.peers_json();
         let text = serde_json::to_string_pretty(&document).unwrap_or_default() + "\n";
-        if text != self.written {
+        if text != self.outputs.peers_json {
             match files::replace(&path, &text, false, Place::Run) {
-                Ok(()) => self.written = text,
+                Ok(()) => self.outputs.peers_json = text,
                 Err(error) => warn!("unable to write {}: {error}; 'node-agent peers' shows what was", path.display()),
             }
         }
         if failed {
             return self.tell(format!("waiting for {}", self.interface));
         }
-        let status = if self.news.silent.is_some() {
+        let status = if history.silent_since.is_some() {
             "waiting for gossip".to_owned()
         } else {
             format!("{peers} peers, {connected} connected")
         };
-        if !std::mem::replace(&mut self.ready, true) {
-            self.status.clone_from(&status);
+        if !std::mem::replace(&mut self.outputs.ready, true) {
+            self.outputs.status.clone_from(&status);
             return notify::ready(&status);
         }
         self.tell(status);
@@ -80,16 +107,17 @@ impl Agent<'_> {
     /// Checks whether an address or route of this host overlaps the mesh, and logs a change.
     pub(super) async fn overlaps(&mut self) {
         let Ok(holdings) = wg::held(self.interface).await else { return };
-        let nodes = self.roster.verified().map(|peer| (peer.record().name.as_str(), peer.record().address));
-        let found = Clash::find(self.local.subnet, &holdings, nodes);
-        if found == self.overlap {
+        let nodes =
+            self.reconciler.roster().verified().map(|peer| (peer.record().name.as_str(), peer.record().address));
+        let found = Clash::find(self.node.subnet, &holdings, nodes);
+        if found == self.outputs.overlap {
             return;
         }
         match &found {
             Some(clash) => warn!("this host overlaps the mesh: {clash}"),
             None => info!("nothing of this host overlaps the mesh any more"),
         }
-        self.overlap = found;
+        self.outputs.overlap = found;
     }
 
     /// Checks whether another live node announces the same address and port. `Ok`: this host does not have that
@@ -114,7 +142,7 @@ impl Agent<'_> {
 
     /// Problems of this node that it can detect itself: so far, a copied disk.
     fn trouble(&self) -> Vec<String> {
-        let copy = self.roster.original().map(|Original { name, addr }| {
+        let copy = self.reconciler.roster().original().map(|Original { name, addr }| {
             let identity = self.paths.resolve(&self.node.config.identity.path);
             let identity = identity.display();
             format!(
@@ -127,17 +155,17 @@ impl Agent<'_> {
 
     /// Reports the status to the supervisor, if it has changed.
     fn tell(&mut self, status: String) {
-        if status != self.status {
+        if status != self.outputs.status {
             notify::status(&status);
-            self.status = status;
+            self.outputs.status = status;
         }
     }
 
     /// Logs a complaint, unless it is the same as the last one.
     pub(super) fn complain(&mut self, level: Level, text: String) {
-        if text != self.complaint {
+        if text != self.outputs.complaint {
             log!(level, "{text}");
-            self.complaint = text;
+            self.outputs.complaint = text;
         }
     }
 }

@@ -1,0 +1,160 @@
+//! The steps of a turn that concern the WireGuard device. A change of the membership is applied to the last known state
+//! of the device, which is read again only when a check is due or when an operation depends on a session being dead.
+
+use std::collections::BTreeSet;
+
+use super::schedule::{MAX_INTERVAL_MS, MAX_RETRY_MS, MAX_TRIAL_INTERVAL_MS, Schedule};
+use super::{Action, DeviceFailure, Notice, Probe, Reconciler, Step};
+use crate::cluster::{Difference, Peering, Roster};
+use crate::mesh::WgKey;
+use crate::mesh::known::{doubtful, perform};
+use crate::mesh::peers::{OFTEN, Observed, Operation, SELDOM};
+
+/// A link that is missing for this long has been deleted: a restart of its unit recreates it sooner.
+const LINK_GRACE_MS: u64 = 2000;
+
+/// What the reconciler knows of the device.
+#[derive(Debug)]
+pub(super) struct Device {
+    /// The state as it was last read, with the operations since. It outlives a failure of the device.
+    pub(super) known: Option<Observed>,
+    pub(super) is_open: bool,
+    userspace: bool,
+    pub(super) peering: Peering,
+    /// The difference whose operations the caller is applying.
+    writing: Option<Difference>,
+    /// When the missing link is to be recreated, in milliseconds since boot.
+    revive_ms: Option<u64>,
+    pub(super) schedule: Schedule,
+}
+
+impl Device {
+    /// A device that has not been opened.
+    pub(super) fn new(now_ms: u64) -> Device {
+        Device {
+            known: None,
+            is_open: false,
+            userspace: false,
+            peering: Peering::default(),
+            writing: None,
+            revive_ms: None,
+            schedule: Schedule::new(now_ms),
+        }
+    }
+
+    /// Takes the state that the caller has read. The next comparison includes all peers.
+    pub(super) fn set_state(&mut self, observed: Observed) {
+        self.known = Some(observed);
+        self.peering.widen();
+    }
+}
+
+impl Reconciler {
+    /// Queues a check of the device, if one is due or the device is closed.
+    pub(super) fn check_device(&mut self) {
+        let now_ms = self.now.boot_ms;
+        if now_ms < self.device.schedule.due_ms && self.device.is_open {
+            return;
+        }
+        self.turn.check_begun_ms = Some(now_ms);
+        // k3s may have joined its cluster since the last check.
+        self.actions.push_back(Action::ReadK3sTag);
+        if self.device.revive_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
+            self.actions.push_back(Action::ReviveLink);
+        }
+        self.actions.push_back(Action::CheckDevice);
+    }
+
+    /// Takes the result of a check.
+    pub(super) fn device_checked(&mut self, observed: Observed, userspace: bool) {
+        self.history.note_device(&self.roster, &observed, self.now);
+        (self.device.is_open, self.device.userspace, self.device.revive_ms) = (true, userspace, None);
+        self.device.set_state(observed);
+    }
+
+    /// Queues the operations that give the device the roster's peers. `may_doubt`: the known state may be outdated, so
+    /// the device is read first if an operation is only right for a dead session. Returns the next step.
+    pub(super) fn compare_device(&mut self, may_doubt: bool) -> Step {
+        // Until gossip has answered, the peers of the device stay.
+        let (Some(members), Some(known)) = (&self.members, self.observed()) else { return Step::Report };
+        let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
+        let keepalive = if is_translated || self.device.userspace { OFTEN } else { SELDOM };
+        let now = self.now.unix_secs();
+        let difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
+        if may_doubt && doubtful(known, &difference.operations, now) {
+            self.actions.push_back(Action::ReadDevice);
+            return Step::CompareAgain;
+        }
+        if difference.operations.is_empty() {
+            self.finish_comparison(difference);
+        } else {
+            self.actions.push_back(Action::WriteDevice(difference.operations.clone()));
+            self.device.writing = Some(difference);
+        }
+        Step::Report
+    }
+
+    /// Records that the device has accepted the operations.
+    pub(super) fn device_written(&mut self) {
+        let (Some(difference), Some(known)) = (self.device.writing.take(), &mut self.device.known) else { return };
+        perform(known, &difference.operations);
+        let names = recreated(&difference.operations, &self.roster);
+        self.actions.extend(names.into_iter().map(|name| Action::Log(Notice::TunnelRecreated(name))));
+        self.device.schedule.shorten(true);
+        self.finish_comparison(difference);
+    }
+
+    /// Records that the device is closed after a failure. The remaining steps of the turn leave it alone.
+    pub(super) fn device_failed(&mut self, failure: DeviceFailure) {
+        (self.device.is_open, self.device.writing, self.turn.device_failed) = (false, None, true);
+        if failure.was_open {
+            self.device.schedule.shorten(false);
+        }
+        if failure.link_deleted {
+            self.device.revive_ms = Some(self.now.boot_ms + LINK_GRACE_MS);
+        }
+    }
+
+    /// Schedules the next check at the end of a turn.
+    pub(super) fn schedule_check(&mut self) {
+        let Device { schedule, peering, revive_ms, .. } = &mut self.device;
+        match self.turn.check_begun_ms {
+            Some(begun_ms) => {
+                let max_interval_ms = match self.turn.device_failed {
+                    true => MAX_RETRY_MS,
+                    false if peering.tries() => MAX_TRIAL_INTERVAL_MS,
+                    false => MAX_INTERVAL_MS,
+                };
+                schedule.after_check(begun_ms, self.now.boot_ms, max_interval_ms);
+            }
+            None => schedule.after_update(self.now.boot_ms),
+        }
+        let others = revive_ms.iter().copied().chain(self.roaming.due_ms(self.now));
+        schedule.due_ms = others.fold(schedule.due_ms, u64::min);
+    }
+
+    /// Records that the device matches the roster, and queues the probes of the silent peers.
+    fn finish_comparison(&mut self, difference: Difference) {
+        let silent = self.device.peering.done(difference).into_iter();
+        let peers = || self.device.known.iter().flat_map(|known| &known.peers);
+        let psk = |key: WgKey| peers().find(|peer| peer.key == key).map(|peer| peer.psk.clone());
+        let probes: Vec<Probe> =
+            silent.filter_map(|(key, endpoints)| Some(Probe { key, psk: psk(key)?, endpoints })).collect();
+        if !probes.is_empty() {
+            self.actions.push_back(Action::Probe(probes));
+        }
+    }
+}
+
+/// The names of the peers that `operations` remove and add again.
+fn recreated(operations: &[Operation], roster: &Roster) -> Vec<String> {
+    let removed = operations.iter().filter_map(|operation| match operation {
+        Operation::Remove(key) => Some(*key),
+        Operation::Add(_) | Operation::Update { .. } => None,
+    });
+    let removed: BTreeSet<WgKey> = removed.collect();
+    if removed.is_empty() {
+        return Vec::new();
+    }
+    roster.with(&removed).map(|peer| peer.record().name.clone()).collect()
+}

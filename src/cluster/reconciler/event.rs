@@ -1,0 +1,165 @@
+//! The inputs and outputs of the reconciler: the time, events and actions.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Notice, OwnRecord};
+use crate::cluster::Member;
+use crate::mesh::peers::{Observed, Operation};
+use crate::mesh::record::Tags;
+use crate::mesh::{Expelled, Keyring, Psk, WgKey};
+
+/// A moment on both clocks of the host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    /// Milliseconds since boot, including suspend. Setting the clock has no effect on them.
+    pub boot_ms: u64,
+    /// Milliseconds since 1970. They jump when the clock is set.
+    pub unix_ms: u64,
+}
+
+impl Now {
+    /// Whole seconds since boot.
+    pub const fn boot_secs(self) -> u64 {
+        self.boot_ms / 1000
+    }
+
+    /// Whole seconds since 1970.
+    pub const fn unix_secs(self) -> u64 {
+        self.unix_ms / 1000
+    }
+}
+
+/// What has happened, or the answer to an [`Action`].
+#[derive(Debug)]
+pub enum Event {
+    /// The deadline has passed, or the report is outdated for a reason that only the caller knows.
+    Wake,
+    /// Gossip has accepted a connection. Its membership follows.
+    GossipConnected,
+    /// Gossip has stopped answering.
+    GossipLost,
+    /// The whole membership, with this node.
+    Members(Vec<Member>),
+    /// The node at this target accepted a connection, but refused the join.
+    JoinRefused(String),
+    /// The file of the keyring, of the expelled identities or of the k3s tag has changed.
+    FilesChanged,
+    /// The WireGuard link, or the link below it, has changed.
+    LinkChanged,
+    /// The peer with this key has answered a [`Probe`] at this endpoint.
+    ProbeAnswered(WgKey, SocketAddr),
+    /// The answer to [`Action::ReadKeys`]. A value that could not be read is `None`, and the previous one stays.
+    Keys {
+        /// The keys of the cluster.
+        keyring: Option<Keyring>,
+        /// The identities that were expelled from the cluster.
+        expelled: Option<Expelled>,
+    },
+    /// The answer to [`Action::InspectHost`].
+    Host(Host),
+    /// The stored seeds: the answer to [`Action::ReadSeeds`], and to [`Action::StoreSeeds`] if it succeeds.
+    Seeds(Vec<String>),
+    /// The answer to [`Action::ReadK3sTag`]; `None` if this node has no such tag.
+    K3sTag(Option<String>),
+    /// The answer to [`Action::CheckDevice`].
+    DeviceChecked {
+        /// The state of the device.
+        observed: Observed,
+        /// Whether the device runs in user space.
+        userspace: bool,
+    },
+    /// The answer to [`Action::ReadDevice`].
+    DeviceRead(Observed),
+    /// The answer to [`Action::WriteDevice`].
+    DeviceWritten,
+    /// An action on the device has failed, and the caller has closed the device.
+    DeviceFailed(DeviceFailure),
+    /// The answer to [`Action::Report`].
+    Reported,
+}
+
+/// What the caller has to do. It passes the answer, if the action has one, before it asks for the next action.
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Log this line.
+    Log(Notice),
+    /// Read the keyring and the expelled identities. The answer is [`Event::Keys`].
+    ReadKeys,
+    /// Read the addresses and routes of the host. The answer is [`Event::Host`].
+    InspectHost,
+    /// Read the stored seeds. The answer is [`Event::Seeds`].
+    ReadSeeds,
+    /// Store these seeds. The answer is [`Event::Seeds`]; without it the next membership causes another attempt.
+    StoreSeeds(Vec<String>),
+    /// Read the state of k3s on this node. The answer is [`Event::K3sTag`].
+    ReadK3sTag,
+    /// Store this record, so that neither the agent nor gossip announces an older one after a restart.
+    StoreRecord(Box<OwnRecord>),
+    /// Have gossip show these tags for this node, also after a restart of gossip.
+    Announce(Tags),
+    /// Have gossip show this node at this address, which the host has got.
+    Advertise(IpAddr),
+    /// Send a packet to each peer at the next checks of the device: a peer sends to the address from which it last
+    /// received one.
+    WakePeers,
+    /// This node has lost its mesh address. Store this record, which has the next one, and start a new reconciler with
+    /// it. This one is finished.
+    Move(Box<OwnRecord>),
+    /// This node has lost its mesh address, and the subnet has no free one. The reconciler is finished.
+    SubnetFull,
+    /// Have gossip join these addresses, without waiting for the result. A refusal is [`Event::JoinRefused`].
+    Join(Vec<String>),
+    /// As [`Action::Join`], for a lost node: only if it accepts connections again.
+    Seek(String),
+    /// Fetch the expelled identities from the member with this name, which knows more of them.
+    FetchExpelled(String),
+    /// Recreate the link, which another program has deleted.
+    ReviveLink,
+    /// Open the device if necessary, repair its link, and read it. The answer is [`Event::DeviceChecked`] or
+    /// [`Event::DeviceFailed`].
+    CheckDevice,
+    /// Read the open device. The answer is [`Event::DeviceRead`] or [`Event::DeviceFailed`].
+    ReadDevice,
+    /// Apply these operations to the open device. The answer is [`Event::DeviceWritten`] or [`Event::DeviceFailed`].
+    WriteDevice(Vec<Operation>),
+    /// Send a handshake to each endpoint of these silent peers. A reply is [`Event::ProbeAnswered`].
+    Probe(Vec<Probe>),
+    /// Publish the state that the getters of the reconciler show. The answer is [`Event::Reported`].
+    Report {
+        /// Whether an action on the device has failed in this turn.
+        device_failed: bool,
+        /// Whether gossip has sent a membership since the last report.
+        new_members: bool,
+    },
+}
+
+/// The facts of the host that may change while the agent runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Host {
+    /// Its addresses, in their canonical form.
+    pub addresses: Vec<IpAddr>,
+    /// The address at which the other nodes could reach it now; `None` while no route leads to one.
+    pub routed: Option<IpAddr>,
+    /// Whether an etcd is registered under this node's mesh address, so that the node must keep the address.
+    pub has_etcd: bool,
+}
+
+/// The circumstances of a failed action on the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeviceFailure {
+    /// Whether the device was open.
+    pub was_open: bool,
+    /// Whether a link of the kernel has just been found missing.
+    pub link_deleted: bool,
+}
+
+/// A silent peer with several endpoints.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// Its WireGuard key.
+    pub key: WgKey,
+    /// The preshared key of its tunnel.
+    pub psk: Psk,
+    /// The endpoints to try.
+    pub endpoints: Vec<SocketAddr>,
+}

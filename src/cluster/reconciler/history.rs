@@ -1,0 +1,63 @@
+//! The times that the report shows and that no membership contains: since when gossip, a peer or a tunnel has been in
+//! its present state.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Now;
+use crate::cluster::{Roster, Status};
+use crate::mesh::WgKey;
+use crate::mesh::peers::Observed;
+
+/// What this run of the agent has seen.
+#[derive(Debug, Default)]
+pub struct History {
+    /// When gossip last sent the membership, in seconds since boot.
+    pub heard: Option<u64>,
+    /// Since when gossip has not answered, in seconds since boot; `None` if it answers.
+    pub silent_since: Option<u64>,
+    /// Since when no other node has answered, in seconds since boot; `None` if one answers.
+    pub alone_since: Option<u64>,
+    /// Since when each peer has been one, by name, in seconds since 1970.
+    pub peer_since: BTreeMap<String, u64>,
+    /// The state of the tunnels to members that gossip has lost, by name.
+    pub lost: BTreeMap<String, Lost>,
+}
+
+/// The state of a tunnel at the first read of the device after gossip lost the member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Lost {
+    /// The time of that read, in seconds since 1970.
+    pub at: u64,
+    /// Bytes received until then.
+    pub rx: u64,
+}
+
+impl History {
+    /// Records a membership, with which `roster` has been updated.
+    pub(super) fn note_members(&mut self, roster: &Roster, alone: bool, now: Now) {
+        let since = |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.unix_secs()));
+        self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
+        self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.boot_secs()));
+        (self.heard, self.silent_since) = (Some(now.boot_secs()), None);
+    }
+
+    /// Records the state of the tunnels to the members that gossip has lost since the last check of the device.
+    pub(super) fn note_device(&mut self, roster: &Roster, device: &Observed, now: Now) {
+        // Gossip removes a failed member after some time; its status is then unknown.
+        let failed = roster.verified().filter(|peer| match peer.status() {
+            Status::Failed => true,
+            Status::Unknown => self.lost.contains_key(&peer.record().name),
+            Status::Alive | Status::Leaving | Status::Left => false,
+        });
+        let failed: BTreeMap<WgKey, &str> =
+            failed.map(|peer| (peer.record().key, peer.record().name.as_str())).collect();
+        let lost = device.peers.iter().filter_map(|peer| {
+            let name = (*failed.get(&peer.key)?).to_owned();
+            let lost = self.lost.get(&name).copied().unwrap_or(Lost { at: now.unix_secs(), rx: peer.rx });
+            Some((name, lost))
+        });
+        self.lost = lost.collect();
+    }
+}

@@ -1,0 +1,297 @@
+//! The loop of `node-agent start` as a state machine. The program and `tests/together` both run it.
+//!
+//! ```text
+//! Event -> handle(now, event) -> drain next() -> perform each Action, and handle its answer -> wait until deadline()
+//! ```
+//!
+//! An event only records a fact and asks for a turn. A turn always has the same steps, and compares whole states: it
+//! reads the keys and the host, updates the roster, updates this node's record, joins other nodes, brings the device in
+//! line, and reports.
+
+mod device;
+mod discovery;
+mod event;
+mod history;
+mod joins;
+mod notice;
+mod own;
+mod record;
+mod roaming;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use self::device::Device;
+pub use self::discovery::{Discovery, socket};
+pub use self::event::{Action, DeviceFailure, Event, Host, Now, Probe};
+pub use self::history::{History, Lost};
+use self::joins::Joins;
+pub use self::notice::Notice;
+pub use self::own::{OwnRecord, endpoints};
+pub use self::roaming::CLOCK_STEP_SECS;
+use self::roaming::Roaming;
+use super::{Copies, Local, Member, Peering, Roster};
+use crate::mesh::peers::Observed;
+use crate::mesh::record::Tags;
+
+/// Keeps this node's record, its seeds and the peers of its device in line with the membership.
+#[derive(Debug)]
+pub struct Reconciler {
+    /// The time of the last event.
+    now: Now,
+    discovery: Discovery,
+    host: Host,
+    own: OwnRecord,
+    /// `own` as the roster sees it. It is cached, because deriving the WireGuard key takes as long as a handshake.
+    local: Local,
+    k3s_tag: Option<String>,
+    tags: Tags,
+    gossip_connected: bool,
+    /// The last membership; `None` until gossip has answered.
+    members: Option<Vec<Member>>,
+    roster: Roster,
+    copies: Copies,
+    joins: Joins,
+    roaming: Roaming,
+    device: Device,
+    history: History,
+    pending: Pending,
+    /// The step that runs when `actions` is empty.
+    step: Step,
+    turn: Turn,
+    actions: VecDeque<Action>,
+}
+
+/// The steps of a turn, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// No turn runs.
+    Idle,
+    Roster,
+    Record,
+    Join,
+    Check,
+    Compare,
+    /// The device was read for this comparison.
+    CompareAgain,
+    Report,
+    Schedule,
+    /// This node has lost its mesh address, and no further turn runs.
+    Finished,
+}
+
+/// The changes that no turn has handled yet.
+#[derive(Debug, Default)]
+struct Pending {
+    turn: bool,
+    members: bool,
+    keys: bool,
+    files: bool,
+}
+
+/// The facts of the running turn.
+#[derive(Debug, Default)]
+struct Turn {
+    new_members: bool,
+    /// When the check of the device began, in milliseconds since boot; `None` if this turn has none.
+    check_begun_ms: Option<u64>,
+    device_failed: bool,
+}
+
+impl Reconciler {
+    /// Creates the reconciler of a node whose record is stored. The caller drains [`Reconciler::next`] before it passes
+    /// the first membership: the first turn finds the existing peers of the device, and a gossip that has just started
+    /// may show only a few members.
+    pub fn new(now: Now, own: OwnRecord, k3s_tag: Option<String>, discovery: Discovery) -> Reconciler {
+        let local = own.local();
+        Reconciler {
+            now,
+            discovery,
+            host: Host::default(),
+            tags: own.tags(k3s_tag.as_deref()),
+            own,
+            roster: Roster::new(local.clone()),
+            local,
+            k3s_tag,
+            gossip_connected: false,
+            members: None,
+            copies: Copies::default(),
+            joins: Joins::default(),
+            roaming: Roaming::default(),
+            device: Device::new(now.boot_ms),
+            history: History::default(),
+            pending: Pending { turn: true, ..Pending::default() },
+            step: Step::Idle,
+            turn: Turn::default(),
+            actions: VecDeque::new(),
+        }
+    }
+
+    /// Records an event.
+    pub fn handle(&mut self, now: Now, event: Event) {
+        self.now = now;
+        match event {
+            Event::Wake => self.pending.turn = true,
+            Event::GossipConnected => {
+                self.gossip_connected = true;
+                self.joins.restart();
+            }
+            Event::GossipLost => {
+                (self.gossip_connected, self.pending.turn) = (false, true);
+                self.history.silent_since.get_or_insert(now.boot_secs());
+            }
+            Event::Members(members) => {
+                self.members = Some(members);
+                (self.pending.members, self.pending.turn) = (true, true);
+            }
+            Event::JoinRefused(target) => self.joins.search.refuse(&target, now.boot_secs()),
+            Event::FilesChanged => (self.pending.files, self.pending.turn) = (true, true),
+            Event::LinkChanged => {
+                self.device.schedule.check_soon(now.boot_ms, self.device.is_open);
+                self.pending.turn = true;
+            }
+            Event::ProbeAnswered(key, endpoint) => {
+                self.device.peering.answer(key, endpoint);
+                self.pending.turn = true;
+            }
+            Event::Keys { keyring, expelled } => self.apply_keys(keyring, expelled),
+            Event::Host(host) => self.host = host,
+            Event::Seeds(seeds) => self.joins.set_seeds(seeds, &self.discovery, &self.host.addresses),
+            Event::K3sTag(tag) => {
+                if std::mem::replace(&mut self.k3s_tag, tag) != self.k3s_tag {
+                    self.announce();
+                }
+            }
+            Event::DeviceChecked { observed, userspace } => self.device_checked(observed, userspace),
+            Event::DeviceRead(observed) => self.device.set_state(observed),
+            Event::DeviceWritten => self.device_written(),
+            Event::DeviceFailed(failure) => self.device_failed(failure),
+            // Only the time counts: the report is part of the cost of a check.
+            Event::Reported => {}
+        }
+    }
+
+    /// The next action; `None` when nothing is left to do before the next event or the deadline.
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "events come between the calls, as with every state machine here"
+    )]
+    pub fn next(&mut self) -> Option<Action> {
+        loop {
+            if let Some(action) = self.actions.pop_front() {
+                return Some(action);
+            }
+            self.step = match self.step {
+                Step::Idle if self.pending.turn => self.begin_turn(),
+                Step::Idle | Step::Finished => return None,
+                Step::Roster => self.follow_members(),
+                Step::Record => {
+                    self.settle();
+                    self.roam();
+                    Step::Join
+                }
+                Step::Join => {
+                    self.join();
+                    Step::Check
+                }
+                Step::Check => {
+                    self.check_device();
+                    Step::Compare
+                }
+                Step::Compare => self.compare_device(true),
+                Step::CompareAgain => self.compare_device(false),
+                Step::Report => {
+                    let Turn { device_failed, new_members, .. } = self.turn;
+                    self.actions.push_back(Action::Report { device_failed, new_members });
+                    Step::Schedule
+                }
+                Step::Schedule => {
+                    self.schedule_check();
+                    Step::Idle
+                }
+            };
+        }
+    }
+
+    /// When the caller passes [`Event::Wake`] at the latest, in milliseconds since boot.
+    pub fn deadline(&self) -> u64 {
+        let join_ms = self.joins.due_ms.filter(|_| self.gossip_connected);
+        join_ms.into_iter().fold(self.device.schedule.due_ms, u64::min)
+    }
+
+    /// The state from which this node makes its record.
+    pub fn own(&self) -> &OwnRecord {
+        &self.own
+    }
+
+    /// The record of this node, and the values against which those of other members are checked.
+    pub fn local(&self) -> &Local {
+        &self.local
+    }
+
+    /// The tags that gossip has to show for this node.
+    pub fn tags(&self) -> &Tags {
+        &self.tags
+    }
+
+    /// The last membership; `None` until gossip has answered.
+    pub fn members(&self) -> Option<&[Member]> {
+        self.members.as_deref()
+    }
+
+    /// The verdicts on the members.
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// The addresses at which this node searches for others.
+    pub fn targets(&self) -> &[String] {
+        &self.joins.targets
+    }
+
+    /// The state of the comparison between the roster and the device.
+    pub fn peering(&self) -> &Peering {
+        &self.device.peering
+    }
+
+    /// The last known state of the device; `None` while it is closed.
+    pub fn observed(&self) -> Option<&Observed> {
+        self.last_observed().filter(|_| self.device.is_open)
+    }
+
+    /// The last known state of the device, even if the device has failed since.
+    pub fn last_observed(&self) -> Option<&Observed> {
+        self.device.known.as_ref()
+    }
+
+    /// The times that the report shows.
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Queues the actions that read the inputs of a turn.
+    fn begin_turn(&mut self) -> Step {
+        let Pending { members, files, keys, .. } = self.pending;
+        self.pending = Pending { keys, ..Pending::default() };
+        self.turn = Turn { new_members: members, ..Turn::default() };
+        self.actions.extend(files.then_some(Action::ReadK3sTag));
+        // The keys come before the members: other nodes may have changed theirs, and this node's gossip its own.
+        self.actions.extend([Action::ReadKeys, Action::InspectHost]);
+        self.actions.extend(members.then_some(Action::ReadSeeds));
+        Step::Roster
+    }
+
+    /// Queues the joins that a new membership or the time calls for.
+    fn join(&mut self) {
+        let is_due = self.turn.new_members || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms);
+        if let Some(members) = self.members.as_ref().filter(|_| is_due && self.gossip_connected) {
+            self.joins.plan(&self.own.name, members, self.discovery.port, self.now, &mut self.actions);
+        }
+    }
+
+    fn log(&mut self, notice: Notice) {
+        self.actions.push_back(Action::Log(notice));
+    }
+}

@@ -1,0 +1,87 @@
+//! The log lines of the reconciler.
+
+use std::fmt::{self, Display, Formatter};
+use std::net::{IpAddr, Ipv4Addr};
+
+use crate::cluster::Delta;
+use crate::mesh::Keyring;
+
+/// A change that the log reports.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The roster has changed.
+    Roster(Delta),
+    /// This node keeps this mesh address in a conflict from now on.
+    Settled(Ipv4Addr),
+    /// The keyring has changed.
+    Keys {
+        /// The new keyring.
+        new: Keyring,
+        /// The previous keyring.
+        old: Keyring,
+    },
+    /// A copy of this node has announced a newer record than this node's.
+    CopyOutdone,
+    /// The clock of the host was set back.
+    ClockSetBack,
+    /// The host has another address.
+    HostMoved {
+        /// The address at which gossip shows this node.
+        from: IpAddr,
+        /// The new address.
+        to: IpAddr,
+    },
+    /// The host has lost this address, which the configuration names.
+    ConfiguredAddressLost(IpAddr),
+    /// This node has become alone, and joins these targets.
+    Alone(Vec<String>),
+    /// The peer with this name was removed from the device and added again.
+    TunnelRecreated(String),
+}
+
+impl Notice {
+    /// Whether it needs an operator's attention.
+    pub fn is_warning(&self) -> bool {
+        match self {
+            Notice::Roster(delta) => delta.is_warning(),
+            Notice::ConfiguredAddressLost(_) => true,
+            Notice::Settled(_)
+            | Notice::Keys { .. }
+            | Notice::CopyOutdone
+            | Notice::ClockSetBack
+            | Notice::HostMoved { .. }
+            | Notice::Alone(_)
+            | Notice::TunnelRecreated(_) => false,
+        }
+    }
+}
+
+impl Display for Notice {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Notice::Roster(delta) => Display::fmt(delta, f),
+            Notice::Settled(address) => write!(f, "this node is settled at {address}: it stays there from now on"),
+            Notice::Keys { new, old } => {
+                write!(f, "the keys of the cluster are {new} now, the first one in use, and were {old}")
+            }
+            Notice::CopyOutdone => f.write_str(
+                "the copy of this node has gone: its record is made anew, or the others would take it for an old one",
+            ),
+            Notice::ClockSetBack => {
+                f.write_str("the clock was set back: the other nodes make their tunnels to this one anew")
+            }
+            Notice::HostMoved { from, to } => {
+                write!(f, "this host is at {to} now, and was at {from}: the other nodes are told")
+            }
+            Notice::ConfiguredAddressLost(address) => write!(
+                f,
+                "unable to follow this host away from {address}: its address was given by hand; set the new one \
+                 (NODE_ADVERTISE, or discovery in node.yaml), then restart the units identity, gossip and node-agent"
+            ),
+            Notice::Alone(targets) => write!(f, "no other node answers: asking {}", targets.join(", ")),
+            Notice::TunnelRecreated(name) => {
+                write!(f, "the tunnel to node {name} is made anew: it was dead, or its host has rebooted")
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The steps of a turn that update the roster and this node's own record.
+
+use super::joins::is_alone;
+use super::roaming::AddressChange;
+use super::{Action, Notice, Reconciler, Step, endpoints};
+use crate::cluster::{Member, Status};
+use crate::mesh::{Expelled, Keyring, expelled};
+
+impl Reconciler {
+    /// Applies the keyring and the expelled identities to the record, the tags and the roster. `None` keeps the present
+    /// value.
+    pub(super) fn apply_keys(&mut self, keyring: Option<Keyring>, expelled: Option<Expelled>) {
+        let keyring = keyring.filter(|keyring| *keyring != self.own.keyring);
+        let expelled = expelled.filter(|expelled| *expelled != self.own.expelled);
+        if keyring.is_none() && expelled.is_none() {
+            return;
+        }
+        if let Some(expelled) = expelled {
+            self.own.expelled = expelled;
+        }
+        if let Some(new) = keyring {
+            let old = std::mem::replace(&mut self.own.keyring, new.clone());
+            self.log(Notice::Keys { new, old });
+            self.own.renew(self.now.unix_secs());
+            self.joins.search.clear_refusals();
+        }
+        self.publish_record();
+        self.pending.keys = true;
+        // The roster step of a running turn is still to come only while the turn reads its inputs.
+        self.pending.turn |= self.step != Step::Roster;
+    }
+
+    /// Updates the roster if the members or the keys have changed, and draws the conclusions from a new membership.
+    /// Returns the next step.
+    pub(super) fn follow_members(&mut self) -> Step {
+        let (new_keys, new_members) = (std::mem::take(&mut self.pending.keys), self.turn.new_members);
+        let Some(members) = self.members.take() else { return Step::Record };
+        if let (None, true, Some(known)) = (self.history.heard, self.device.is_open, &self.device.known) {
+            self.roster.recall(known);
+        }
+        if new_keys || new_members {
+            self.update_roster(&members);
+        }
+        if new_members {
+            self.outdo_copy(&members);
+            let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &members);
+            self.actions.extend(seeds.map(Action::StoreSeeds));
+            self.actions.extend(self.member_with_more_expelled(&members).map(Action::FetchExpelled));
+            self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
+        }
+        self.members = Some(members);
+        let Some(taken) = self.roster.lost().filter(|_| new_members) else { return Step::Record };
+        let moved = self.own.moved(&taken, self.now.unix_secs());
+        self.actions.push_back(moved.map_or(Action::SubnetFull, |moved| Action::Move(Box::new(moved))));
+        Step::Finished
+    }
+
+    /// Marks this node as settled when it has had its address for long enough. A settled node keeps its address in a
+    /// conflict.
+    pub(super) fn settle(&mut self) {
+        let settled = if self.roster.original().is_some() {
+            // This node is a copy of another one, and the other one keeps the address.
+            false
+        } else {
+            self.own.settled || self.host.has_etcd || self.roster.settles(self.now.boot_secs())
+        };
+        if settled == self.own.settled {
+            return;
+        }
+        if settled {
+            self.log(Notice::Settled(self.local.record.address));
+        }
+        self.own.settled = settled;
+        self.own.renew(self.now.unix_secs());
+        self.publish_record();
+    }
+
+    /// Renews the record if the clock was set back, or if the host has another address than gossip shows.
+    pub(super) fn roam(&mut self) {
+        let Some(members) = &self.members else { return };
+        let shown = members.iter().find(|member| member.name == self.own.name).map(|own| own.addr.to_canonical());
+        let generation = self.own.generation;
+        if self.roaming.clock_went_back(self.now) {
+            self.log(Notice::ClockSetBack);
+            self.own.count_set_back(self.now.unix_secs());
+        }
+        if let Some(from) = shown {
+            match self.roaming.follow(from, &self.host, &self.discovery, self.now) {
+                Some(AddressChange::To(to)) => {
+                    self.log(Notice::HostMoved { from, to });
+                    self.actions.push_back(Action::Advertise(to));
+                    self.own.endpoints = endpoints(&self.discovery.endpoints, Some(to), self.own.port, self.own.subnet);
+                    self.own.renew(self.now.unix_secs());
+                }
+                Some(AddressChange::PinnedLost) => self.log(Notice::ConfiguredAddressLost(from)),
+                None => {}
+            }
+        }
+        if self.own.generation != generation {
+            self.publish_record();
+            self.actions.push_back(Action::WakePeers);
+            self.device.schedule.check_soon(self.now.boot_ms, self.device.is_open);
+        }
+    }
+
+    /// Signs the record, and queues its announcement if the tags have changed.
+    pub(super) fn announce(&mut self) {
+        let tags = self.own.tags(self.k3s_tag.as_deref());
+        if tags != self.tags {
+            self.tags = tags.clone();
+            self.actions.push_back(Action::Announce(tags));
+        }
+    }
+
+    /// Passes a changed record on. It is stored before it is announced, so that a restart never announces an older one.
+    fn publish_record(&mut self) {
+        self.actions.push_back(Action::StoreRecord(Box::new(self.own.clone())));
+        self.local = self.own.local();
+        self.roster.renew(self.local.clone());
+        self.announce();
+    }
+
+    fn update_roster(&mut self, members: &[Member]) {
+        for delta in self.roster.update(members, self.now.boot_secs()) {
+            self.device.schedule.shorten(self.device.is_open);
+            self.log(Notice::Roster(delta));
+        }
+        self.device.peering.hear(&mut self.roster, self.now.unix_secs());
+    }
+
+    /// Makes the record newer than that of a copy of this node, which the other nodes would otherwise prefer.
+    fn outdo_copy(&mut self, members: &[Member]) {
+        let Some(generation) = self.copies.follow(members, &self.roster, &self.local) else { return };
+        self.log(Notice::CopyOutdone);
+        self.own.generation = self.own.generation.max(generation);
+        self.own.renew(self.now.unix_secs());
+        self.publish_record();
+    }
+
+    /// The name of a living, verified member that refuses identities unknown to this node.
+    fn member_with_more_expelled(&self, members: &[Member]) -> Option<String> {
+        let knows_more = |member: &&Member| {
+            member.status == Status::Alive
+                && member.tags.get(expelled::TAG).is_some_and(|mark| self.own.expelled.asks(mark))
+                && self.roster.is_verified(&member.name)
+        };
+        members.iter().find(knows_more).map(|member| member.name.clone())
+    }
+}

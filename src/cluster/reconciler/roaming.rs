@@ -1,0 +1,76 @@
+//! Detects that the host has another address, or that its clock was set back. The WireGuard link and the tunnels adapt
+//! without this module; the record and gossip do not.
+
+use std::net::IpAddr;
+
+use super::{Discovery, Host, Now};
+use crate::mesh::whereabouts::Whereabouts;
+
+/// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
+/// every five seconds.
+pub const CLOCK_STEP_SECS: u64 = 5;
+
+/// The address and the clock of the host at the last turn.
+#[derive(Debug, Default)]
+pub(super) struct Roaming {
+    whereabouts: Whereabouts,
+    /// Whether the host had the address that the configuration names.
+    had_pinned: bool,
+    /// The boot time according to the clock, in seconds since 1970.
+    booted: Option<u64>,
+}
+
+/// A change of the host's address.
+pub(super) enum AddressChange {
+    /// This address replaces the one that gossip shows.
+    To(IpAddr),
+    /// The host has lost the address that gossip shows, but a configured address is never replaced.
+    PinnedLost,
+}
+
+impl Roaming {
+    /// Whether the clock was set back since the last call.
+    pub(super) fn clock_went_back(&mut self, now: Now) -> bool {
+        let booted = now.unix_secs().saturating_sub(now.boot_secs());
+        self.booted.replace(booted).is_some_and(|before| booted + CLOCK_STEP_SECS <= before)
+    }
+
+    /// Compares the host with the address `shown` in gossip. Returns each change once.
+    pub(super) fn follow(&mut self, shown: IpAddr, host: &Host, setup: &Discovery, now: Now) -> Option<AddressChange> {
+        let usable = |address: &IpAddr| address.is_ipv4() || setup.has_ipv6;
+        let own: Vec<IpAddr> = host.addresses.iter().copied().filter(usable).collect();
+        if setup.is_pinned {
+            let has = own.contains(&shown);
+            return (std::mem::replace(&mut self.had_pinned, has) && !has).then_some(AddressChange::PinnedLost);
+        }
+        self.whereabouts.look(shown, &own, host.routed, now.boot_secs()).map(AddressChange::To)
+    }
+
+    /// When a new address will have lasted long enough to be announced, in milliseconds since boot.
+    pub(super) fn due_ms(&self, now: Now) -> Option<u64> {
+        self.whereabouts.due(now.boot_secs()).map(|secs| now.boot_ms + secs * 1000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CLOCK_STEP_SECS, Now, Roaming};
+
+    const NOW: u64 = 1_800_000_000;
+    const DAY: u64 = 86_400;
+
+    #[test]
+    fn a_step_back_is_told_once_and_a_slow_clock_never() {
+        let mut roaming = Roaming::default();
+        let mut went_back =
+            |unix: u64, boot: u64| roaming.clock_went_back(Now { boot_ms: boot * 1000, unix_ms: unix * 1000 });
+        let looks = [(0, 0, false), (DAY, 0, false), (2 * DAY, DAY, true), (3 * DAY, DAY, false)];
+        for (since_boot, back, told) in looks {
+            assert_eq!(went_back(NOW + since_boot - back, since_boot), told, "{since_boot}");
+        }
+        // A step forward, and a step back that is shorter than the handshake interval, are not reported.
+        assert!(!went_back(NOW + 9 * DAY, 4 * DAY));
+        assert!(!went_back(NOW + 9 * DAY - CLOCK_STEP_SECS + 1, 4 * DAY));
+        assert!(went_back(0, 5 * DAY));
+    }
+}

@@ -1,0 +1,318 @@
+//! Tests of whole turns, with a shell that answers from memory.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
+use crate::cluster::member::tests::{identity, keyring, member, record};
+use crate::cluster::roster::PEACE;
+use crate::cluster::{Member, Status, k3s};
+use crate::mesh::known::perform;
+use crate::mesh::peers::{Observed, Operation};
+use crate::mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
+
+const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+
+/// The node `node1`, with its files, its host and its device.
+struct Shell {
+    reconciler: Reconciler,
+    now: Now,
+    host: Host,
+    seeds: Vec<String>,
+    k3s_tag: Option<String>,
+    /// `None` while the link is missing.
+    device: Option<Observed>,
+    /// The actions since the last call of [`Shell::take`], with their times in milliseconds since the start.
+    done: Vec<(u64, Action)>,
+}
+
+fn ip(last: u8) -> IpAddr {
+    IpAddr::from([172, 30, 0, last])
+}
+
+/// The member `nodeN` at the address `ip(N)`.
+fn node(seed: u8) -> Member {
+    signed(seed, &record(&identity(seed), &format!("node{seed}")))
+}
+
+fn signed(seed: u8, record: &Record) -> Member {
+    Member { addr: ip(seed), ..member(record, &identity(seed)) }
+}
+
+impl Shell {
+    /// Starts the reconciler with these configured targets and this device, and connects gossip.
+    fn start(join: &[&str], device: Observed) -> Shell {
+        let own = OwnRecord {
+            identity: Arc::new(identity(1)),
+            name: "node1".to_owned(),
+            subnet: Subnet::DEFAULT,
+            attempt: 0,
+            port: 51820,
+            endpoints: vec![(ip(1), 51820).into()],
+            settled: false,
+            run: Some(7),
+            set_back: 0,
+            generation: 10,
+            first: Some(10),
+            keyring: keyring(),
+            expelled: Expelled::default(),
+        };
+        let join = join.iter().map(ToString::to_string).collect();
+        let mut shell = Shell {
+            reconciler: Reconciler::new(START, own, None, Discovery { join, port: 7946, ..Discovery::default() }),
+            now: START,
+            host: Host { addresses: vec![ip(1)], routed: Some(ip(1)), has_etcd: false },
+            seeds: Vec::new(),
+            k3s_tag: None,
+            device: Some(device),
+            done: Vec::new(),
+        };
+        shell.handle(Event::GossipConnected);
+        shell
+    }
+
+    /// A running node that has the peers `node2` and `node3`.
+    fn with_peers() -> Shell {
+        let mut shell = Shell::start(&[], Observed::default());
+        shell.handle(Event::Members(vec![node(1), node(2), node(3)]));
+        shell.done.clear();
+        shell
+    }
+
+    fn handle(&mut self, event: Event) {
+        self.reconciler.handle(self.now, event);
+        while let Some(action) = self.reconciler.next() {
+            if let Some(answer) = self.answer(&action) {
+                self.reconciler.handle(self.now, answer);
+            }
+            self.done.push((self.now.boot_ms - START.boot_ms, action));
+        }
+    }
+
+    fn answer(&mut self, action: &Action) -> Option<Event> {
+        Some(match (action, &mut self.device) {
+            (Action::InspectHost, _) => Event::Host(self.host.clone()),
+            (Action::ReadSeeds, _) => Event::Seeds(self.seeds.clone()),
+            (Action::StoreSeeds(seeds), _) => {
+                self.seeds.clone_from(seeds);
+                Event::Seeds(seeds.clone())
+            }
+            (Action::ReadK3sTag, _) => Event::K3sTag(self.k3s_tag.clone()),
+            (Action::CheckDevice, Some(device)) => Event::DeviceChecked { observed: device.clone(), userspace: false },
+            (Action::ReadDevice, Some(device)) => Event::DeviceRead(device.clone()),
+            (Action::WriteDevice(operations), Some(device)) => {
+                perform(device, operations);
+                Event::DeviceWritten
+            }
+            (Action::CheckDevice | Action::ReadDevice | Action::WriteDevice(_), None) => {
+                let was_open = self.reconciler.observed().is_some();
+                Event::DeviceFailed(DeviceFailure { was_open, link_deleted: was_open })
+            }
+            _ => return None,
+        })
+    }
+
+    /// Wakes the reconciler at each of its deadlines within `secs` seconds.
+    fn pass(&mut self, secs: u64) {
+        let end_ms = self.now.boot_ms + secs * 1000;
+        loop {
+            let due_ms = self.reconciler.deadline();
+            let step_ms = due_ms.min(end_ms).saturating_sub(self.now.boot_ms);
+            self.now = Now { boot_ms: self.now.boot_ms + step_ms, unix_ms: self.now.unix_ms + step_ms };
+            if due_ms > end_ms {
+                return;
+            }
+            self.handle(Event::Wake);
+            assert!(step_ms > 0 || self.reconciler.deadline() > due_ms, "the loop must not spin");
+        }
+    }
+
+    /// The times of the actions that `wanted` selects. Forgets all actions.
+    fn take(&mut self, wanted: impl Fn(&Action) -> bool) -> Vec<u64> {
+        self.done.drain(..).filter(|(_, action)| wanted(action)).map(|(at, _)| at).collect()
+    }
+
+    fn position(&self, wanted: impl Fn(&Action) -> bool) -> Option<usize> {
+        self.done.iter().position(|(_, action)| wanted(action))
+    }
+
+    fn has_done(&self, wanted: &Action) -> bool {
+        self.position(|action| action == wanted).is_some()
+    }
+
+    fn peers(&self) -> usize {
+        self.device.as_ref().map_or(0, |device| device.peers.len())
+    }
+}
+
+#[test]
+fn members_become_peers_and_seeds_without_another_read_of_the_device() {
+    let mut shell = Shell::start(&[], Observed::default());
+    assert_eq!(shell.take(|action| *action == Action::CheckDevice), [0]);
+    shell.handle(Event::Members(vec![node(1), node(2), node(3)]));
+    shell.seeds.sort();
+    assert_eq!(shell.seeds, ["172.30.0.2:7946", "172.30.0.3:7946"]);
+    assert_eq!(shell.peers(), 2);
+    assert!(shell.has_done(&Action::Report { device_failed: false, new_members: true }));
+    assert_eq!(shell.take(|action| matches!(action, Action::CheckDevice | Action::ReadDevice)), [0; 0]);
+}
+
+#[test]
+fn the_peers_of_an_earlier_agent_stay_until_gossip_shows_them() {
+    let mut shell = Shell::start(&[], Shell::with_peers().device.unwrap());
+    shell.handle(Event::Members(vec![node(1)]));
+    shell.handle(Event::Members(vec![node(1), node(2)]));
+    shell.pass(60);
+    assert_eq!(shell.peers(), 2);
+}
+
+#[test]
+fn the_interval_between_checks_doubles_up_to_a_minute_and_restarts_when_the_link_changes() {
+    let mut shell = Shell::start(&[], Observed::default());
+    let checks = |shell: &mut Shell| shell.take(|action| *action == Action::CheckDevice);
+    shell.pass(200);
+    assert_eq!(checks(&mut shell), [0, 1, 3, 7, 15, 31, 63, 123, 183].map(|secs| secs * 1000));
+    shell.handle(Event::LinkChanged);
+    shell.pass(4);
+    assert_eq!(checks(&mut shell), [200_000, 201_000, 203_000]);
+}
+
+#[test]
+fn a_deleted_link_is_revived_once_and_gets_its_peers_back() {
+    let mut shell = Shell::with_peers();
+    shell.device = None;
+    shell.handle(Event::LinkChanged);
+    assert!(shell.has_done(&Action::Report { device_failed: true, new_members: false }));
+    shell.pass(30);
+    assert_eq!(shell.take(|action| *action == Action::ReviveLink), [2000]);
+    shell.device = Some(Observed::default());
+    shell.pass(5);
+    assert_eq!(shell.peers(), 2);
+}
+
+#[test]
+fn a_node_settles_after_an_undisputed_time_and_stores_that_before_it_announces_it() {
+    let mut shell = Shell::with_peers();
+    shell.pass(PEACE - 1);
+    assert!(!shell.reconciler.own().settled);
+    shell.pass(PEACE);
+    let stored = shell.position(|action| matches!(action, Action::StoreRecord(own) if own.settled));
+    let announced = shell.position(|action| matches!(action, Action::Announce(tags) if tags.contains_key("st")));
+    assert!(stored.is_some() && stored < announced, "{:?}", shell.done);
+}
+
+#[test]
+fn a_node_with_an_etcd_settles_at_once_unless_it_is_a_copy() {
+    let mut shell = Shell::with_peers();
+    shell.host.has_etcd = true;
+    shell.handle(Event::Wake);
+    assert!(shell.reconciler.own().settled);
+    let original = Record { settled: true, generation: 5, ..record(&identity(1), "original") };
+    shell.handle(Event::Members(vec![node(1), node(2), signed(1, &original)]));
+    shell.pass(60);
+    assert_eq!((shell.reconciler.own().settled, shell.peers()), (false, 0));
+}
+
+#[test]
+fn a_node_that_loses_its_address_moves_and_does_nothing_more() {
+    let mut shell = Shell::with_peers();
+    let address = shell.reconciler.own().address();
+    let holder = Record { address, settled: true, ..record(&identity(4), "node4") };
+    shell.handle(Event::Members(vec![node(1), signed(4, &holder)]));
+    shell.handle(Event::LinkChanged);
+    let Some((_, Action::Move(moved))) = shell.done.last() else { panic!("{:?}", shell.done) };
+    assert!(moved.address() != address && moved.generation > 10 && !moved.settled);
+}
+
+#[test]
+fn a_node_that_is_alone_joins_every_ten_seconds_while_gossip_answers() {
+    let mut shell = Shell::start(&["172.30.0.1", "172.30.0.2"], Observed::default());
+    let join = Action::Join(vec!["172.30.0.2".to_owned()]);
+    shell.handle(Event::Members(vec![node(1)]));
+    shell.pass(25);
+    shell.handle(Event::GossipLost);
+    shell.pass(30);
+    assert_eq!(shell.take(|action| *action == join), [0, 10_000, 20_000]);
+    assert_eq!(shell.reconciler.history().silent_since, Some(125));
+    shell.handle(Event::GossipConnected);
+    shell.handle(Event::Members(vec![node(1)]));
+    assert_eq!(shell.take(|action| *action == join), [55_000]);
+    assert_eq!(shell.reconciler.history().silent_since, None);
+}
+
+#[test]
+fn a_target_that_refuses_is_left_alone_until_the_keys_change() {
+    let mut shell = Shell::start(&["172.30.0.2"], Observed::default());
+    shell.handle(Event::Members(vec![node(1)]));
+    (0..3).for_each(|_| shell.handle(Event::JoinRefused("172.30.0.2".to_owned())));
+    shell.pass(35);
+    shell.handle(Event::Keys { keyring: Some(Keyring::new([&[8; 32][..]])), expelled: None });
+    shell.pass(10);
+    assert_eq!(shell.take(|action| matches!(action, Action::Join(_))), [0, 40_000]);
+}
+
+#[test]
+fn a_failed_member_is_sought_and_one_that_left_is_not() {
+    let mut shell = Shell::with_peers();
+    let (failed, left) = (Member { status: Status::Failed, ..node(2) }, Member { status: Status::Left, ..node(3) });
+    shell.handle(Event::Members(vec![node(1), failed, left, node(4)]));
+    shell.pass(60);
+    assert!(shell.has_done(&Action::Seek("172.30.0.2:7946".to_owned())));
+    assert!(!shell.has_done(&Action::Seek("172.30.0.3:7946".to_owned())));
+    assert!(shell.reconciler.history().lost.keys().eq(["node2"]));
+}
+
+#[test]
+fn new_keys_renew_the_record_once() {
+    let (mut shell, keys) = (Shell::with_peers(), Keyring::new([&[7; 32][..], &[8; 32]]));
+    for _ in 0..2 {
+        shell.handle(Event::Keys { keyring: Some(keys.clone()), expelled: None });
+    }
+    let announced = Record::read("node1", shell.reconciler.tags(), &keys).unwrap();
+    assert_eq!((announced.keys, announced.generation), (keys.fingerprints(), START.unix_secs()));
+    assert_eq!(shell.take(|action| matches!(action, Action::Announce(_))), [0]);
+}
+
+#[test]
+fn an_expulsion_closes_the_tunnel_without_a_new_membership_and_others_fetch_it() {
+    let (mut shell, mut all, out) = (Shell::with_peers(), Expelled::default(), identity(3));
+    let (node_id, key) = (out.node_id().clone(), out.wireguard_key());
+    all.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
+    let mut informed = node(2);
+    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.mark().unwrap());
+    shell.handle(Event::Members(vec![node(1), informed, node(3)]));
+    assert!(shell.has_done(&Action::FetchExpelled("node2".to_owned())));
+    shell.handle(Event::Keys { keyring: None, expelled: Some(all.clone()) });
+    assert!(shell.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", shell.done);
+    assert_eq!(shell.reconciler.tags().get(expelled::TAG), all.mark().as_ref());
+}
+
+#[test]
+fn a_changed_k3s_tag_is_announced_with_the_same_record() {
+    let mut shell = Shell::with_peers();
+    shell.k3s_tag = Some("server".to_owned());
+    shell.handle(Event::FilesChanged);
+    assert!(shell.position(|action| matches!(action, Action::Announce(tags) if tags[k3s::TAG] == "server")).is_some());
+    assert_eq!(shell.reconciler.own().generation, 10);
+}
+
+#[test]
+fn a_new_address_of_the_host_is_announced_when_it_has_lasted() {
+    let mut shell = Shell::with_peers();
+    shell.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), has_etcd: false };
+    shell.handle(Event::Wake);
+    shell.pass(30);
+    assert_eq!(shell.reconciler.local().record.endpoints, [(ip(77), 51820).into()]);
+    assert!(shell.has_done(&Action::WakePeers));
+    assert_eq!(shell.take(|action| *action == Action::Advertise(ip(77))), [2000]);
+}
+
+#[test]
+fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
+    let mut shell = Shell::with_peers();
+    shell.now.unix_ms = 5000;
+    shell.handle(Event::Wake);
+    assert!(shell.has_done(&Action::Log(Notice::ClockSetBack)));
+    let own = shell.reconciler.own();
+    assert_eq!((own.run, own.set_back, own.generation), (Some(8), 1, 11));
+}
