@@ -99,6 +99,7 @@ impl Node {
                 Ok(key) => Answer::Asked(key),
                 Err(refusal) => Answer::Refused(refusal.to_string()),
             },
+            Ask::Respond { key, payload } if Node::is_direct(key) => self.respond_direct(key, &payload),
             Ask::Respond { key, payload } => plain(self.serf.respond(now, key, payload)),
             Ask::Keys(operation) => match self.serf.keys(now, operation) {
                 Ok(key) => {

@@ -60,7 +60,7 @@ impl Node {
         let Some(ring) = &mut self.keyring else {
             return Some(Answer::Refused("No keyring to modify (encryption not enabled)".to_owned()));
         };
-        let before = ring.clone();
+        let mut fallback = ring.clone();
         let done = match step {
             OwnKey::Hear => match ring.install(key.clone()) {
                 Ok(new) => {
@@ -71,23 +71,33 @@ impl Node {
             },
             OwnKey::Use => ring.install(key.clone()).and_then(|_| ring.use_key(key.bytes())),
             OwnKey::Alone => Keyring::new(key).map(|alone| *ring = alone),
+            OwnKey::Switch | OwnKey::SwitchUnsaved => Keyring::new(key).map(|alone| {
+                // A queued query came from a holder of the old key. Sent on with the new key, it could make the other
+                // nodes install a key of that holder, and then list the new one to it.
+                self.serf.drop_queued_queries();
+                self.quiet.clear();
+                (*ring, fallback) = (alone.clone(), alone);
+            }),
         };
         if let Err(error) = done {
             return Some(Answer::Refused(error.to_string()));
         }
+        if step == OwnKey::SwitchUnsaved {
+            return Some(Answer::Done);
+        }
         self.actions.push_back(Action::Keyring { key: OWN, keys: ring.keys().map(Key::base64).collect() });
-        self.own_keys = Some((link, before, std::mem::take(&mut self.quiet)));
+        self.own_keys = Some((link, fallback, std::mem::take(&mut self.quiet)));
         None
     }
 
     /// Answers the client of [`Node::change_own`] once the keys are saved. If they could not be saved, the change is
-    /// undone.
+    /// undone, unless it was a switch.
     fn own_kept(&mut self, why: Option<String>) {
-        let Some((link, before, quiet)) = self.own_keys.take() else { return };
+        let Some((link, fallback, quiet)) = self.own_keys.take() else { return };
         let answer = match why {
             None => Answer::Done,
             Some(why) => {
-                (self.keyring, self.quiet) = (Some(before), quiet);
+                (self.keyring, self.quiet) = (Some(fallback), quiet);
                 Answer::Refused(format!("Failed to write keyring file: {why}"))
             }
         };

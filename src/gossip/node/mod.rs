@@ -7,6 +7,7 @@
 //! clock, and takes its random numbers from the caller.
 
 mod clients;
+mod direct;
 mod event;
 mod join;
 mod keys;
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+pub use direct::DIRECT_QUERY;
 pub use event::{Action, Event, Link};
 pub use join::host;
 pub use lan::{Network, all};
@@ -125,7 +127,7 @@ pub struct Node {
     /// Keys that decrypt packets, but are neither saved nor listed by `list-keys`.
     quiet: Vec<Key>,
     /// The change of this node's keys that is being saved: the client that requested it, and the keyring and the quiet
-    /// keys from before it.
+    /// keys that count if it cannot be saved.
     own_keys: Option<(Link, Keyring, Vec<Key>)>,
     lines: VecDeque<Line>,
     actions: VecDeque<Action>,

@@ -38,6 +38,8 @@ pub enum Side {
         /// The part of the reply that has arrived.
         reply: Incoming<Reply>,
     },
+    /// The response of a client to a direct request.
+    Client,
     /// Nothing. The connection is closed once its output is written.
     Neither,
 }
@@ -93,7 +95,7 @@ impl Peer {
         let side = match &self.side {
             Side::Theirs(incoming) => incoming.held(),
             Side::Ours { reply, .. } => reply.held(),
-            Side::Neither => 0,
+            Side::Client | Side::Neither => 0,
         };
         side + self.out.len()
     }

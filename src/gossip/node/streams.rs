@@ -35,7 +35,7 @@ impl Node {
     /// Accepts the connection of another node. If there are [`PEERS`] already, one that has not sent a complete request
     /// is closed. `None` if there is no such connection: the caller then closes the new one.
     pub fn accept(&mut self, now: Time, from: SocketAddr) -> Option<Link> {
-        let theirs = self.peers.values().filter(|peer| matches!(peer.side, Side::Theirs(_) | Side::Neither)).count();
+        let theirs = self.peers.values().filter(|peer| !matches!(peer.side, Side::Ours { .. })).count();
         if theirs >= PEERS {
             let Some((silent, host)) = self.silent(now) else {
                 self.refuse(now, "Too many connections", Some(from), "one more is closed");
@@ -122,7 +122,7 @@ impl Node {
                 Ok(Some(reply)) => self.replied(now, link, reply, dice),
                 Err(refusal) => self.drop_peer(now, link, &refusal.to_string(), dice),
             },
-            Side::Neither => {}
+            Side::Client | Side::Neither => {}
         }
     }
 
@@ -156,6 +156,7 @@ impl Node {
                 Some(Reply::Ack(Ack { seq: ping.seq, payload: Vec::new() }))
             }
             Request::Ping(_) => None,
+            Request::Direct(payload) => return self.offer_direct(now, link, payload),
             Request::User(bytes) => {
                 if !bytes.is_empty() {
                     self.serf.user_message(now, &bytes);
@@ -179,7 +180,7 @@ impl Node {
     }
 
     /// Closes a connection at once.
-    fn finish(&mut self, link: Link) {
+    pub(super) fn finish(&mut self, link: Link) {
         if self.peers.remove(&link).is_some() {
             self.actions.push_back(Action::Close(link));
         }
@@ -265,7 +266,7 @@ impl Node {
             Side::Ours { connected: false, .. } if why == LATE => format!("dial tcp {}: {why}", peer.address),
             Side::Ours { connected: false, .. } => format!("dial tcp {}: connect: {why}", peer.address),
             Side::Ours { connected: true, .. } => why.to_owned(),
-            Side::Theirs(_) | Side::Neither => return self.finish(link),
+            Side::Theirs(_) | Side::Client | Side::Neither => return self.finish(link),
         };
         self.ended(now, link, Err(text), dice);
     }

@@ -9,10 +9,11 @@ use crate::gossip::Name;
 use crate::gossip::serf::{KeyOperation, Request as Query};
 use crate::gossip::wire::crypt::Key;
 use crate::gossip::wire::pack::{Malformed, Objects, Reader, Unpack, read, record};
+use crate::gossip::wire::stream::DIRECT_BYTES;
 use crate::gossip::wire::tags::Tags;
 
-/// Size limit of one object from a client: a join through thousands of addresses fits.
-const LARGEST: usize = 256 << 10;
+/// Size limit of one object from a client: the largest response to a direct request fits.
+const LARGEST: usize = DIRECT_BYTES + 1024;
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub enum Command {
     Auth(Vec<u8>),
     /// Starts a stream of these events.
     Stream(Vec<u8>),
+    /// Starts a stream of direct requests. Serf does not have this request.
+    Direct,
     /// Starts a monitor of the log from this level.
     Monitor(Vec<u8>),
     /// Stops the stream or the monitor that this request started.
@@ -101,6 +104,10 @@ pub enum OwnKey {
     Use,
     /// Make it the only key, and save it.
     Alone,
+    /// Like `Alone`, but the key stays in use if it cannot be saved, and queries under the old keys are dropped.
+    Switch,
+    /// Like `Switch`, without saving the key.
+    SwitchUnsaved,
 }
 
 impl Default for Intake {
@@ -152,6 +159,7 @@ impl Intake {
             b"stats" => Some(Command::Ask(Ask::Stats)),
             b"get-coordinate" => self.field("Node")?.map(|node| Command::Ask(Ask::Coordinate(node))),
             b"stream" => self.field("Type")?.map(Command::Stream),
+            b"direct" => Some(Command::Direct),
             b"monitor" => self.field("LogLevel")?.map(Command::Monitor),
             b"stop" => self.field("Stop")?.map(Command::Stop),
             b"leave" => Some(Command::Ask(Ask::Leave)),
@@ -273,6 +281,8 @@ impl OwnKeyBody {
             b"hear" => Some(OwnKey::Hear),
             b"use" => Some(OwnKey::Use),
             b"alone" => Some(OwnKey::Alone),
+            b"switch" => Some(OwnKey::Switch),
+            b"switch-unsaved" => Some(OwnKey::SwitchUnsaved),
             _ => None,
         };
         let ask = step.zip(key).map(|(step, key)| Command::Ask(Ask::OwnKey(step, key)));

@@ -45,6 +45,8 @@ pub struct Session {
     asked: Option<(u64, AnswerKind)>,
     streams: Vec<(u64, Vec<EventFilter>)>,
     monitor: Option<(u64, Level)>,
+    /// The sequence number of the stream of direct requests.
+    direct: Option<u64>,
     /// This client's pending queries: the node's key and the sequence number of the request.
     queries: Vec<(u64, u64)>,
     /// Queries of other members that this client may respond to.
@@ -87,6 +89,7 @@ impl Session {
             asked: None,
             streams: Vec::new(),
             monitor: None,
+            direct: None,
             queries: Vec::new(),
             offers: Vec::new(),
             offered: 0,
@@ -187,7 +190,12 @@ impl Session {
                 let error = self.stream(seq, &types).err().unwrap_or_default();
                 return self.refuse(seq, error);
             }
+            Command::Direct => {
+                self.direct = Some(seq);
+                return self.refuse(seq, "");
+            }
             Command::Stop(stopped) => {
+                self.direct.take_if(|number| *number == stopped);
                 self.streams.retain(|(number, _)| *number != stopped);
                 self.monitor = self.monitor.filter(|(number, _)| *number != stopped);
                 return self.refuse(seq, "");
@@ -292,11 +300,27 @@ impl Session {
             let number = *id.get_or_insert(self.offered + 1);
             self.outbox.record(|| record::event(*seq, number, event));
         }
-        if let (Some(id), Event::Query { key, until, .. }) = (id, event) {
-            self.offered = id;
+        if id.is_some() {
+            self.offer(now, event);
+        }
+    }
+
+    /// Reports a direct request, in the form of a query. False if the client has not subscribed to them, or is behind
+    /// with reading.
+    pub fn direct(&mut self, now: Time, query: &Event) -> bool {
+        let Some(seq) = self.direct.filter(|_| !self.outbox.is_full()) else { return false };
+        self.outbox.answer(record::event(seq, self.offered + 1, query));
+        self.offer(now, query);
+        true
+    }
+
+    /// Lets the client respond to a query by the next id.
+    fn offer(&mut self, now: Time, event: &Event) {
+        if let Event::Query { key, until, .. } = event {
+            self.offered += 1;
             self.offers.retain(|offer| now < offer.until);
             if self.offers.len() < QUERIES {
-                self.offers.push(Offer { id, key: *key, until: *until });
+                self.offers.push(Offer { id: self.offered, key: *key, until: *until });
             }
         }
     }

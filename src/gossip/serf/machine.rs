@@ -183,6 +183,11 @@ impl Serf {
         &self.config.tags
     }
 
+    /// Drops the queries that wait to be sent on.
+    pub fn drop_queued_queries(&mut self) {
+        self.queues.queries.prune(0);
+    }
+
     /// Sets whether the next join skips user events from before it.
     pub fn ignore_old(&mut self, ignore: bool) {
         self.ignore_old = ignore;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::body::Body;
-use super::{Content, LARGEST, Reply, Request, SEALED, head};
+use super::{Content, LARGEST, Reply, Request, SEALED, direct_payload, head};
 use crate::gossip::wire::crypt::Seal;
 use crate::gossip::wire::layers::{Layers, Refusal};
 use crate::gossip::wire::message::kind;
@@ -29,6 +29,8 @@ enum Due {
     Sealed,
     /// The whole compressed message.
     Compressed(Extent),
+    /// The whole direct request.
+    Direct,
     Body,
 }
 
@@ -61,6 +63,7 @@ impl Incoming<Request> {
             Content::Ping(ping) => Some(Request::Ping(ping)),
             Content::PushPull(state) => Some(Request::PushPull(state)),
             Content::User(bytes) => Some(Request::User(bytes)),
+            Content::Direct(payload) => Some(Request::Direct(payload)),
             Content::Ack(_) | Content::Error(_) => None,
         })
     }
@@ -79,7 +82,7 @@ impl Incoming<Reply> {
             Content::Ack(ack) => Some(Reply::Ack(ack)),
             Content::PushPull(state) => Some(Reply::PushPull(state)),
             Content::Error(error) => Some(Reply::Error(error)),
-            Content::Ping(_) | Content::User(_) => None,
+            Content::Ping(_) | Content::User(_) | Content::Direct(_) => None,
         })
     }
 }
@@ -120,6 +123,7 @@ impl<T> Incoming<T> {
                 Due::Kind => {
                     let Some(kind) = self.buffer.first() else { return Ok(None) };
                     self.due = match (*kind, layers.keyring) {
+                        (kind::LABEL, _) if (self.of)(Content::Direct(Vec::new())).is_some() => Due::Direct,
                         (kind::LABEL, _) => return Err(Refusal::Label),
                         (kind::ENCRYPT, Some(_)) => Due::Sealed,
                         (kind::ENCRYPT, None) => return Err(Refusal::Encrypted),
@@ -145,6 +149,7 @@ impl<T> Incoming<T> {
                     let all = std::mem::take(&mut self.buffer);
                     return self.whole(&all).map(Some);
                 }
+                Due::Direct => return Ok(direct_payload(&self.buffer)?.map(|payload| Content::Direct(payload.into()))),
                 Due::Body => return Ok(self.body.feed(&std::mem::take(&mut self.buffer))?),
             }
         }

@@ -3,9 +3,9 @@
 mod body;
 mod incoming;
 
-use super::layers::{Layers, sealed};
+use super::layers::{Layers, Refusal, sealed};
 use super::message::{Ack, Ping, kind, typed};
-use super::pack::record;
+use super::pack::{Malformed, record};
 use super::push_pull::PushPull;
 use crate::gossip::{Dice, Name};
 
@@ -15,6 +15,8 @@ pub use incoming::Incoming;
 pub const SEALED: usize = 20 << 20;
 /// Size limit of a request or a reply after decompression.
 pub const LARGEST: usize = 40 << 20;
+/// Size limit of a direct request or its response.
+pub const DIRECT_BYTES: usize = 4 << 20;
 
 /// The first message on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub enum Request {
     PushPull(PushPull),
     /// A message for the layer above, without a reply.
     User(Vec<u8>),
+    /// A message for a client, which also makes the reply. It has no layers: the two ends protect it themselves.
+    Direct(Vec<u8>),
 }
 
 /// The answer on a connection.
@@ -44,6 +48,7 @@ impl Request {
         let message = match self {
             Request::Ping(ping) => typed(kind::PING, ping),
             Request::PushPull(state) => state.encode(),
+            Request::Direct(payload) => return direct(payload),
             Request::User(bytes) => {
                 let mut message = typed(kind::USER, &UserHeader { length: bytes.len() as u32 });
                 message.extend_from_slice(bytes);
@@ -64,6 +69,28 @@ impl Reply {
         };
         wrapped(message, layers, dice)
     }
+}
+
+/// The start of a direct request and of its response: a memberlist label. Programs that do not know the label close the
+/// connection without an answer.
+const DIRECT_LABEL: &[u8] = b"\xf4\x10clusteros-direct";
+
+/// Frames a direct request or its response: the label, the length in four bytes, and the payload.
+pub fn direct(payload: &[u8]) -> Vec<u8> {
+    [DIRECT_LABEL, &(payload.len() as u32).to_be_bytes(), payload].concat()
+}
+
+/// The payload of a frame that [`direct`] made; `None` while it is incomplete.
+pub fn direct_payload(bytes: &[u8]) -> Result<Option<&[u8]>, Refusal> {
+    let Some(rest) = bytes.strip_prefix(DIRECT_LABEL) else {
+        return if DIRECT_LABEL.starts_with(bytes) { Ok(None) } else { Err(Refusal::Label) };
+    };
+    let Some((length, rest)) = rest.split_first_chunk() else { return Ok(None) };
+    let length = u32::from_be_bytes(*length) as usize;
+    if length > DIRECT_BYTES {
+        return Err(Malformed("a direct message that is too long").into());
+    }
+    Ok(rest.get(..length))
 }
 
 /// The header before a message of the layer above.
@@ -108,5 +135,6 @@ enum Content {
     Ack(Ack),
     PushPull(PushPull),
     User(Vec<u8>),
+    Direct(Vec<u8>),
     Error(Name),
 }
