@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::rpc::{Client, Error};
 use super::supervisor;
 use crate::cluster::reconciler::{Event, socket};
-use crate::cluster::{Member, k3s};
+use crate::cluster::{Member, k3s, membership};
 use crate::mesh::expelled;
 use crate::mesh::record::{FIRST, TAGS, Tags};
 
@@ -115,7 +115,7 @@ async fn introduce(client: &mut Client, own: &Own, members: &[Member]) -> Result
     let tags = own.tags.borrow().clone();
     let gone: Vec<&str> = TAGS
         .into_iter()
-        .chain([FIRST, k3s::TAG, expelled::TAG])
+        .chain([FIRST, k3s::TAG, membership::TAG, expelled::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {

@@ -12,10 +12,12 @@ use super::auth_key::AuthKey;
 use super::config::{self, Config};
 use super::invitation::Invitation;
 use super::leave::Gossip;
+use super::membership::control;
 use super::paths::Paths;
 use super::report::Document;
 use super::rpc::Client;
 use super::{Failure, files, init, k3s, node, runtime, say, seeds};
+use crate::cluster::membership::{Command, Standing};
 use crate::cluster::{Member, Status};
 use crate::mesh::Subnet;
 
@@ -37,7 +39,7 @@ pub(super) enum Form {
 pub(super) fn invite(paths: &Paths, form: Form) -> Result<(), Failure> {
     let (config, _) = node::configuration(paths)?;
     let report = Document::read(paths).ok().flatten();
-    ensure_key_is_current(report.as_ref())?;
+    ensure_key_is_current(paths, report.as_ref())?;
 
     let has_k3s = k3s::is_in_cluster(paths, &config, report.as_ref());
     let key = auth_key(paths, &config, has_k3s)?;
@@ -60,11 +62,21 @@ pub(super) fn invite(paths: &Paths, form: Form) -> Result<(), Failure> {
 }
 
 /// Fails if the key that this node uses would not join the cluster.
-fn ensure_key_is_current(report: Option<&Document>) -> Result<(), Failure> {
+fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(), Failure> {
     if report.is_some_and(|report| report.expelled_by.is_some()) {
         return Err(refusal("this node was expelled from the cluster; run the command on another node"));
     }
-    Ok(())
+    // The agent's report may be a moment behind an `expel` that has just been interrupted.
+    let asked = control::ask(paths, &Command::Progress).ok().map(|reply| reply.progress.status);
+    let Some(status) = asked.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
+    match &status.waiting {
+        _ if status.standing != Standing::Member => {
+            Err(refusal("this node's key is superseded; run the command on another node"))
+        }
+        Some(wait) => Err(refusal(&format!("the key is being changed, which waits for {wait}; try again after that"))),
+        None if status.exposed_to.is_empty() => Ok(()),
+        None => Err(refusal("an expelled node may know the key, so it is about to change; try again after that")),
+    }
 }
 
 /// The error for a state of this node in which it cannot invite. `why` has the cause and the next step.

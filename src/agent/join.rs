@@ -9,16 +9,21 @@ use tokio::time::{Instant, sleep};
 
 use super::config::GOSSIP_PORT;
 use super::leave::Gossip;
+use super::membership::control;
 use super::paths::Paths;
 use super::reasons::failed_joins;
 use super::rpc::{Client, Error};
 use super::{Failure, init, node, runtime, say, say_json, underlay};
 use crate::cluster::Status;
+use crate::cluster::membership::Command;
 
 /// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.
 const AGAIN: Duration = Duration::from_secs(5);
 const BACK: Duration = Duration::from_secs(60);
+
+/// A missed key arrives within a few round trips.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 const OTHER: &str = "name the address of another one";
 
@@ -55,7 +60,10 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
         let begun = Instant::now();
         let (joined, outcome) = loop {
-            let joined = client.join(&others).await?;
+            let joined = match client.join(&others).await {
+                Err(Error::Said(_)) if fetches_key(paths, &others).await => client.join(&others).await?,
+                joined => joined?,
+            };
             let members = client.members().await?;
             let alive = members.iter().filter(|member| member.status == Status::Alive).count();
             if alive > 1 {
@@ -92,6 +100,20 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         return say_json(&Joined { version: 1, asked: targets.len(), answered: joined });
     }
     say(&format!("joined through {joined} of {}; 'node-agent peers' shows the members that come in\n", targets.len()))
+}
+
+/// Has the agent ask `targets` for a key that this node has missed. Returns whether it has got one.
+async fn fetches_key(paths: &Paths, targets: &[String]) -> bool {
+    let key = |command: &Command| control::ask(paths, command).ok()?.progress.status.key;
+    let Some(before) = key(&Command::Probe { targets: targets.to_vec() }) else { return false };
+    let begun = Instant::now();
+    while begun.elapsed() < FETCH_TIMEOUT {
+        sleep(FETCH_TIMEOUT / 20).await;
+        if key(&Command::Progress).is_some_and(|now| now != before) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The text of gossip's error without the frame of Go's `multierror`.

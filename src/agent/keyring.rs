@@ -1,6 +1,6 @@
 //! `/var/lib/cluster-os/keyring`: the gossip keys in Serf's format, the primary key first. `node-agent init` creates
-//! the file from the configured key. Later only gossip writes it: `node-agent keys` or `serf keys` on any node changes
-//! the keys of all nodes.
+//! the file from the configured key. Later only gossip writes it: for `node-agent start` of this node, or for Serf's
+//! steps on any node.
 
 use std::future::pending;
 use std::os::fd::AsFd;
@@ -17,12 +17,12 @@ use zeroize::Zeroizing;
 use super::config::{self, Config};
 use super::files::{self, Place};
 use super::paths::Paths;
-use super::{Failure, init, node, serf};
+use super::{Failure, expelled, init, membership, node, serf};
+use crate::cluster::membership::{Configured, Secret, Stored};
 use crate::mesh::Keyring;
 
 /// Advice for a damaged keyring.
-const MEND: &str = "put back a copy of another node's file, or move it away and it is made anew from the configured key \
-                    (nothing was changed)";
+const MEND: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
 
 /// Reads the keyring; `None` if there is no file. A damaged file is an error and is not changed.
 pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
@@ -59,39 +59,77 @@ fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
     Ok(keys)
 }
 
-/// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made and is
-/// not in it.
+/// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
+/// neither in it nor an older key of the cluster.
 pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let path = paths.keyring();
     let key = serf::gossip_key(config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
-    let configured = serf::configured(config);
-    let Some(keys) = keys(&path)? else {
-        write(&path, &key)?;
-        info!("made {} from the configured key: gossip keeps it from now on", path.display());
-        return Ok(());
-    };
-    init::close(&path, "the cluster's key");
+    let (configured, held) = (serf::configured(config), keys(&path)?);
+    if held.is_some() {
+        init::close(&path, "the cluster's key");
+    }
     // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
-    if keys.contains(&key) {
+    if held.as_ref().is_some_and(|held| held.contains(&key)) {
         return Ok(());
     }
-    let held = keyring(&keys);
-    match node::keyring_source(paths) {
-        Some(made_of) if made_of != configured => {
+    let (shown, stored) = (path.display(), membership::file::read(&paths.membership())?);
+    let made_of = node::keyring_source(paths).filter(|made_of| *made_of != configured);
+    let verdict = match (&made_of, Secret::new(&key)) {
+        (Some(_), Some(key)) => Some(judge(paths, stored.as_ref(), &key, held.is_some())?),
+        _ => None,
+    };
+    let held = held.map(|held| keyring(&held));
+    match (verdict, held, stored) {
+        (Some(Configured::New), held, stored) => {
+            // The statements go first: they must never be found beside the key of another cluster.
+            stored.map_or(Ok(()), |stored| membership::file::set_aside(paths, &stored))?;
             write(&path, &key)?;
+            let (made_of, held) = (made_of.unwrap_or_default(), held.unwrap_or_default());
             warn!(
-                "the configured key is {configured} now and was {made_of}: {} held {held}, and is made anew from it",
-                path.display()
+                "the configured key is {configured} now and was {made_of}: {shown} held {held}, and is made anew from it"
             );
         }
-        _ => info!(
-            "the cluster's key was changed: {} holds {held}, and counts before the configured {configured}, from which the \
-             RPC's password and k3s's token still follow",
-            path.display()
+        (Some(Configured::Back), ..) => {
+            let previous = membership::file::read(&paths.previous_membership())?;
+            write(&path, previous.as_ref().map_or(&key, |previous| previous.key.bytes()))?;
+            membership::file::restore(paths)?;
+            warn!("the configured key is {configured} again: this node returns to the cluster that it was in before");
+        }
+        (Some(Configured::Older), Some(held), _) => warn!(
+            "the configured key {configured} is an older key of this cluster: {shown} keeps {held}; to use the older one \
+             all the same, remove that file and {}",
+            paths.membership().display()
         ),
+        (_, Some(held), _) => info!(
+            "the cluster's key was changed: {shown} holds {held}, and counts before the configured {configured}"
+        ),
+        (_, None, Some(stored)) => {
+            write(&path, stored.key.bytes())?;
+            info!("made {shown} from the last key of the cluster, {}", stored.key.fingerprint());
+        }
+        (_, None, None) => {
+            write(&path, &key)?;
+            info!("made {shown} from the configured key: gossip keeps it from now on");
+        }
     }
     Ok(())
+}
+
+/// Judges a configured key that has changed. `has_keyring`: the file with the keys exists.
+fn judge(paths: &Paths, stored: Option<&Stored>, key: &Secret, has_keyring: bool) -> Result<Configured, Failure> {
+    let previous = membership::file::read(&paths.previous_membership())?;
+    Ok(match stored {
+        Some(stored) => stored.judge(key, previous.as_ref()),
+        None if !has_keyring => Configured::New,
+        // `node-agent start` has not run since the last change of the configured key.
+        None if previous.is_some() => {
+            previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)
+        }
+        // An older version has expelled a node, and has not recorded the keys which that node knows.
+        None if expelled::Source::new(paths).read().is_some_and(|all| !all.is_empty()) => Configured::Older,
+        None => Configured::New,
+    })
 }
 
 /// Writes a keyring with one key, in Serf's format.

@@ -1,6 +1,7 @@
-//! `node-agent keys`: lists and changes the keys of the whole cluster through gossip. Prints only the fingerprint of a
-//! key.
+//! `node-agent keys`: lists the keys of the whole cluster, and changes them step by step through gossip. Prints only
+//! the fingerprint of a key.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,11 +14,13 @@ use tokio::runtime::Runtime;
 use zeroize::Zeroizing;
 
 use super::leave::Gossip;
+use super::membership::{self, control};
 use super::paths::Paths;
 use super::rpc::codec::KeyAnswer;
 use super::rpc::{Client, Error};
-use super::{Failure, config, files, keyring, random, runtime, say, say_json, serf};
+use super::{Failure, config, files, keyring, runtime, say, say_json, serf};
 pub(super) use crate::cluster::KeyStep as Step;
+use crate::cluster::membership::{Command, Progress, Secret};
 use crate::cluster::{Census, Count, Obstacle};
 use crate::mesh::Keyring;
 use crate::mesh::keyring::{Fingerprint, MOST};
@@ -29,6 +32,9 @@ const LIMIT: u64 = 4096;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Interval between reads of the records in that time.
 const LOOK: Duration = Duration::from_millis(500);
+
+/// How long a step waits for [`await_rest`]. Gossip takes some seconds to notice that a member has another key.
+const REST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The version of the documents that `--json` prints.
 pub(super) const VERSION: u32 = 1;
@@ -47,25 +53,17 @@ impl Step {
 
 /// A key with its fingerprint (`name`) and its base64 text.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Key {
-    pub(super) name: Fingerprint,
-    pub(super) text: Zeroizing<String>,
+struct Key {
+    name: Fingerprint,
+    text: Zeroizing<String>,
 }
 
 impl Key {
     /// Creates the key from its bytes; `None` if there are not 16, 24 or 32.
-    pub(super) fn of(bytes: &[u8]) -> Option<Key> {
+    fn of(bytes: &[u8]) -> Option<Key> {
         let fits = matches!(bytes.len(), 16 | 24 | 32);
         let name = *Keyring::new([bytes]).fingerprints().first().filter(|_| fits)?;
         Some(Key { name, text: Zeroizing::new(STANDARD.encode(bytes)) })
-    }
-
-    /// Generates a new key.
-    pub(super) fn random() -> Result<Key, Failure> {
-        let mut bytes = Zeroizing::new([0; 32]);
-        random(&mut bytes)?;
-        Key::of(&*bytes)
-            .ok_or_else(|| Failure::internal("unable to make a key: its length is wrong; nothing was changed"))
     }
 }
 
@@ -119,7 +117,7 @@ impl Origin<'_> {
 }
 
 /// A connection to gossip. `what` is the operation, for error messages.
-pub(super) struct Session {
+struct Session {
     runtime: Runtime,
     client: Client,
     place: String,
@@ -129,7 +127,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Connects to this node's gossip for the operation `what`, a verb phrase that follows "unable to".
-    pub(super) fn open(paths: &Paths, what: String) -> Result<Session, Failure> {
+    fn open(paths: &Paths, what: String) -> Result<Session, Failure> {
         let failed = |cause: String| failure(&what, &cause, "is the unit gossip up?");
         let gossip = Gossip::read(paths).map_err(failed)?;
         let runtime = runtime()?;
@@ -140,7 +138,7 @@ impl Session {
     }
 
     /// The error for a failed operation: cause and next step.
-    pub(super) fn failed(&self, cause: &str, next: &str) -> Failure {
+    fn failed(&self, cause: &str, next: &str) -> Failure {
         failure(&self.what, cause, next)
     }
 
@@ -155,7 +153,7 @@ impl Session {
     }
 
     /// Requests the keys of every node, and compares them with the records of the members.
-    pub(super) fn census(&mut self) -> Result<(Census, Vec<Key>), Failure> {
+    fn census(&mut self) -> Result<(Census, Vec<Key>), Failure> {
         let answer = self.ask(None, "").map_err(|error| self.silent(&error))?;
         let mut count = Count { nodes: answer.nodes, answered: answer.answered, ..Count::default() };
         let mut keys = Vec::new();
@@ -175,7 +173,7 @@ impl Session {
     }
 
     /// Waits until `ready` accepts the state of the cluster. The error is the reason why it did not in time.
-    pub(super) fn wait(&mut self, ready: impl Fn(&Census) -> Result<(), Obstacle>) -> Result<(), String> {
+    fn wait(&mut self, ready: impl Fn(&Census) -> Result<(), Obstacle>) -> Result<(), String> {
         let begun = Instant::now();
         loop {
             let (cause, patience) = match self.census().map(|(census, _)| ready(&census)) {
@@ -192,10 +190,53 @@ impl Session {
 
     /// Performs the step on every node. Returns the number of nodes if all have succeeded, otherwise an error that
     /// names the others.
-    pub(super) fn step(&mut self, step: Step, key: &Key) -> Result<u64, String> {
-        let answer = self.ask(Some(step), &key.text).map_err(|error| format!("{}: {error}", self.place))?;
-        let done = answer.answered.saturating_sub(answer.failed);
-        if done == answer.nodes { Ok(done) } else { Err(partly(&answer)) }
+    fn step(&mut self, step: Step, key: &Key) -> Result<u64, String> {
+        all_done(&self.ask(Some(step), &key.text).map_err(|error| format!("{}: {error}", self.place))?)
+    }
+}
+
+/// The number of nodes if all have taken a step, otherwise an error that names the others.
+pub(super) fn all_done(answer: &KeyAnswer) -> Result<u64, String> {
+    let done = answer.answered.saturating_sub(answer.failed);
+    if done == answer.nodes { Ok(done) } else { Err(partly(answer)) }
+}
+
+/// Waits for a change of the key that is under way, and for gossip to notice the nodes that it has shut out. Returns
+/// the last state; `None` if `node-agent start` does not answer.
+fn await_rest(paths: &Paths) -> Option<Progress> {
+    let begun = Instant::now();
+    loop {
+        let progress = control::ask(paths, &Command::Progress).ok()?.progress;
+        let is_passing = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
+        let is_noticed = progress.outsiders.is_empty() || progress.status.waiting.is_some();
+        if !is_passing && is_noticed || begun.elapsed() >= REST_TIMEOUT {
+            return Some(progress);
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+/// Fails if a step with `key` could give a key to an expelled node, or make the cluster use one that it has. Serf's
+/// steps travel under the key in use. `progress` is the running agent's, which may know more than its file.
+fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progress>) -> Result<(), String> {
+    let ledger =
+        membership::file::read(&paths.membership()).map_err(|failure| failure.text)?.map(|stored| stored.ledger());
+    let ledger = ledger.unwrap_or_default();
+    let known = ledger.keys();
+    let exposure = |key: &Secret| if known.contains(key.id()) { ledger.exposed_to(key.id()) } else { BTreeSet::new() };
+    let ring = keyring::read(&paths.keyring()).map_err(|failure| failure.text)?.unwrap_or_default();
+    let listed = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
+    let readers = match progress {
+        Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
+        None => ring.keys().filter_map(Secret::new).flat_map(|key| exposure(&key)).collect::<BTreeSet<_>>(),
+    };
+    let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
+    match progress.and_then(|progress| progress.status.waiting.as_ref()) {
+        _ if step == Step::Remove => Ok(()),
+        _ if !readers.is_empty() => Err(format!("the expelled {} could read it on its way", listed(readers))),
+        _ if !holders.is_empty() => Err(format!("the expelled {} may know it", listed(holders))),
+        Some(wait) => Err(format!("another change of the key waits for {wait}")),
+        None => Ok(()),
     }
 }
 
@@ -239,6 +280,7 @@ pub(super) fn change(
         Named::Whole(key) => key.name,
         Named::ByFingerprint(name) => *name,
     };
+    let progress = await_rest(paths);
     let mut session = Session::open(paths, format!("{} key {name}", step.word()))?;
     let (census, keys) = session.census()?;
     let key = match named {
@@ -248,13 +290,15 @@ pub(super) fn change(
                 .failed("no node holds it", "'node-agent keys list' shows those that are there (nothing was changed)")
         })?,
     };
+    check_secrecy(paths, step, &key, progress.as_ref())
+        .map_err(|cause| session.failed(&cause, "see 'node-agent status' (nothing was changed)"))?;
     check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(&cause, &next))?;
     if step == Step::Use {
         // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.
         session.wait(|census| census.announced(name)).map_err(|cause| session.failed(&cause, &lacking(name)))?;
     }
     for member in census.away() {
-        warn!("{member}: {}", absent(step, name, census.primary()));
+        warn!("{member}: {}", absent(step));
     }
     let nodes = session.step(step, &key).map_err(|cause| {
         session.failed(
@@ -262,6 +306,10 @@ pub(super) fn change(
             "running the same command again does no harm, and 'node-agent keys list' shows the present state",
         )
     })?;
+    if step != Step::Install {
+        // If no agent takes this, one of them notices the key in use some seconds later.
+        drop(control::ask(paths, &Command::Stepped { removed: step == Step::Remove }));
+    }
     if json {
         return say_json(&Done { version: VERSION, step: step.word(), key: name.to_string(), nodes });
     }
@@ -303,27 +351,21 @@ fn lacking(key: Fingerprint) -> String {
 }
 
 /// Advice for members without a record.
-pub(super) const WHOSE: &str = "nothing was changed: if it is a node of yours, start node-agent there; if it is a serf agent of yours, add \
-                                '--serf-agent NAME'; else a stranger has the cluster's key: set another CLUSTER_AUTH_KEY on every node, and \
-                                start them again";
+const WHOSE: &str = "nothing was changed: if it is a node of yours, start node-agent there; if it is a serf agent of yours, \
+                     add '--serf-agent NAME'; else a stranger has the cluster's key: 'node-agent expel NAME'";
 
-/// Advice for members that are unreachable during a step with `key`. `used` is the primary key before the step.
-fn absent(step: Step, key: Fingerprint, used: Option<Fingerprint>) -> String {
-    let copy = "needs a copy of another node's /var/lib/cluster-os/keyring to come back";
-    match (step, used) {
-        (Step::Install, _) => "run the same command again when it is back".to_owned(),
-        // The other nodes still have the old key.
-        (Step::Use, Some(old)) if old != key => format!(
-            "a node that lacks key {key} {copy}, or run 'node-agent keys use {old}' here, as long as key {old} is not \
-             removed"
-        ),
-        (Step::Use, _) => format!("a node that lacks key {key} {copy}"),
-        (Step::Remove, _) => format!("a node that has key {key} alone {copy}"),
+/// Advice for members that are unreachable during a step.
+const fn absent(step: Step) -> &'static str {
+    match step {
+        Step::Install => "run the same command again if it is back before 'use'",
+        Step::Use | Step::Remove => {
+            "it gets the key by itself when it is back; an older version needs an upgrade for that"
+        }
     }
 }
 
 /// The error if the nodes already hold the maximum number of keys.
-pub(super) fn full(held: usize) -> String {
+fn full(held: usize) -> String {
     format!("the nodes hold {held} keys, and {MOST} are the most")
 }
 
@@ -385,6 +427,7 @@ impl Listing {
 
 /// Prints the keys of the cluster, and how many nodes hold and use each.
 pub(super) fn list(paths: &Paths, json: bool) -> Result<(), Failure> {
+    await_rest(paths);
     let mut session = Session::open(paths, "list the cluster's keys".to_owned())?;
     let listing = Listing::new(&session.census()?.0);
     if json { say_json(&listing) } else { say(&listing.table()) }

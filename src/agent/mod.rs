@@ -3,6 +3,7 @@
 
 pub mod auth_key;
 mod call;
+mod change;
 mod check;
 pub mod clock;
 mod commands;
@@ -26,6 +27,7 @@ mod keys;
 pub mod leave;
 mod login;
 mod manual;
+mod membership;
 pub mod network;
 pub mod news;
 pub mod node;

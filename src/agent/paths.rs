@@ -34,6 +34,21 @@ impl Paths {
         self.root.join("var/lib/cluster-os/expelled")
     }
 
+    /// The signed statements on the members and the key of the cluster.
+    pub fn membership(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/membership.json")
+    }
+
+    /// The same for the cluster that this node was in before its configured key changed.
+    pub fn previous_membership(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/membership.previous.json")
+    }
+
+    /// The socket on which `node-agent start` takes commands.
+    pub fn agent_socket(&self) -> PathBuf {
+        self.root.join("run/cluster-os/agent.sock")
+    }
+
     /// The time when the node was last up.
     pub fn clock(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/clock")

@@ -2,6 +2,7 @@
 //! operator has to search the log.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -38,6 +39,8 @@ pub struct Reason {
     pub kind: Kind,
     /// The text to show.
     pub text: String,
+    /// The host that has another key, if that is the reason.
+    pub host: Option<IpAddr>,
 }
 
 /// The reasons, each with the time of its last line in the log, in seconds since the host started.
@@ -67,13 +70,13 @@ impl Reasons {
     }
 }
 
-/// What to do after a change of the key that one of two nodes missed. The log does not show which of the two.
-const KEYRING: &str = "copy /var/lib/cluster-os/keyring to that one from the other, then run 'initctl restart gossip' \
-                       there";
+/// What to do for a node with another key. The log does not show which of two nodes is the wrong one.
+const INVITE: &str = "a node that is to join needs the key of 'node-agent invite' on a member; a member of an older \
+                      version that has missed a change of the key needs an upgrade";
 
 /// The reasons that a log line of `gossipd` or of Serf gives, each with its remedy.
 fn reasons_in_line(line: &str) -> Vec<Reason> {
-    let one = |kind, text| vec![Reason { kind, text }];
+    let one = |kind, text| vec![Reason { kind, text, host: None }];
     let line = printable(line);
     let after = |mark: &str| line.split_once(mark).map(|(_, rest)| rest);
     let word = |text: &str| text.split([' ', ',']).next().unwrap_or_default().trim_end_matches('.').to_owned();
@@ -88,10 +91,11 @@ fn reasons_in_line(line: &str) -> Vec<Reason> {
         let from = from();
         let text = format!(
             "{} uses a key that this node does not have: it is of another cluster (see CLUSTER_AUTH_KEY), or one of the two \
-             was away when the key was changed: {KEYRING}",
+             has a superseded key; {INVITE}",
             from.rsplit_once(':').map_or(&*from, |(host, _)| host)
         );
-        return one(Kind::Key, text);
+        let host = from.parse().ok().map(|from: SocketAddr| from.ip().to_canonical());
+        return vec![Reason { kind: Kind::Key, text, host }];
     }
     if line.contains("it is not encrypted") || line.contains("it is encrypted, and there is no key here") {
         let text = format!("{} and this node do not both have a key: give both the same CLUSTER_AUTH_KEY", from());
@@ -106,12 +110,10 @@ fn reasons_in_line(line: &str) -> Vec<Reason> {
     let Some(errors) = after("error joining: ") else { return Vec::new() };
     let reason = |(target, cause): (&str, &str)| {
         let remedy = match cause {
-            CLOSED => {
-                format!("; is its cluster key the same? If one of the two was away when the key was changed: {KEYRING}")
-            }
-            _ => String::new(),
+            CLOSED => "; is its cluster key the same?",
+            _ => "",
         };
-        Reason { kind: Kind::Unanswered, text: format!("unable to join {target}: {cause}{remedy}") }
+        Reason { kind: Kind::Unanswered, text: format!("unable to join {target}: {cause}{remedy}"), host: None }
     };
     failed_joins(errors).map(reason).collect()
 }

@@ -15,7 +15,7 @@ use crate::cluster::k3s;
 use crate::cluster::k3s::condition::Condition;
 use crate::cluster::member::claimed_id;
 pub use crate::cluster::reconciler::Lost;
-use crate::cluster::{Local, Member, Roster, Status};
+use crate::cluster::{Local, Member, Roster, Status, membership};
 use crate::mesh::WgKey;
 use crate::mesh::endpoints::lives;
 use crate::mesh::overlap::Clash;
@@ -57,6 +57,9 @@ pub struct Document {
     /// The node that expelled this one from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expelled_by: Option<String>,
+    /// The state of this node's membership and key. Its problems are also in `trouble`.
+    #[serde(default)]
+    pub membership: membership::Status,
     /// An address or route of this host that overlaps the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Clash>,
@@ -224,6 +227,7 @@ impl Document {
             trouble: Vec::new(),
             reasons: Vec::new(),
             news: News::default(),
+            membership: membership::Status::default(),
             overlap: None,
             kubernetes: None,
             system: None,
@@ -331,7 +335,7 @@ impl Document {
 pub fn expelled(by: &str) -> String {
     format!(
         "{by} has expelled this node: the others refuse its identity for good; as a new node it may come back: remove \
-         /var/lib/cluster-os, and give it the cluster's new key"
+         /var/lib/cluster-os, and give it the key of 'node-agent invite' on a member"
     )
 }
 
@@ -405,6 +409,7 @@ pub(super) mod tests {
             reasons: Vec::new(),
             news: News::default(),
             expelled_by: None,
+            membership: Default::default(),
             overlap: None,
             kubernetes: None,
             system: None,

@@ -14,12 +14,14 @@ use tokio::time::{sleep, timeout};
 
 use self::telling::Outputs;
 use super::interface::Interface;
+use super::membership::{self, Performer};
 use super::node::{self, Node};
 use super::paths::Paths;
 use super::reasons::{self, Reasons};
 use super::wg::{self, Changes, Mode, Settings};
 use super::{Failure, clock, expelled, gossip, init, k3s, keyring, runtime, seeds, serf, underlay, upgrade};
 use crate::cluster::Reconciler;
+use crate::cluster::membership::{self as machine, Setup};
 use crate::cluster::reconciler::{Action, Event, Host, OwnRecord};
 use crate::mesh::record::Tags;
 
@@ -31,7 +33,8 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     let mut node = init::begin(paths)?;
     let runtime = runtime()?;
     let ended = loop {
-        let moved = match runtime.block_on(run(paths, &mut node)) {
+        let setup = membership::setup(paths, &node)?;
+        let moved = match runtime.block_on(run(paths, &mut node, setup)) {
             Ok(End::Signal) => break Ok(()),
             Ok(End::Move(moved)) => init::relocate(paths, &mut node, *moved),
             Ok(End::SubnetFull) => Err(init::unmovable(paths, &format!("no address of {} is free", node.subnet))),
@@ -55,7 +58,7 @@ enum End {
 }
 
 /// Runs one reconciler, until a signal arrives or this node loses its mesh address.
-async fn run(paths: &Paths, node: &mut Node) -> std::io::Result<End> {
+async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<End> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     // With room for one event, gossip is not asked for memberships faster than the loop handles them.
@@ -63,9 +66,8 @@ async fn run(paths: &Paths, node: &mut Node) -> std::io::Result<End> {
     let interface = node.config.networking.interface.clone();
     let mut files = keyring::Watch::new(&paths.keyring());
     let _firewall = super::firewall::Keeper::spawn(paths, node);
-    let mut agent = Agent::new(paths, node, &interface, sender);
+    let mut agent = Agent::new(paths, node, &interface, setup, sender);
     let mut follower = tokio::spawn(gossip::follow(agent.own(), agent.events.clone()));
-    tokio::spawn(expelled::serve(paths.clone(), agent.own(), agent.expelled_list_source.subscribe()));
     tokio::spawn(upgrade::serve(paths.clone(), agent.own()));
     let mut reasons = agent.reasons.subscribe();
     tokio::spawn(reasons::follow(agent.own(), agent.reasons.clone()));
@@ -115,8 +117,7 @@ struct Agent<'a> {
     tags: watch::Sender<Tags>,
     /// The address at which gossip has to show this node; `None` while the present one is right.
     advertise: watch::Sender<Option<IpAddr>>,
-    /// The node whose list of expelled identities is to be fetched.
-    expelled_list_source: watch::Sender<Option<String>>,
+    membership: Performer,
     /// Gossip's reasons for not reaching other nodes.
     reasons: watch::Sender<Reasons>,
     keys: keyring::Source,
@@ -131,18 +132,25 @@ struct Agent<'a> {
 }
 
 impl<'a> Agent<'a> {
-    fn new(paths: &'a Paths, node: &'a mut Node, interface: &'a str, events: mpsc::Sender<Event>) -> Agent<'a> {
-        let reconciler = Reconciler::new(node::clocks(), node.own(), node.k3s_tag(paths), init::discovery(node));
+    fn new(
+        paths: &'a Paths,
+        node: &'a mut Node,
+        interface: &'a str,
+        setup: Setup,
+        events: mpsc::Sender<Event>,
+    ) -> Agent<'a> {
+        let reconciler = Reconciler::new(node::clocks(), node.own(), node.k3s_tag(paths), init::discovery(node), setup);
+        let (tags, advertise) = (watch::Sender::new(reconciler.tags().clone()), watch::Sender::default());
         Agent {
-            tags: watch::Sender::new(reconciler.tags().clone()),
+            membership: Performer::start(paths, own(node, &tags, &advertise), events.clone()),
+            tags,
             settings: Settings::of(node),
             reconciler,
             paths,
             node,
             interface,
             events,
-            advertise: watch::Sender::default(),
-            expelled_list_source: watch::Sender::default(),
+            advertise,
             reasons: watch::Sender::default(),
             keys: keyring::Source::new(paths.keyring()),
             expelled: expelled::Source::new(paths),
@@ -156,7 +164,19 @@ impl<'a> Agent<'a> {
 
     /// Passes an event to the reconciler.
     fn handle(&mut self, event: Event) {
+        if matches!(event, Event::Membership(machine::Event::Command(..))) {
+            // The command may follow a step that has changed the keyring a moment ago.
+            self.read_keys();
+        }
         self.reconciler.handle(node::clocks(), event);
+    }
+
+    fn read_keys(&mut self) {
+        let (keyring, expelled) = (self.keys.read(), self.expelled.read());
+        self.handle(Event::Keys { keyring, expelled });
+        if self.membership.was_reset() {
+            self.handle(Event::Membership(machine::Event::Reset));
+        }
     }
 
     /// Performs actions until the reconciler has none.
@@ -172,9 +192,11 @@ impl<'a> Agent<'a> {
     async fn perform(&mut self, action: Action) -> ControlFlow<End> {
         match action {
             Action::Log(notice) => log!(if notice.is_warning() { Level::Warn } else { Level::Info }, "{notice}"),
-            Action::ReadKeys => {
-                let (keyring, expelled) = (self.keys.read(), self.expelled.read());
-                self.handle(Event::Keys { keyring, expelled });
+            Action::ReadKeys => self.read_keys(),
+            Action::Membership(action) => {
+                if let Some(answer) = self.membership.perform(action) {
+                    self.handle(Event::Membership(answer));
+                }
             }
             Action::InspectHost => self.handle(Event::Host(self.inspect_host())),
             Action::ReadSeeds => self.handle(Event::Seeds(seeds::read(self.paths))),
@@ -191,7 +213,7 @@ impl<'a> Agent<'a> {
             Action::SubnetFull => return ControlFlow::Break(End::SubnetFull),
             Action::Join(targets) => drop(tokio::spawn(gossip::join(self.own(), targets, self.events.clone()))),
             Action::Seek(target) => drop(tokio::spawn(gossip::seek(self.own(), target, self.events.clone()))),
-            Action::FetchExpelled(name) => drop(self.expelled_list_source.send_replace(Some(name))),
+            Action::FetchExpelled(name) => self.membership.fetch_expelled(name),
             Action::ReviveLink => {
                 Interface::revive(&Settings::of(self.node), self.changes.as_ref().and_then(Changes::alias)).await;
             }
@@ -216,17 +238,8 @@ impl<'a> Agent<'a> {
         ControlFlow::Continue(())
     }
 
-    /// The connection data and channels for the tasks that talk to gossip.
     fn own(&self) -> gossip::Own {
-        gossip::Own {
-            rpc: serf::RPC.to_owned(),
-            // Without a key there is no serf.json, and gossip does not run.
-            password: serf::rpc_password(&self.node.config).unwrap_or_default(),
-            name: self.node.name.clone(),
-            tags: self.tags.subscribe(),
-            place: self.advertise.subscribe(),
-            port: self.node.config.discovery.bind_port,
-        }
+        own(self.node, &self.tags, &self.advertise)
     }
 
     /// Subscribes to changes of the WireGuard link. On failure the loop only checks the link at intervals.
@@ -290,6 +303,19 @@ impl<'a> Agent<'a> {
             Event::DeviceFailed(self.link.release(absent))
         });
         self.handle(event);
+    }
+}
+
+/// The connection data and channels for the tasks that talk to gossip.
+fn own(node: &Node, tags: &watch::Sender<Tags>, advertise: &watch::Sender<Option<IpAddr>>) -> gossip::Own {
+    gossip::Own {
+        rpc: serf::RPC.to_owned(),
+        // Without a key there is no serf.json, and gossip does not run.
+        password: serf::rpc_password(&node.config).unwrap_or_default(),
+        name: node.name.clone(),
+        tags: tags.subscribe(),
+        place: advertise.subscribe(),
+        port: node.config.discovery.bind_port,
     }
 }
 

@@ -222,6 +222,9 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
     for trouble in &document.trouble {
         text.push_str(&format!("wrong      {}\n", printable(trouble)));
     }
+    for note in document.membership.notes() {
+        text.push_str(&format!("note       {}\n", printable(&note)));
+    }
     for reason in &document.reasons {
         text.push_str(&format!("because    {}\n", printable(reason)));
     }

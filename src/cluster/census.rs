@@ -80,8 +80,6 @@ pub enum Obstacle {
     Lacking(Vec<String>),
     /// The records of these nodes do not name the key.
     Unnamed(Vec<String>),
-    /// These nodes have another primary key, by their records.
-    Unused(Vec<String>),
     /// These nodes have the key as their primary, by their records.
     Used(Vec<String>),
 }
@@ -118,9 +116,6 @@ impl Display for Obstacle {
                     "{} not say that it is there (is its disk full, or node-agent not up?)",
                     those(nodes, "does", "do")
                 )
-            }
-            Obstacle::Unused(nodes) => {
-                format!("{} another one (is node-agent up there?)", those(nodes, "uses", "use"))
             }
             Obstacle::Used(nodes) => format!("{} it", those(nodes, "uses", "use")),
         })
@@ -198,25 +193,6 @@ impl Census {
         self.named.values().filter(|keys| keys.first() == Some(&key)).count()
     }
 
-    /// Fails unless every member is alive and every node has answered, so that a change made now reaches all of them.
-    pub fn all_reachable(&self) -> Result<(), Obstacle> {
-        self.away().next().map_or_else(|| self.answered(), Err)
-    }
-
-    /// Fails unless every node is ready for the next `step` of a rotation to the key `new`.
-    pub fn rotates(&self, step: KeyStep, new: Fingerprint, serf_agents: &[String]) -> Result<(), Obstacle> {
-        // The first two steps send the key to every member.
-        if step != KeyStep::Remove {
-            self.recorded(serf_agents)?;
-        }
-        self.all_reachable()?;
-        match step {
-            KeyStep::Install => Ok(()),
-            KeyStep::Use => self.announced(new),
-            KeyStep::Remove => self.in_use(new),
-        }
-    }
-
     /// Fails if a node that was asked has not answered.
     fn answered(&self) -> Result<(), Obstacle> {
         let Count { nodes, answered, .. } = self.count;
@@ -246,12 +222,6 @@ impl Census {
     pub fn announced(&self, key: Fingerprint) -> Result<(), Obstacle> {
         self.installed(key)?;
         self.every(|keys| keys.contains(&key), Obstacle::Unnamed)
-    }
-
-    /// Fails unless every record names `key` as the primary.
-    pub fn in_use(&self, key: Fingerprint) -> Result<(), Obstacle> {
-        self.installed(key)?;
-        self.every(|keys| keys.first() == Some(&key), Obstacle::Unused)
     }
 
     /// Fails if any node has `key` as its primary: the others could no longer decrypt its messages.

@@ -6,6 +6,7 @@ use super::copies::Original;
 use super::member::{Refusal, Status, Verified};
 use super::roster::GRACE;
 use crate::mesh::NodeId;
+use crate::mesh::record::Flaw;
 
 /// A change since the last update. Each is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +37,8 @@ impl Delta {
     /// Whether it needs an operator's attention.
     pub fn is_warning(&self) -> bool {
         match self {
+            // At each change of the key some nodes are a moment ahead of the others.
+            Delta::Doubted(_, Refusal::Record(Flaw::Foreign(_))) => false,
             Delta::Refused(..) | Delta::Doubted(..) | Delta::Replaced(..) | Delta::Copy(_) => true,
             Delta::CameIn(peer) | Delta::Changed(peer) => peer.astray().is_some(),
             Delta::Failed(_) | Delta::Returned(_) | Delta::Left(_) | Delta::Forgotten(_) => false,
@@ -59,6 +62,9 @@ impl Display for Delta {
                     "unable to accept the new record of node {name}: {refusal}; its tunnel stays, and the record \
                      counts if there is no newer one within {GRACE} s"
                 )
+            }
+            Delta::Doubted(name, Refusal::Record(Flaw::Foreign(_))) => {
+                write!(f, "node {name} has another key than this one; its tunnel stays for {GRACE} s as it was")
             }
             Delta::Doubted(name, refusal) => {
                 write!(

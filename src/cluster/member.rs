@@ -1,5 +1,6 @@
 //! One member of gossip: what it shows, and whether that is valid.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -88,14 +89,23 @@ pub struct Local {
     pub keyring: Keyring,
     /// The identities that were expelled from the cluster.
     pub expelled: Expelled,
+    /// The identities that the cluster has left behind at a change of its key.
+    pub barred: BTreeMap<NodeId, WgKey>,
 }
 
 impl Local {
+    /// Why the identity of `record` is refused whatever it shows, if it is.
+    pub(super) fn shuts_out(&self, record: &Record) -> Option<Refusal> {
+        let expelled = self.expelled.has(&record.node_id, record.key).then_some(Refusal::Expelled);
+        expelled.or_else(|| self.barred.contains_key(&record.node_id).then_some(Refusal::Superseded))
+    }
+
     /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that it uses.
     pub(super) fn judges_as(&self, other: &Local) -> bool {
         let (own, new) = (&self.record, &other.record);
         (&own.node_id, own.key, own.address, &own.keys) == (&new.node_id, new.key, new.address, &new.keys)
             && (self.subnet, &self.keyring, &self.expelled) == (other.subnet, &other.keyring, &other.expelled)
+            && self.barred == other.barred
     }
 }
 
@@ -198,6 +208,8 @@ pub enum Refusal {
     },
     /// It was expelled from the cluster, for good.
     Expelled,
+    /// It has joined with a key that was superseded, so it is no member.
+    Superseded,
     /// It carries this node's own identity or key under another name.
     Own {
         /// Whether it has the identity, and is settled with it.
@@ -258,6 +270,9 @@ impl Display for Refusal {
                 f.write_str("it carries this node's own identity under another name (a copied disk?)")
             }
             Refusal::Expelled => f.write_str("it was expelled from the cluster, and is refused for good"),
+            Refusal::Superseded => f.write_str(
+                "it has joined with a superseded key; if it is a node of yours, give it the key of 'node-agent invite'",
+            ),
             Refusal::Copy(original) => Display::fmt(original, f),
             Refusal::WeakKey => f.write_str("its WireGuard key is a zero or low-order point, which protects nothing"),
             Refusal::Outside(address, subnet) => write!(f, "its mesh address {address} is no host of {subnet}"),
@@ -304,9 +319,12 @@ pub fn verify(member: &Member, local: &Local) -> Result<Verified, Refusal> {
     if !local.expelled.is_empty() && claimed_id(member).is_some_and(|id| local.expelled.of(&id).is_some()) {
         return Err(Refusal::Expelled);
     }
+    if !local.barred.is_empty() && claimed_id(member).is_some_and(|id| local.barred.contains_key(&id)) {
+        return Err(Refusal::Superseded);
+    }
     let record = Record::read(&member.name, &member.tags, &local.keyring).map_err(Refusal::Record)?;
-    if local.expelled.has(&record.node_id, record.key) {
-        return Err(Refusal::Expelled);
+    if let Some(refusal) = local.shuts_out(&record) {
+        return Err(refusal);
     }
     let own = &local.record;
     if record.node_id == own.node_id || record.key == own.key {
@@ -449,7 +467,7 @@ pub(crate) mod tests {
 
     pub(crate) fn local() -> Local {
         let (record, expelled) = (record(&identity(1), "node1"), Expelled::default());
-        Local { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled }
+        Local { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled, barred: Default::default() }
     }
 
     #[test]

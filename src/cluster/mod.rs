@@ -9,6 +9,7 @@ pub mod copies;
 pub mod delta;
 pub mod k3s;
 pub mod member;
+pub mod membership;
 pub mod peering;
 pub mod reconciler;
 pub mod roster;

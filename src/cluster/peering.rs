@@ -74,7 +74,7 @@ impl Peering {
         }
         let back: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
         operations.retain(|operation| match operation {
-            Operation::Remove(key) => back.contains(key) || !(alone || roster.awaits(key)),
+            Operation::Remove(key) => back.contains(key) || !(alone || roster.awaits(key)) || roster.shuts_out(key),
             Operation::Add(_) | Operation::Update { .. } => true,
         });
         Difference { operations, trials, keepalive, keys, complete: !alone }

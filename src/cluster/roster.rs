@@ -126,7 +126,13 @@ impl Roster {
             .filter_map(|member| Record::read(&member.name, &member.tags, &self.local.keyring).ok())
             .map(|record| Rival { node_id: record.node_id, settled: record.settled })
             .collect();
-        candidates.extend(self.kept(members, &candidates, &refused, now));
+        for kept in self.kept(members, &candidates, &refused, now) {
+            // A peer that is shut out has no grace period.
+            match self.local.shuts_out(kept.record()) {
+                Some(refusal) => drop(refused.insert(kept.record().name.clone(), refusal)),
+                None => candidates.push(kept),
+            }
+        }
         self.original = copies::original(members, &refused, &self.local);
         if let Some(original) = &self.original {
             // Two machines with one key receive each other's packets. This node has no tunnels until it has its own
@@ -251,6 +257,11 @@ impl Roster {
     /// Whether the device had a peer with this key before this roster was created, and gossip has yet to show it.
     pub fn awaits(&self, key: &WgKey) -> bool {
         self.recalled.contains_key(key)
+    }
+
+    /// Whether `key` is that of an identity which is shut out. Its tunnel is closed in any case.
+    pub fn shuts_out(&self, key: &WgKey) -> bool {
+        self.local.expelled.iter().any(|one| one.key == *key) || self.local.barred.values().any(|barred| barred == key)
     }
 
     /// Whether the member called `name` is a peer.

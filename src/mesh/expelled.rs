@@ -7,6 +7,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::identity::NodeId;
@@ -19,7 +20,7 @@ pub const MOST: usize = 1000;
 pub const TAG: &str = "x";
 
 /// The identity of an expelled node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Expulsion {
     /// Its id.
     pub node_id: NodeId,
@@ -96,6 +97,11 @@ impl Expelled {
     /// The name of the node that expelled the node called `name`.
     pub fn by(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|one| one.name == name).map(|one| one.by.as_str())
+    }
+
+    /// The identities, in the order in which they were added.
+    pub fn iter(&self) -> impl Iterator<Item = &Expulsion> {
+        self.0.iter()
     }
 
     /// The identities as a list.

@@ -60,6 +60,11 @@ impl Keyring {
         self.0.iter().map(|key| key.fingerprint).collect()
     }
 
+    /// The bytes of each key, the primary first.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().map(|key| key.bytes.as_slice())
+    }
+
     /// Computes the tag of `message` with the primary key: the first 16 bytes of a keyed BLAKE2b-256.
     pub fn tag(&self, message: &[u8]) -> [u8; TAG] {
         let full = self.0.first().map(|primary| primary.mac(message).finalize().into_bytes());

@@ -2,6 +2,7 @@
 //! have. Pure; it does not know gossip.
 
 pub mod address;
+mod as_text;
 pub mod endpoints;
 pub mod expelled;
 pub mod firewall;
@@ -19,6 +20,7 @@ pub mod ula;
 pub mod whereabouts;
 
 pub use address::Subnet;
+pub(crate) use as_text::serde_as_text;
 pub use expelled::{Expelled, Expulsion};
 pub use identity::{Identity, NodeId};
 pub use keyring::{Keyring, Psk};

@@ -64,10 +64,12 @@ pub type Tags = BTreeMap<String, String>;
 
 /// Whether Serf accepts `tags` together with this further one.
 pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
-    tags.len() < 15 && packed(tags) + size(key) + size(value) < 512
+    // The head of a map has two bytes more from 16 pairs on.
+    let head = if tags.len() < 15 { 0 } else { 2 };
+    packed(tags) + head + size(key) + size(value) < 512
 }
 
-/// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map of up to 15 pairs.
+/// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map with a head of one byte.
 fn packed(tags: &Tags) -> usize {
     2 + tags.iter().map(|(key, value)| size(key) + size(value)).sum::<usize>()
 }
@@ -129,6 +131,17 @@ impl Record {
     /// The signature covers the name, which is not among the tags, so tags that were copied to another name are
     /// invalid. The original name cannot be found from them: such a member is refused as [`Flaw::Forged`].
     pub fn read(name: &str, tags: &Tags, keyring: &Keyring) -> Result<Record, Flaw> {
+        let record = Record::signed(name, tags)?;
+        if record.is_made_with(tags, keyring) { Ok(record) } else { Err(Flaw::Foreign(record.keys)) }
+    }
+
+    /// Whether this record, which was read from `tags`, was made with a key of `keyring`.
+    pub fn is_made_with(&self, tags: &Tags, keyring: &Keyring) -> bool {
+        tags.get("mac").and_then(|text| bytes(text)).is_some_and(|mac| keyring.made(&self.bytes(), &mac))
+    }
+
+    /// Like [`Record::read`], without the check of the cluster's key.
+    pub fn signed(name: &str, tags: &Tags) -> Result<Record, Flaw> {
         let tag = |key: &'static str| tags.get(key).map(String::as_str).ok_or(Flaw::Missing(key));
         match tag("v") {
             Err(_) if !tags.contains_key("id") && !tags.contains_key("sig") => return Err(Flaw::None),
@@ -139,7 +152,7 @@ impl Record {
         let node_id = tag("id")?.parse().map_err(|_| Flaw::Malformed("id"))?;
         let key = bytes(tag("wg")?).ok_or(Flaw::Malformed("wg"))?;
         let signature = bytes(tag("sig")?).ok_or(Flaw::Malformed("sig"))?;
-        let mac = bytes(tag("mac")?).ok_or(Flaw::Malformed("mac"))?;
+        bytes::<{ keyring::TAG }>(tag("mac")?).ok_or(Flaw::Malformed("mac"))?;
         let record = Record {
             node_id,
             name: name.to_owned(),
@@ -168,12 +181,8 @@ impl Record {
             },
             first: tags.get(FIRST).and_then(|text| text.parse().ok()),
         };
-        let signed = record.bytes();
-        if !record.node_id.signed(&signed, &signature) {
+        if !record.node_id.signed(&record.bytes(), &signature) {
             return Err(Flaw::Forged(record.node_id));
-        }
-        if !keyring.made(&signed, &mac) {
-            return Err(Flaw::Foreign(record.keys));
         }
         Ok(record)
     }
@@ -223,7 +232,7 @@ fn digits(text: &str) -> Option<u32> {
 }
 
 /// Parses a series of fingerprints with eight digits each; `None` unless there are 1 to [`keyring::MOST`].
-fn keys(text: &str) -> Option<Vec<Fingerprint>> {
+pub fn keys(text: &str) -> Option<Vec<Fingerprint>> {
     let all = text.as_bytes().chunks(8).map(|chunk| std::str::from_utf8(chunk).ok()?.parse().ok());
     let fits = !text.is_empty() && text.len() <= 8 * keyring::MOST;
     fits.then(|| all.collect()).flatten()
@@ -275,7 +284,8 @@ impl Display for Flaw {
                 write!(
                     f,
                     "its record was not made with this cluster's key (it names {}; 'node-agent info' shows this node's): it is \
-                     of another cluster, or a change of the key did not reach both; give both nodes the same key",
+                     of another cluster, or one of the two has missed a change of the key, and a member then fetches it \
+                     by itself",
                     listed(keys)
                 )
             }

@@ -285,7 +285,7 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
     assert!(
         said.err.contains(
             "info: the cluster's key was changed: /var/lib/cluster-os/keyring holds 45e4cf33, and counts before the configured \
-             d33459ed, from which the RPC's password and k3s's token still follow\n"
+             d33459ed\n"
         ),
         "{}",
         said.err
@@ -336,8 +336,8 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
         for command in ["init", "info", "start", "wg0"] {
             let said = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY)]);
             let expected = format!(
-                "node-agent: error: unable to read /var/lib/cluster-os/keyring: {cause}; put back a copy of another node's \
-                 file, or move it away and it is made anew from the configured key (nothing was changed)\n"
+                "node-agent: error: unable to read /var/lib/cluster-os/keyring: {cause}; move it away, and it is \
+                 made anew from the last key of the cluster (nothing was changed)\n"
             );
             assert_eq!((said.code, said.err, node.text(KEYRING)), (Some(78), expected, text.to_owned()), "{command}");
         }

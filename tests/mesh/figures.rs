@@ -289,8 +289,13 @@ fn membership(count: usize) -> Membership {
     };
     // Sorted by name, as gossip returns them.
     let mut members: Vec<Member> = (1..=count).map(member).collect();
-    let mut roster =
-        Roster::new(Local { record: made(0).0, subnet, keyring: keyring.clone(), expelled: Expelled::default() });
+    let mut roster = Roster::new(Local {
+        record: made(0).0,
+        subnet,
+        keyring: keyring.clone(),
+        expelled: Expelled::default(),
+        barred: Default::default(),
+    });
     let mut known = Observed { public_key: None, port: 51820, peers: Vec::new() };
     let mut peering = Peering::default();
     let mut follow = |members: &[Member]| {

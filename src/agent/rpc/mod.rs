@@ -35,6 +35,8 @@ const LOOK: &str = "mesh";
 
 /// Gossip's error for a client without a password, or with a wrong one.
 const UNKNOWN: &str = "Authentication required";
+/// Its error for a request that it does not know.
+const UNSUPPORTED: &str = "Unsupported command";
 
 /// Why a request failed. After any error but [`Error::Said`] the connection cannot be used any more.
 #[derive(Debug)]
@@ -63,6 +65,18 @@ impl Display for Error {
             Error::Said(text) => f.write_str(text.trim()),
             Error::Stranger(user) => write!(f, "a process of user {user} is there, which is not told the password"),
         }
+    }
+}
+
+impl Error {
+    /// Whether gossip does not know the request.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Error::Said(text) if text == UNSUPPORTED)
+    }
+
+    /// Whether gossip has another password.
+    pub fn is_unauthorized(&self) -> bool {
+        matches!(self, Error::Said(text) if text == UNKNOWN)
     }
 }
 
@@ -153,6 +167,11 @@ impl Client {
         self.follow("stream", &mut [("Type", &types.join(","))]).await
     }
 
+    /// Subscribes to the direct requests of other nodes, for [`Client::question`]. Only `gossipd` supports this.
+    pub async fn take_direct_requests(&mut self) -> Result<(), Error> {
+        self.follow("direct", &mut []).await
+    }
+
     /// Waits for the next query. If the future is dropped, no query is lost.
     pub async fn question(&mut self) -> Result<Question, Error> {
         loop {
@@ -163,9 +182,12 @@ impl Client {
         }
     }
 
-    /// Answers a query.
+    /// Answers a query. An answer that comes too late for the node that asked is dropped.
     pub async fn respond(&mut self, id: u64, payload: &[u8]) -> Result<(), Error> {
-        self.ask("respond", &mut [("ID", &id), ("Payload", &Payload(payload))]).await
+        match self.ask("respond", &mut [("ID", &id), ("Payload", &Payload(payload))]).await {
+            Err(Error::Said(_)) => Ok(()),
+            other => other,
+        }
     }
 
     /// Sends a query to the node `node` and waits for its answer; `None` if it does not answer within `patience`. The
@@ -212,7 +234,7 @@ impl Client {
         }
     }
 
-    /// Changes the keys of this node's gossip only. `step` is `hear`, `use` or `alone`, `key` is in base64. Only
+    /// Changes the keys of this node's gossip only. `step` names an `OwnKey` of `gossip::rpc`, `key` is in base64. Only
     /// `gossipd` supports this request: `serf agent` closes the connection with an error.
     pub async fn own_key(&mut self, step: &str, key: &str) -> Result<(), Error> {
         self.ask("own-key", &mut [("Key", &key), ("Step", &step)]).await
@@ -392,5 +414,5 @@ fn done((Header { error, .. }, body): Answer) -> Result<Zeroizing<Vec<u8>>, Erro
 
 /// Whether gossip sends no body after this error, and closes the connection.
 fn bare(error: &str) -> bool {
-    matches!(error, UNKNOWN | "Handshake required" | "Unsupported command")
+    matches!(error, UNKNOWN | "Handshake required" | UNSUPPORTED)
 }

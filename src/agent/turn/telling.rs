@@ -66,14 +66,21 @@ impl Agent<'_> {
         document.news = News { heard: history.heard, silent: history.silent_since };
         document.overlap.clone_from(&self.outputs.overlap);
         document.trouble = self.trouble();
+        document.membership = reconciler.membership().status();
+        document.trouble.extend(document.membership.problems());
         let shared = self.shares_address(members);
         document.alone_since = history.alone_since;
         document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
         let mut reasons = self.reasons.borrow().standing(history.alone_since.is_some(), node::since_boot());
+        if reasons.iter().any(|reason| reason.host.is_some()) {
+            // A member fetches a key that it has missed by itself, and an expelled node is to have another one.
+            let known = reconciler.membership().known_hosts();
+            reasons.retain(|reason| reason.kind != Kind::Key || reason.host.is_none_or(|host| !known.contains(&host)));
+        }
         document.lost(&history.lost);
         match shared {
             Some(Ok(trouble)) => document.trouble.push(trouble),
-            Some(Err(text)) => reasons.push(Reason { kind: Kind::Address, text }),
+            Some(Err(text)) => reasons.push(Reason { kind: Kind::Address, text, host: None }),
             None => {}
         }
         reasons.sort();

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Notice, OwnRecord};
-use crate::cluster::Member;
+use crate::cluster::{Member, membership};
 use crate::mesh::peers::{Observed, Operation};
 use crate::mesh::record::Tags;
 use crate::mesh::{Expelled, Keyring, Psk, WgKey};
@@ -55,6 +55,8 @@ pub enum Event {
         /// The identities that were expelled from the cluster.
         expelled: Option<Expelled>,
     },
+    /// An event for the machine that keeps the members and the key.
+    Membership(membership::Event),
     /// The answer to [`Action::InspectHost`].
     Host(Host),
     /// The stored seeds: the answer to [`Action::ReadSeeds`], and to [`Action::StoreSeeds`] if it succeeds.
@@ -85,6 +87,8 @@ pub enum Action {
     Log(Notice),
     /// Read the keyring and the expelled identities. The answer is [`Event::Keys`].
     ReadKeys,
+    /// An action of the machine that keeps the members and the key.
+    Membership(membership::Action),
     /// Read the addresses and routes of the host. The answer is [`Event::Host`].
     InspectHost,
     /// Read the stored seeds. The answer is [`Event::Seeds`].
@@ -111,7 +115,8 @@ pub enum Action {
     Join(Vec<String>),
     /// As [`Action::Join`], for a lost node: only if it accepts connections again.
     Seek(String),
-    /// Fetch the expelled identities from the member with this name, which knows more of them.
+    /// Fetch the expelled identities from the older member with this name, which knows more of them. The answer is
+    /// [`membership::Event::Listed`], if the member answers.
     FetchExpelled(String),
     /// Recreate the link, which another program has deleted.
     ReviveLink,

@@ -49,8 +49,11 @@ impl Joins {
         let address = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();
         let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
         let alive: Vec<String> = members.iter().filter(answers).map(address).collect();
-        let expelled: BTreeSet<&str> =
-            roster.refused().filter(|(_, refusal)| **refusal == Refusal::Expelled).map(|(name, _)| name).collect();
+        let expelled: BTreeSet<&str> = roster
+            .refused()
+            .filter(|(_, refusal)| matches!(refusal, Refusal::Expelled | Refusal::Superseded))
+            .map(|(name, _)| name)
+            .collect();
         let is_expelled = |member: &&Member| expelled.contains(member.name.as_str());
         let seeds = if alive.is_empty() {
             let out: BTreeSet<String> = members.iter().filter(is_expelled).map(address).collect();

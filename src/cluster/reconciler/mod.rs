@@ -6,7 +6,7 @@
 //!
 //! An event only records a fact and asks for a turn. A turn always has the same steps, and compares whole states: it
 //! reads the keys and the host, updates the roster, updates this node's record, joins other nodes, brings the device in
-//! line, and reports.
+//! line, and reports. [`Membership`] runs before each step, and decides the keys and who is shut out.
 
 mod device;
 mod discovery;
@@ -21,7 +21,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use self::device::Device;
 pub use self::discovery::{Discovery, socket};
@@ -32,6 +32,7 @@ pub use self::notice::Notice;
 pub use self::own::{OwnRecord, endpoints};
 pub use self::roaming::CLOCK_STEP_SECS;
 use self::roaming::Roaming;
+use super::membership::{self, Membership};
 use super::{Copies, Local, Member, Peering, Roster};
 use crate::mesh::peers::Observed;
 use crate::mesh::record::Tags;
@@ -51,6 +52,11 @@ pub struct Reconciler {
     gossip_connected: bool,
     /// The last membership; `None` until gossip has answered.
     members: Option<Vec<Member>>,
+    membership: Membership,
+    /// The status of `membership` in the last report.
+    reported: membership::Status,
+    /// The marks of the expelled identities that older members have been asked for, by name, with the time.
+    fetched: BTreeMap<String, (String, u64)>,
     roster: Roster,
     copies: Copies,
     joins: Joins,
@@ -89,6 +95,8 @@ struct Pending {
     members: bool,
     keys: bool,
     files: bool,
+    /// Whether `membership` has had an input since its results were last applied.
+    membership: bool,
 }
 
 /// The facts of the running turn.
@@ -104,7 +112,16 @@ impl Reconciler {
     /// Creates the reconciler of a node whose record is stored. The caller drains [`Reconciler::next`] before it passes
     /// the first membership: the first turn finds the existing peers of the device, and a gossip that has just started
     /// may show only a few members.
-    pub fn new(now: Now, own: OwnRecord, k3s_tag: Option<String>, discovery: Discovery) -> Reconciler {
+    pub fn new(
+        now: Now,
+        own: OwnRecord,
+        k3s_tag: Option<String>,
+        discovery: Discovery,
+        setup: membership::Setup,
+    ) -> Reconciler {
+        let mut membership = Membership::new(now, setup);
+        membership.set_keyring(now, &own.keyring);
+        membership.set_expelled_file(now, own.expelled.clone());
         let local = own.local();
         Reconciler {
             now,
@@ -117,12 +134,15 @@ impl Reconciler {
             k3s_tag,
             gossip_connected: false,
             members: None,
+            membership,
+            reported: membership::Status::default(),
+            fetched: BTreeMap::new(),
             copies: Copies::default(),
             joins: Joins::default(),
             roaming: Roaming::default(),
             device: Device::new(now.boot_ms),
             history: History::default(),
-            pending: Pending { turn: true, ..Pending::default() },
+            pending: Pending { turn: true, membership: true, ..Pending::default() },
             step: Step::Idle,
             turn: Turn::default(),
             actions: VecDeque::new(),
@@ -132,7 +152,17 @@ impl Reconciler {
     /// Records an event.
     pub fn handle(&mut self, now: Now, event: Event) {
         self.now = now;
+        self.pending.membership |= matches!(
+            event,
+            Event::Wake
+                | Event::GossipLost
+                | Event::Members(_)
+                | Event::Keys { .. }
+                | Event::Seeds(_)
+                | Event::Membership(_)
+        );
         match event {
+            Event::Membership(event) => self.membership.handle(now, event),
             Event::Wake => self.pending.turn = true,
             Event::GossipConnected => {
                 self.gossip_connected = true;
@@ -140,9 +170,11 @@ impl Reconciler {
             }
             Event::GossipLost => {
                 (self.gossip_connected, self.pending.turn) = (false, true);
+                self.membership.set_members(now, None);
                 self.history.silent_since.get_or_insert(now.boot_secs());
             }
             Event::Members(members) => {
+                self.membership.set_members(now, Some(&members));
                 self.members = Some(members);
                 (self.pending.members, self.pending.turn) = (true, true);
             }
@@ -156,9 +188,15 @@ impl Reconciler {
                 self.device.peering.answer(key, endpoint);
                 self.pending.turn = true;
             }
-            Event::Keys { keyring, expelled } => self.apply_keys(keyring, expelled),
+            Event::Keys { keyring, expelled } => {
+                keyring.inspect(|keyring| self.membership.set_keyring(now, keyring));
+                expelled.into_iter().for_each(|expelled| self.membership.set_expelled_file(now, expelled));
+            }
             Event::Host(host) => self.host = host,
-            Event::Seeds(seeds) => self.joins.set_seeds(seeds, &self.discovery, &self.host.addresses),
+            Event::Seeds(seeds) => {
+                self.joins.set_seeds(seeds, &self.discovery, &self.host.addresses);
+                self.membership.set_targets(&self.joins.targets);
+            }
             Event::K3sTag(tag) => {
                 if std::mem::replace(&mut self.k3s_tag, tag) != self.k3s_tag {
                     self.announce();
@@ -182,6 +220,13 @@ impl Reconciler {
         loop {
             if let Some(action) = self.actions.pop_front() {
                 return Some(action);
+            }
+            if self.pending.membership && self.step != Step::Finished {
+                match self.membership.next(self.now) {
+                    Some(action) => return Some(Action::Membership(action)),
+                    None => self.follow_membership(),
+                }
+                continue;
             }
             self.step = match self.step {
                 Step::Idle if self.pending.turn => self.begin_turn(),
@@ -218,7 +263,7 @@ impl Reconciler {
     /// When the caller passes [`Event::Wake`] at the latest, in milliseconds since boot.
     pub fn deadline(&self) -> u64 {
         let join_ms = self.joins.due_ms.filter(|_| self.gossip_connected);
-        join_ms.into_iter().fold(self.device.schedule.due_ms, u64::min)
+        join_ms.into_iter().chain(self.membership.deadline()).fold(self.device.schedule.due_ms, u64::min)
     }
 
     /// The state from which this node makes its record.
@@ -239,6 +284,11 @@ impl Reconciler {
     /// The last membership; `None` until gossip has answered.
     pub fn members(&self) -> Option<&[Member]> {
         self.members.as_deref()
+    }
+
+    /// The members and the key of the cluster.
+    pub fn membership(&self) -> &Membership {
+        &self.membership
     }
 
     /// The verdicts on the members.

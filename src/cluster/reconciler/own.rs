@@ -1,10 +1,10 @@
 //! This node's own record: the state from which it is made, the changes of that state, and the tags that announce it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::cluster::{Local, k3s};
+use crate::cluster::{Local, k3s, membership};
 use crate::mesh::record::{self, Tags};
 use crate::mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
 
@@ -56,14 +56,18 @@ impl OwnRecord {
     /// The values against which the records of other members are checked.
     pub fn local(&self) -> Local {
         let (keyring, expelled) = (self.keyring.clone(), self.expelled.clone());
-        Local { record: self.record(), subnet: self.subnet, keyring, expelled }
+        Local { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
     }
 
-    /// The tags in gossip: the signed record, the k3s tag, and the mark of the expelled identities.
+    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, and the mark of the expelled
+    /// identities.
     pub fn tags(&self, k3s_tag: Option<&str>) -> Tags {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
         tags.extend(k3s_tag.map(|tag| (k3s::TAG.to_owned(), tag.to_owned())));
+        if record::fits(&tags, membership::TAG, "1") {
+            tags.insert(membership::TAG.to_owned(), "1".to_owned());
+        }
         if let Some(mark) = self.expelled.mark().filter(|mark| record::fits(&tags, expelled::TAG, mark)) {
             tags.insert(expelled::TAG.to_owned(), mark);
         }

@@ -3,21 +3,31 @@
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
-use crate::cluster::{Member, Status};
-use crate::mesh::{Expelled, Keyring, expelled};
+use crate::cluster::{Local, Member, Status, membership};
+use crate::mesh::expelled;
+
+/// An older member whose mark has not changed is asked again after this time. This node may refuse some of its lines.
+const REFETCH_MS: u64 = 60_000;
 
 impl Reconciler {
-    /// Applies the keyring and the expelled identities to the record, the tags and the roster. `None` keeps the present
-    /// value.
-    pub(super) fn apply_keys(&mut self, keyring: Option<Keyring>, expelled: Option<Expelled>) {
-        let keyring = keyring.filter(|keyring| *keyring != self.own.keyring);
-        let expelled = expelled.filter(|expelled| *expelled != self.own.expelled);
-        if keyring.is_none() && expelled.is_none() {
+    /// Applies the keys and the identities that are shut out to the record, the tags and the roster.
+    pub(super) fn follow_membership(&mut self) {
+        self.pending.membership = false;
+        // A turn that reads its inputs has its roster step and its report still before it.
+        let needs_turn = self.step != Step::Roster;
+        let status = self.membership.status();
+        self.pending.turn |= std::mem::replace(&mut self.reported, status) != self.reported && needs_turn;
+        if self.tags.contains_key(membership::TAG) != self.membership.is_direct() {
+            self.announce();
+        }
+        let keyring = Some(self.membership.keyring()).filter(|keyring| *keyring != self.own.keyring);
+        let expelled = self.membership.expelled();
+        if keyring.is_none() && expelled == self.own.expelled && *self.membership.barred() == self.local.barred {
             return;
         }
-        if let Some(expelled) = expelled {
-            self.own.expelled = expelled;
-        }
+        self.own.expelled = expelled;
+        // The device may have such an identity from an earlier agent, although the roster has never had it.
+        self.device.peering.widen();
         if let Some(new) = keyring {
             let old = std::mem::replace(&mut self.own.keyring, new.clone());
             self.log(Notice::Keys { new, old });
@@ -26,8 +36,7 @@ impl Reconciler {
         }
         self.publish_record();
         self.pending.keys = true;
-        // The roster step of a running turn is still to come only while the turn reads its inputs.
-        self.pending.turn |= self.step != Step::Roster;
+        self.pending.turn |= needs_turn;
     }
 
     /// Updates the roster if the members or the keys have changed, and draws the conclusions from a new membership.
@@ -40,12 +49,12 @@ impl Reconciler {
         }
         if new_keys || new_members {
             self.update_roster(&members);
+            let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &members);
+            self.actions.extend(seeds.map(Action::StoreSeeds));
         }
         if new_members {
             self.outdo_copy(&members);
-            let seeds = self.joins.new_seeds(&self.own.name, &self.roster, &members);
-            self.actions.extend(seeds.map(Action::StoreSeeds));
-            self.actions.extend(self.member_with_more_expelled(&members).map(Action::FetchExpelled));
+            self.fetch_expelled(&members);
             self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
         self.members = Some(members);
@@ -105,7 +114,8 @@ impl Reconciler {
 
     /// Signs the record, and queues its announcement if the tags have changed.
     pub(super) fn announce(&mut self) {
-        let tags = self.own.tags(self.k3s_tag.as_deref());
+        let mut tags = self.own.tags(self.k3s_tag.as_deref());
+        tags.retain(|tag, _| tag != membership::TAG || self.membership.is_direct());
         if tags != self.tags {
             self.tags = tags.clone();
             self.actions.push_back(Action::Announce(tags));
@@ -115,7 +125,7 @@ impl Reconciler {
     /// Passes a changed record on. It is stored before it is announced, so that a restart never announces an older one.
     fn publish_record(&mut self) {
         self.actions.push_back(Action::StoreRecord(Box::new(self.own.clone())));
-        self.local = self.own.local();
+        self.local = Local { barred: self.membership.barred().clone(), ..self.own.local() };
         self.roster.renew(self.local.clone());
         self.announce();
     }
@@ -137,13 +147,17 @@ impl Reconciler {
         self.publish_record();
     }
 
-    /// The name of a living, verified member that refuses identities unknown to this node.
-    fn member_with_more_expelled(&self, members: &[Member]) -> Option<String> {
-        let knows_more = |member: &&Member| {
-            member.status == Status::Alive
-                && member.tags.get(expelled::TAG).is_some_and(|mark| self.own.expelled.asks(mark))
-                && self.roster.is_verified(&member.name)
-        };
-        members.iter().find(knows_more).map(|member| member.name.clone())
+    /// Asks a living, verified member of an older version for the identities that it refuses and this node does not.
+    fn fetch_expelled(&mut self, members: &[Member]) {
+        let now_ms = self.now.boot_ms;
+        self.fetched.retain(|_, (_, at_ms)| now_ms < *at_ms + REFETCH_MS);
+        let is_older = |member: &&Member| member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
+        let mut marks =
+            members.iter().filter(is_older).filter_map(|one| Some((&one.name, one.tags.get(expelled::TAG)?)));
+        let is_new = |mark: &String| self.own.expelled.asks(mark) && self.fetched.values().all(|(old, _)| old != mark);
+        if let Some((name, mark)) = marks.find(|(name, mark)| is_new(mark) && self.roster.is_verified(name)) {
+            self.fetched.insert(name.clone(), (mark.clone(), now_ms));
+            self.actions.push_back(Action::FetchExpelled(name.clone()));
+        }
     }
 }

@@ -1,0 +1,90 @@
+//! `/run/cluster-os/agent.sock`: carries the owner's commands to the running agent. A connection has one command and
+//! one reply, each as JSON. Only root and the agent's own user may use it.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use log::warn;
+use nix::unistd::geteuid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::{sleep, timeout};
+
+use super::Mailbox;
+use super::direct::RECONNECT_DELAY;
+use crate::agent::files::{self, Place};
+use crate::agent::paths::Paths;
+use crate::cluster::membership::{Action, Command, Event, Reply};
+
+/// Size limit of a command in bytes.
+const COMMAND_BYTES: u64 = 64 << 10;
+/// Timeout for either side. The agent may be waiting for its device for ten seconds.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Sends a command to the running agent, and waits for the reply.
+pub fn ask(paths: &Paths, command: &Command) -> io::Result<Reply> {
+    let mut stream = by_short_path(&paths.agent_socket(), |path| std::os::unix::net::UnixStream::connect(path))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(&serde_json::to_vec(command)?)?;
+    stream.shutdown(Shutdown::Write)?;
+    let mut reply = Vec::new();
+    stream.read_to_end(&mut reply)?;
+    Ok(serde_json::from_slice(&reply)?)
+}
+
+/// Takes commands until the reconciler is gone.
+pub(super) async fn serve(paths: Paths, mailbox: Mailbox) {
+    let path = paths.agent_socket();
+    let listener = match bind(&path) {
+        Ok(listener) => listener,
+        Err(error) => {
+            return warn!("unable to listen on {}: {error}; expel and rotate do not work here", path.display());
+        }
+    };
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => drop(tokio::spawn(timeout(TIMEOUT, answer(stream, mailbox.clone())))),
+                Err(_) => sleep(RECONNECT_DELAY).await,
+            },
+            () = mailbox.closed() => return,
+        }
+    }
+}
+
+fn bind(path: &Path) -> io::Result<UnixListener> {
+    files::folder(path, Place::Run)?;
+    // An earlier agent has left its socket.
+    drop(fs::remove_file(path));
+    let listener = by_short_path(path, |path| UnixListener::bind(path))?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+async fn answer(mut stream: UnixStream, mailbox: Mailbox) -> io::Result<()> {
+    // The socket has the mode of the umask for a moment, so the user is checked, too.
+    if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
+        return Ok(());
+    }
+    let mut text = Vec::new();
+    (&mut stream).take(COMMAND_BYTES).read_to_end(&mut text).await?;
+    let command = serde_json::from_slice(&text)?;
+    if let Some(Action::Reply(_, reply)) = mailbox.ask(|ticket| Event::Command(ticket, command)).await {
+        stream.write_all(&serde_json::to_vec(&reply)?).await?;
+    }
+    Ok(())
+}
+
+/// Calls `open` with a name for `path` that fits into the 108 bytes of a socket's address.
+fn by_short_path<T>(path: &Path, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let Some((folder, name)) = path.parent().zip(path.file_name()).filter(|_| path.as_os_str().len() >= 108) else {
+        return open(path);
+    };
+    let folder = File::open(folder)?;
+    open(&PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(name))
+}

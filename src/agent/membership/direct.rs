@@ -1,0 +1,85 @@
+//! Sends direct requests to gossip's port on other nodes, and takes those that this node's gossip passes on.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+
+use super::Mailbox;
+use crate::agent::gossip::Own;
+use crate::agent::rpc::{Client, Error};
+use crate::cluster::membership::{Action, Event, Silence};
+use crate::cluster::reconciler::socket;
+use crate::gossip::wire::stream::{direct, direct_payload};
+
+/// Timeout for a connection. TCP repeats its first packet after one and after three seconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
+/// Timeout for the response. The other gossip closes the connection after this time.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before gossip is connected to again.
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+
+/// Sends a request, and waits for the response.
+pub(super) async fn send(address: SocketAddr, request: &[u8]) -> Result<Vec<u8>, Silence> {
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    let mut stream = connected.ok().and_then(Result::ok).ok_or(Silence::Unreachable)?;
+    let exchange = async {
+        stream.write_all(&direct(request)).await.ok()?;
+        let mut bytes = Vec::new();
+        while stream.read_buf(&mut bytes).await.ok()? > 0 {
+            if let Some(response) = direct_payload(&bytes).ok()? {
+                return Some(response.to_vec());
+            }
+        }
+        None
+    };
+    timeout(RESPONSE_TIMEOUT, exchange).await.ok().flatten().ok_or(Silence::NoAgent)
+}
+
+/// The addresses of a target to join. `port` is that of a target without one.
+pub(super) async fn resolve(target: &str, port: u16) -> Vec<SocketAddr> {
+    if let Some(address) = socket(target, port) {
+        return vec![address];
+    }
+    let found = if target.contains(':') {
+        lookup_host(target).await.map(Vec::from_iter)
+    } else {
+        lookup_host((target, port)).await.map(Vec::from_iter)
+    };
+    found.unwrap_or_default()
+}
+
+/// Passes the direct requests for this node to the reconciler, and its responses back. Reconnects whenever gossip
+/// restarts, and returns when the reconciler is gone.
+pub(super) async fn serve(own: Own, mailbox: Mailbox) {
+    while !mailbox.is_closed() {
+        if let Ok(client) = Client::connect(&own.rpc, &own.password).await {
+            // The task that follows the members logs why a connection has ended.
+            drop(listen(client, &own, &mailbox).await);
+        }
+        sleep(RECONNECT_DELAY).await;
+    }
+}
+
+async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox) -> Result<(), Error> {
+    let subscribed = client.take_direct_requests().await;
+    if subscribed.as_ref().is_err_and(Error::is_unsupported) {
+        mailbox.post(Event::Direct(false)).await;
+        // This gossip does not learn the request while it runs. An idle connection shows when it ends.
+        return Client::connect(&own.rpc, &own.password).await?.stirred().await;
+    }
+    subscribed?;
+    mailbox.post(Event::Direct(true)).await;
+    loop {
+        let question = tokio::select! {
+            question = client.question() => question?,
+            () = mailbox.closed() => return Ok(()),
+        };
+        if let Some(Action::Respond(_, response)) = mailbox.ask(|ticket| Event::Request(ticket, question.payload)).await
+        {
+            client.respond(question.id, &response).await?;
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Performs the actions of [`Membership`](crate::cluster::membership::Membership), and feeds it the requests of other
+//! nodes and of the owner.
+
+pub mod control;
+mod direct;
+pub mod file;
+mod older;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use log::{log, warn};
+use tokio::sync::{mpsc, oneshot};
+use zeroize::Zeroizing;
+
+use super::gossip::{self, Own};
+use super::node::Node;
+use super::paths::Paths;
+use super::rpc::{Client, Error};
+use super::{Failure, expelled, keys, random, serf};
+use crate::cluster::KeyStep;
+use crate::cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored, Ticket};
+use crate::cluster::reconciler;
+
+/// What the machine of this node starts from.
+pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
+    let stored = match (file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
+        (Some(stored), _) => stored,
+        (None, Some(key)) => Stored::new(key),
+        (None, None) => {
+            let cause = serf::gossip_key(&node.config).err().unwrap_or_default();
+            return Err(Failure::configuration(format!("unable to start: {cause}")));
+        }
+    };
+    // `discovery.encrypt_key` hides the key of `auth_key`, which counts again when node.yaml is lost.
+    let hidden = node.config.auth_key().ok().flatten().map(|key| key.gossip_key());
+    let configured = serf::gossip_key(&node.config).into_iter().chain(hidden);
+    let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
+    let mut seed = Zeroizing::new([0; 32]);
+    random(&mut seed)?;
+    let (identity, name, port) = (Arc::clone(&node.identity), node.name.clone(), node.config.discovery.bind_port);
+    Ok(Setup { identity, name, port, stored, configured, seed })
+}
+
+/// The way of a task to the reconciler, and of the answer back.
+#[derive(Clone)]
+struct Mailbox {
+    events: mpsc::Sender<reconciler::Event>,
+    last_ticket: Arc<AtomicU64>,
+    waiting: Arc<Mutex<BTreeMap<Ticket, oneshot::Sender<Action>>>>,
+}
+
+impl Mailbox {
+    async fn post(&self, event: Event) {
+        drop(self.events.send(reconciler::Event::Membership(event)).await);
+    }
+
+    /// Passes an event with a new ticket, and waits for the action that has it; `None` if the reconciler is gone.
+    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Option<Action> {
+        let (ticket, (sender, answer)) = (self.last_ticket.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, sender);
+        self.post(event(ticket)).await;
+        tokio::select! {
+            answer = answer => answer.ok(),
+            () = self.closed() => None,
+        }
+    }
+
+    fn answer(&self, ticket: Ticket, action: Action) {
+        if let Some(sender) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket) {
+            drop(sender.send(action));
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.events.is_closed()
+    }
+
+    async fn closed(&self) {
+        self.events.closed().await;
+    }
+}
+
+/// The files and tasks with which the actions are performed.
+pub(super) struct Performer {
+    paths: Paths,
+    own: Own,
+    mailbox: Mailbox,
+    /// Whether the file was there when it was last written or looked for.
+    is_stored: bool,
+}
+
+impl Performer {
+    /// Starts the tasks that take requests. They end when `events` is closed.
+    pub(super) fn start(paths: &Paths, own: Own, events: mpsc::Sender<reconciler::Event>) -> Performer {
+        let mailbox = Mailbox { events, last_ticket: Arc::default(), waiting: Arc::default() };
+        tokio::spawn(direct::serve(own.clone(), mailbox.clone()));
+        tokio::spawn(older::serve(paths.clone(), own.clone(), mailbox.clone()));
+        tokio::spawn(control::serve(paths.clone(), mailbox.clone()));
+        Performer { paths: paths.clone(), own, mailbox, is_stored: paths.membership().exists() }
+    }
+
+    /// Whether `node-agent init` has set the file aside since the last call.
+    pub(super) fn was_reset(&mut self) -> bool {
+        let is_gone = self.is_stored && matches!(self.paths.membership().try_exists(), Ok(false));
+        self.is_stored &= !is_gone;
+        is_gone && self.paths.previous_membership().exists()
+    }
+
+    /// Fetches the identities that the older node `name` refuses.
+    pub(super) fn fetch_expelled(&self, name: String) {
+        self.spawn(move |own| async move { Some(Event::Listed(name.clone(), older::list(&own, &name).await?)) });
+    }
+
+    /// Performs an action. Returns its answer if that is due at once; any other one comes through the channel.
+    pub(super) fn perform(&mut self, action: Action) -> Option<Event> {
+        match action {
+            Action::Log(level, text) => log!(level, "{text}"),
+            Action::Store(stored) => {
+                let written = file::write(&self.paths, &stored);
+                self.is_stored |= written.is_ok();
+                return Some(Event::Stored(written));
+            }
+            Action::StoreExpelled(all) => {
+                if let Err(error) = expelled::write(&self.paths, &all) {
+                    let path = self.paths.expelled();
+                    warn!("unable to write {}: {error}; only an older version would miss it", path.display());
+                }
+            }
+            Action::Send(ticket, address, bytes) => {
+                self.spawn(move |_| async move { Some(Event::Response(ticket, direct::send(address, &bytes).await)) });
+            }
+            Action::Resolve(target) => {
+                self.spawn(move |own| async move {
+                    Some(Event::Resolved(target.clone(), direct::resolve(&target, own.port).await))
+                });
+            }
+            Action::Respond(ticket, _) | Action::Reply(ticket, _) | Action::Obey(ticket, _) => {
+                self.mailbox.answer(ticket, action)
+            }
+            Action::SetKey(step, key) => {
+                let path = self.paths.keyring();
+                self.spawn(move |own| async move { Some(Event::KeySet(set_key(&own, step, &key, &path).await)) });
+            }
+            Action::Broadcast(step, key) => {
+                self.spawn(move |own| async move { Some(Event::Broadcast(broadcast(&own, step, &key).await)) })
+            }
+            Action::Order(name, sealed) => {
+                self.spawn(move |own| async move {
+                    Some(Event::Ordered(name.clone(), older::order(&own, &name, &sealed).await))
+                });
+            }
+            Action::Join(address) => {
+                tokio::spawn(gossip::join(self.own.clone(), vec![address.to_string()], self.mailbox.events.clone()));
+            }
+            Action::Forget(name) => self.spawn(move |own| async move {
+                // If this fails, gossip forgets the member after a day.
+                drop(Client::connect(&own.rpc, &own.password).await.ok()?.forget(&name).await);
+                None
+            }),
+        }
+        None
+    }
+
+    /// Runs a task, and passes its event to the reconciler.
+    fn spawn<F: Future<Output = Option<Event>> + Send + 'static>(&self, task: impl FnOnce(Own) -> F) {
+        let (task, mailbox) = (task(self.own.clone()), self.mailbox.clone());
+        tokio::spawn(async move {
+            if let Some(event) = task.await {
+                mailbox.post(event).await;
+            }
+        });
+    }
+}
+
+async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Path) -> KeySet {
+    let client = Client::connect(&own.rpc, &own.password).await;
+    let done = async { client?.own_key(step.word(), &key.text()).await };
+    match done.await {
+        Ok(()) => KeySet::Done,
+        // A gossip that passes direct requests on refuses a switch only if it cannot save the key.
+        Err(error @ Error::Said(_)) if step == KeyUse::Switch && !error.is_unauthorized() => {
+            KeySet::Unsaved(format!("unable to write {}: {error}", keyring.display()))
+        }
+        Err(error) => KeySet::Failed(error.to_string()),
+    }
+}
+
+async fn broadcast(own: &Own, step: KeyStep, key: &Secret) -> Result<(), String> {
+    let asked = async { Client::connect(&own.rpc, &own.password).await?.keys(Some(step), &key.text()).await };
+    keys::all_done(&asked.await.map_err(|error| error.to_string())?).map(drop)
+}

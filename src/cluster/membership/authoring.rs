@@ -1,0 +1,120 @@
+//! Signs this node's statements, and takes in those of others.
+
+use std::collections::BTreeSet;
+
+use log::Level;
+
+use super::Membership;
+use super::ledger::Merged;
+use super::secret::{KeyId, Secret};
+use super::statement::{Barrier, Body, Digest, NewKey, Reason, Statement};
+use crate::mesh::{Expulsion, NodeId};
+
+impl Membership {
+    /// Signs a barrier. False if the ledger is full.
+    pub(super) fn state_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
+        let is_expelled = |node: &NodeId| expels.iter().any(|one| one.node_id == *node);
+        let accepts = self.ledger.statements().filter(|(_, statement)| match &statement.body {
+            Body::Barrier(barrier) => barrier.authorities().any(is_expelled),
+            Body::Key(new) => is_expelled(&new.author),
+            Body::Join(_) => false,
+        });
+        let accepts = accepts.map(|(digest, _)| digest).collect();
+        let knows =
+            self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
+        let (author, at_ms, after) = (self.own_id().clone(), self.now.unix_ms, self.ledger.latest());
+        self.state(Body::Barrier(Barrier { author, orderer, at_ms, reason, expels, accepts, knows, after }))
+    }
+
+    /// Makes a new key, and names it as the next one. False if the ledger is full.
+    pub(super) fn state_new_key(&mut self) -> bool {
+        Secret::new(&*self.generator.draw()).is_some_and(|key| self.state_key(key, false))
+    }
+
+    /// Names `key` as the next one. False if the ledger is full.
+    pub(super) fn state_key(&mut self, key: Secret, adopted: bool) -> bool {
+        let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
+        let new = NewKey { author: self.own_id().clone(), key: key.id().clone(), number, basis, after, adopted };
+        let stated = self.state(Body::Key(new));
+        if stated {
+            self.stored.next = Some(key);
+        }
+        stated
+    }
+
+    fn state(&mut self, body: Body) -> bool {
+        let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
+        if merged.changed {
+            self.tell_of(&merged);
+            self.ledger_changed();
+            self.push_to_all();
+        }
+        merged.changed
+    }
+
+    /// Merges the statements of another node, and returns the barriers among them that do not count. `anchors`: see
+    /// [`Ledger::merge`](super::Ledger::merge).
+    pub(super) fn merge(&mut self, statements: Vec<Statement>, anchors: Option<&BTreeSet<KeyId>>) -> Vec<Barrier> {
+        let is_valid = |one: &Statement| self.ledger.entry(&one.body.digest()).is_some() || one.is_authentic();
+        if !statements.iter().all(is_valid) {
+            return Vec::new();
+        }
+        let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
+        if merged.changed {
+            self.tell_of(&merged);
+            self.ledger_changed();
+            for digest in &merged.voided {
+                self.uphold(digest);
+            }
+        }
+        merged.refused
+    }
+
+    /// Signs a voided expulsion again if this node had accepted it before its author was expelled.
+    ///
+    /// A node that was away does not know what the author has stated since. Its barrier voids those statements just as
+    /// it would void a thief's. Only their witnesses can tell the two apart, by the time.
+    fn uphold(&mut self, digest: &Digest) {
+        let (Some(entry), Some(voided)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
+        let came_first = |barrier: &Barrier| {
+            let shuts_out = voided.authorities().any(|node| barrier.expels(node) || barrier.omits(node));
+            shuts_out && !matches!(barrier.reason, Reason::Rotation { .. }) && barrier.at_ms <= entry.accepted_ms
+        };
+        let is_late = self.ledger.barriers().any(|(_, barrier)| came_first(barrier));
+        let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
+        let (reason, expels): (_, Vec<Expulsion>) =
+            (voided.reason.clone(), voided.expels.iter().filter(is_open).cloned().collect());
+        if expels.is_empty() {
+            return;
+        }
+        if is_late || !self.is_member() {
+            for Expulsion { by, name, .. } in expels {
+                self.log(
+                    Level::Warn,
+                    format!("the expulsion of {name} does not count: {by} was shut out itself by then"),
+                );
+            }
+        } else {
+            self.state_barrier(reason, expels, None);
+        }
+    }
+
+    /// Logs the barriers that have begun to count.
+    fn tell_of(&mut self, merged: &Merged) {
+        let mut lines = Vec::new();
+        for barrier in merged.new.iter().filter_map(|digest| self.ledger.barrier(digest)) {
+            for Expulsion { by, name, node_id, .. } in &barrier.expels {
+                lines.push(format!("{by} expels {name} from the cluster: its identity {node_id} is refused for good"));
+            }
+        }
+        for line in lines {
+            self.log(Level::Info, line);
+        }
+    }
+
+    /// The name of an identity, for messages.
+    pub(super) fn name_of(&self, node: &NodeId) -> String {
+        let join = self.ledger.join_of(node).or_else(|| self.ledger.left_out().find(|join| join.node == *node));
+        join.map_or_else(|| node.to_string(), |join| join.name.clone())
+    }
+}

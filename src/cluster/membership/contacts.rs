@@ -1,0 +1,285 @@
+//! Decides when this node exchanges statements with which other one, and at which address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use super::event::{Silence, Ticket};
+use super::message::{Probe, Report};
+use super::statement::{Bytes, Join};
+use super::status::Dispute;
+use super::{Action, Membership};
+use crate::cluster::Status;
+use crate::mesh::WgKey;
+
+/// Maximum number of requests under way.
+const PARALLEL_REQUESTS: usize = 32;
+/// The first and the longest pause between two exchanges with one node. The pause doubles in between.
+const FIRST_PAUSE_MS: u64 = 400;
+const LONGEST_PAUSE_MS: u64 = 20_000;
+/// The author of a statement tells every node. The others leave it this much time, and up to as much again.
+const HEAD_START_MS: u64 = 1_500;
+/// At most this many nodes are asked for another reason than news, in each such period.
+const POLLS: usize = 3;
+const POLL_PERIOD_MS: u64 = 1_000;
+/// Interval between exchanges with one living member while nothing happens, and while members arrive.
+const RESTING_SYNC_MS: u64 = 300_000;
+const BUSY_SYNC_MS: u64 = 2_000;
+/// An expelled node that has not answered for a day is tried only once an hour.
+const DAY_MS: u64 = 86_400_000;
+const HOUR_MS: u64 = 3_600_000;
+/// A node that is alone probes its targets after this time, and then at doubling intervals up to the longest one.
+const FIRST_PROBE_MS: u64 = 3_000;
+const LONGEST_PROBE_PAUSE_MS: u64 = 40_000;
+
+/// The state of the exchanges with all other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// By WireGuard key, which is what a sealed message proves of its sender.
+    pub peers: BTreeMap<WgKey, Contact>,
+    pub requests: BTreeMap<Ticket, Request>,
+    last_ticket: Ticket,
+    /// The start of the present period of polls, and their number in it.
+    polls: (u64, usize),
+    /// When the next exchange with any living member is due, when the last one began, and how many there were.
+    sync_due_ms: Option<u64>,
+    sync_begun_ms: Option<u64>,
+    syncs: usize,
+    /// Whether any member has answered since the start.
+    pub synced: bool,
+    /// When gossip first showed another node.
+    pub met_ms: Option<u64>,
+    /// The addresses at which this node searches for others.
+    pub targets: Vec<String>,
+    /// While this node is alone: the time of its next probes, and the pause before them.
+    probes: Option<(u64, u64)>,
+    /// The target that has said that this node's key is superseded, and when.
+    pub superseded: Option<(String, u64)>,
+}
+
+/// The state of the exchanges with one node.
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    /// Whether this node has news for it.
+    pub push: bool,
+    due_ms: u64,
+    /// Number of exchanges since the last news.
+    attempts: u32,
+    /// Which of its addresses to try.
+    pub address_index: usize,
+    /// An address at which it has answered a probe.
+    pub probed: Option<SocketAddr>,
+    /// Its last report since the last news.
+    pub report: Option<Report>,
+    /// The outcome of the last exchange since the last news.
+    pub outcome: Option<Result<(), Silence>>,
+    /// The dispute that its statements showed, and when.
+    pub dispute: Option<(Dispute, u64)>,
+}
+
+/// A request that waits for its response.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// `follow_up`: the request carries what the response to the one before showed to be missing.
+    Exchange {
+        to: WgKey,
+        address: SocketAddr,
+        nonce: Bytes<32>,
+        follow_up: bool,
+    },
+    Probe {
+        target: String,
+        address: SocketAddr,
+        probe: Probe,
+    },
+}
+
+impl Contacts {
+    /// Gossip shows a node as alive that was not: it may know statements that this node lacks.
+    pub fn met(&mut self, now_ms: u64) {
+        self.met_ms.get_or_insert(now_ms);
+        let due_ms = self.sync_begun_ms.map_or(now_ms, |begun_ms| begun_ms + BUSY_SYNC_MS);
+        self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+    }
+
+    /// Forgets the other nodes. Responses to requests under way are ignored.
+    pub fn clear(&mut self) {
+        let (last_ticket, targets) = (self.last_ticket, std::mem::take(&mut self.targets));
+        *self = Contacts { last_ticket, targets, sync_due_ms: Some(0), ..Contacts::default() };
+    }
+
+    /// Registers a request, and returns its ticket.
+    pub fn begin(&mut self, request: Request) -> Ticket {
+        self.last_ticket += 1;
+        self.requests.insert(self.last_ticket, request);
+        self.last_ticket
+    }
+}
+
+impl Membership {
+    /// This node has signed a statement: every node is told at once.
+    pub(super) fn push_to_all(&mut self) {
+        for join in self.ledger.identities() {
+            let contact = self.contacts.peers.entry(join.wireguard).or_default();
+            (contact.push, contact.due_ms, contact.attempts) = (true, 0, 0);
+        }
+    }
+
+    /// The cluster has another key to reach: what was known of the other nodes is outdated.
+    pub(super) fn restart_contacts(&mut self) {
+        let [low, high, ..] = *self.generator.draw();
+        let due_ms = self.now.boot_ms + HEAD_START_MS + u64::from(u16::from_le_bytes([low, high])) % HEAD_START_MS;
+        for join in self.ledger.members() {
+            let contact = self.contacts.peers.entry(join.wireguard).or_default();
+            (contact.report, contact.outcome, contact.attempts) = (None, None, 0);
+            contact.due_ms = if contact.push { 0 } else { due_ms };
+        }
+    }
+
+    /// Starts the exchanges and probes that are due.
+    pub(super) fn contact(&mut self) {
+        let now_ms = self.now.boot_ms;
+        if now_ms >= self.contacts.polls.0 + POLL_PERIOD_MS {
+            self.contacts.polls = (now_ms, 0);
+        }
+        self.sync();
+        let mut wanted = self.wanted();
+        wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due_ms));
+        for Wanted { rank, due_ms, wireguard, longest_pause_ms } in wanted {
+            let is_poll = rank >= Rank::Behind;
+            let (period_ms, polls) = self.contacts.polls;
+            let due_ms = if is_poll && polls >= POLLS { due_ms.max(period_ms + POLL_PERIOD_MS) } else { due_ms };
+            if self.contacts.requests.len() >= PARALLEL_REQUESTS || !self.reached(due_ms) {
+                continue;
+            }
+            self.contacts.polls.1 += usize::from(is_poll);
+            let contact = self.contacts.peers.entry(wireguard).or_default();
+            contact.due_ms = now_ms + (FIRST_PAUSE_MS << contact.attempts.min(16)).min(longest_pause_ms);
+            (contact.push, contact.attempts) = (false, contact.attempts.saturating_add(1));
+            if let Some(address) = self.address_of(wireguard) {
+                self.request(wireguard, address, None);
+            }
+        }
+        self.probe_targets();
+    }
+
+    /// Picks the next living member for an exchange, if one is due.
+    fn sync(&mut self) {
+        if self.contacts.sync_due_ms.is_none_or(|due_ms| !self.reached(due_ms)) {
+            return;
+        }
+        let direct = self.living().filter(|(.., sighting)| sighting.direct);
+        let keys: Vec<WgKey> = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
+        // Each node begins elsewhere in the list, so that not all of them ask the same one.
+        let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
+        let pause_ms = if self.contacts.synced || keys.is_empty() { RESTING_SYNC_MS } else { BUSY_SYNC_MS };
+        self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
+        self.reached(self.now.boot_ms + pause_ms);
+        if let Some(key) = keys.get(index) {
+            (self.contacts.sync_begun_ms, self.contacts.syncs) = (Some(self.now.boot_ms), self.contacts.syncs + 1);
+            self.contacts.peers.entry(*key).or_default().push = true;
+        }
+    }
+
+    /// The nodes with which an exchange is wanted, now or later.
+    fn wanted(&self) -> Vec<Wanted> {
+        let (shown, target) = (self.by_node(), self.target_key());
+        let busy: BTreeSet<WgKey> = self.contacts.requests.values().filter_map(Request::receiver).collect();
+        let living: BTreeSet<SocketAddr> = self.living().map(|(.., sighting)| sighting.address).collect();
+        let own = self.sightings.get(&self.name).map(|sighting| sighting.address);
+        // Until the first statement every node has the same key, and gossip finds the lost ones by itself.
+        let polls = self.ledger.is_closed() || self.ledger.target().is_some() || self.is_alone();
+        let new = Contact::default();
+        let judge = |join: &Join| {
+            let (contact, sighting) = (self.contacts.peers.get(&join.wireguard).unwrap_or(&new), shown.get(&join.node));
+            let alive = sighting.filter(|sighting| sighting.is_alive());
+            let address = self.stored.addresses.get(&join.node).copied();
+            // Another node has its address now. If it lives elsewhere, it calls this node itself.
+            let replaced = alive.is_none() && address.is_some_and(|at| living.contains(&at) || Some(at) == own);
+            let mut longest_pause_ms = LONGEST_PAUSE_MS;
+            let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
+                let told = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
+                if self.now.unix_ms > expelled.at.saturating_mul(1000).saturating_add(DAY_MS)
+                    && contact.dispute.is_none()
+                {
+                    longest_pause_ms = HOUR_MS;
+                }
+                (!told && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
+            } else if let Some(sighting) = alive {
+                let behind = sighting.direct && target.is_some_and(|key| !sighting.uses(key));
+                if contact.push { Rank::News } else { behind.then_some(Rank::Behind)? }
+            } else if contact.push && (!replaced || contact.probed.is_some()) {
+                Rank::NewsForAbsent
+            } else {
+                let has_left = sighting.is_some_and(|sighting| sighting.status == Status::Left);
+                (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
+            };
+            let due_ms = if rank < Rank::Behind { 0 } else { contact.due_ms };
+            Some(Wanted { rank, due_ms, wireguard: join.wireguard, longest_pause_ms })
+        };
+        let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
+        others.filter(|join| !busy.contains(&join.wireguard)).filter_map(judge).collect()
+    }
+
+    /// The address at which to try a node. After a failure the next one is tried: an expelled node can forge what
+    /// gossip shows of a member, but not the endpoints in its signed record.
+    fn address_of(&self, wireguard: WgKey) -> Option<SocketAddr> {
+        let join = self.ledger.identities().find(|join| join.wireguard == wireguard)?;
+        let contact = self.contacts.peers.get(&wireguard)?;
+        let shown = self.sightings.get(&join.name).filter(|sighting| sighting.node.as_ref() == Some(&join.node));
+        let reported = contact.report.as_ref().and_then(|report| report.address);
+        let stored = self.stored.addresses.get(&join.node).copied();
+        let mut all: Vec<SocketAddr> = Vec::new();
+        all.extend([contact.probed, reported, stored, shown.map(|sighting| sighting.address)].into_iter().flatten());
+        if all.is_empty() || contact.address_index > 0 {
+            let port = all.first().map_or(self.port, SocketAddr::port);
+            let record = self.ledger.statement_of(&join.node)?.record()?;
+            all.extend(record.endpoints.iter().map(|endpoint| SocketAddr::new(endpoint.ip(), port)));
+        }
+        let mut seen = BTreeSet::new();
+        all.retain(|address| seen.insert(*address));
+        all.get(contact.address_index % all.len().max(1)).copied()
+    }
+
+    /// Probes the targets while this node is alone: they may have another key by now.
+    fn probe_targets(&mut self) {
+        if !self.is_alone() {
+            (self.contacts.probes, self.contacts.superseded) = (None, None);
+            return;
+        }
+        let first = (self.now.boot_ms + FIRST_PROBE_MS, FIRST_PROBE_MS);
+        let (due_ms, pause_ms) = *self.contacts.probes.get_or_insert(first);
+        if !self.contacts.targets.is_empty() && self.reached(due_ms) {
+            let pause_ms = (pause_ms * 2).min(LONGEST_PROBE_PAUSE_MS);
+            self.contacts.probes = Some((self.now.boot_ms + pause_ms, pause_ms));
+            self.reached(self.now.boot_ms + pause_ms);
+            self.actions.extend(self.contacts.targets.iter().cloned().map(Action::Resolve));
+        }
+    }
+}
+
+impl Request {
+    fn receiver(&self) -> Option<WgKey> {
+        if let Request::Exchange { to, .. } = self { Some(*to) } else { None }
+    }
+}
+
+/// A node with which an exchange is wanted.
+struct Wanted {
+    rank: Rank,
+    due_ms: u64,
+    wireguard: WgKey,
+    longest_pause_ms: u64,
+}
+
+/// The reasons for an exchange, the most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// This node has news for a living member.
+    News,
+    /// It has news for a node that gossip does not show as alive.
+    NewsForAbsent,
+    /// A living member does not show the key that the cluster is to use.
+    Behind,
+    /// A node that gossip does not show as alive may have another key.
+    Absent,
+}

@@ -1,0 +1,116 @@
+//! The inputs and outputs of [`Membership`](super::Membership).
+
+use std::net::SocketAddr;
+
+use super::command::{Command, Reply};
+use super::order::OrderStep;
+use super::secret::Secret;
+use super::stored::Stored;
+use crate::cluster::KeyStep;
+use crate::mesh::Expelled;
+
+/// Pairs an action with the event that answers it, or an event with the action that answers it.
+pub type Ticket = u64;
+
+/// What has happened, or the answer to an [`Action`].
+#[derive(Debug)]
+pub enum Event {
+    /// Whether this node's gossip passes direct requests on. A `serf agent` and an older `gossipd` do not.
+    Direct(bool),
+    /// A direct request has arrived. [`Action::Respond`] answers it.
+    Request(Ticket, Vec<u8>),
+    /// The answer to [`Action::Send`].
+    Response(Ticket, Result<Vec<u8>, Silence>),
+    /// The addresses of a target of [`Action::Resolve`].
+    Resolved(String, Vec<SocketAddr>),
+    /// A command of the owner. [`Action::Reply`] answers it.
+    Command(Ticket, Command),
+    /// The answer to [`Action::Store`], which the caller passes before it asks for the next action.
+    Stored(Result<(), String>),
+    /// The stored state was removed, because the node was given the key of another cluster.
+    Reset,
+    /// The answer to [`Action::SetKey`].
+    KeySet(KeySet),
+    /// The answer to [`Action::Broadcast`]: the nodes that have not done it, as gossip describes them.
+    Broadcast(Result<(), String>),
+    /// The answer to [`Action::Order`] from the node with this name. The error is its cause; `None` for no answer.
+    Ordered(String, Result<(), Option<String>>),
+    /// A sealed order from `node-agent expel` of version 7fafa6c. [`Action::Obey`] answers it.
+    Order(Ticket, Vec<u8>),
+    /// The identities that the older node with this name refuses.
+    Listed(String, Expelled),
+}
+
+/// What the caller has to do.
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Log this line.
+    Log(log::Level, String),
+    /// Replace the stored state. The answer is [`Event::Stored`].
+    Store(Box<Stored>),
+    /// Make the file `expelled` list exactly these identities. Older versions read that file.
+    StoreExpelled(Expelled),
+    /// Send a direct request to gossip's port on another node. The answer is [`Event::Response`], in any case.
+    Send(Ticket, SocketAddr, Vec<u8>),
+    /// Answer a direct request. An empty response says nothing.
+    Respond(Ticket, Vec<u8>),
+    /// Look up a target to join. The answer is [`Event::Resolved`], if there are addresses.
+    Resolve(String),
+    /// Answer a command.
+    Reply(Ticket, Box<Reply>),
+    /// Change the keyring of this node's gossip. The answer is [`Event::KeySet`].
+    SetKey(KeyUse, Secret),
+    /// Have every member of gossip take this step. The key travels under the key in use. The answer is
+    /// [`Event::Broadcast`].
+    Broadcast(KeyStep, Secret),
+    /// Send a sealed order through gossip to the older node with this name. The answer is [`Event::Ordered`].
+    Order(String, Vec<u8>),
+    /// Answer an order: take the step in this node's gossip, if there is one, or name the reason against it.
+    Obey(Ticket, Result<Option<(OrderStep, Secret)>, String>),
+    /// Have gossip join this address, which has the same key now.
+    Join(SocketAddr),
+    /// Have gossip forget the failed member with this name.
+    Forget(String),
+}
+
+/// Why a direct request got no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// No connection was established.
+    Unreachable,
+    /// Gossip accepted the connection, but no `node-agent` answered.
+    NoAgent,
+}
+
+/// What this node's gossip is to do with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyUse {
+    /// Decrypt with it, without saving or listing it.
+    Hear,
+    /// Make it the only key, and save it.
+    Switch,
+    /// Make it the only key, until gossip restarts.
+    SwitchUnsaved,
+}
+
+/// The result of [`Action::SetKey`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeySet {
+    /// Gossip has done it.
+    Done,
+    /// Gossip uses the key, but could not save it, for this reason.
+    Unsaved(String),
+    /// Gossip did not answer, for this reason.
+    Failed(String),
+}
+
+impl KeyUse {
+    /// The word for it in gossip's request `own-key`.
+    pub const fn word(self) -> &'static str {
+        match self {
+            KeyUse::Hear => "hear",
+            KeyUse::Switch => "switch",
+            KeyUse::SwitchUnsaved => "switch-unsaved",
+        }
+    }
+}

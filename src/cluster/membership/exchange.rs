@@ -1,0 +1,210 @@
+//! The exchange of statements between two nodes. This is the one place where a key is handed out, and only a member
+//! gets it.
+//!
+//! A request lists the statements that its sender has, and the response carries the missing ones. If the response shows
+//! that the other node lacks some, a second request carries those.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use log::Level;
+
+use super::contacts::Request;
+use super::event::{Silence, Ticket};
+use super::message::{Message, PROBE, Probe, REQUEST, RESPONSE, Report};
+use super::statement::{Barrier, Body, Bytes, Digest, Statement};
+use super::status::Dispute;
+use super::{Action, Membership};
+use crate::mesh::WgKey;
+
+/// Maximum number of addresses of one target that are probed.
+const PROBED_ADDRESSES: usize = 4;
+
+impl Membership {
+    /// Sends a request. `theirs`: the statements that the receiver has just said that it has.
+    pub(super) fn request(&mut self, to: WgKey, address: SocketAddr, theirs: Option<&BTreeSet<Digest>>) {
+        let nonce = Bytes(*self.generator.draw());
+        let is_member = self.ledger.member_with(to).is_some();
+        let mut statements = match theirs {
+            Some(theirs) => self.missing(theirs),
+            None => self.notice(to, &[]),
+        };
+        statements.extend(self.own_join());
+        let have = if is_member { self.ledger.counted().clone() } else { BTreeSet::new() };
+        let message = Message { nonce, have, statements, report: self.report_for(to) };
+        if let Some(bytes) = message.seal(REQUEST, &self.identity, to, &self.generator.draw()) {
+            let ticket = self.contacts.begin(Request::Exchange { to, address, nonce, follow_up: theirs.is_some() });
+            self.actions.push_back(Action::Send(ticket, address, bytes));
+        }
+    }
+
+    /// The response to a direct request; `None` if it is not for this node.
+    pub(super) fn serve(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        if bytes.first() == Some(&PROBE) {
+            let probe = Probe::decode(bytes, self.ledger.keys())?;
+            let in_use = self.ring().iter().any(|key| *key.id() == probe.key);
+            return (!in_use && self.is_member()).then(|| probe.answer(self.wireguard));
+        }
+        let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
+        let Message { nonce, have: theirs, statements, report } = request;
+        let joins = self.take(from, statements, report);
+        let response = if self.ledger.member_with(from).is_some() {
+            let (have, statements) = (self.ledger.counted().clone(), self.missing(&theirs));
+            Message { nonce, have, statements, report: self.report_for(from) }
+        } else {
+            Message { nonce, have: BTreeSet::new(), statements: self.notice(from, &joins), report: None }
+        };
+        response.seal(RESPONSE, &self.identity, from, &self.generator.draw())
+    }
+
+    /// Handles the response to a request or a probe.
+    pub(super) fn responded(&mut self, ticket: Ticket, response: Result<Vec<u8>, Silence>) {
+        match self.contacts.requests.remove(&ticket) {
+            Some(Request::Exchange { to, address, nonce, follow_up }) => {
+                let opened = response.and_then(|bytes| {
+                    // Another identity at that address cannot open the request, and answers with no bytes.
+                    let opened = Message::open(RESPONSE, &self.identity, &bytes);
+                    opened.filter(|(from, message)| *from == to && message.nonce == nonce).ok_or(Silence::Unreachable)
+                });
+                match opened {
+                    Ok((_, message)) => self.answered(to, address, message, follow_up),
+                    Err(silence) => {
+                        let contact = self.contacts.peers.entry(to).or_default();
+                        (contact.outcome, contact.report) = (Some(Err(silence)), None);
+                        contact.address_index += 1;
+                    }
+                }
+            }
+            Some(Request::Probe { target, address, probe }) => {
+                let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
+                if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
+                    self.contacts.superseded = Some((target, self.now.boot_ms));
+                    if self.ledger.member_with(wireguard).is_some() {
+                        self.contacts.peers.entry(wireguard).or_default().probed = Some(address);
+                    }
+                    self.request(wireguard, address, None);
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn answered(&mut self, from: WgKey, address: SocketAddr, response: Message, follow_up: bool) {
+        let Message { have: theirs, statements, report, .. } = response;
+        let same_key = report.as_ref().is_some_and(|report| report.uses == *self.primary().id());
+        self.contacts.synced |= report.is_some();
+        self.take(from, statements, report);
+        let member = self.ledger.member_with(from).map(|join| join.node.clone());
+        let told_all = follow_up || member.is_none() || self.ledger.counted().is_subset(&theirs);
+        if let Some(contact) = self.contacts.peers.get_mut(&from) {
+            contact.outcome = told_all.then_some(Ok(()));
+        }
+        let Some(node) = member else { return };
+        if self.stored.addresses.insert(node.clone(), address) != Some(address) {
+            self.storage.outdated = true;
+        }
+        if !told_all {
+            self.request(from, address, Some(&theirs));
+        }
+        // Gossip has lost what the two nodes said while their keys differed, and would repeat it only much later.
+        let shown = self.by_node().get(&node).is_some_and(|shown| shown.is_alive() && shown.uses(self.primary()));
+        if same_key && !shown && self.is_member() {
+            self.actions.push_back(Action::Join(address));
+        }
+    }
+
+    /// Takes in what the node with the key `from` has sent. Returns the joins by which it says that it is a member.
+    fn take(&mut self, from: WgKey, statements: Vec<Statement>, report: Option<Report>) -> Vec<Statement> {
+        let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
+        let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
+        let anchors = self.ledger.member_with(from).is_none().then(|| self.own_keys());
+        let refused = self.merge(statements, anchors.as_ref());
+        self.follow_target();
+        let target = report.as_ref().and_then(|report| report.target.as_ref());
+        if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
+            && self.target_key().is_none()
+        {
+            (self.stored.next, self.storage.outdated) = (Some(key.clone()), true);
+        }
+        let Some(join) = self.ledger.identities().find(|join| join.wireguard == from) else { return joins };
+        let is_member = self.ledger.member_with(from).is_some();
+        let dispute = refused.iter().find_map(|theirs| self.dispute(theirs, &join.name, is_member));
+        let now_ms = self.now.boot_ms;
+        let contact = self.contacts.peers.entry(from).or_default();
+        contact.report = report.filter(|_| is_member).map(|report| Report { target: None, ..report });
+        contact.dispute.take_if(|(known, _)| {
+            dispute.is_none()
+                && known.member
+                && contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id())
+        });
+        if let Some(dispute) = dispute
+            && contact.dispute.replace((dispute.clone(), now_ms)).is_none()
+        {
+            self.log(Level::Warn, dispute.to_string());
+            self.storage.outdated |= !std::mem::replace(&mut self.stored.contested, true);
+        }
+        joins
+    }
+
+    /// The dispute, if the refused barrier `theirs` and one that counts here shut out each other's authors.
+    fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
+        // An expelled node can leave out whom it likes. Only a named expulsion of its own expeller is worth a line.
+        let shuts_out = |one: &Barrier, other: &Barrier| {
+            other.authorities().any(|node| one.expels(node) || member && one.omits(node))
+        };
+        let (_, ours) = self.ledger.barriers().find(|(_, ours)| shuts_out(ours, theirs) && shuts_out(theirs, ours))?;
+        let [ours, theirs] = [ours, theirs].map(|one| self.name_of(one.orderer.as_ref().unwrap_or(&one.author)));
+        Some(Dispute { ours, theirs, peer: peer.to_owned(), member })
+    }
+
+    /// The report for the node with the key `to`; `None` unless both nodes are members.
+    fn report_for(&self, to: WgKey) -> Option<Report> {
+        self.ledger.member_with(to).filter(|_| self.is_member())?;
+        Some(Report {
+            address: self.sightings.get(&self.name).map(|own| own.address),
+            target: self.target_key().cloned(),
+            uses: self.primary().id().clone(),
+            direct: self.direct,
+            holding: self.is_holding(),
+            unsaved: self.unsaved_cause().map(str::to_owned),
+        })
+    }
+
+    /// The statements that count here, and are not among `theirs`.
+    fn missing(&self, theirs: &BTreeSet<Digest>) -> Vec<Statement> {
+        self.ledger.statements().filter(|(digest, _)| !theirs.contains(digest)).map(|(_, one)| one.clone()).collect()
+    }
+
+    /// The statements that show the node with the key `to` why it is out. Empty unless it has had a key of the cluster,
+    /// by the ledger or by one of its `joins`.
+    fn notice(&self, to: WgKey, joins: &[Statement]) -> Vec<Statement> {
+        if self.ledger.member_with(to).is_some() {
+            return Vec::new();
+        }
+        let keys = self.ledger.keys();
+        let offered = joins.iter().filter_map(|one| match &one.body {
+            Body::Join(join) if keys.contains(&join.key) && one.is_authentic() => Some(join),
+            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
+        });
+        let mut joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
+        let barrier = joins.find_map(|join| self.ledger.shutting_out(&join.node, &join.key));
+        barrier.map(|barrier| self.ledger.proof(barrier)).unwrap_or_default()
+    }
+
+    /// This node's join, even if it is void.
+    fn own_join(&self) -> Option<Statement> {
+        let mut all = self.ledger.entries().map(|(_, entry)| &entry.statement);
+        let void = || all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id()));
+        self.ledger.statement_of(self.own_id()).or_else(void).cloned()
+    }
+
+    /// Asks the node at `target` whether this node's key is an earlier one of its cluster.
+    pub(super) fn probe(&mut self, target: &str, addresses: &[SocketAddr]) {
+        for address in addresses.iter().copied().take(PROBED_ADDRESSES) {
+            let probe = Probe { key: self.primary().id().clone(), nonce: *self.generator.draw() };
+            let bytes = probe.encode();
+            let ticket = self.contacts.begin(Request::Probe { target: target.to_owned(), address, probe });
+            self.actions.push_back(Action::Send(ticket, address, bytes));
+        }
+    }
+}

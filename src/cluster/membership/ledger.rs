@@ -1,0 +1,340 @@
+//! The statements that a node has accepted, and what follows from them: the members, the expelled identities and the
+//! key to use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::secret::KeyId;
+use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
+use super::verdict::{self, Bodies};
+use crate::mesh::{Expelled, NodeId, WgKey};
+
+/// Size limit of all statements in bytes. They fit into one message, together with their digests.
+pub const LEDGER_BYTES: usize = 3 << 20;
+/// Joins and rotations are refused beyond this many bytes, so that a node can still be expelled.
+pub const ROUTINE_BYTES: usize = 5 << 19;
+
+/// A statement, with the time at which this node accepted it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Entry {
+    /// The statement.
+    #[serde(flatten)]
+    pub statement: Statement,
+    /// Milliseconds since 1970, by this node's clock.
+    pub accepted_ms: u64,
+}
+
+/// The statements of one node. A statement gets in only if it counts at that moment, and stays if a later one voids it.
+#[derive(Clone, Debug, Default)]
+pub struct Ledger {
+    entries: BTreeMap<Digest, Entry>,
+    bytes: usize,
+    counted: BTreeSet<Digest>,
+    /// The latest join that counts of each identity.
+    joined: BTreeMap<NodeId, Digest>,
+    expelled: Expelled,
+    /// The ids of all expelled identities. `expelled` has a limit.
+    refused: BTreeSet<NodeId>,
+    basis: Option<Digest>,
+    target: Option<Digest>,
+}
+
+/// What came of [`Ledger::merge`].
+#[derive(Debug, Default)]
+pub struct Merged {
+    /// The barriers and keys that count now, and did not before.
+    pub new: Vec<Digest>,
+    /// The barriers that counted before, and do not now.
+    pub voided: Vec<Digest>,
+    /// The barriers that were offered, and do not count.
+    pub refused: Vec<Barrier>,
+    /// Whether a statement was added.
+    pub changed: bool,
+}
+
+impl Ledger {
+    /// The ledger with the entries that this node has stored.
+    pub fn new(entries: Vec<Entry>) -> Ledger {
+        let mut ledger = Ledger::default();
+        for entry in entries {
+            ledger.bytes += entry.statement.size();
+            ledger.entries.insert(entry.statement.body.digest(), entry);
+        }
+        ledger.evaluate();
+        ledger
+    }
+
+    /// Adds those `offered` statements that count. The caller has checked their signatures. `anchors` is `None` if they
+    /// come from a member, and otherwise has the keys by which a stranger may join.
+    pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&BTreeSet<KeyId>>, now_ms: u64) -> Merged {
+        let mut offered: BTreeMap<Digest, Statement> =
+            offered.into_iter().map(|one| (one.body.digest(), one)).collect();
+        let barriers: Vec<(Digest, Barrier)> =
+            offered
+                .iter()
+                .filter_map(|(digest, one)| {
+                    if let Body::Barrier(barrier) = &one.body { Some((*digest, barrier.clone())) } else { None }
+                })
+                .collect();
+        offered.retain(|digest, _| !self.entries.contains_key(digest));
+        let (before, mut changed) = (self.counted.clone(), false);
+        // A new barrier may void one that was in force, and so let further statements in.
+        while !offered.is_empty() {
+            let mut bodies = self.bodies();
+            bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
+            let admitted = verdict::supported(&bodies, &self.counted, anchors);
+            let admitted: Vec<(Digest, Statement)> =
+                offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
+            if !self.insert(admitted, now_ms) {
+                break;
+            }
+            changed = true;
+        }
+        let is_join = |digest: &&Digest| matches!(self.body(digest), Some(Body::Join(_)));
+        Merged {
+            new: self.counted.difference(&before).filter(|digest| !is_join(digest)).copied().collect(),
+            voided: before.difference(&self.counted).filter(|digest| self.barrier(digest).is_some()).copied().collect(),
+            refused: barriers.into_iter().filter(|(digest, _)| !self.counts(digest)).map(|(_, one)| one).collect(),
+            changed,
+        }
+    }
+
+    /// Adds the statements that fit, and returns whether there were any.
+    fn insert(&mut self, statements: Vec<(Digest, Statement)>, accepted_ms: u64) -> bool {
+        if self.bytes > ROUTINE_BYTES {
+            // Void statements are dropped only when space is short: an expelled node can have made any number of them.
+            let void = self.entries.extract_if(.., |digest, _| !self.counted.contains(digest));
+            self.bytes -= void.map(|(_, entry)| entry.statement.size()).sum::<usize>();
+        }
+        let before = self.entries.len();
+        for (digest, statement) in statements {
+            let limit = if matches!(statement.body, Body::Join(_)) { ROUTINE_BYTES } else { LEDGER_BYTES };
+            let bytes = self.bytes + statement.size();
+            if bytes <= limit {
+                self.bytes = bytes;
+                self.entries.insert(digest, Entry { statement, accepted_ms });
+            }
+        }
+        let added = self.entries.len() > before;
+        if added {
+            self.evaluate();
+        }
+        added
+    }
+
+    fn evaluate(&mut self) {
+        self.counted = verdict::counted(&self.bodies());
+        let mut joins: Vec<(u64, Digest, NodeId)> = Vec::new();
+        for (digest, statement) in self.statements() {
+            if let Body::Join(join) = &statement.body {
+                joins.push((statement.generation(), digest, join.node.clone()));
+            }
+        }
+        joins.sort_unstable();
+        self.joined = joins.into_iter().map(|(_, digest, node)| (node, digest)).collect();
+        let mut expulsions: Vec<_> = self.barriers().flat_map(|(_, barrier)| barrier.expels.clone()).collect();
+        expulsions.sort_by_key(|one| one.at);
+        self.refused = expulsions.iter().map(|one| one.node_id.clone()).collect();
+        self.expelled = Expelled::default();
+        for one in expulsions {
+            self.expelled.add(one);
+        }
+        let closing: Vec<Digest> = self.closing().map(|(digest, _)| digest).collect();
+        self.basis = (!closing.is_empty()).then(|| Digest::of(closing.iter().map(|digest| &digest.0[..])));
+        let basis = self.basis();
+        let current = self.new_keys().filter(|(_, new)| new.basis == basis);
+        self.target = current.max_by_key(|(digest, new)| (new.number, &new.key, *digest)).map(|(digest, _)| digest);
+    }
+
+    fn bodies(&self) -> Bodies<'_> {
+        self.entries.iter().map(|(digest, entry)| (*digest, &entry.statement.body)).collect()
+    }
+
+    fn body(&self, digest: &Digest) -> Option<&Body> {
+        self.entries.get(digest).map(|entry| &entry.statement.body)
+    }
+
+    /// All entries, void ones included.
+    pub fn entries(&self) -> impl Iterator<Item = (&Digest, &Entry)> {
+        self.entries.iter()
+    }
+
+    /// The entry with this digest, even if it is void.
+    pub fn entry(&self, digest: &Digest) -> Option<&Entry> {
+        self.entries.get(digest)
+    }
+
+    /// The barrier with this digest, even if it is void.
+    pub fn barrier(&self, digest: &Digest) -> Option<&Barrier> {
+        if let Some(Body::Barrier(barrier)) = self.body(digest) { Some(barrier) } else { None }
+    }
+
+    /// The size of all statements in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the statement is stored, and counts.
+    pub fn counts(&self, digest: &Digest) -> bool {
+        self.counted.contains(digest)
+    }
+
+    /// The digests of the statements that count.
+    pub fn counted(&self) -> &BTreeSet<Digest> {
+        &self.counted
+    }
+
+    /// The statements that count.
+    pub fn statements(&self) -> impl Iterator<Item = (Digest, &Statement)> {
+        self.counted.iter().filter_map(|digest| Some((*digest, &self.entries.get(digest)?.statement)))
+    }
+
+    /// The joins that count.
+    pub fn joins(&self) -> impl Iterator<Item = &Join> {
+        self.statements().filter_map(|(_, one)| if let Body::Join(join) = &one.body { Some(join) } else { None })
+    }
+
+    /// The barriers that count.
+    pub fn barriers(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
+        self.counted.iter().filter_map(|digest| Some((*digest, self.barrier(digest)?)))
+    }
+
+    /// The barriers that count and close the cluster.
+    pub fn closing(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
+        self.barriers().filter(|(_, barrier)| barrier.closes())
+    }
+
+    fn new_keys(&self) -> impl Iterator<Item = (Digest, &NewKey)> {
+        self.statements().filter_map(|(at, one)| if let Body::Key(new) = &one.body { Some((at, new)) } else { None })
+    }
+
+    /// The digest of all barriers that close the cluster.
+    pub fn basis(&self) -> Digest {
+        self.basis.unwrap_or_else(|| Digest::of([]))
+    }
+
+    /// Whether any barrier closes the cluster. Until then the configured key is as good as any.
+    pub fn is_closed(&self) -> bool {
+        self.basis.is_some()
+    }
+
+    /// The closing barriers that no other one comes after.
+    pub fn latest(&self) -> BTreeSet<Digest> {
+        let earlier: BTreeSet<&Digest> = self.closing().flat_map(|(_, barrier)| &barrier.after).collect();
+        self.closing().map(|(digest, _)| digest).filter(|digest| !earlier.contains(digest)).collect()
+    }
+
+    /// The number for the next key.
+    pub fn next_number(&self) -> u64 {
+        self.new_keys().map(|(_, new)| new.number.saturating_add(1)).max().unwrap_or(1)
+    }
+
+    /// The key that the cluster is to use; `None` if none was chosen with the knowledge of all barriers.
+    pub fn target(&self) -> Option<(Digest, &NewKey)> {
+        let digest = self.target?;
+        if let Some(Body::Key(new)) = self.body(&digest) { Some((digest, new)) } else { None }
+    }
+
+    /// The keys that any statement names, even a void one.
+    pub fn keys(&self) -> BTreeSet<&KeyId> {
+        let keys = self.entries.values().filter_map(|entry| match &entry.statement.body {
+            Body::Join(Join { key, .. }) | Body::Key(NewKey { key, .. }) => Some(key),
+            Body::Barrier(_) => None,
+        });
+        keys.collect()
+    }
+
+    /// The closing barriers that `key` was not chosen after.
+    pub fn superseding(&self, key: &KeyId) -> Vec<&Barrier> {
+        if !self.is_closed() {
+            return Vec::new();
+        }
+        let latest = self.new_keys().filter(|(_, new)| new.key == *key).flat_map(|(_, new)| new.after.clone());
+        let before = verdict::history(&self.bodies(), &latest.collect());
+        self.closing().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
+    }
+
+    /// The names of the expelled nodes that may know `key`: it is older than their expulsion, or they have shown it.
+    pub fn exposed_to(&self, key: &KeyId) -> BTreeSet<&str> {
+        let later = self.superseding(key).into_iter().filter_map(Barrier::expelled_name).map(String::as_str);
+        later.chain(self.leaks(key).map(|join| join.name.as_str())).collect()
+    }
+
+    /// The joins by which expelled identities have shown `key`.
+    pub fn leaks(&self, key: &KeyId) -> impl Iterator<Item = &Join> {
+        self.joins().filter(move |join| join.key == *key && self.refused.contains(&join.node))
+    }
+
+    /// The expelled identities, the first one first.
+    pub fn expelled(&self) -> &Expelled {
+        &self.expelled
+    }
+
+    /// Whether a barrier that counts expels this identity.
+    pub fn is_expelled(&self, node: &NodeId) -> bool {
+        self.refused.contains(node)
+    }
+
+    /// The latest join of an identity, even if it was expelled.
+    pub fn join_of(&self, node: &NodeId) -> Option<&Join> {
+        if let Some(Body::Join(join)) = self.body(self.joined.get(node)?) { Some(join) } else { None }
+    }
+
+    /// The statement with that join.
+    pub fn statement_of(&self, node: &NodeId) -> Option<&Statement> {
+        self.entries.get(self.joined.get(node)?).map(|entry| &entry.statement)
+    }
+
+    /// The latest join of each identity, expelled ones included.
+    pub fn identities(&self) -> impl Iterator<Item = &Join> {
+        self.joined.keys().filter_map(|node| self.join_of(node))
+    }
+
+    /// Whether this identity has joined, and was not expelled.
+    pub fn is_member(&self, node: &NodeId) -> bool {
+        self.joined.contains_key(node) && !self.refused.contains(node)
+    }
+
+    /// The latest join of each member.
+    pub fn members(&self) -> impl Iterator<Item = &Join> {
+        self.identities().filter(|join| !self.refused.contains(&join.node))
+    }
+
+    /// The member that has this WireGuard key. An expelled node has its secret key, so a member that shares the key of
+    /// one is not trusted with it.
+    pub fn member_with(&self, wireguard: WgKey) -> Option<&Join> {
+        let refused = self.expelled.iter().any(|one| one.key == wireguard);
+        self.members().find(|join| join.wireguard == wireguard).filter(|_| !refused)
+    }
+
+    /// The identities whose joins are all void: a barrier has closed the cluster without them.
+    pub fn left_out(&self) -> impl Iterator<Item = &Join> {
+        self.entries.values().filter_map(|entry| match &entry.statement.body {
+            Body::Join(join) if !self.joined.contains_key(&join.node) => Some(join),
+            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
+        })
+    }
+
+    /// The barrier that shuts out `node`, which holds `key`: one that expels it, or else the first that omits it.
+    pub fn shutting_out(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
+        let expelling = self.barriers().map(|(_, barrier)| barrier).filter(|barrier| barrier.expels(node));
+        let omitting = || self.superseding(key).into_iter().filter(|barrier| barrier.omits(node));
+        expelling.min_by_key(|barrier| barrier.at_ms).or_else(|| omitting().min_by_key(|barrier| barrier.at_ms))
+    }
+
+    /// `barrier` and the statements that it rests on. They prove to a node that it is out, and tell it nothing about
+    /// what has happened since.
+    pub fn proof(&self, barrier: &Barrier) -> Vec<Statement> {
+        let before = verdict::history(&self.bodies(), &barrier.after);
+        let earlier = before.iter().filter_map(|digest| self.barrier(digest));
+        let known: BTreeSet<&NodeId> =
+            earlier.chain([barrier]).flat_map(|one| one.knows.iter().chain(one.authorities())).collect();
+        let needed = self.statements().filter(|(digest, one)| match &one.body {
+            Body::Join(join) => known.contains(&join.node),
+            Body::Barrier(other) => other == barrier || before.contains(digest),
+            Body::Key(new) => new.after.is_subset(&before),
+        });
+        needed.map(|(_, one)| one.clone()).collect()
+    }
+}

@@ -1,0 +1,102 @@
+//! The direct messages between two agents. They do not depend on gossip's key, so they also pass between a node that
+//! has missed a change of the key and its cluster.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::secret::{KeyId, Secret, derive};
+use super::statement::{Bytes, Digest, Statement};
+use crate::mesh::{Identity, WgKey, sealed};
+
+/// The first byte of a sealed request, of its sealed response, of a probe, and of the answer to a probe.
+pub(super) const REQUEST: u8 = 1;
+pub(super) const RESPONSE: u8 = 2;
+pub(super) const PROBE: u8 = 3;
+const PROBE_ANSWER: u8 = 4;
+
+const PROBE_LABEL: &[u8] = b"clusteros-init key probe 1";
+
+/// A request or a response. Only the identity that it is sealed for can read it, and learns who sealed it.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Message {
+    /// A response repeats the nonce of its request, so a recorded one is of no use.
+    pub nonce: Bytes<32>,
+    /// The digests of the statements that count for the sender. Empty in a response to a stranger.
+    pub have: BTreeSet<Digest>,
+    /// Statements that the receiver may lack.
+    pub statements: Vec<Statement>,
+    /// Only for a member.
+    pub report: Option<Report>,
+}
+
+/// What a member tells another one about itself.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Report {
+    /// Its gossip address.
+    pub address: Option<SocketAddr>,
+    /// The key that the cluster is to use, by its statements.
+    pub target: Option<Secret>,
+    /// The key that its gossip uses.
+    pub uses: KeyId,
+    /// Whether it takes direct requests, and changes its key by itself.
+    pub direct: bool,
+    /// Whether it keeps the old key for nodes of older versions.
+    pub holding: bool,
+    /// Why it cannot store the statements or the key.
+    pub unsaved: Option<String>,
+}
+
+impl Message {
+    /// Encrypts the message as a [`REQUEST`] or a [`RESPONSE`]. `None` if `to` is a weak key.
+    pub fn seal(&self, kind: u8, from: &Identity, to: WgKey, salt: &[u8; 32]) -> Option<Vec<u8>> {
+        // The kind is also inside the seal: otherwise a message could be passed off as one of the other kind.
+        let mut text = Zeroizing::new(vec![kind]);
+        serde_json::to_writer(&mut *text, self).ok()?;
+        Some([vec![kind], sealed::seal(from, to, salt, &text)?].concat())
+    }
+
+    /// Decrypts a message of this kind, and returns it with the key of its sender.
+    pub fn open(kind: u8, to: &Identity, bytes: &[u8]) -> Option<(WgKey, Message)> {
+        let (from, text) = sealed::open(to, bytes.strip_prefix(&[kind])?)?;
+        Some((from, serde_json::from_slice(text.strip_prefix(&[kind])?).ok()?))
+    }
+}
+
+/// Asks an unknown node whether its cluster has had a key. Only a node that knows the id of the key can answer, and
+/// only such a node learns which key is meant.
+#[derive(Debug)]
+pub(super) struct Probe {
+    pub key: KeyId,
+    pub nonce: [u8; 32],
+}
+
+impl Probe {
+    fn proof(&self, kind: u8, wireguard: &[u8]) -> [u8; 32] {
+        *derive(self.key.0.as_str().as_bytes(), &[PROBE_LABEL, &[kind], &self.nonce, wireguard])
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        [&[PROBE][..], &self.nonce, &self.proof(PROBE, &[])].concat()
+    }
+
+    /// The probe in `bytes`, if it asks for one of `keys`.
+    pub fn decode<'a>(bytes: &[u8], keys: impl IntoIterator<Item = &'a KeyId>) -> Option<Probe> {
+        let (nonce, proof) = bytes.strip_prefix(&[PROBE])?.split_first_chunk()?;
+        let mut probes = keys.into_iter().map(|key| Probe { key: key.clone(), nonce: *nonce });
+        probes.find(|probe| probe.proof(PROBE, &[]) == proof)
+    }
+
+    /// The answer of the node with the key `wireguard`: its cluster has had the key, and has another one now.
+    pub fn answer(&self, wireguard: WgKey) -> Vec<u8> {
+        [&[PROBE_ANSWER][..], &wireguard.0, &self.proof(PROBE_ANSWER, &wireguard.0)].concat()
+    }
+
+    /// The WireGuard key in an answer to this probe.
+    pub fn answerer(&self, bytes: &[u8]) -> Option<WgKey> {
+        let (wireguard, proof) = bytes.strip_prefix(&[PROBE_ANSWER])?.split_first_chunk()?;
+        (self.proof(PROBE_ANSWER, wireguard) == proof).then_some(WgKey(*wireguard))
+    }
+}

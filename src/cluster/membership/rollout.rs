@@ -1,0 +1,283 @@
+//! Brings this node's gossip to the key that follows from the statements, and makes the statements that are missing
+//! for that.
+//!
+//! A node switches from the old key to the new one in one step. While it accepted both, a holder of the old key could
+//! have it list the new one through Serf's own requests. Tunnels do not notice the switch, and gossip bridges the
+//! moment in which the nodes differ.
+
+use std::collections::BTreeSet;
+
+use log::Level;
+
+use super::event::{KeySet, KeyUse};
+use super::secret::{KeyId, Secret};
+use super::sighting::Sighting;
+use super::statement::{Digest, Reason};
+use super::{Action, Membership, RETRY_MS};
+use crate::mesh::{Expulsion, NodeId};
+
+/// After gossip has come up, a node waits this long for its members before it decides anything for the cluster.
+const START_MS: u64 = 3_000;
+/// Any node can sign a missing statement. The first one in the order of the ids does so after the first time, and each
+/// further one, up to the last rank, that much later.
+const FIRST_TURN_MS: u64 = 700;
+const TURN_MS: u64 = 3_000;
+const LAST_RANK: usize = 5;
+/// A node waits this long for a key that another one has chosen, before it chooses one itself.
+const SECRET_MS: u64 = 8_000;
+/// A change by Serf's steps gets this long to take its next step, before this node takes it.
+const SERF_STEP_MS: u64 = 4_000;
+/// A key that is not of this cluster gets this long to be explained by a member.
+const UNKNOWN_KEY_MS: u64 = 10_000;
+/// An older version gets this long to complete its expulsion with a key of its own.
+const OLDER_EXPULSION_MS: u64 = 20_000;
+
+/// The progress of this node towards the key of the cluster.
+#[derive(Debug, Default)]
+pub(super) struct Rollout {
+    /// The basis and the target of the ledger at the last look, and since when they are so.
+    goal: Option<(Digest, Option<Digest>)>,
+    pub since_ms: u64,
+    /// When the keyring last changed.
+    ring_ms: u64,
+    /// Since when an expelled identity is known to hold the key in use, or an older node last ordered a step.
+    pub leak_ms: Option<u64>,
+    /// The keys that were in the ring beside the settled one: they came through this cluster's gossip.
+    pub companions: BTreeSet<KeyId>,
+    /// The key that gossip uses although its file does not have it, and why it does not.
+    pub unsaved: Option<Secret>,
+    pub unsaved_cause: Option<String>,
+    /// The request to gossip that is under way.
+    setting: Option<(KeyUse, Secret)>,
+    /// No further request is made before this time.
+    retry_ms: u64,
+    /// Why the last request has failed.
+    pub failure: Option<String>,
+    /// The key that gossip hears beside its own.
+    pub heard: Option<KeyId>,
+}
+
+impl Membership {
+    /// The key that the cluster is to use, if this node has it.
+    pub(super) fn target_key(&self) -> Option<&Secret> {
+        let (_, new) = self.ledger.target()?;
+        let mut held = self.stored.next.iter().chain([&self.stored.key]).chain(self.ring());
+        held.find(|key| *key.id() == new.key)
+    }
+
+    /// Whether this node has reached the key that its statements call for.
+    pub(super) fn is_settled(&self) -> bool {
+        match self.ledger.target() {
+            Some((digest, _)) => self.stored.settled == Some(digest),
+            None => !self.ledger.is_closed(),
+        }
+    }
+
+    /// The names of the expelled nodes that may know a key of this node's gossip.
+    pub(super) fn exposure(&self) -> BTreeSet<&str> {
+        if self.ledger.barriers().next().is_none() {
+            return BTreeSet::new();
+        }
+        let mut keys = self.own_keys();
+        // A key that came through gossip is known to whoever knew the key before it.
+        let is_companion = |key: &Secret| self.rollout.companions.contains(key.id()) && !keys.contains(key.id());
+        if self.ring().iter().any(is_companion) {
+            keys.insert(self.stored.key.id().clone());
+        }
+        keys.iter().flat_map(|key| self.ledger.exposed_to(key)).collect()
+    }
+
+    /// Why the statements or the key are not on the disk.
+    pub(super) fn unsaved_cause(&self) -> Option<&str> {
+        let keyring = self.rollout.unsaved.as_ref().and(self.rollout.unsaved_cause.as_deref());
+        self.storage.failure.as_ref().map(|(cause, _)| cause.as_str()).or(keyring)
+    }
+
+    /// Notes a change of the ledger's target.
+    pub(super) fn follow_target(&mut self) {
+        let goal = (self.ledger.basis(), self.ledger.target().map(|(digest, _)| digest));
+        let before = self.rollout.goal.replace(goal);
+        if before != Some(goal) {
+            (self.rollout.since_ms, self.rollout.leak_ms, self.rollout.retry_ms) = (self.now.boot_ms, None, 0);
+            self.older.restart();
+            if before.is_some() {
+                self.restart_contacts();
+            }
+        }
+    }
+
+    /// Handles a change of gossip's file.
+    pub(super) fn ring_changed(&mut self) {
+        self.rollout.unsaved.take_if(|key| self.saved_ring.first() == Some(key));
+        if self.saved_ring.contains(&self.stored.key) {
+            self.rollout.companions = self.saved_ring.iter().map(|key| key.id().clone()).collect();
+        }
+        if !self.own_keys().contains(self.primary().id()) && !self.rollout.companions.contains(self.primary().id()) {
+            // A member may know the statement that names this key.
+            self.push_to_all();
+        }
+        self.sightings.values_mut().for_each(Sighting::recheck);
+        (self.rollout.ring_ms, self.changed) = (self.now.boot_ms, true);
+    }
+
+    /// Gossip may have restarted, and then has only the keys of its file.
+    pub(super) fn gossip_lost(&mut self) {
+        (self.rollout.unsaved, self.rollout.heard) = (None, None);
+    }
+
+    /// Takes the next step towards the key of the cluster.
+    pub(super) fn roll_out(&mut self) {
+        self.follow_target();
+        if !self.is_member() {
+            return self.examine_primary();
+        }
+        if self.is_settled() {
+            return self.keep_settled();
+        }
+        let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
+            let wait_ms = if self.ledger.target().is_some() { SECRET_MS } else { 0 };
+            if self.is_turn(self.rollout.since_ms + wait_ms) {
+                self.state_new_key();
+            }
+            return;
+        };
+        let ((digest, new), key) = (target, key.clone());
+        let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
+        let (adopted, is_primary) = (new.adopted, *self.primary() == key);
+        // The steps by hand leave the old key in the ring until the owner removes it.
+        let reached = if adopted {
+            is_primary && !self.own_keys().iter().any(is_superseded)
+        } else {
+            self.ring() == [key.clone()]
+        };
+        if reached {
+            self.settle(digest, key);
+        } else if adopted {
+            let wait_ms = if self.ring().contains(&key) { SERF_STEP_MS } else { 0 };
+            if self.reached(self.rollout.since_ms + wait_ms) {
+                self.set_key(KeyUse::Switch, &key);
+            }
+        } else if !self.serve_older(&key) && !self.is_held() {
+            self.set_key(KeyUse::Switch, &key);
+        }
+    }
+
+    /// Whether another member keeps the old key for older nodes, or may do so without this node's knowledge.
+    fn is_held(&mut self) -> bool {
+        let holds =
+            self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
+        let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
+        let is_informed = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
+        holds || !(is_informed || is_author && !self.is_alone() || self.has_started())
+    }
+
+    fn has_started(&mut self) -> bool {
+        self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + START_MS))
+    }
+
+    /// Whether it is this node's turn to act for the cluster, on a duty that arose at `since_ms`.
+    pub(super) fn is_turn(&mut self, since_ms: u64) -> bool {
+        let before = self.living().filter(|(_, node, sighting)| sighting.direct && *node < self.own_id());
+        let rank = before.take(LAST_RANK).count() as u64;
+        self.has_started() && self.reached(since_ms + FIRST_TURN_MS + rank * TURN_MS)
+    }
+
+    fn settle(&mut self, target: Digest, key: Secret) {
+        if key != self.stored.key {
+            self.log(Level::Info, format!("the key of the cluster is {} now", key.fingerprint()));
+        }
+        self.stored.former.insert(key.fingerprint());
+        (self.stored.key, self.stored.settled, self.stored.next) = (key, Some(target), None);
+        self.rollout.companions = self.ring().iter().map(|key| key.id().clone()).collect();
+        self.contacts.superseded = None;
+        self.sightings.values_mut().for_each(Sighting::recheck);
+        (self.storage.outdated, self.changed) = (true, true);
+    }
+
+    /// Watches over a key that was reached: it must be on the disk, in use, and unknown to expelled nodes.
+    fn keep_settled(&mut self) {
+        let key = self.stored.key.clone();
+        let is_ordered = self.older.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
+        if self.ledger.leaks(key.id()).next().is_some() {
+            let leak_ms = *self.rollout.leak_ms.get_or_insert(self.now.boot_ms);
+            if is_ordered && *self.primary() != key {
+                if self.is_turn(self.rollout.ring_ms) {
+                    let orderer = self.older.ordered.take().map(|(_, orderer)| orderer);
+                    let _ = self.expel_again(orderer) && self.state_key(self.primary().clone(), true);
+                }
+            } else if self.is_turn(leak_ms + OLDER_EXPULSION_MS) {
+                let _ = self.expel_again(None) && self.state_new_key();
+            }
+        } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
+            self.set_key(KeyUse::Switch, &key);
+        } else if *self.primary() != key && self.rollout.companions.contains(self.primary().id()) {
+            if self.is_turn(self.rollout.ring_ms + SERF_STEP_MS) {
+                self.state_key(self.primary().clone(), true);
+            }
+        } else {
+            self.examine_primary();
+        }
+    }
+
+    /// Signs a barrier against the expelled identities that have shown the settled key.
+    fn expel_again(&mut self, orderer: Option<NodeId>) -> bool {
+        let leaks = self.ledger.leaks(self.stored.key.id());
+        let expels: Vec<Expulsion> = leaks.filter_map(|join| self.ledger.expelled().of(&join.node).cloned()).collect();
+        let Some(name) = expels.first().map(|one| one.name.clone()) else { return false };
+        self.state_barrier(Reason::Expulsion { name }, expels, orderer)
+    }
+
+    /// Deals with a key in use that did not come through this cluster: the file was restored, or copied from elsewhere.
+    fn examine_primary(&mut self) {
+        let (key, primary) = (self.stored.key.clone(), self.primary().id().clone());
+        if primary == *key.id() || self.rollout.companions.contains(&primary) {
+            return;
+        }
+        let is_earlier = self.own_keys().contains(&primary) && self.is_member();
+        if is_earlier && !self.ledger.superseding(&primary).is_empty() {
+            return self.set_key(KeyUse::Switch, &key);
+        }
+        let since_ms = self.connected_ms.unwrap_or(0).max(self.rollout.ring_ms);
+        if !self.reached(since_ms + UNKNOWN_KEY_MS) {
+            return;
+        }
+        let is_used = |report: &super::message::Report| report.uses == *key.id();
+        let is_missed = self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(is_used));
+        if self.shares_primary() {
+            self.reset();
+        } else if is_earlier || is_missed {
+            self.set_key(KeyUse::Switch, &key);
+        }
+    }
+
+    /// Asks gossip to hear or to use `key`, unless a request is under way or has just failed.
+    pub(super) fn set_key(&mut self, step: KeyUse, key: &Secret) {
+        if self.direct && self.rollout.setting.is_none() && self.reached(self.rollout.retry_ms) {
+            self.rollout.setting = Some((step, key.clone()));
+            self.actions.push_back(Action::SetKey(step, key.clone()));
+        }
+    }
+
+    /// Handles gossip's answer to [`Membership::set_key`].
+    pub(super) fn key_set(&mut self, result: KeySet) {
+        let Some((step, key)) = self.rollout.setting.take() else { return };
+        self.rollout.failure = None;
+        match (step, result) {
+            (KeyUse::Hear, KeySet::Done) => return self.rollout.heard = Some(key.id().clone()),
+            (_, KeySet::Failed(cause)) | (KeyUse::Hear, KeySet::Unsaved(cause)) => self.rollout.failure = Some(cause),
+            (_, KeySet::Done) if self.storage.failure.is_none() => {
+                (self.saved_ring, self.rollout.unsaved, self.rollout.heard) = (vec![key], None, None);
+                return self.ring_changed();
+            }
+            (_, unsaved) => {
+                let cause = if let KeySet::Unsaved(cause) = unsaved { Some(cause) } else { None };
+                if let Some(cause) = cause.as_ref().filter(|_| self.rollout.unsaved.is_none()) {
+                    self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
+                }
+                (self.rollout.unsaved, self.rollout.unsaved_cause, self.rollout.heard) = (Some(key), cause, None);
+                self.sightings.values_mut().for_each(Sighting::recheck);
+            }
+        }
+        self.rollout.retry_ms = self.now.boot_ms + RETRY_MS;
+    }
+}

@@ -1,0 +1,244 @@
+//! The signed statements from which the members of a cluster and its key follow.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Debug, Display, Formatter};
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::secret::{KeyId, Secret};
+use crate::mesh::record::{TAGS, Tags};
+use crate::mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
+
+/// The start of the signed bytes: the signature is not valid for any other purpose.
+const LABEL: &[u8] = b"clusteros-init membership statement 1\0";
+
+/// Size limit of a node name in bytes, as in Serf.
+const NAME_BYTES: usize = 128;
+
+/// Bytes that are written in base64.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Bytes<const N: usize>(pub(super) [u8; N]);
+
+/// The first half of a SHA-256 hash. It names a statement, or a set of them.
+pub type Digest = Bytes<16>;
+
+serde_as_text!(Bytes<16>, Bytes<32>, Bytes<64>);
+
+impl Digest {
+    /// The digest of the joined `parts`.
+    pub(super) fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
+        let hash = parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize();
+        Bytes(hash.first_chunk().copied().unwrap_or_default())
+    }
+}
+
+impl<const N: usize> Display for Bytes<N> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&STANDARD_NO_PAD.encode(self.0))
+    }
+}
+
+impl<const N: usize> Debug for Bytes<N> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        Display::fmt(self, f)
+    }
+}
+
+impl<const N: usize> FromStr for Bytes<N> {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Bytes<N>, &'static str> {
+        let bytes = STANDARD_NO_PAD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+        bytes.map(Bytes).ok_or("not base64 of the right length")
+    }
+}
+
+/// An identity has shown that it holds a cluster key. The statement is signed with that key, so every witness makes
+/// the same one.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Join {
+    /// The key that it has shown.
+    pub key: KeyId,
+    /// Its id.
+    pub node: NodeId,
+    /// Its WireGuard key, for which messages to it are sealed.
+    pub wireguard: WgKey,
+    /// Its name in gossip.
+    pub name: String,
+}
+
+/// A member closes the cluster: from now on only the identities that it knew belong to it, and those that show a key
+/// chosen after this statement.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Barrier {
+    /// The member that signed it.
+    pub author: NodeId,
+    /// The node of an older version that gave the order. The statement falls with either of the two.
+    pub orderer: Option<NodeId>,
+    /// When it was signed, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Why it was signed.
+    pub reason: Reason,
+    /// The identities that are refused for good.
+    pub expels: Vec<Expulsion>,
+    /// The statements of these identities that the author had accepted. Their other statements do not count.
+    pub accepts: BTreeSet<Digest>,
+    /// The identities that had joined, expelled ones included.
+    pub knows: BTreeSet<NodeId>,
+    /// The latest barriers that the author had accepted.
+    pub after: BTreeSet<Digest>,
+}
+
+/// Why a [`Barrier`] was signed.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Reason {
+    /// The owner changes the key.
+    Rotation {
+        /// The members of gossip without a record that get the new key, too.
+        serf_agents: Vec<String>,
+    },
+    /// The owner expels a node, which may know every key until now.
+    Expulsion {
+        /// The name of that node. A member of gossip without a record has a name, but no identity to refuse.
+        name: String,
+    },
+    /// An older version has expelled the identities, and has changed the key itself. Such a statement only refuses
+    /// them: it does not close the cluster, and needs no new key.
+    Import,
+}
+
+/// A member names the next key of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NewKey {
+    /// The member that signed it.
+    pub author: NodeId,
+    /// The key.
+    pub key: KeyId,
+    /// One more than the highest number that the author knew. Of two keys with the same basis the higher one wins.
+    pub number: u64,
+    /// The digest of all barriers that the author had accepted. Only a node that accepts exactly these uses the key.
+    pub basis: Digest,
+    /// The latest of these barriers.
+    pub after: BTreeSet<Digest>,
+    /// Whether gossip used the key already, because it was changed step by step.
+    pub adopted: bool,
+}
+
+/// What a statement says.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Body {
+    /// See [`Join`].
+    Join(Join),
+    /// See [`Barrier`].
+    Barrier(Barrier),
+    /// See [`NewKey`].
+    Key(NewKey),
+}
+
+/// A statement as it is stored and sent.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Statement {
+    /// What it says.
+    pub body: Body,
+    signature: Bytes<64>,
+    /// For a [`Join`]: any record of the identity. It proves that the name and the WireGuard key are that identity's.
+    #[serde(default, skip_serializing_if = "Tags::is_empty")]
+    record: Tags,
+}
+
+impl Barrier {
+    /// Whether the barrier closes the cluster, and so needs a new key.
+    pub fn closes(&self) -> bool {
+        self.reason != Reason::Import
+    }
+
+    /// Whether it expels this identity.
+    pub fn expels(&self, node: &NodeId) -> bool {
+        self.expels.iter().any(|expelled| expelled.node_id == *node)
+    }
+
+    /// The name of the node that it expels, if it is the owner's expulsion.
+    pub fn expelled_name(&self) -> Option<&String> {
+        if let Reason::Expulsion { name } = &self.reason { Some(name) } else { None }
+    }
+
+    /// Whether it closes the cluster without this identity.
+    pub fn omits(&self, node: &NodeId) -> bool {
+        self.closes() && !self.knows.contains(node)
+    }
+
+    /// The identities on whose authority it rests.
+    pub fn authorities(&self) -> impl Iterator<Item = &NodeId> {
+        std::iter::once(&self.author).chain(&self.orderer)
+    }
+}
+
+impl Body {
+    /// The name of the statement with this body.
+    pub fn digest(&self) -> Digest {
+        Digest::of([self.signed_bytes().as_slice()])
+    }
+
+    fn signed_bytes(&self) -> Vec<u8> {
+        // serde_json writes fields in the order of their declaration, and sets in sorted order.
+        [LABEL, &serde_json::to_vec(self).unwrap_or_default()].concat()
+    }
+}
+
+impl Statement {
+    /// States that the node with `record`, which was read from `tags`, holds `key`.
+    pub fn join(key: &Secret, record: &Record, tags: &Tags) -> Statement {
+        let (node, name) = (record.node_id.clone(), record.name.clone());
+        let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
+        let record = tags.iter().filter(|(tag, _)| TAGS.contains(&tag.as_str()));
+        let record = record.map(|(tag, value)| (tag.clone(), value.clone())).collect();
+        Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
+    }
+
+    /// Signs a barrier or a new key.
+    pub fn sign(author: &Identity, body: Body) -> Statement {
+        Statement { signature: Bytes(author.sign(&body.signed_bytes())), body, record: Tags::new() }
+    }
+
+    /// The record in a [`Join`], if its signature is right.
+    pub fn record(&self) -> Option<Record> {
+        let Body::Join(join) = &self.body else { return None };
+        let record = Record::signed(&join.name, &self.record).ok()?;
+        (record.node_id == join.node && record.key == join.wireguard).then_some(record)
+    }
+
+    /// The generation of the record in a [`Join`].
+    pub(super) fn generation(&self) -> u64 {
+        self.record.get("gen").and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
+    /// Whether its signatures are right, and its names fit into a line of the file `expelled`.
+    pub fn is_authentic(&self) -> bool {
+        let signer = match &self.body {
+            Body::Join(join) if is_name(&join.name) && self.record().is_some() => &join.key.0,
+            Body::Barrier(barrier) if barrier.expels.iter().all(|one| is_name(&one.name) && is_name(&one.by)) => {
+                &barrier.author
+            }
+            Body::Key(new) => &new.author,
+            Body::Join(_) | Body::Barrier(_) => return false,
+        };
+        signer.signed(&self.body.signed_bytes(), &self.signature.0)
+    }
+
+    /// Its size in a message, in bytes.
+    pub(super) fn size(&self) -> usize {
+        serde_json::to_vec(self).map_or(0, |bytes| bytes.len())
+    }
+}
+
+/// Whether `text` is one word of limited length.
+pub(super) fn is_name(text: &str) -> bool {
+    (1..=NAME_BYTES).contains(&text.len())
+        && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control())
+}

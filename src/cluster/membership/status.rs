@@ -1,0 +1,261 @@
+//! The state of this node's membership and key, for `node-agent status`.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display, Formatter};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::Membership;
+use super::ledger::ROUTINE_BYTES;
+use crate::mesh::keyring::Fingerprint;
+
+/// What another node has said counts for this long. It is asked again well before that.
+const HEARSAY_MS: u64 = 120_000;
+/// A void expulsion is shown for this long.
+const VOID_SHOWN_MS: u64 = 86_400_000;
+/// The ledger counts as full when less than this is left for joins and rotations.
+const RESERVE_BYTES: usize = 64 << 10;
+
+/// Advice for a node that needs the present key.
+const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give this node the key that it prints, and \
+                      restart this node";
+
+/// The state of this node's membership and key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Status {
+    /// The key in use.
+    pub key: Option<Fingerprint>,
+    /// Whether this node belongs to the cluster.
+    pub standing: Standing,
+    /// What a change of the key waits for; `None` if there is none.
+    pub waiting: Option<Wait>,
+    /// The expelled nodes that may know the key in use.
+    pub exposed_to: Vec<String>,
+    /// The parts of the cluster that have shut each other out.
+    pub disputes: Vec<Dispute>,
+    /// The nodes that are members again, each with the node whose expulsion of it does not count.
+    pub void_expulsions: Vec<(String, String)>,
+    /// Why the statements or the key are not on the disk.
+    pub unsaved: Option<String>,
+    /// Whether no further node or rotation can be recorded.
+    pub full: bool,
+}
+
+/// Whether a node belongs to the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", tag = "state")]
+pub enum Standing {
+    /// It does, as far as it knows.
+    #[default]
+    Member,
+    /// It was expelled.
+    Expelled {
+        /// The node that did it.
+        by: String,
+    },
+    /// The cluster has changed its key without it.
+    Superseded {
+        /// The node, or the address, from which that is known.
+        says: String,
+    },
+}
+
+/// What a change of the key waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", tag = "for")]
+pub enum Wait {
+    /// A member has to choose the new key, or to pass it on.
+    Key,
+    /// This node's gossip has to take the new key.
+    Gossip {
+        /// Why it has not.
+        cause: Option<String>,
+    },
+    /// Older nodes are getting the new key.
+    Older {
+        /// Their names; none if only another member sees them.
+        nodes: Vec<String>,
+    },
+    /// These nodes cannot be given a key in secret.
+    Upgrade {
+        /// Their names.
+        nodes: Vec<String>,
+        /// What one of them has answered.
+        cause: Option<String>,
+    },
+    /// These members of gossip would read the new key on its way to the older nodes.
+    Strangers {
+        /// Their names.
+        nodes: Vec<String>,
+    },
+    /// A step of Serf has failed.
+    Refusal {
+        /// The nodes that have not taken it, as gossip describes them.
+        cause: String,
+    },
+}
+
+/// Two parts of the cluster have each shut out a node that speaks for the other.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Dispute {
+    /// The node whose statement counts here.
+    pub ours: String,
+    /// The node whose statement counts on the other side.
+    pub theirs: String,
+    /// A node of the other side.
+    pub peer: String,
+    /// Whether that node is a member here. If not, nothing is missing on this side.
+    pub member: bool,
+}
+
+impl Wait {
+    /// Whether the wait ends only when the owner acts.
+    pub fn needs_owner(&self) -> bool {
+        matches!(self, Wait::Upgrade { .. } | Wait::Refusal { .. })
+    }
+}
+
+impl Display for Wait {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Wait::Key => f.write_str("a member to choose the new key"),
+            Wait::Gossip { cause: None } => f.write_str("gossip to take the new key"),
+            Wait::Gossip { cause: Some(cause) } => {
+                write!(f, "gossip to take the new key: {cause}; look at the unit gossip")
+            }
+            Wait::Older { nodes } if nodes.is_empty() => f.write_str("nodes of an older version to take the new key"),
+            Wait::Older { nodes } => write!(f, "{}, of an older version, to take the new key", nodes.join(", ")),
+            Wait::Upgrade { nodes, cause } => write!(
+                f,
+                "{}, which cannot be given the key in secret ({}): upgrade it to this version with gossipd, or switch it off",
+                nodes.join(", "),
+                cause.as_deref().unwrap_or("an older version, a serf agent, or no node-agent runs there")
+            ),
+            Wait::Strangers { nodes } => write!(
+                f,
+                "{}, which would read the new key on its way to nodes of an older version: start node-agent there, or \
+                 expel it, or upgrade those nodes",
+                nodes.join(", ")
+            ),
+            Wait::Refusal { cause } => {
+                write!(f, "nodes of an older version: {cause}; repair or upgrade the node that fails")
+            }
+        }
+    }
+}
+
+impl Display for Dispute {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Dispute { ours, theirs, peer, .. } = self;
+        write!(
+            f,
+            "{ours} and {theirs} have expelled each other: this node follows {ours}, and {peer} follows {theirs}; choose \
+             the side to keep, run 'node-agent invite' there, and restart each node of the other side with that key; on \
+             one that was expelled, remove /var/lib/cluster-os first"
+        )
+    }
+}
+
+impl Status {
+    /// The problems that fail a health check, each with its remedy. An expulsion of this node is not among them.
+    pub fn problems(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        if let Standing::Superseded { says } = &self.standing {
+            all.push(format!(
+                "this node's key is superseded, says {says}: the cluster has changed it without this node; {INVITE}"
+            ));
+        }
+        all.extend(self.disputes.iter().filter(|dispute| dispute.member).map(ToString::to_string));
+        if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
+            let (names, wait) = (self.exposed_to.join(", "), self.waiting.as_ref().unwrap_or(&Wait::Key));
+            all.push(format!("the expelled {names} may know the key in use: waiting for {wait}"));
+        }
+        all.extend(self.unsaved.iter().map(|cause| format!("{cause}; repair the disk, and it is tried again")));
+        if self.full {
+            all.push("the record of this cluster's members is full: give every node a new CLUSTER_AUTH_KEY".to_owned());
+        }
+        all
+    }
+
+    /// What the owner should know, although this node is healthy.
+    pub fn notes(&self) -> Vec<String> {
+        let mut all: Vec<String> = self.disputes.iter().filter(|one| !one.member).map(ToString::to_string).collect();
+        all.extend(
+            self.waiting
+                .iter()
+                .filter(|_| self.exposed_to.is_empty())
+                .map(|wait| format!("the key is being changed: waiting for {wait}")),
+        );
+        all.extend(self.void_expulsions.iter().map(|(name, by)| {
+            format!("{by} was shut out before it expelled {name}, so {name} is a member; if it is not to be: node-agent expel {name}")
+        }));
+        all
+    }
+}
+
+impl Membership {
+    /// The state of this node's membership and key.
+    pub fn status(&self) -> Status {
+        let is_fresh = |at_ms: &u64| self.now.boot_ms < at_ms + HEARSAY_MS;
+        let disputes = self.contacts.peers.values().filter_map(|contact| contact.dispute.as_ref());
+        let mut disputes: Vec<Dispute> =
+            disputes.filter(|(_, at_ms)| is_fresh(at_ms)).map(|(one, _)| one.clone()).collect();
+        disputes
+            .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
+        disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
+        let recent = self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + VOID_SHOWN_MS);
+        let void = recent
+            .filter(|(digest, _)| !self.ledger.counts(digest))
+            .filter_map(|(digest, _)| self.ledger.barrier(digest));
+        let void = void.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
+        let superseded = self.contacts.superseded.as_ref().filter(|(_, at_ms)| is_fresh(at_ms) && self.is_settled());
+        let own = self.own_id();
+        let standing = if let Some(expulsion) = self.expelled().of(own) {
+            Standing::Expelled { by: expulsion.by.clone() }
+        } else if let Some(barrier) =
+            self.ledger.shutting_out(own, self.primary().id()).filter(|_| self.barred.contains_key(own))
+        {
+            Standing::Superseded { says: self.name_of(&barrier.author) }
+        } else {
+            superseded.map_or(Standing::Member, |(target, _)| Standing::Superseded { says: target.clone() })
+        };
+        Status {
+            key: Some(self.primary().fingerprint()),
+            standing,
+            waiting: self.waiting(),
+            exposed_to: self.exposure().into_iter().map(str::to_owned).collect(),
+            disputes,
+            void_expulsions: void.map(|one| (one.name.clone(), one.by.clone())).collect(),
+            unsaved: self.unsaved_cause().map(str::to_owned),
+            full: self.is_full(),
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.ledger.bytes() + RESERVE_BYTES > ROUTINE_BYTES
+    }
+
+    fn waiting(&self) -> Option<Wait> {
+        if self.is_settled() || !self.is_member() {
+            return None;
+        }
+        if self.target_key().is_none() {
+            return Some(Wait::Key);
+        }
+        let is_held =
+            self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
+        let cause =
+            self.connected_ms.map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
+        let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };
+        Some(self.older_wait().unwrap_or(own))
+    }
+
+    /// The hosts of the identities that this node knows, expelled ones included. If one of them uses another key, the
+    /// owner has nothing to do about it, unless it is of an older version.
+    pub fn known_hosts(&self) -> BTreeSet<IpAddr> {
+        let shown = self.by_node();
+        let is_older = |node| self.ledger.is_member(node) && shown.get(node).is_some_and(|sighting| !sighting.direct);
+        self.stored.addresses.iter().filter(|(node, _)| !is_older(*node)).map(|(_, address)| address.ip()).collect()
+    }
+}

@@ -1,0 +1,98 @@
+//! The format of `/var/lib/cluster-os/membership.json`, and what a configured key means for a node that has this file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::ledger::{Entry, Ledger};
+use super::secret::Secret;
+use super::statement::Digest;
+use crate::mesh::NodeId;
+use crate::mesh::keyring::Fingerprint;
+
+/// The version of the format.
+const VERSION: u32 = 1;
+
+/// What a node remembers of its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Stored {
+    version: u32,
+    /// The key that this node last settled on.
+    pub key: Secret,
+    /// The statement that named this key; `None` for the first key of the node.
+    pub(super) settled: Option<Digest>,
+    /// The key to which this node is changing.
+    pub(super) next: Option<Secret>,
+    /// The keys that this node has used, or was configured with.
+    pub(super) former: BTreeSet<Fingerprint>,
+    /// Whether this node was shut out, or was part of a dispute. Its statements may then be void in its cluster.
+    pub contested: bool,
+    /// The last gossip address of each identity.
+    pub(super) addresses: BTreeMap<NodeId, SocketAddr>,
+    pub(super) statements: Vec<Entry>,
+}
+
+/// What to do with the stored state when the configured key has changed to one that is not in the keyring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Configured {
+    /// The configured key is an older one. The stored key stays.
+    Older,
+    /// The configured key is that of the cluster before, and the node has met no other one since: the change was a
+    /// mistake. The previous state is restored.
+    Back,
+    /// The configured key is new. The node begins with it as if it were new itself.
+    New,
+}
+
+impl Stored {
+    /// The state of a node that knows nothing but its key.
+    pub fn new(key: Secret) -> Stored {
+        let (former, addresses) = (BTreeSet::from([key.fingerprint()]), BTreeMap::new());
+        let (settled, next, statements) = (None, None, Vec::new());
+        Stored { version: VERSION, key, settled, next, former, contested: false, addresses, statements }
+    }
+
+    /// Parses the file. The error never contains a value, which may be a key.
+    pub fn parse(bytes: &[u8]) -> Result<Stored, String> {
+        let stored: Stored = serde_json::from_slice(bytes)
+            .map_err(|error| format!("line {}, column {}: not the state of a cluster", error.line(), error.column()))?;
+        if stored.version == VERSION {
+            Ok(stored)
+        } else {
+            Err(format!("it is of version {}, not {VERSION}", stored.version))
+        }
+    }
+
+    /// The content of the file, with the keys.
+    pub fn text(&self) -> Zeroizing<String> {
+        Zeroizing::new(serde_json::to_string(self).unwrap_or_default() + "\n")
+    }
+
+    /// The statements, evaluated.
+    pub fn ledger(&self) -> Ledger {
+        Ledger::new(self.statements.clone())
+    }
+
+    /// Whether the node has met another identity.
+    pub fn has_company(&self) -> bool {
+        self.ledger().identities().nth(1).is_some()
+    }
+
+    /// Whether the cluster has had `key`. A contested node knows keys of the other side, and is to take one of them.
+    pub fn has_had(&self, key: &Secret) -> bool {
+        self.former.contains(&key.fingerprint()) || !self.contested && self.ledger().keys().contains(key.id())
+    }
+
+    /// Judges a changed configured key. `previous` is the state from before the last [`Configured::New`].
+    pub fn judge(&self, configured: &Secret, previous: Option<&Stored>) -> Configured {
+        let had_before = previous.is_some_and(|previous| previous.has_had(configured));
+        match (self.has_had(configured), had_before) {
+            (true, _) => Configured::Older,
+            (false, true) if self.has_company() => Configured::Older,
+            (false, true) => Configured::Back,
+            (false, false) => Configured::New,
+        }
+    }
+}

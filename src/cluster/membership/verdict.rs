@@ -1,0 +1,146 @@
+//! Decides which statements count. The result depends on the set of statements alone, not on their order.
+//!
+//! - A join counts unless a barrier omits the identity, and the key that it has shown was not chosen after that barrier.
+//! - A barrier or a new key counts if a join of its author counts, and every barrier that expels the author accepts it.
+//!
+//! Barriers can void each other, so these rules have a fixed point rather than a direct answer. [`counted`] finds it by
+//! alternating between what may count and what must count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::secret::KeyId;
+use super::statement::{Barrier, Body, Digest, Join};
+use crate::mesh::NodeId;
+
+/// The bodies of statements, by digest.
+pub(super) type Bodies<'a> = BTreeMap<Digest, &'a Body>;
+
+/// The statements that count.
+pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
+    let mut bodies = bodies.clone();
+    loop {
+        let mut certain = BTreeSet::new();
+        let possible = loop {
+            let possible = supported(&bodies, &certain, None);
+            let next = supported(&bodies, &possible, None);
+            if next == certain || next == possible {
+                certain = next;
+                break possible;
+            }
+            certain = next;
+        };
+        // The undecided barriers void each other in a circle. Every node breaks it by dropping the latest one.
+        let undecided =
+            possible.difference(&certain).filter_map(|digest| Some((barrier(&bodies, digest)?.at_ms, digest)));
+        match undecided.max() {
+            Some((_, digest)) => bodies.remove(digest),
+            None => return certain,
+        };
+    }
+}
+
+/// The statements that would count if the barriers among `in_force` did, and no others.
+///
+/// With `anchors`, a join also needs a reason to be trusted: it is in force, or its key is an anchor or is named by a
+/// statement that is not in force yet, or a barrier knows the identity. Anyone can sign a join with a key of their own.
+pub(super) fn supported(
+    bodies: &Bodies<'_>,
+    in_force: &BTreeSet<Digest>,
+    anchors: Option<&BTreeSet<KeyId>>,
+) -> BTreeSet<Digest> {
+    let barriers = in_force.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))).collect();
+    let mut support = Support { bodies, barriers, anchors: anchors.cloned(), ..Support::empty(bodies) };
+    let mut supported = BTreeSet::new();
+    let mut open: Vec<(&Digest, &&Body)> = bodies.iter().collect();
+    loop {
+        let before = open.len();
+        open.retain(|(digest, body)| {
+            let holds = support.admit(digest, body, in_force.contains(digest));
+            supported.extend(holds.then_some(**digest));
+            !holds
+        });
+        if open.len() == before {
+            return supported;
+        }
+    }
+}
+
+/// The barriers in `latest`, and all that came before them.
+pub(super) fn history(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>) -> BTreeSet<Digest> {
+    let (mut all, mut open) = (BTreeSet::new(), Vec::from_iter(latest));
+    while let Some(digest) = open.pop() {
+        if let Some(barrier) = barrier(bodies, digest).filter(|_| all.insert(*digest)) {
+            open.extend(&barrier.after);
+        }
+    }
+    all
+}
+
+fn barrier<'a>(bodies: &Bodies<'a>, digest: &Digest) -> Option<&'a Barrier> {
+    if let Some(Body::Barrier(barrier)) = bodies.get(digest) { Some(barrier) } else { None }
+}
+
+/// What the statements that are supported so far have established.
+struct Support<'a> {
+    bodies: &'a Bodies<'a>,
+    /// The barriers that are in force.
+    barriers: Vec<(Digest, &'a Barrier)>,
+    anchors: Option<BTreeSet<KeyId>>,
+    /// The identities that a supported barrier knows. Only kept while there are anchors.
+    known: BTreeSet<&'a NodeId>,
+    joined: BTreeSet<&'a NodeId>,
+    /// For each key, the latest barriers before it was chosen.
+    chosen_after: BTreeMap<&'a KeyId, BTreeSet<Digest>>,
+}
+
+impl<'a> Support<'a> {
+    fn empty(bodies: &'a Bodies<'a>) -> Support<'a> {
+        let (known, joined) = Default::default();
+        Support { bodies, barriers: Vec::new(), anchors: None, known, joined, chosen_after: BTreeMap::new() }
+    }
+
+    /// Whether the statement is supported. If so, it supports later ones.
+    fn admit(&mut self, digest: &Digest, body: &'a Body, in_force: bool) -> bool {
+        match body {
+            Body::Join(join) if (in_force || self.is_anchored(join)) && self.passes(join) => {
+                self.joined.insert(&join.node);
+            }
+            Body::Barrier(barrier) if barrier.authorities().all(|node| self.may_state(node, digest)) => {
+                if self.anchors.is_some() {
+                    self.known.extend(&barrier.knows);
+                }
+            }
+            Body::Key(new) if self.may_state(&new.author, digest) => {
+                self.chosen_after.entry(&new.key).or_default().extend(&new.after);
+                if let (Some(anchors), false) = (&mut self.anchors, in_force) {
+                    anchors.insert(new.key.clone());
+                }
+            }
+            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => return false,
+        }
+        true
+    }
+
+    fn is_anchored(&self, join: &Join) -> bool {
+        self.anchors.as_ref().is_none_or(|anchors| anchors.contains(&join.key) || self.known.contains(&join.node))
+    }
+
+    /// Whether every barrier lets this join through.
+    fn passes(&self, join: &Join) -> bool {
+        let mut omitting = self.barriers.iter().filter(|(_, barrier)| barrier.omits(&join.node)).peekable();
+        if omitting.peek().is_none() {
+            return true;
+        }
+        let Some(latest) = self.chosen_after.get(&join.key) else { return false };
+        let before = history(self.bodies, latest);
+        omitting.all(|(digest, _)| before.contains(digest))
+    }
+
+    /// Whether `node` has the authority for the statement `digest`.
+    fn may_state(&self, node: &NodeId, digest: &Digest) -> bool {
+        let allows = |(own, barrier): &(Digest, &Barrier)| {
+            own == digest || !barrier.expels(node) || barrier.accepts.contains(digest)
+        };
+        self.joined.contains(node) && self.barriers.iter().all(allows)
+    }
+}
