@@ -219,6 +219,8 @@ inits() {
 }
 # What only the kernel's WireGuard, cgroup controllers or a machine can show is for group boot: there they are for certain.
 elsewhere=(--skip kernel:: --skip limits:: --skip machine:: --skip figures:: --skip clock_is_a_day_back --skip rest::)
+# tests/mesh/released.sh runs these, with the programs of earlier commits.
+elsewhere+=(--skip released::)
 tunnels() { tests --test mesh -- --nocapture "${elsewhere[@]}"; }
 nodes() { tests --no-fail-fast "${others[@]}" -- --nocapture "${elsewhere[@]}"; }
 

@@ -101,9 +101,9 @@ pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
              all the same, remove that file and {}",
             paths.membership().display()
         ),
-        (_, Some(held), _) => info!(
-            "the cluster's key was changed: {shown} holds {held}, and counts before the configured {configured}"
-        ),
+        (_, Some(held), _) => {
+            info!("the cluster's key was changed: {shown} holds {held}, and counts before the configured {configured}")
+        }
         (_, None, Some(stored)) => {
             write(&path, stored.key.bytes())?;
             info!("made {shown} from the last key of the cluster, {}", stored.key.fingerprint());

@@ -60,7 +60,7 @@ fn a_stolen_node_is_out_for_good() {
     let traffic = Traffic::begin(&lives[0], &lives[1]);
 
     for (name, why) in
-        [(&names[0], "it is this node; "), (&"absent".to_owned(), "gossip shows no member of that name; ")]
+        [(&names[0], "it is this node; "), (&"absent".to_owned(), "no member has had that name or node id; ")]
     {
         let (code, _, err) = expelled(&lives[0], name);
         assert!(
@@ -72,6 +72,11 @@ fn a_stolen_node_is_out_for_good() {
 
     let (done, told) = expelled_from_k3s(&lives[0], &names[2]);
     assert_eq!(done["kubernetes"], "deleted");
+    assert_eq!(
+        (&done["k3s"]["holds"][0]["what"], &done["k3s"]["api_port"]),
+        (&"token".into(), &"open".into()),
+        "{done}"
+    );
     assert_eq!(told, format!("kubectl delete node {} --ignore-not-found --wait=false\n", names[2]));
     assert_eq!((&done["expelled"], done["nodes"].as_array().map(Vec::len)), (&names[2].clone().into(), Some(2)));
     let key = done["key"].as_str().expect("a key");
@@ -90,9 +95,10 @@ fn a_stolen_node_is_out_for_good() {
     assert!(sent > 10 && lost == 0, "{lost} of {sent}");
 
     // Even with the new key the stolen node is refused: by nodes that have restarted, and by one that has lost
-    // its list of expelled nodes.
+    // its list of expelled nodes and its statements.
     fs::write(lives[2].node.root.join("var/lib/cluster-os/keyring"), &new).expect("the new key");
     fs::remove_file(lives[1].node.root.join("var/lib/cluster-os/expelled")).expect("the list");
+    fs::remove_file(lives[1].node.root.join("var/lib/cluster-os/membership.json")).expect("the statements");
     for life in &mut lives {
         life.restart_gossip();
         life.restart_agent();
@@ -109,6 +115,11 @@ fn a_stolen_node_is_out_for_good() {
     }
     assert_eq!(kept(&lives[1], "expelled"), kept(&lives[0], "expelled"));
     wait_until("they have each other alone", LONG, || lives[..2].iter().all(|life| life.node.dump().peers.len() == 1));
+    // It has shown that it has the key, so the cluster changes to another one.
+    wait_until("another key", LONG, || {
+        kept(&lives[0], "keyring") != new && kept(&lives[0], "keyring") == kept(&lives[1], "keyring")
+    });
+    assert_eq!(kept(&lives[2], "keyring"), new);
 }
 
 #[test]
@@ -125,51 +136,4 @@ fn the_address_of_a_node_that_was_expelled_is_not_asked_any_more() {
         let status = one.said(&["status"]).1;
         status.contains("\nalone ") && !status.contains("asking")
     });
-}
-
-#[test]
-fn an_expulsion_without_the_answer_of_a_node_loses_no_member() {
-    need!("an_expulsion_without_the_answer_of_a_node_loses_no_member", no_wireguard());
-    let hub = Hub::new();
-    let lives = three(&hub, Node::new());
-    let names: Vec<String> = lives.iter().map(|life| life.node.interface.clone()).collect();
-    let old = kept(&lives[0], "keyring");
-    lives[1].agent.signal(libc::SIGSTOP);
-    let (code, _, err) = expelled(&lives[0], &names[2]);
-    assert_eq!(code, Some(1));
-    let said = format!(
-        "{} does not answer; 1 of 2 nodes refuse its identity, and the cluster's key is the old one; ",
-        names[1]
-    );
-    assert!(err.contains(&said), "{err}");
-    assert!(lives.iter().all(|life| kept(life, "keyring") == old));
-    // The expulsion has failed, so no other node may have received the new key.
-    assert_eq!(lives[2].said(&["keys", "list"]).1.lines().count(), 2);
-
-    lives[1].agent.signal(libc::SIGCONT);
-    let (code, done, err) = expelled(&lives[0], &names[2]);
-    assert_eq!((code, &done["kubernetes"]), (Some(0), &"none".into()), "{err}");
-    assert_eq!(kept(&lives[0], "keyring"), kept(&lives[1], "keyring"));
-    connected(&lives[..2].iter().collect::<Vec<_>>());
-}
-
-#[test]
-fn a_node_that_could_not_keep_the_new_key_takes_part_the_next_time() {
-    need!("a_node_that_could_not_keep_the_new_key_takes_part_the_next_time", no_wireguard());
-    let hub = Hub::new();
-    let lives = three(&hub, Node::new());
-    let names: Vec<String> = lives.iter().map(|life| life.node.interface.clone()).collect();
-    // The new keyring is written to this path first, so a folder there makes the write fail.
-    let place = lives[1].node.root.join("var/lib/cluster-os/keyring.new");
-    fs::create_dir(&place).expect("a folder in its place");
-    let (code, _, err) = expelled(&lives[0], &names[2]);
-    assert_eq!(code, Some(1));
-    let said = format!("unable to expel {}: {}: its gossip does not take the key: ", names[2], names[1]);
-    assert!(err.contains(&said) && err.contains("; then run the same command again"), "{err}");
-
-    fs::remove_dir(&place).expect("the folder");
-    let (code, _, err) = expelled(&lives[0], &names[2]);
-    assert_eq!(code, Some(0), "{err}");
-    assert_eq!(kept(&lives[0], "keyring"), kept(&lives[1], "keyring"));
-    connected(&lives[..2].iter().collect::<Vec<_>>());
 }

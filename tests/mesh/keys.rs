@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -15,20 +14,21 @@ use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec};
 use serde_json::{Value, json};
 
+use crate::crowd;
 use crate::kit::{wait_until, within};
 use crate::life::{Gossip, LONG, Process, RunningNode, gossipd};
 use crate::need;
 use crate::world::{Node, no_wireguard};
 
 /// The key of the nodes' configuration, and another one, each with its short name.
-const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
-const NEW: (&str, &str) = ("45e4cf33", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
+pub const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
+pub const NEW: (&str, &str) = ("45e4cf33", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
 
 /// The longest round trip of a packet.
 const WAY: Duration = Duration::from_secs(5);
 
 /// Why the tests cannot use `serf`.
-fn no_serf() -> Option<String> {
+pub fn no_serf() -> Option<String> {
     let found = Command::new("serf").arg("version").output();
     if found.is_ok_and(|output| output.status.success()) { None } else { Some("no serf(1)".to_owned()) }
 }
@@ -159,9 +159,10 @@ fn the_key_changes(second: Gossip) {
         let (code, out, err) = one.said(&["keys", "rotate"]);
         let key = out.split(' ').nth(1).expect("a key");
         let expected = format!(
-            "key {key} is on 2 of 2 nodes\nkey {key} is in use on 2 of 2 nodes\nkey 45e4cf33 is gone from 2 of 2 nodes\n"
+            "key {key} is on 2 of 2 nodes\nkey {key} is in use on 2 of 2 nodes\nkey 45e4cf33 is gone from 2 of 2 nodes\n\
+             a new node needs the new key: 'node-agent invite' prints its configuration\n"
         );
-        assert_eq!((code, &out, err.as_str()), (Some(0), &expected, ""));
+        assert_eq!((code, &out), (Some(0), &expected), "{err}");
         wait_until("one key", LONG, || listed(two) == [row(key, 2, 2)]);
         (new.clone(), agreed(&cluster, &new))
     });
@@ -231,17 +232,9 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     assert_eq!(code, Some(1));
     assert!(text_of_remove.contains("use it; run 'node-agent keys use' with another key first"), "{text_of_remove}");
 
-    // A node hangs. First gossip has not noticed yet, then it has.
+    // The gossip of a node hangs.
     two.gossip.signal(libc::SIGSTOP);
-    let next = "nothing was changed: try again when it answers, or continue without it in steps, by 'node-agent keys \
-                install', 'use' and 'remove'";
-    assert_eq!(
-        said(&["rotate"]),
-        (Some(1), format!("node-agent: error: unable to change the cluster's key: 1 of 2 nodes answered; {next}\n"))
-    );
-    let failed =
-        format!("node-agent: error: unable to change the cluster's key: node2 does not answer gossip; {next}\n");
-    wait_until("a failed member", LONG, || said(&["rotate"]) == (Some(1), failed.clone()));
+    wait_until("a failed member", LONG, || crowd::peer(one, &two.node.interface)["status"] == "failed");
     let (code, list) = said(&["list"]);
     assert_eq!(
         (code, list.as_str()),
@@ -253,8 +246,6 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     assert_eq!(fs::read_to_string(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring"), text);
 
     two.gossip.signal(libc::SIGCONT);
-    wait_until("a change when it is back", LONG, || said(&["rotate"]).0 == Some(0));
-    wait_until("one key on both", LONG, || listed(two).len() == 1 && listed(two)[0].2 == 2);
 }
 
 #[test]
@@ -277,8 +268,6 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
                        first: nodes without it would be lost (nothing was changed)\n";
         assert_eq!(said(&arguments), (Some(1), refused.to_owned()));
     }
-    let (code, text) = said(&["rotate"]);
-    assert!(code == Some(1) && text.contains("node2: Failed to write keyring file"), "{text}");
 
     fs::remove_dir_all(&draft).expect("room on its disk");
     assert_eq!(said(&["install", NEW.1]).0, Some(0));
@@ -310,67 +299,31 @@ fn an_unknown_member_gets_no_key() {
     for arguments in [&["keys", "rotate"][..], &["keys", "install", NEW.1], &["keys", "use", OLD.0]] {
         let (code, out, err) = one.said(arguments);
         assert_eq!((code, out.as_str()), (Some(1), ""), "{err}");
-        assert!(
-            err.contains(": printer has no valid record, and would be told the key; nothing was changed: "),
-            "{err}"
-        );
+        assert!(err.contains(": printer has no valid record") && err.contains("nothing was changed"), "{err}");
     }
     let (code, out, err) = one.said(&["keys", "rotate", "--serf-agent", "printer"]);
     assert_eq!((code, out.matches(" 3 of 3 nodes\n").count()), (Some(0), 3), "{out}{err}");
 }
 
-/// Starts a key change, and waits until every node has the new key. Returns the new key's name, and the running
-/// command.
-fn half_way(life: &RunningNode) -> (String, Child) {
-    let mut command = life.node.command(&["keys", "rotate"]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = life.node.namespace.enter(|| command.spawn().expect("a process"));
-    let mut line = String::new();
-    BufReader::new(child.stdout.as_mut().expect("what it says")).read_line(&mut line).expect("a line");
-    assert!(line.ends_with(" is on 2 of 2 nodes\n"), "{line:?}");
-    (line.split(' ').nth(1).expect("a key").to_owned(), child)
-}
-
-/// Finishes the change by single commands, until only `new` is left.
-fn go_on(of: &RunningNode, new: &str, old: &str) {
-    let step = |arguments: [&str; 3]| wait_until("the next step", LONG, || of.said(&arguments).0 == Some(0));
-    step(["keys", "use", new]);
-    step(["keys", "remove", old]);
-    wait_until("one key", LONG, || listed(of) == [row(new, 2, 2)]);
-}
-
 #[test]
-fn a_change_that_stops_half_way_loses_nothing_and_goes_on_by_hand() {
-    need!("a_change_that_stops_half_way_loses_nothing_and_goes_on_by_hand", no_wireguard());
-    let cluster = cluster(Gossip::Ours);
-    let [one, two] = &cluster;
-    wait_until("records with the key", LONG, || listed(one) == [row(OLD.0, 2, 2)]);
+fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
+    need!("a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing", no_wireguard());
+    let [one, two] = &cluster(Gossip::Ours);
+    let keyring =
+        |life: &RunningNode| fs::read_to_string(life.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
     let before = peer(one);
     let ((), sent, back) = under_way(&one.node, &two.node, || {
-        // The command that changes the key is killed.
-        let (first, mut killed) = half_way(one);
-        killed.kill().expect("killed");
-        killed.wait().expect("its end");
-        wait_until("both keys on both nodes", LONG, || {
-            let held: BTreeSet<_> = listed(two).into_iter().map(|(key, held, _)| (key, held)).collect();
-            held == BTreeSet::from([(OLD.0.to_owned(), 2), (first.clone(), 2)])
-        });
-        go_on(two, &first, OLD.0);
-
-        // A node stops answering, and the command reports how far it got.
-        let (second, mut stopped) = half_way(one);
         two.gossip.signal(libc::SIGSTOP);
-        let mut said = String::new();
-        stopped.stderr.take().expect("what it says").read_to_string(&mut said).expect("text");
-        let code = stopped.wait().expect("its end").code();
+        let mut command = one.node.command(&["keys", "rotate"]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut command = Process(one.node.namespace.enter(|| command.spawn().expect("a process")));
+        wait_until("the first node has changed", LONG, || keyring(one) != keyring(two));
+        command.end();
+        wait_until("a failed member", LONG, || crowd::peer(one, &two.node.interface)["status"] == "failed");
         two.gossip.signal(libc::SIGCONT);
-        assert_eq!(code, Some(1), "{said}");
-        let next = format!("go on with 'node-agent keys use {second}' and 'node-agent keys remove {first}'");
-        assert!(
-            said.starts_with("node-agent: error: unable to change the cluster's key: ") && said.contains(&next),
-            "{said}"
-        );
-        go_on(one, &second, &first);
+        wait_until("one key and one preshared key", LONG, || {
+            keyring(one) == keyring(two) && peer(one).psk == peer(two).psk && peer(one).psk != before.psk
+        });
     });
     assert!(sent > 40, "{sent} packets");
     assert_eq!(back, sent, "packets were lost");

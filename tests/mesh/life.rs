@@ -156,7 +156,9 @@ fn configure(node: &Node, advertise: &str, networking: &str) {
 fn gossip(node: &Node, kind: Gossip) -> Process {
     let configuration = node.root.join("run/cluster-os/serf.json");
     let command = match kind {
-        Gossip::Ours => gossipd(&configuration),
+        Gossip::Ours => {
+            node.programs.as_ref().map_or_else(|| gossipd(&configuration), |all| released(all, &configuration))
+        }
         Gossip::Serf => {
             let mut command = Command::new("serf");
             command.arg("agent").arg(format!("-config-file={}", configuration.display()));
@@ -164,6 +166,14 @@ fn gossip(node: &Node, kind: Gossip) -> Process {
         }
     };
     start(node, command, "gossip.log")
+}
+
+/// The command that runs the gossipd in the directory `programs`. That of 4729dd7 keeps joining without an option.
+fn released(programs: &Path, configuration: &Path) -> Command {
+    let mut command = Command::new(programs.join("gossipd"));
+    command.arg(format!("-config-file={}", configuration.display()));
+    command.args((!programs.ends_with("4729dd7")).then_some("-keep-joining"));
+    command
 }
 
 /// Starts `node-agent start`.
@@ -205,7 +215,11 @@ fn a_node_joins_has_a_name_and_leaves() {
     let (one, mut two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
     wait_until("a node alone has its own name", LONG, || one.hosts().contains(&line(&one)));
     let alone = one.said(&["status"]);
-    assert!(alone.1.contains("peers      0, 0 connected, 0 refused\nalone      no other node answers"), "{alone:?}");
+    assert!(
+        alone.1.contains("peers      0, 0 connected, 0 refused\n")
+            && alone.1.contains("\nalone      no other node answers"),
+        "{alone:?}"
+    );
 
     let (code, _, err) = two.said(&["join", "192.0.2.1:1"]);
     assert_eq!(code, Some(1), "{err}");

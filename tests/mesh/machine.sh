@@ -49,7 +49,8 @@ for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
 # too many gossip processes for an emulated processor.
 AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh $(cat /mesh/only) --test-threads=1 --nocapture --skip without_the_capability --skip without_a_tun_device \
     --skip the_process_in_user_space --skip beside_serf --skip would_lock_a_node_out --skip insider:: --skip collision:: --skip in_user_space_too \
-    --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite::
+    --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite:: \
+    --skip membership:: --skip released:: --skip timing::
 echo "ended: $?"
 poweroff -f
 SH

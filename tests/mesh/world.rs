@@ -145,6 +145,10 @@ pub struct Node {
     pub boot_id: Option<&'static str>,
     /// The value of `NODE_JOIN`; it may be empty.
     pub join: &'static str,
+    /// The value of `CLUSTER_AUTH_KEY`.
+    pub auth_key: String,
+    /// The directory with the programs of another version.
+    pub programs: Option<PathBuf>,
 }
 
 /// The `node-agent wg0` of a node, and its messages to the supervisor.
@@ -163,6 +167,13 @@ impl Node {
     /// The same, with an existing identity.
     pub fn of(identity: &Identity) -> Node {
         Node::with(Some(identity))
+    }
+
+    /// The same, with this `CLUSTER_AUTH_KEY`.
+    pub fn with_key(key: &str) -> Node {
+        let mut node = Node::new();
+        key.clone_into(&mut node.auth_key);
+        node
     }
 
     /// Creates the files of a node, and runs `node-agent init` on them.
@@ -190,6 +201,8 @@ impl Node {
             root,
             boot_id: None,
             join: "",
+            auth_key: "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=".to_owned(),
+            programs: None,
         };
         assert!(node.run(&["init"]).status.success(), "init");
         let facts = String::from_utf8(node.run(&["info"]).stdout).expect("text");
@@ -211,7 +224,7 @@ impl Node {
             let see = format!("mount --bind '{}' /proc/sys/kernel/random/boot_id && exec \"$@\"", file.display());
             return self.command_through(&["unshare", "--mount", "sh", "-c", &see, "sh"], arguments);
         }
-        let mut command = Command::new(agent());
+        let mut command = Command::new(self.programs.as_ref().map_or_else(agent, |all| all.join("node-agent")));
         self.dress(command.arg("--root").arg(&self.root).args(arguments));
         command
     }
@@ -226,8 +239,7 @@ impl Node {
 
     /// Sets the environment of a node's command. Programs in its `/bin` take the place of those of the host.
     fn dress(&self, command: &mut Command) {
-        let key = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
-        command.env("NODE_NAME", &self.interface).env("CLUSTER_AUTH_KEY", key).env_remove("NOTIFY_SOCKET");
+        command.env("NODE_NAME", &self.interface).env("CLUSTER_AUTH_KEY", &self.auth_key).env_remove("NOTIFY_SOCKET");
         command.env("NODE_JOIN", self.join);
         let own = self.root.join("bin");
         if own.exists() {

@@ -1,0 +1,287 @@
+//! Tests that an expelled node stays out, and that the others end with one key, whatever happens to the command and to
+//! the nodes. `tests/together` simulates the same rules in many more orders.
+
+use std::fs;
+use std::thread;
+
+use crate::cluster::{CONVERGENCE, Cluster};
+use crate::crowd::{Hub, connected, peer};
+use crate::keys::{NEW, OLD, no_serf};
+use crate::kit::wait_until;
+use crate::life::{Gossip, LONG};
+use crate::need;
+use crate::world::{Node, no_wireguard};
+
+/// The one secret of the invitation that the node `by` prints.
+fn invitation(cluster: &Cluster, by: u8) -> String {
+    let variables = cluster.run(by, &["invite", "--env"]);
+    variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key").to_owned()
+}
+
+/// Restarts a node with another `CLUSTER_AUTH_KEY`.
+fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
+    let mut node = cluster.power_off(number);
+    key.clone_into(&mut node.auth_key);
+    cluster.power_on(number, node);
+}
+
+#[test]
+fn an_expulsion_outlives_its_command_and_its_node() {
+    need!("an_expulsion_outlives_its_command_and_its_node", no_wireguard());
+    let mut cluster = Cluster::new(4);
+    // Only the second node hears of it before the first one loses its power.
+    cluster.cut(&[1, 2]);
+    let mut command = cluster.spawn(1, &["expel", cluster.name(3)]);
+    wait_until("the second node knows", LONG, || cluster.path(2, "expelled").exists());
+    command.end();
+    let first = cluster.power_off(1);
+    assert_eq!(cluster.keyring(4), [OLD.1]);
+    cluster.cut(&[]);
+    let key = cluster.converge(&[2, 4], &[3]);
+    cluster.power_on(1, first);
+    assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
+    // The same command again finds its work done.
+    assert_eq!(cluster.expel(1, 3)["nodes"].as_array().map(Vec::len), Some(3));
+    assert_eq!(cluster.keyring(1), [key]);
+}
+
+#[test]
+fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
+    need!("commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has", no_wireguard());
+    let cluster = Cluster::new(5);
+    // The cut makes sure that neither command knows of the other, and that each gives its key to the other's target.
+    cluster.cut(&[1, 4]);
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.expel(1, 3));
+        scope.spawn(|| cluster.expel(2, 4));
+        scope.spawn(|| cluster.run(5, &["keys", "rotate"]));
+    });
+    assert_eq!(cluster.keyring(1), cluster.keyring(4));
+    cluster.cut(&[]);
+    cluster.converge(&[1, 2, 5], &[3, 4]);
+}
+
+#[test]
+fn a_node_without_its_agent_is_named_and_catches_up() {
+    need!("a_node_without_its_agent_is_named_and_catches_up", no_wireguard());
+    let mut cluster = Cluster::new(4);
+    cluster[2].agent.end();
+    assert!(cluster.refused(2, &["keys", "rotate"]).contains("node-agent does not run; "));
+    let said = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(
+        said.contains(&format!("goes on by itself, but waits for {}, where gossip runs", cluster.name(2))),
+        "{said}"
+    );
+    cluster[2].restart_agent();
+    cluster.converge(&[1, 2, 4], &[3]);
+
+    // No later key reaches the expelled node, however it is chosen.
+    cluster.run(2, &["keys", "rotate"]);
+    cluster.converge(&[1, 2, 4], &[3]);
+    for step in [["keys", "install", NEW.1], ["keys", "use", NEW.0]] {
+        cluster.run(1, &step);
+    }
+    cluster.expel(2, 4);
+    cluster.converge(&[1, 2], &[3, 4]);
+    assert_eq!(cluster.keyring(3), [OLD.1]);
+    // The cluster does not go back to a key that an expelled node has.
+    let said = cluster.refused(1, &["keys", "install", OLD.1]);
+    assert!(said.contains(" may know it; ") && said.contains(cluster.name(3)), "{said}");
+    // The status has no advice about the hosts that are to stay out.
+    assert!(!cluster.run(1, &["status"]).contains(&Hub::address(3).to_string()));
+}
+
+#[test]
+fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
+    need!("a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders", no_wireguard());
+    let mut cluster = Cluster::new(4);
+    // The stolen node 3 shares a room with node 4, and its thief makes a new identity with the old key there.
+    cluster.cut(&[3, 4, 5]);
+    let fresh = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(fresh, 4);
+    connected(&[&cluster[4], &cluster[fresh]]);
+    let done = cluster.expel(1, 3);
+    assert_eq!(done["away"], serde_json::json!([cluster.name(4)]));
+    cluster.run(2, &["keys", "rotate"]);
+    cluster.run(1, &["keys", "rotate"]);
+    cluster.expel(3, 2);
+    assert_eq!(cluster.keyring(4), cluster.keyring(3));
+
+    cluster.cut(&[]);
+    cluster.converge(&[1, 2, 4], &[3, fresh]);
+    let listed = |number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list");
+    wait_until("the void line is gone", LONG, || listed(4) == listed(1) && listed(1).lines().count() == 1);
+    cluster.shows(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
+    cluster.shows(3, &format!("{} has expelled this node", cluster.name(1)));
+    cluster.shows(fresh, "this node's key is superseded");
+    for outsider in [3, fresh] {
+        cluster.refused(outsider, &["expel", cluster.name(1)]);
+        cluster.refused(outsider, &["invite"]);
+    }
+}
+
+#[test]
+fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gone() {
+    need!("a_node_that_was_off_returns_at_another_address", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    let away = cluster.power_off(2);
+    cluster.run(1, &["keys", "rotate"]);
+    let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
+    cluster.join(new, 1);
+    connected(&[&cluster[1], &cluster[new]]);
+    cluster.expel(new, 1);
+    cluster.hub.unplug(2);
+    let back = cluster.add(away, Gossip::Ours);
+    cluster.run(back, &["join", &Hub::address(new).to_string()]);
+    cluster.converge(&[new, back], &[1]);
+}
+
+#[test]
+fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
+    need!("two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one", no_wireguard());
+    let mut cluster = Cluster::new(4);
+    cluster.cut(&[3, 4]);
+    cluster.expel(1, 3);
+    cluster.expel(3, 1);
+    cluster.cut(&[]);
+    for (number, ours, theirs) in [(1, 1, 3), (2, 1, 3), (3, 3, 1), (4, 3, 1)] {
+        let (ours, theirs) = (cluster.name(ours), cluster.name(theirs));
+        cluster.shows(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
+        assert!(cluster.refused(number, &["status", "--check"]).contains("run 'node-agent invite' there"));
+    }
+    assert!(cluster.keyring(1) == cluster.keyring(2) && cluster.keyring(2) != cluster.keyring(4));
+
+    let key = invitation(&cluster, 1);
+    restart_with(&mut cluster, 4, &key);
+    cluster.converge(&[1, 2, 4], &[3]);
+}
+
+#[test]
+fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
+    need!("a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    let (name, lost) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    let first = cluster.power_off(1);
+    cluster.power_on(1, first);
+    // A node that has met no member since its start cannot know who has joined in the meantime.
+    assert!(cluster.refused(1, &["keys", "rotate"]).contains("has met no member since its start"));
+    let new = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(new, 1);
+    assert!(peer(&cluster[new], &name).is_null());
+    let said = cluster.run(new, &["expel", &name]);
+    assert!(
+        said.contains("refuse its identity for good")
+            && said.ends_with("'node-agent invite' prints its configuration\n")
+    );
+    cluster.power_on(2, lost);
+    cluster.shows(2, &format!("{} has expelled this node", cluster.name(new)));
+    cluster.converge(&[1, new], &[2]);
+}
+
+#[test]
+fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
+    need!("a_configured_key_replaces_the_stored_one_only_if_it_is_new", no_wireguard());
+    let mut cluster = Cluster::new(1);
+    cluster.run(1, &["keys", "rotate"]);
+    let invited = invitation(&cluster, 1);
+    let new = cluster.add(Node::with_key(&invited), Gossip::Ours);
+    cluster.join(new, 1);
+    cluster.run(new, &["keys", "rotate"]);
+    let key = cluster.converge(&[1, new], &[]);
+    // The first key of the cluster, which this node has never had.
+    restart_with(&mut cluster, new, OLD.1);
+    assert_eq!(cluster.keyring(new), [key.clone()]);
+    // A mistyped key, and its correction.
+    restart_with(&mut cluster, new, NEW.1);
+    assert_eq!(cluster.keyring(new), [NEW.1]);
+    restart_with(&mut cluster, new, &invited);
+    assert_eq!(cluster.keyring(new), [key.clone()]);
+    // A lost keyring, and then a damaged file of statements.
+    for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
+        let (path, node) = (cluster.path(new, file), cluster.power_off(new));
+        text.map_or_else(|| fs::remove_file(&path), |text| fs::write(&path, text)).expect("the file");
+        cluster.power_on(new, node);
+        assert_eq!(cluster.converge(&[1, new], &[]), key);
+    }
+}
+
+#[test]
+fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
+    need!("a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    cluster.run(1, &["keys", "rotate"]);
+    let mut node = Node::new();
+    node.join = "198.51.100.6";
+    let thief = cluster.add(node, Gossip::Ours);
+    cluster.shows(thief, "this node's key is superseded");
+    assert!(
+        cluster.refused(thief, &["status", "--check"]).contains("run 'node-agent invite' on a node of the cluster")
+    );
+    cluster.refused(thief, &["join", &Hub::address(2).to_string()]);
+    cluster.converge(&[1, 2], &[thief]);
+    // A node of another cluster learns nothing, not even that.
+    let neighbour = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
+    cluster.refused(neighbour, &["join", &Hub::address(2).to_string()]);
+    assert!(!cluster.run(neighbour, &["status"]).contains("key is superseded"));
+    cluster.converge(&[1, 2], &[thief, neighbour]);
+}
+
+#[test]
+fn a_node_that_cannot_write_takes_the_key_and_stores_it_later() {
+    need!("a_node_that_cannot_write_takes_the_key_and_stores_it_later", no_wireguard());
+    let cluster = Cluster::new(4);
+    // Each file is first written under another name, so a directory with that name makes the write fail.
+    let agent = cluster[4].agent.0.id();
+    let drafts = [cluster.path(2, "keyring.new"), cluster.path(4, &format!(".membership.json.{agent}.new"))];
+    drafts.iter().for_each(|draft| fs::create_dir(draft).expect("a directory"));
+    let said = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(said.contains(" to store the new key, which it uses: unable to write "), "{said}");
+    for (number, file) in [(2, "keyring"), (4, "membership.json")] {
+        // A keyring without the statements would let the node hand the key to the expelled one after a restart.
+        assert_eq!(cluster.keyring(number), [OLD.1]);
+        let said = cluster.refused(number, &["status", "--check"]);
+        assert!(said.contains(&format!("{file}: ")) && said.contains("repair the disk"), "{said}");
+        assert_eq!(peer(&cluster[1], cluster.name(number))["status"], "alive");
+    }
+    drafts.iter().for_each(|draft| fs::remove_dir(draft).expect("the directory"));
+    cluster.converge(&[1, 2, 4], &[3]);
+}
+
+#[test]
+fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
+    need!("a_serf_agent_holds_up_the_new_key_and_the_status_names_it", no_wireguard().or_else(no_serf));
+    let mut cluster = Cluster::of([Gossip::Ours, Gossip::Serf, Gossip::Ours].map(|gossip| (Node::new(), gossip)));
+    let blocked = format!("{}, which cannot be given the key in secret", cluster.name(2));
+    let said = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(said.contains(&blocked) && said.contains("upgrade it"), "{said}");
+    let said = cluster.refused(1, &["status", "--check"]);
+    assert!(
+        said.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
+        "{said}"
+    );
+    // Serf's steps would carry a key to the expelled node, which is still a member of gossip.
+    assert!(cluster.refused(1, &["keys", "install", NEW.1]).contains("could read it on its way"));
+    cluster.refused(1, &["keys", "rotate"]);
+    cluster.refused(1, &["invite"]);
+    assert_eq!(cluster.keyring(3), [OLD.1]);
+
+    let node = cluster.power_off(2);
+    wait_until("the key changes by itself", CONVERGENCE, || cluster.keyring(1) != [OLD.1]);
+    cluster.power_on(2, node);
+    cluster.converge(&[1, 2], &[3]);
+}
+
+#[test]
+fn a_node_that_was_away_during_the_steps_by_hand_returns() {
+    need!("a_node_that_was_away_during_the_steps_by_hand_returns", no_wireguard());
+    let mut cluster = Cluster::new(3);
+    let (name, away) = (cluster.name(3).to_owned(), cluster.power_off(3));
+    for number in [1, 2] {
+        wait_until("it has failed", LONG, || peer(&cluster[number], &name)["status"] == "failed");
+    }
+    for step in [["keys", "install", NEW.1], ["keys", "use", NEW.0], ["keys", "remove", OLD.0]] {
+        wait_until("the next step", LONG, || cluster[1].said(&step).0 == Some(0));
+    }
+    cluster.power_on(3, away);
+    assert_eq!(cluster.converge(&[1, 2, 3], &[]), NEW.1);
+}
