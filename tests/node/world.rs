@@ -62,7 +62,7 @@ pub struct World {
     count: u64,
     ticks: BTreeSet<(Time, usize)>,
     /// The bytes that each client has received.
-    told: BTreeMap<End, Vec<u8>>,
+    pub told: BTreeMap<End, Vec<u8>>,
 }
 
 /// The address of a host.

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusteros_init::cluster::Reconciler;
+use clusteros_init::cluster::membership::{Reply, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
 use clusteros_init::gossip::wire::crypt::{self, Key};
 use clusteros_init::gossip::wire::tags;
-use clusteros_init::gossip::{Name, node};
+use clusteros_init::gossip::{Dice, Name, node};
 use clusteros_init::mesh::peers::{OFTEN, Operation};
 use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Subnet, WgKey, ula};
 use clusteros_init::unit::Time;
 
+use super::client::Call;
 use super::device::Device;
 use super::village::Village;
 use super::world::address;
@@ -29,7 +31,7 @@ pub const EPOCH: u64 = 1_800_000_000;
 pub const TURN: Duration = Duration::from_millis(100);
 
 /// The port of every gossip.
-const GOSSIP_PORT: u16 = 7946;
+pub const GOSSIP_PORT: u16 = 7946;
 
 /// The agent of one machine, with its files and its device.
 pub struct Agent {
@@ -41,6 +43,18 @@ pub struct Agent {
     ula: Ipv6Addr,
     /// Number of moves to another mesh address.
     pub moves: usize,
+    pub is_running: bool,
+    /// Counts the reconcilers of this machine. The answers to an earlier one are dropped.
+    pub run: u64,
+    /// Whether the agent is connected to its gossip.
+    pub is_connected: bool,
+    /// Whether the agent has written a file that it watches.
+    pub files_changed: bool,
+    /// Its requests to gossip.
+    pub calls: Vec<Call>,
+    /// Its response to the last direct request, and its reply to the last command.
+    pub response: Option<Vec<u8>>,
+    pub reply: Option<Reply>,
 }
 
 /// The files of a node, which outlive its agent.
@@ -52,6 +66,11 @@ pub struct Disk {
     pub ring: crypt::Keyring,
     keyring: Keyring,
     seeds: Vec<String>,
+    /// The files `membership.json` and `expelled`.
+    pub stored: Option<Stored>,
+    pub expelled: Expelled,
+    /// The key in the configuration.
+    pub configured: Secret,
 }
 
 impl Disk {
@@ -72,7 +91,8 @@ impl Disk {
             keyring: keyring(&ring),
             expelled: Expelled::default(),
         };
-        Disk { keyring: own.keyring.clone(), own, ring, seeds: Vec::new() }
+        let (configured, expelled) = (primary(&ring), Expelled::default());
+        Disk { keyring: own.keyring.clone(), own, ring, seeds: Vec::new(), stored: None, expelled, configured }
     }
 
     /// A copy of this disk in a machine called `name`. Under another name the node is neither settled nor has a first
@@ -90,28 +110,49 @@ impl Disk {
         (self.ring, self.keyring) = (ring.clone(), keyring(ring));
     }
 
-    /// Starts a reconciler with these files. As in the program, the record gets a new generation first.
-    fn load(&mut self, now: Now) -> Reconciler {
-        self.own.keyring = self.keyring.clone();
+    /// Starts a reconciler with these files, without configured join targets. As in the program, the record gets a new
+    /// generation first.
+    fn load(&mut self, now: Now, dice: &mut dyn Dice) -> Reconciler {
+        (self.own.keyring, self.own.expelled) = (self.keyring.clone(), self.expelled.clone());
         self.own.renew(now.unix_secs());
-        reconciler(self.own.clone(), now)
+        let parsed = self.stored.as_ref().map(|stored| Stored::parse(stored.text().as_bytes()).expect("a valid file"));
+        let mut seed = [0; 32];
+        dice.fill(&mut seed);
+        let setup = Setup {
+            identity: Arc::clone(&self.own.identity),
+            name: self.own.name.clone(),
+            port: GOSSIP_PORT,
+            stored: parsed.unwrap_or_else(|| Stored::new(primary(&self.ring))),
+            configured: vec![self.configured.fingerprint()],
+            seed: seed.into(),
+        };
+        Reconciler::new(now, self.own.clone(), None, Discovery { port: GOSSIP_PORT, ..Discovery::default() }, setup)
     }
 }
 
 impl Agent {
     /// Starts an agent on a machine with an empty device.
-    pub fn new(mut disk: Disk, now: Time) -> Agent {
-        let reconciler = disk.load(clocks(now));
+    pub fn new(mut disk: Disk, now: Time, dice: &mut dyn Dice) -> Agent {
+        let reconciler = disk.load(clocks(now), dice);
         let key = reconciler.local().record.key;
         let ula = ula::address(disk.own.identity.node_id(), disk.own.subnet);
         let mut device = Device::default();
         device.seen.public_key = Some(key);
-        Agent { reconciler, disk, device, key, ula, moves: 0 }
-    }
-
-    /// Restarts the agent. Its files and its device stay.
-    pub fn restart(&mut self, now: Time) {
-        self.reconciler = self.disk.load(clocks(now));
+        Agent {
+            reconciler,
+            disk,
+            device,
+            key,
+            ula,
+            moves: 0,
+            is_running: true,
+            run: 0,
+            is_connected: false,
+            files_changed: false,
+            calls: Vec::new(),
+            response: None,
+            reply: None,
+        }
     }
 
     pub fn address(&self) -> Ipv4Addr {
@@ -133,11 +174,6 @@ impl Agent {
         gossip_tags(self.reconciler.tags())
     }
 
-    /// The keyring as the mesh represents it.
-    pub fn keyring(&self) -> &Keyring {
-        &self.reconciler.own().keyring
-    }
-
     /// Checks that a comparison of all peers finds nothing to do for those that `operations` have just changed. For
     /// other peers another endpoint may be due.
     fn assert_complete(&self, operations: &[Operation], now: Now) {
@@ -155,18 +191,69 @@ impl Agent {
 }
 
 impl Village {
-    /// Passes an event to the agent `at`, and performs the actions that follow.
+    /// Passes an event to the agent `at` if it runs, and performs the actions that follow.
     pub(super) fn handle(&mut self, at: usize, event: Event) {
         // A new reconciler has its first turn before its first event.
         self.drain(at);
-        self.agents[at].reconciler.handle(clocks(self.world.now), event);
-        self.drain(at);
+        if self.agents[at].is_running {
+            self.agents[at].reconciler.handle(clocks(self.world.now), event);
+            self.drain(at);
+        }
+    }
+
+    /// Passes the answer to an action of the reconciler `run`, unless the agent has restarted since.
+    pub(super) fn answer(&mut self, at: usize, run: u64, event: Event) {
+        if self.agents[at].run == run {
+            self.handle(at, event);
+        }
     }
 
     fn drain(&mut self, at: usize) {
-        while let Some(action) = self.agents[at].reconciler.next() {
+        while self.agents[at].is_running
+            && let Some(action) = self.agents[at].reconciler.next()
+        {
             self.perform(at, action);
         }
+    }
+
+    /// Reads the keyring and the expelled identities from the disk.
+    pub(super) fn read_keys(&mut self, at: usize) -> Event {
+        self.hold(at);
+        let disk = &self.agents[at].disk;
+        Event::Keys { keyring: Some(disk.keyring.clone()), expelled: Some(disk.expelled.clone()) }
+    }
+
+    /// Copies the keyring that the node's gossip has written to the agent's disk.
+    pub(super) fn hold(&mut self, at: usize) {
+        let disk = &mut self.agents[at].disk;
+        if let Some(ring) = self.world.hosts[at].keyring.as_ref().filter(|ring| ring.keys().ne(disk.ring.keys())) {
+            disk.store_ring(ring);
+        }
+    }
+
+    /// Ends the agent `at`. Its files, its device and its gossip stay.
+    pub(super) fn stop_agent(&mut self, at: usize) {
+        let agent = &mut self.agents[at];
+        (agent.is_running, agent.is_connected, agent.run) = (false, false, agent.run + 1);
+        for link in std::mem::take(&mut agent.calls).into_iter().filter_map(|call| call.link) {
+            self.hang_up(at, link);
+        }
+    }
+
+    /// Restarts the agent `at` with the files on its disk.
+    pub(super) fn restart_agent(&mut self, at: usize) {
+        self.stop_agent(at);
+        self.hold(at);
+        let agent = &mut self.agents[at];
+        (agent.reconciler, agent.is_running) = (agent.disk.load(clocks(self.world.now), &mut self.dice), true);
+    }
+
+    /// Connects the agent `at` to its gossip, which then shows the agent's record and sends it the membership.
+    pub(super) fn connect(&mut self, at: usize) {
+        self.agents[at].is_connected = true;
+        self.handle(at, Event::GossipConnected);
+        self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
+        self.world.hosts[at].news = true;
     }
 
     /// Performs one action of the agent `at`, and passes its answer to the reconciler.
@@ -174,8 +261,13 @@ impl Village {
         let (now, agent) = (clocks(self.world.now), &mut self.agents[at]);
         match action {
             Action::ReadKeys => {
-                let keyring = Some(agent.disk.keyring.clone());
-                agent.reconciler.handle(now, Event::Keys { keyring, expelled: None });
+                let keys = self.read_keys(at);
+                self.agents[at].reconciler.handle(now, keys);
+            }
+            Action::Membership(action) => {
+                if let Some(answer) = self.perform_membership(at, action) {
+                    self.agents[at].reconciler.handle(now, Event::Membership(answer));
+                }
             }
             Action::InspectHost => {
                 let own = address(at).ip();
@@ -193,11 +285,11 @@ impl Village {
             Action::Announce(tags) => self.world.handle(at, node::Event::Tags(gossip_tags(&tags))),
             Action::Move(moved) => {
                 (agent.disk.own, agent.moves) = (*moved, agent.moves + 1);
-                agent.reconciler = reconciler(agent.disk.own.clone(), now);
-                self.introduce(at);
+                self.restart_agent(at);
+                self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
             }
-            Action::Join(targets) => targets.iter().for_each(|target| self.ask(at, target)),
-            Action::Seek(target) => self.ask(at, &target),
+            Action::Join(targets) => targets.into_iter().for_each(|target| self.join(at, target)),
+            Action::Seek(target) => self.join(at, target),
             Action::CheckDevice => {
                 // The simulated tunnels carry a packet every 25 s, as those of a device in user space do.
                 let observed = agent.device.seen.clone();
@@ -213,17 +305,11 @@ impl Village {
             // Probes get no answer, so the reconciler tries the endpoints in turn.
             Action::Log(_) | Action::Probe(_) => {}
             Action::SubnetFull => panic!("node {at}: there are more addresses than nodes"),
-            // A simulated machine keeps its address, its clock and its link while it runs, and no node is expelled.
+            // A simulated machine keeps its address, its clock and its link while it runs, and none is of 7fafa6c.
             Action::Advertise(_) | Action::WakePeers | Action::ReviveLink | Action::FetchExpelled(_) => {
                 panic!("node {at} has no reason for {action:?}")
             }
         }
-    }
-
-    /// Has gossip show the record of an agent that has just started, and send it the membership.
-    pub(super) fn introduce(&mut self, at: usize) {
-        self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
-        self.world.hosts[at].news = true;
     }
 }
 
@@ -233,11 +319,9 @@ pub fn clocks(now: Time) -> Now {
     Now { boot_ms, unix_ms: EPOCH * 1000 + boot_ms }
 }
 
-/// A reconciler without configured join targets. It is connected: a simulated gossip runs whenever its agent does.
-fn reconciler(own: OwnRecord, now: Now) -> Reconciler {
-    let mut reconciler = Reconciler::new(now, own, None, Discovery { port: GOSSIP_PORT, ..Discovery::default() });
-    reconciler.handle(now, Event::GossipConnected);
-    reconciler
+/// The key that a gossip with this keyring uses.
+pub fn primary(ring: &crypt::Keyring) -> Secret {
+    ring.keys().find_map(|key| Secret::new(key.bytes())).expect("a keyring has a key")
 }
 
 /// Converts the agent's tags to those of gossip.

@@ -5,9 +5,11 @@
 //! `MESH_FIGURES=tests/together` writes the results to `FIGURES.md` there.
 
 mod agent;
+mod client;
 mod device;
+mod direct;
 mod figures;
-mod rotation;
+mod membership;
 #[path = "../kit/seeded.rs"]
 mod seeded;
 mod told;

@@ -5,8 +5,9 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::cluster::membership::{Command, Refused};
 use clusteros_init::cluster::reconciler;
-use clusteros_init::gossip::node::{Event, Link};
+use clusteros_init::gossip::node::Event;
 use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::swim::{LAN, Profile};
 use clusteros_init::gossip::{Dice, Name};
@@ -15,6 +16,7 @@ use clusteros_init::mesh::{Identity, Subnet};
 use clusteros_init::unit::Time;
 
 use super::agent::{Agent, Disk, EPOCH, TURN, clocks};
+use super::direct::Flight;
 use super::seeded::Seeded;
 use super::told::Told;
 use super::world::{Host, World, address, keyring, name};
@@ -58,18 +60,16 @@ pub struct Village {
     suspect: usize,
     /// Copied disks: the machine with the copy, and the original.
     copies: Vec<(usize, usize)>,
-    /// The RPC connection that each agent uses to join others.
-    clients: HashMap<usize, Link>,
+    /// The direct requests and responses that are under way.
+    pub(super) flights: Vec<Flight>,
     profile: Profile,
     /// Minimum interval between turns of the agents.
     pace: Duration,
-    /// Scheduled faults: the time, the fault and the machine.
-    pub(super) later: Vec<(Time, Blow, usize)>,
 }
 
 /// A fault of a machine.
 #[derive(Clone, Copy, Debug)]
-pub enum Blow {
+enum Blow {
     /// The network is cut, and the machine is on the other side.
     Cut,
     /// The machine loses its power.
@@ -82,7 +82,7 @@ impl Village {
         let (world, dice, read) = (World::new(seed), Seeded(!seed), HashMap::new());
         let (agents, present, told, names) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let (spoken, looked) = (Time::ZERO, Time::ZERO);
-        let (copies, clients, pace, profile) = (Vec::new(), HashMap::new(), TURN, LAN);
+        let (copies, flights, pace, profile) = (Vec::new(), Vec::new(), TURN, LAN);
         let suspect = 0;
         Village {
             world,
@@ -97,10 +97,9 @@ impl Village {
             names,
             suspect,
             copies,
-            clients,
+            flights,
             pace,
             profile,
-            later: Vec::new(),
         }
     }
 
@@ -137,14 +136,14 @@ impl Village {
     /// Connects the nodes that started alone.
     pub fn meet(&mut self) -> Cost {
         let began = self.world.now;
-        (1..self.agents.len()).for_each(|at| self.join(at, 0));
+        (1..self.agents.len()).for_each(|at| self.join(at, address(0).ip().to_string()));
         self.settle(began)
     }
 
     /// Kills all nodes, and restarts them at the same time.
     pub fn restart_all(&mut self) {
         let all = 0..self.agents.len();
-        all.clone().for_each(|at| self.world.kill(at));
+        all.clone().for_each(|at| self.kill(at));
         self.pass(MINUTE);
         let began = self.world.now;
         let count = self.agents.len();
@@ -171,13 +170,20 @@ impl Village {
     /// Changes the WireGuard port of a node.
     pub fn announce(&mut self, at: usize, port: u16) {
         self.agents[at].disk.own.port = port;
-        self.agents[at].restart(self.world.now);
-        self.introduce(at);
+        self.restart_agent(at);
     }
 
     /// Stops a node without a leave.
     pub fn kill(&mut self, at: usize) {
+        self.stop_gossip(at);
+        self.stop_agent(at);
+    }
+
+    /// Ends the gossip of a node without a leave.
+    pub(super) fn stop_gossip(&mut self, at: usize) {
         self.world.kill(at);
+        self.world.told.retain(|(host, _), _| *host != at);
+        self.agents[at].calls.iter_mut().for_each(|call| call.link = None);
     }
 
     /// Restarts a node.
@@ -193,7 +199,7 @@ impl Village {
             assert!(self.world.now < limit, "a leave takes seconds");
             self.pass(TURN);
         }
-        self.world.kill(at);
+        self.kill(at);
         self.present[at] = false;
     }
 
@@ -311,46 +317,63 @@ impl Village {
             let node = self.world.hosts[operator].node.as_ref().expect("it runs");
             let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
             assert!(forgotten || hours < 24, "gossip forgets after a day");
-            // Not beside a copy: the operator could not tell which of the two machines to give the new keyring.
-            if !forgotten || copy.is_none() {
-                let changed = if forgotten { self.rotate_again(operator) } else { self.rotate(operator) };
-                assert_eq!(changed.is_ok(), forgotten, "only forgotten nodes are left behind: {changed:?}");
-                if changed.is_ok() {
-                    self.copy_keyring(operator);
-                }
-            }
+            let changed = self.rotate(operator);
+            // A node that has met no member since its boot refuses, because it may not know all of them.
+            assert!(matches!(changed, Ok(()) | Err(Refused::Isolated)), "absent nodes are no obstacle: {changed:?}");
+            self.pass(MINUTE);
             let began = self.world.now;
             (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
             longest = longest.max(self.settle(began).took);
             if let Some(copy) = copy {
                 self.world.handle(copy, Event::Leave);
                 self.rest(MINUTE);
-                self.world.kill(copy);
+                self.kill(copy);
                 self.copies.clear();
-                self.prune(operator, copy);
+                self.forget(operator, &name(copy).to_string());
             }
-            assert_eq!(self.rotate_again(operator), Ok(()), "all are there");
-            self.pass(TURN);
-            assert_eq!(self.keyrings().len(), 1);
+            let before = self.keyrings();
+            assert_eq!(self.rotate(operator), Ok(()), "all are there");
+            self.pass(MINUTE);
+            assert!(self.keyrings().len() == 1 && self.keyrings() != before, "all have the new key");
             self.rest(Duration::from_secs(3600 * (24 - hours.min(23)) as u64));
             assert_eq!(self.wrong(), None, "and so it stays");
         }
         longest
     }
 
-    /// Rotates the key, once more if that fails: a changed record may by chance reach a node only at the next full
-    /// exchange, which is rare in this gossip.
-    fn rotate_again(&mut self, operator: usize) -> Result<(), String> {
-        self.rotate(operator).or_else(|_| {
-            self.rest(5 * MINUTE);
-            self.rotate(operator)
-        })
+    /// Has the node `at` record a rotation of the key.
+    fn rotate(&mut self, at: usize) -> Result<(), Refused> {
+        self.command(at, Command::Rotate { serf_agents: Vec::new() }).expect("the agent runs").outcome.map(drop)
+    }
+
+    /// Like [`Village::rotate`], while `blow` hits the machines `hit` at a random moment of the rotation.
+    fn rotate_through(&mut self, at: usize, blow: Blow, hit: &[usize]) -> Result<(), Refused> {
+        let recorded = self.rotate(at);
+        let delay = Duration::from_secs(1).mul_f64(self.dice.fraction());
+        self.pass(delay);
+        for other in hit {
+            match blow {
+                Blow::Cut => self.world.side(*other, 1),
+                Blow::Off => self.kill(*other),
+            }
+        }
+        recorded
+    }
+
+    /// The different keyrings of the running nodes.
+    fn keyrings(&self) -> BTreeSet<String> {
+        let running = self.agents.iter().filter(|agent| agent.is_running);
+        running.map(|agent| agent.reconciler.own().keyring.to_string()).collect()
     }
 
     /// Simulates time in which little happens, with fewer turns of the agents.
     fn rest(&mut self, span: Duration) {
-        self.pace = Duration::from_secs(1);
-        self.pass(span);
+        // Each poll of an absent node costs a key exchange, so the agents skip most of them until the last minutes.
+        let dozing = span.saturating_sub(10 * MINUTE);
+        for (pace, span) in [(MINUTE, dozing), (Duration::from_secs(1), span - dozing)] {
+            self.pace = pace;
+            self.pass(span);
+        }
         self.pace = TURN;
     }
 
@@ -403,7 +426,7 @@ impl Village {
 
     /// Starts an agent on a new machine.
     fn appear(&mut self, disk: Disk, name: Name, seeds: Vec<String>) {
-        let (at, agent) = (self.agents.len(), Agent::new(disk, self.world.now));
+        let (at, agent) = (self.agents.len(), Agent::new(disk, self.world.now, &mut self.dice));
         let (tags, ring) = (agent.tags(), agent.disk.ring.clone());
         self.agents.push(agent);
         self.present.push(true);
@@ -419,16 +442,18 @@ impl Village {
             setup.serf.encrypted = true;
         });
         assert_eq!(born, at);
-        self.world.hosts[at].news = true;
     }
 
     /// Restarts a node with the files on its disk.
     pub(super) fn start(&mut self, at: usize, through: Option<usize>) {
-        self.hold(at);
-        self.agents[at].restart(self.world.now);
+        self.restart_agent(at);
         self.present[at] = true;
+        self.start_gossip(at, through);
+    }
+
+    /// Restarts the gossip of a node with the files on its disk.
+    pub(super) fn start_gossip(&mut self, at: usize, through: Option<usize>) {
         let (tags, seeds, name) = (self.agents[at].tags(), self.seeds(at, through), self.names[at].clone());
-        self.clients.remove(&at);
         let (profile, ring) = (self.profile, self.agents[at].disk.ring.clone());
         self.world.restart(at, |setup| {
             setup.serf.name = name;
@@ -438,7 +463,6 @@ impl Village {
             setup.profile = profile;
             setup.serf.encrypted = true;
         });
-        self.world.hosts[at].news = true;
     }
 
     /// Up to three other nodes among the first `through`. With a single one that is down, the node would be alone until
@@ -450,55 +474,48 @@ impl Village {
         some.take(3).map(|other| address(other).ip().to_string()).collect()
     }
 
-    /// Makes the agent `at` join the node `other`.
-    fn join(&mut self, at: usize, other: usize) {
-        self.ask(at, &address(other).ip().to_string());
-    }
-
-    /// Sends a join request for `host` to the agent's own gossip, unless that has exited.
-    pub(super) fn ask(&mut self, at: usize, host: &str) {
-        if self.world.hosts[at].exit.is_some() {
-            return;
-        }
-        let client = *self.clients.entry(at).or_insert_with(|| self.world.client(at));
-        let mut bytes = b"\x82\xa7Command\xa4join\xa3Seq\x02\x82\xa8Existing\x91".to_vec();
-        bytes.push(0xa0 | host.len() as u8);
-        bytes.extend(host.as_bytes());
-        bytes.extend(b"\xa6Replay\xc2");
-        self.world.say(at, client, &bytes);
-    }
-
     /// Simulates the time `span`. Agents react to changes of the membership.
     pub fn pass(&mut self, span: Duration) {
         let end = self.world.now + span;
         while self.world.now < end {
             self.world.run(self.pace.min(end.since(self.world.now)));
-            let now = self.world.now;
-            for (_, blow, at) in self.later.extract_if(.., |(due, ..)| *due <= now) {
-                match blow {
-                    Blow::Cut => self.world.side(at, 1),
-                    Blow::Off => self.world.kill(at),
-                }
-            }
+            self.deliver();
             // Without a change, an agent reads the membership once a minute.
             let minute = self.world.now >= self.looked + MINUTE;
             if minute {
                 self.looked = self.world.now;
             }
             for at in 0..self.agents.len() {
-                if self.world.hosts[at].node.is_none() {
-                    continue;
-                }
-                if std::mem::take(&mut self.world.hosts[at].news) || minute {
-                    self.look(at);
-                } else if self.agents[at].reconciler.deadline() <= clocks(now).boot_ms {
-                    self.handle(at, reconciler::Event::Wake);
-                }
+                self.turn(at, minute);
             }
             if self.world.now >= self.spoken + KEEPALIVE {
                 self.spoken = self.world.now;
                 self.speak();
             }
+        }
+    }
+
+    /// Passes to the agent `at` what has happened since its last turn. `reads`: it reads the membership in any case.
+    fn turn(&mut self, at: usize, reads: bool) {
+        if !self.agents[at].is_running {
+            return;
+        }
+        match (self.agents[at].is_connected, self.world.hosts[at].node.is_some()) {
+            (false, true) => self.connect(at),
+            (true, false) => {
+                self.agents[at].is_connected = false;
+                self.handle(at, reconciler::Event::GossipLost);
+            }
+            (true, true) | (false, false) => {}
+        }
+        self.collect_answers(at);
+        if std::mem::take(&mut self.agents[at].files_changed) {
+            self.handle(at, reconciler::Event::FilesChanged);
+        }
+        if self.agents[at].is_connected && (std::mem::take(&mut self.world.hosts[at].news) || reads) {
+            self.look(at);
+        } else if self.agents[at].reconciler.deadline() <= clocks(self.world.now).boot_ms {
+            self.handle(at, reconciler::Event::Wake);
         }
     }
 
@@ -523,16 +540,8 @@ impl Village {
         }
     }
 
-    /// Copies the keyring that the node's gossip has written to the agent's disk.
-    fn hold(&mut self, at: usize) {
-        if let Some(ring) = &self.world.hosts[at].keyring {
-            self.agents[at].disk.store_ring(ring);
-        }
-    }
-
     /// Passes the current membership to an agent.
-    pub(super) fn look(&mut self, at: usize) {
-        self.hold(at);
+    fn look(&mut self, at: usize) {
         let Some(node) = &self.world.hosts[at].node else { return };
         self.told[at].follow(node.serf().members(), &mut self.read);
         self.handle(at, reconciler::Event::Members(self.told[at].members.clone()));

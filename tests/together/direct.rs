@@ -1,0 +1,83 @@
+//! Carries direct requests and their responses from agent to agent, with delay, loss and partitions.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use clusteros_init::cluster::membership::{Event, Silence, Ticket};
+use clusteros_init::cluster::reconciler;
+use clusteros_init::gossip::Dice;
+use clusteros_init::unit::Time;
+
+use super::village::Village;
+use super::world::address;
+
+/// The timeouts of the program for a connection, and for the response.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time that a message is under way.
+const MAX_DELAY: Duration = Duration::from_millis(200);
+
+/// A request on its way, or its response on the way back.
+pub struct Flight {
+    due: Time,
+    /// The machine that has sent the request, and the run of its agent.
+    from: usize,
+    run: u64,
+    ticket: Ticket,
+    leg: Leg,
+}
+
+enum Leg {
+    Request(SocketAddr, Vec<u8>),
+    /// The machine that has responded, and its response.
+    Response(usize, Vec<u8>),
+    Timeout(Silence),
+}
+
+impl Village {
+    /// Sends a direct request of the agent `from`.
+    pub(super) fn send(&mut self, from: usize, ticket: Ticket, to: SocketAddr, bytes: Vec<u8>) {
+        let (due, run) = (self.world.now + MAX_DELAY.mul_f64(self.dice.fraction()), self.agents[from].run);
+        self.flights.push(Flight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
+    }
+
+    /// Delivers the requests and responses that are due.
+    pub(super) fn deliver(&mut self) {
+        let now = self.world.now;
+        let mut due: Vec<Flight> = self.flights.extract_if(.., |flight| flight.due <= now).collect();
+        due.sort_by_key(|flight| flight.due);
+        for Flight { from, run, ticket, leg, .. } in due {
+            let response = |result| reconciler::Event::Membership(Event::Response(ticket, result));
+            let (delay, leg) = match leg {
+                Leg::Request(to, bytes) => self.serve(from, to, bytes),
+                Leg::Response(to, _) if !self.passes(from, to) => (RESPONSE_TIMEOUT, Leg::Timeout(Silence::NoAgent)),
+                Leg::Response(_, bytes) => {
+                    self.answer(from, run, response(Ok(bytes)));
+                    continue;
+                }
+                Leg::Timeout(silence) => {
+                    self.answer(from, run, response(Err(silence)));
+                    continue;
+                }
+            };
+            self.flights.push(Flight { due: now + delay, from, run, ticket, leg });
+        }
+    }
+
+    /// Passes a request to the agent at `to`. Returns what its sender gets, and after which time.
+    fn serve(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) -> (Duration, Leg) {
+        let listens = |at: &usize| address(*at) == to && self.world.hosts[*at].node.is_some();
+        let Some(at) = (0..self.agents.len()).find(listens).filter(|at| self.passes(from, *at)) else {
+            return (CONNECT_TIMEOUT, Leg::Timeout(Silence::Unreachable));
+        };
+        self.handle(at, reconciler::Event::Membership(Event::Request(0, bytes)));
+        let response = self.agents[at].response.take();
+        let leg = response.map_or(Leg::Timeout(Silence::NoAgent), |bytes| Leg::Response(at, bytes));
+        (MAX_DELAY.mul_f64(self.dice.fraction()), leg)
+    }
+
+    /// Whether a message between the two machines arrives.
+    fn passes(&mut self, one: usize, other: usize) -> bool {
+        self.world.hosts[one].side == self.world.hosts[other].side && self.dice.below(100) >= self.world.loss
+    }
+}

@@ -1,0 +1,49 @@
+//! Performs the membership actions of a simulated agent, as `src/agent/membership` does, and passes it commands.
+
+use clusteros_init::cluster::membership::{Action, Command, Event, Reply};
+use clusteros_init::cluster::reconciler::{self, socket};
+
+use super::agent::GOSSIP_PORT;
+use super::client::Purpose;
+use super::village::Village;
+
+impl Village {
+    /// Performs an action of the agent `at`. Returns its answer if that is due at once.
+    pub(super) fn perform_membership(&mut self, at: usize, action: Action) -> Option<Event> {
+        let agent = &mut self.agents[at];
+        match action {
+            Action::Log(..) => {}
+            Action::Store(stored) => {
+                agent.disk.stored = Some(*stored);
+                return Some(Event::Stored(Ok(())));
+            }
+            Action::StoreExpelled(all) => (agent.disk.expelled, agent.files_changed) = (all, true),
+            Action::Send(ticket, to, bytes) => self.send(at, ticket, to, bytes),
+            Action::Respond(_, bytes) => agent.response = Some(bytes),
+            Action::Resolve(target) => {
+                let addresses = Vec::from_iter(socket(&target, GOSSIP_PORT));
+                return Some(Event::Resolved(target, addresses));
+            }
+            Action::Reply(_, reply) => agent.reply = Some(*reply),
+            Action::SetKey(step, key) => {
+                let (key, word) = (key.text(), step.word());
+                self.call(at, Purpose::SetKey(step), "own-key", &mut [("Key", &key.as_str()), ("Step", &word)]);
+            }
+            Action::Broadcast(step, key) => self.broadcast(at, Purpose::Broadcast, step, &key),
+            // No simulated node is of version 7fafa6c, so none answers a sealed order, and none sends one.
+            Action::Order(name, _) => return Some(Event::Ordered(name, Err(None))),
+            Action::Obey(..) => panic!("node {at} has got no order"),
+            Action::Join(address) => self.join(at, address.to_string()),
+            Action::Forget(name) => self.forget(at, &name),
+        }
+        None
+    }
+
+    /// Gives a command to the agent `at`. `None` if it does not run, or ends before its reply.
+    pub fn command(&mut self, at: usize, command: Command) -> Option<Reply> {
+        let keys = self.read_keys(at);
+        self.handle(at, keys);
+        self.handle(at, reconciler::Event::Membership(Event::Command(0, command)));
+        self.agents[at].reply.take()
+    }
+}
