@@ -159,13 +159,13 @@ any number of nodes, until the next such change. Keep it readable by root alone.
         operands: Operands::Word { words: KEYS, needed: true, then: "[KEY]" },
         brief: "manage the keys of the cluster",
         text: "\
-`list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` creates a new key. Every node \
-installs it, uses it, and removes the old ones. Each step begins only when every node is ready. If it stops, it prints how to \
-continue. No tunnel is lost. With the old key a thief can read the new one: after a theft set another CLUSTER_AUTH_KEY on \
-every node, and restart the nodes.
+`list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` has every member change to a \
+new key, and waits for those that are up. The change goes on if the command ends, and a member that is away fetches the key \
+when it is back. No tunnel is lost.
 
-`install`, `use` and `remove` are the steps of `rotate`, on every node that answers. A KEY is 16, 24, 32 or more bytes in \
-base64, `-` to read that from standard input, or the fingerprint of a known key. A step that would split the cluster is refused.",
+`install`, `use` and `remove` change to a key of your own step by step, on every node that answers. A KEY is 16, 24, 32 or \
+more bytes in base64, `-` to read that from standard input, or the fingerprint of a known key. A step is refused if it would \
+split the cluster, or if an expelled node could read or has the key.",
         options: &[
             JSON,
             Flag::with(&["--file"], "FILE", Kind::File, "read the KEY from FILE"),
@@ -182,9 +182,10 @@ base64, `-` to read that from standard input, or the fingerprint of a known key.
         },
         brief: "expel a node that was stolen, lost or sold",
         text: "\
-All other nodes refuse the identity of NAME for good, and change to a new key of the cluster, which NAME does not get. On a \
-server of k3s the node is also deleted from Kubernetes; elsewhere the command prints what to type there. Each step begins only \
-when every node that answers has done the last one. If a node did not, the command names it: then run it again.",
+All other nodes refuse the identity of NAME for good, and change to a new key of the cluster, which NAME does not get. NAME is \
+the name or the node id of any node that was ever a member. The command lists the nodes that get the key, and waits for those \
+that are up. The change goes on if the command ends. On a server of k3s the node is also deleted from Kubernetes; elsewhere the \
+command prints what to type there.",
         options: &[JSON],
         ..PLAIN
     },

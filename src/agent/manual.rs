@@ -15,6 +15,7 @@ const FILES: [(&str, &str); 9] = [
     ("/etc/cluster-os/node.yaml", "The configuration."),
     ("/var/lib/cluster-os/identity.json", "The identity of the node: its private key."),
     ("/var/lib/cluster-os/keyring", "The keys of the cluster, the one in use first. Gossip keeps it."),
+    ("/var/lib/cluster-os/membership.json", "The signed statements on the members and the key of the cluster."),
     ("/var/lib/cluster-os/address.json", "The node's address in the mesh, and the generation of its record."),
     (
         "/var/lib/cluster-os/clock",

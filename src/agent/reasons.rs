@@ -177,13 +177,9 @@ mod tests {
             let meant = reasons_in_line(line);
             assert!(meant.len() == 1 && meant[0].text.starts_with(reason), "{line}: {meant:?}");
         }
-        // The node that has the new key must not be told to take the old one.
-        for line in
-            ["Stream refused: no key here opens it from=10.0.0.1:1", "error joining: * Failed to join 10.0.0.1: EOF"]
-        {
-            let text = &reasons_in_line(line)[0].text;
-            assert!(text.contains("keyring to that one from the other"), "{text}");
-        }
+        // The host may be that of an expelled node, so no advice says to take a key there.
+        let reason = &reasons_in_line("Stream refused: no key here opens it from=10.0.0.1:1")[0];
+        assert!(reason.host == Some([10, 0, 0, 1].into()) && !reason.text.contains("keyring"), "{reason:?}");
         assert_eq!(reasons_in_line("[WARN] serf: received old event mesh from time 2 (current: 9)"), []);
         let joining = "[WARN] agent: error joining: 2 errors occurred: * Failed to join 10.0.0.1: dial tcp 10.0.0.1:7946: connect: \
                        connection refused * Failed to resolve seed: lookup seed: no such host";

@@ -409,7 +409,7 @@ pub(super) mod tests {
             reasons: Vec::new(),
             news: News::default(),
             expelled_by: None,
-            membership: Default::default(),
+            membership: crate::cluster::membership::Status::default(),
             overlap: None,
             kubernetes: None,
             system: None,

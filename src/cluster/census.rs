@@ -1,5 +1,4 @@
-//! Counts which nodes hold which cluster keys, and decides whether the next step of a key rotation would lock out a
-//! node.
+//! Counts which nodes hold which cluster keys, and decides whether a step of `node-agent keys` would lock out a node.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -286,23 +285,20 @@ mod tests {
 
     #[test]
     fn every_step_waits_for_the_last_node() {
-        let said = |census: &Census| {
-            [census.announced(key(2)), census.in_use(key(2)), census.removable(key(1))].map(Result::err)
-        };
+        let said = |census: &Census| [census.announced(key(2)), census.removable(key(1))].map(Result::err);
         let held = |held| Some(Obstacle::Held(held, 2));
         let lacking = |nodes: &[&str]| Some(Obstacle::Lacking(names(nodes)));
         let used = |nodes: &[&str]| Some(Obstacle::Used(names(nodes)));
-        let unused = |nodes: &[&str]| Some(Obstacle::Unused(names(nodes)));
         let old = census(&[&[1], &[1]]);
-        assert_eq!(said(&old), [held(0), held(0), used(&["node1", "node2"])]);
+        assert_eq!(said(&old), [held(0), used(&["node1", "node2"])]);
         let half = census(&[&[1, 2], &[1]]);
-        assert_eq!(said(&half), [lacking(&["node2"]), lacking(&["node2"]), used(&["node1", "node2"])]);
+        assert_eq!(said(&half), [lacking(&["node2"]), used(&["node1", "node2"])]);
         let both = census(&[&[1, 2], &[1, 2]]);
-        assert_eq!(said(&both), [None, unused(&["node1", "node2"]), used(&["node1", "node2"])]);
+        assert_eq!(said(&both), [None, used(&["node1", "node2"])]);
         let one = census(&[&[2, 1], &[1, 2]]);
-        assert_eq!(said(&one), [None, unused(&["node2"]), used(&["node2"])]);
+        assert_eq!(said(&one), [None, used(&["node2"])]);
         let all = census(&[&[2, 1], &[2, 1]]);
-        assert_eq!(said(&all), [None, None, None]);
+        assert_eq!(said(&all), [None, None]);
         assert_eq!((all.held(key(1)), all.used(key(1)), all.used(key(2))), (2, 0, 2));
         assert_eq!((all.keys(), all.primary()), (vec![key(2), key(1)], Some(key(2))));
     }
@@ -319,7 +315,7 @@ mod tests {
         let count = Count { nodes: 2, answered: 2, held: [(key(1), 2), (key(2), 2)].into() };
         let members = [member(1, Status::Alive, &[2, 1]), member(2, Status::Alive, &[])];
         let serf = Census::new(count.clone(), &ring(&[2, 1]), &members);
-        assert_eq!((serf.in_use(key(2)), serf.removable(key(1))), (Ok(()), Ok(())));
+        assert_eq!((serf.announced(key(2)), serf.removable(key(1))), (Ok(()), Ok(())));
         let bare = Census::new(count, &ring(&[2, 1]), &[]);
         assert_eq!(bare.removable(key(2)), Err(Obstacle::Used(names(&["this node"]))));
     }
@@ -336,16 +332,12 @@ mod tests {
         ];
         let census = Census::new(count.clone(), &ring(&[1]), &members);
         let away = [Obstacle::Failed(names(&["node3", "node4"])), Obstacle::Left(names(&["node5"]))];
-        assert_eq!((census.all_reachable(), census.away().collect::<Vec<_>>()), (Err(away[0].clone()), away.to_vec()));
-        // A change locks out a member that has left just like one that has failed.
+        assert_eq!(census.away().collect::<Vec<_>>(), away);
         let census = Census::new(count.clone(), &ring(&[1]), &[members[0].clone(), members[4].clone()]);
-        assert_eq!(census.all_reachable(), Err(away[1].clone()));
+        assert_eq!(census.away().collect::<Vec<_>>(), away[1..]);
         assert_eq!(census.installed(key(1)), Ok(()));
         let census = Census::new(Count { answered: 1, ..count }, &ring(&[1]), &members[..1]);
-        assert_eq!(
-            (census.all_reachable(), census.installed(key(1))),
-            (Err(Obstacle::Silent(1, 2)), Err(Obstacle::Silent(1, 2)))
-        );
+        assert_eq!(census.installed(key(1)), Err(Obstacle::Silent(1, 2)));
     }
 
     #[test]
@@ -381,7 +373,6 @@ mod tests {
             said(Obstacle::Unnamed(names(&["node3"]))),
             "node3 does not say that it is there (is its disk full, or node-agent not up?)"
         );
-        assert_eq!(said(Obstacle::Unused(names(&["node3"]))), "node3 uses another one (is node-agent up there?)");
         assert_eq!(said(Obstacle::Used(names(&["node1", "node2"]))), "node1, node2 use it");
     }
 }

@@ -261,6 +261,7 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
         until(&mut client, |all| all.len() == 3).await;
         let members = client.members().await.expect("members");
         let local = Local {
+            barred: Default::default(),
             record: record(&own, "one"),
             subnet: Subnet::DEFAULT,
             keyring: keyring.clone(),

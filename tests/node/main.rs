@@ -1,5 +1,6 @@
 //! Tests whole gossip nodes in a simulated network with a simulated clock.
 
+mod direct;
 mod lan;
 #[path = "../kit/seeded.rs"]
 mod seeded;

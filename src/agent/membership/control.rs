@@ -18,13 +18,18 @@ use tokio::time::{sleep, timeout};
 use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
 use crate::agent::files::{self, Place};
+use crate::agent::gossip::Own;
 use crate::agent::paths::Paths;
+use crate::agent::rpc::Client;
 use crate::cluster::membership::{Action, Command, Event, Reply};
+use crate::cluster::reconciler;
 
 /// Size limit of a command in bytes.
 const COMMAND_BYTES: u64 = 64 << 10;
 /// Timeout for either side. The agent may be waiting for its device for ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for the members of gossip. A gossip that hangs must not keep a node from being expelled.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a command to the running agent, and waits for the reply.
 pub fn ask(paths: &Paths, command: &Command) -> io::Result<Reply> {
@@ -38,7 +43,7 @@ pub fn ask(paths: &Paths, command: &Command) -> io::Result<Reply> {
 }
 
 /// Takes commands until the reconciler is gone.
-pub(super) async fn serve(paths: Paths, mailbox: Mailbox) {
+pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
     let path = paths.agent_socket();
     let listener = match bind(&path) {
         Ok(listener) => listener,
@@ -49,7 +54,7 @@ pub(super) async fn serve(paths: Paths, mailbox: Mailbox) {
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(tokio::spawn(timeout(TIMEOUT, answer(stream, mailbox.clone())))),
+                Ok((stream, _)) => drop(tokio::spawn(timeout(TIMEOUT, answer(stream, own.clone(), mailbox.clone())))),
                 Err(_) => sleep(RECONNECT_DELAY).await,
             },
             () = mailbox.closed() => return,
@@ -66,7 +71,7 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn answer(mut stream: UnixStream, mailbox: Mailbox) -> io::Result<()> {
+async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Result<()> {
     // The socket has the mode of the umask for a moment, so the user is checked, too.
     if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
         return Ok(());
@@ -74,6 +79,13 @@ async fn answer(mut stream: UnixStream, mailbox: Mailbox) -> io::Result<()> {
     let mut text = Vec::new();
     (&mut stream).take(COMMAND_BYTES).read_to_end(&mut text).await?;
     let command = serde_json::from_slice(&text)?;
+    if !matches!(command, Command::Progress | Command::Probe { .. }) {
+        // Gossip reports a new member up to a second late, and a barrier leaves out whom its author does not know.
+        let members = async { Client::connect(&own.rpc, &own.password).await?.members().await };
+        if let Ok(Ok(members)) = timeout(MEMBERS_TIMEOUT, members).await {
+            drop(mailbox.events.send(reconciler::Event::Members(members)).await);
+        }
+    }
     if let Some(Action::Reply(_, reply)) = mailbox.ask(|ticket| Event::Command(ticket, command)).await {
         stream.write_all(&serde_json::to_vec(&reply)?).await?;
     }

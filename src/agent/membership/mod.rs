@@ -97,7 +97,7 @@ impl Performer {
         let mailbox = Mailbox { events, last_ticket: Arc::default(), waiting: Arc::default() };
         tokio::spawn(direct::serve(own.clone(), mailbox.clone()));
         tokio::spawn(older::serve(paths.clone(), own.clone(), mailbox.clone()));
-        tokio::spawn(control::serve(paths.clone(), mailbox.clone()));
+        tokio::spawn(control::serve(paths.clone(), own.clone(), mailbox.clone()));
         Performer { paths: paths.clone(), own, mailbox, is_stored: paths.membership().exists() }
     }
 

@@ -56,7 +56,7 @@ impl Membership {
     /// [`Ledger::merge`](super::Ledger::merge).
     pub(super) fn merge(&mut self, statements: Vec<Statement>, anchors: Option<&BTreeSet<KeyId>>) -> Vec<Barrier> {
         let is_valid = |one: &Statement| self.ledger.entry(&one.body.digest()).is_some() || one.is_authentic();
-        if !statements.iter().all(is_valid) {
+        if !statements.iter().all(is_valid) || self.is_unrelated(&statements, anchors) {
             return Vec::new();
         }
         let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
@@ -68,6 +68,30 @@ impl Membership {
             }
         }
         merged.refused
+    }
+
+    /// Whether `statements` leave this node out by a barrier that knows none of its cluster. The author has then changed
+    /// its key while it was still alone. It goes its own way, and must not take the cluster from those who are in it.
+    fn is_unrelated(&self, statements: &[Statement], anchors: Option<&BTreeSet<KeyId>>) -> bool {
+        let is_known = |node: &NodeId| self.ledger.join_of(node).is_some();
+        let is_suspect = |one: &Statement| match &one.body {
+            Body::Barrier(barrier) => {
+                barrier.omits(self.own_id())
+                    && !barrier.knows.iter().any(|node| *node != barrier.author && is_known(node))
+            }
+            Body::Join(_) | Body::Key(_) => false,
+        };
+        if !self.is_member() || !statements.iter().any(is_suspect) {
+            return false;
+        }
+        // The early barriers of a cluster know none of its later members either, but those have joined after them.
+        let is_member_with = |statements: Vec<Statement>| {
+            let mut trial = self.ledger.clone();
+            trial.merge(statements, anchors, self.now.unix_ms);
+            trial.join_of(self.own_id()).is_some()
+        };
+        !is_member_with(statements.to_vec())
+            && is_member_with(statements.iter().filter(|one| !is_suspect(one)).cloned().collect())
     }
 
     /// Signs a voided expulsion again if this node had accepted it before its author was expelled.

@@ -1,1 +1,285 @@
-//! Tests the rules of the ledger.
+//! Tests of the ledger's rules, of the messages and of the stored format. `tests/together` runs whole machines.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use super::ledger::{Ledger, ROUTINE_BYTES};
+use super::message::{Message, Probe, REQUEST, RESPONSE};
+use super::statement::{Body, Bytes, Statement};
+use super::{Action, Command, Configured, Event, Membership, Now, Refused, Secret, Setup, Standing, Stored, TAG};
+use crate::cluster::member::tests::{identity, member, record};
+use crate::cluster::{Member, Status};
+use crate::mesh::Record;
+
+const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+
+fn key(byte: u8) -> Secret {
+    Secret::new(&[byte; 32]).unwrap()
+}
+
+/// The member `nodeN` of gossip, with a record that was made with `key`.
+fn shown(seed: u8, key: &Secret) -> Member {
+    let record = Record { keys: vec![key.fingerprint()], ..record(&identity(seed), &format!("node{seed}")) };
+    let mut tags = record.tags(&identity(seed), &key.keyring());
+    tags.insert(TAG.to_owned(), "1".to_owned());
+    Member { addr: [192, 0, 2, seed].into(), tags: tags.into(), ..member(&record, &identity(seed)) }
+}
+
+/// A machine whose actions are not performed, except that its writes succeed.
+struct Node(Membership);
+
+impl Node {
+    /// The node `seed` with the first key, which has seen the nodes `met` and has waited for their statements.
+    fn new(seed: u8, met: &[u8]) -> Node {
+        let (identity, name, stored) = (Arc::new(identity(seed)), format!("node{seed}"), Stored::new(key(7)));
+        let setup =
+            Setup { identity, name, port: 7946, stored, configured: Vec::new(), seed: Zeroizing::new([seed; 32]) };
+        let mut node = Node(Membership::new(START, setup));
+        node.meet(&[&[seed], met].concat(), &key(7));
+        node.at(10_000);
+        node
+    }
+
+    fn meet(&mut self, seeds: &[u8], key: &Secret) {
+        let members: Vec<Member> = seeds.iter().map(|seed| shown(*seed, key)).collect();
+        self.0.set_members(self.0.now, Some(&members));
+        self.drain();
+    }
+
+    /// Sets the clocks to this many milliseconds after the start.
+    fn at(&mut self, ms: u64) -> &mut Node {
+        self.0.now = Now { boot_ms: START.boot_ms + ms, unix_ms: START.unix_ms + ms };
+        self
+    }
+
+    fn drain(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
+        while let Some(action) = self.0.next(self.0.now) {
+            if matches!(action, Action::Store(_)) {
+                self.0.handle(self.0.now, Event::Stored(Ok(())));
+            }
+            actions.push(action);
+        }
+        actions
+    }
+
+    fn expel(&mut self, name: &str) -> Result<usize, Refused> {
+        self.0.obey(Command::Expel { node: name.to_owned() }).map(|recorded| recorded.expelled.len())
+    }
+
+    fn rotate(&mut self) {
+        self.0.obey(Command::Rotate { serf_agents: Vec::new() }).unwrap();
+    }
+
+    fn statements(&self) -> Vec<Statement> {
+        self.0.ledger.statements().map(|(_, one)| one.clone()).collect()
+    }
+
+    fn hear(&mut self, other: &Node) {
+        self.0.merge(other.statements(), None);
+    }
+
+    fn members(&self) -> Vec<&str> {
+        let names: BTreeSet<&str> = self.0.ledger.members().map(|join| join.name.as_str()).collect();
+        names.into_iter().collect()
+    }
+
+    /// The response of this node to a request by `from`.
+    fn response_to(&mut self, from: &Node) -> Message {
+        let request =
+            Message { nonce: Bytes([1; 32]), have: BTreeSet::new(), statements: from.statements(), report: None };
+        let sealed = request.seal(REQUEST, &from.0.identity, self.0.wireguard, &[2; 32]).unwrap();
+        Message::open(RESPONSE, &from.0.identity, &self.0.serve(&sealed).unwrap()).unwrap().1
+    }
+}
+
+fn four() -> [Node; 4] {
+    [1, 2, 3, 4]
+        .map(|seed| Node::new(seed, &[1, 2, 3, 4].into_iter().filter(|other| *other != seed).collect::<Vec<_>>()))
+}
+
+#[test]
+fn only_a_member_is_told_the_key() {
+    let [mut one, two, three, _] = four();
+    let fresh = Node::new(5, &[3]);
+    assert_eq!(one.expel("node3"), Ok(1));
+    let target = one.0.target_key().cloned();
+    assert!(target.is_some() && one.response_to(&two).report.unwrap().target == target);
+    for mut outsider in [three, fresh] {
+        let response = one.response_to(&outsider);
+        assert!(response.report.is_none() && response.have.is_empty());
+        assert!(!response.statements.iter().any(|one| matches!(one.body, Body::Key(_))));
+        outsider.0.merge(response.statements, None);
+        outsider.drain();
+        assert_ne!(outsider.0.status().standing, Standing::Member);
+    }
+    assert_eq!(one.members(), ["node1", "node2", "node4"]);
+}
+
+#[test]
+fn a_stranger_cannot_join_by_a_key_of_its_own() {
+    let mut one = Node::new(1, &[2]);
+    let mut stranger = Node::new(9, &[]);
+    stranger.0.saved_ring = vec![key(9)];
+    stranger.0.reset();
+    stranger.meet(&[9], &key(9));
+    stranger.rotate();
+    let response = one.response_to(&stranger);
+    assert!(response.report.is_none() && response.statements.is_empty());
+    assert_eq!((one.members(), one.0.ledger.entries().count()), (vec!["node1", "node2"], 2));
+}
+
+#[test]
+fn a_changed_statement_is_not_authentic() {
+    let [mut one, ..] = four();
+    one.expel("node3").unwrap();
+    for statement in one.statements() {
+        assert!(statement.is_authentic());
+        let mut changed = statement.clone();
+        match &mut changed.body {
+            Body::Join(join) => join.wireguard = identity(9).wireguard_key(),
+            Body::Barrier(barrier) => drop(barrier.knows.insert(identity(9).node_id().clone())),
+            Body::Key(new) => new.key = key(9).id().clone(),
+        }
+        assert!(!changed.is_authentic(), "{changed:?}");
+    }
+    // A holder of the key cannot put its own WireGuard key under a member's id.
+    let (member, own) = (shown(2, &key(7)), identity(9).wireguard_key());
+    let forged = Record { key: own, ..Record::signed("node2", &member.tags).unwrap() };
+    assert!(!Statement::join(&key(7), &forged, &member.tags).is_authentic());
+}
+
+#[test]
+fn concurrent_barriers_leave_no_key_to_use() {
+    let [mut one, mut two, ..] = four();
+    one.expel("node3").unwrap();
+    two.expel("node4").unwrap();
+    one.hear(&two);
+    assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
+    assert_eq!(one.0.status().exposed_to, ["node3", "node4"]);
+}
+
+#[test]
+fn an_expulsion_by_an_expelled_node_counts_only_if_a_witness_had_it_first() {
+    for (witnessed_ms, members) in [(30_000, vec!["node1", "node2", "node4"]), (15_000, vec!["node1", "node4"])] {
+        let [mut one, _, mut three, mut four] = four();
+        one.at(20_000).expel("node3").unwrap();
+        three.at(witnessed_ms).expel("node2").unwrap();
+        four.at(witnessed_ms).hear(&three);
+        one.at(40_000).hear(&four);
+        assert_eq!(one.members(), ["node1", "node2", "node4"]);
+        four.at(40_000).hear(&one);
+        one.hear(&four);
+        assert_eq!((one.members(), four.members()), (members.clone(), members));
+    }
+}
+
+#[test]
+fn a_circle_of_expulsions_ends_the_same_in_every_order() {
+    let [mut one, mut two, mut three, _] = four();
+    one.at(20_000).expel("node2").unwrap();
+    two.at(21_000).expel("node3").unwrap();
+    three.at(22_000).expel("node1").unwrap();
+    let parts = [one.statements(), two.statements(), three.statements()];
+    let outcomes = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]].map(|order| {
+        let mut ledger = Ledger::default();
+        // Nodes offer their statements again and again.
+        for index in order.repeat(3) {
+            ledger.merge(parts[index].clone(), None, 0);
+        }
+        ledger.expelled().iter().map(|one| one.name.clone()).collect::<Vec<_>>()
+    });
+    assert!(outcomes.iter().all(|names| names == &["node2"]), "{outcomes:?}");
+}
+
+#[test]
+fn a_node_that_rotates_before_it_has_met_its_cluster_takes_no_one_along() {
+    let mut new = Node::new(5, &[]);
+    new.rotate();
+    let mut one = Node::new(1, &[2, 5]);
+    one.hear(&new);
+    assert_eq!((one.members(), one.0.status().standing), (vec!["node1", "node2", "node5"], Standing::Member));
+}
+
+#[test]
+fn a_name_stands_for_every_identity_that_had_it_last() {
+    let mut one = Node::new(1, &[2]);
+    let named = |seed: u8, name: &str, generation: u64| {
+        let record = Record { generation, ..record(&identity(seed), name) };
+        Member { tags: record.tags(&identity(seed), &key(7).keyring()).into(), ..member(&record, &identity(seed)) }
+    };
+    let mut show = |others: Vec<Member>| {
+        one.0.set_members(one.0.now, Some(&[vec![shown(1, &key(7))], others].concat()));
+        one.drain();
+    };
+    show(vec![named(3, "box", 10), named(4, "old", 10)]);
+    show(vec![named(5, "box", 11), named(4, "new", 11), named(6, "twin", 10), named(6, "copy", 11)]);
+    assert_eq!(one.expel("node1"), Err(Refused::Own));
+    assert_eq!(one.expel("absent"), Err(Refused::Unknown));
+    assert_eq!(one.expel("old"), Err(Refused::Renamed("new".to_owned())));
+    assert_eq!(one.expel("twin"), Err(Refused::Copy("copy".to_owned(), identity(6).node_id().clone())));
+    assert_eq!(one.expel(identity(6).node_id().as_str()), Ok(1));
+    assert_eq!(one.expel("box"), Ok(2));
+    let count = one.0.ledger.entries().count();
+    assert_eq!((one.expel("box"), one.0.ledger.entries().count()), (Ok(2), count));
+    assert_eq!(one.members(), ["new", "node1", "node2"]);
+}
+
+#[test]
+fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
+    let mut one = Node::new(1, &[2, 3]);
+    let older = Member { status: Status::Failed, ..member(&record(&identity(2), "node2"), &identity(2)) };
+    one.0.set_members(one.0.now, Some(&[shown(1, &key(7)), older]));
+    let refused = one.0.obey(Command::Rotate { serf_agents: Vec::new() });
+    assert_eq!((refused, one.expel("node3")), (Err(Refused::OlderAway(vec!["node2".to_owned()])), Ok(1)));
+}
+
+#[test]
+fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
+    let mut one = Node::new(1, &[2]);
+    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(ROUTINE_BYTES)] };
+    one.0.obey(rotation.clone()).unwrap();
+    assert_eq!((one.0.obey(rotation), one.0.status().full), (Err(Refused::Full), true));
+    assert_eq!(one.expel("node2"), Ok(1));
+}
+
+#[test]
+fn a_message_is_for_one_node_and_one_purpose() {
+    let (from, to) = (identity(1), identity(2));
+    let message = Message { nonce: Bytes([1; 32]), have: BTreeSet::new(), statements: Vec::new(), report: None };
+    let mut sealed = message.seal(REQUEST, &from, to.wireguard_key(), &[2; 32]).unwrap();
+    assert!(Message::open(REQUEST, &to, &sealed).is_some() && Message::open(REQUEST, &identity(3), &sealed).is_none());
+    sealed[0] = RESPONSE;
+    assert!(Message::open(RESPONSE, &to, &sealed).is_none());
+
+    let probe = Probe { key: key(7).id().clone(), nonce: [3; 32] };
+    assert!(Probe::decode(&probe.encode(), [key(8).id()]).is_none());
+    let answer = Probe::decode(&probe.encode(), [key(8).id(), key(7).id()]).unwrap().answer(to.wireguard_key());
+    assert_eq!(probe.answerer(&answer), Some(to.wireguard_key()));
+    assert_eq!(Probe { nonce: [4; 32], ..probe }.answerer(&answer), None);
+}
+
+#[test]
+fn the_stored_format_stays_readable() {
+    let [mut one, ..] = four();
+    one.expel("node3").unwrap();
+    let stored =
+        one.drain().into_iter().find_map(|action| if let Action::Store(stored) = action { Some(stored) } else { None });
+    let text = stored.unwrap().text();
+    crate::golden::assert_golden("membership.json", &text);
+    let read = Stored::parse(text.as_bytes()).unwrap();
+    assert!(
+        read.ledger().counted() == one.0.ledger.counted()
+            && read.statements.iter().all(|one| one.statement.is_authentic())
+    );
+    let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err();
+    assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
+
+    // The key 7 is the cluster's first one.
+    let (alone, other) = (Stored::new(key(8)), key(9));
+    assert_eq!((read.judge(&key(7), None), read.judge(&other, None)), (Configured::Older, Configured::New));
+    assert_eq!(alone.judge(&key(7), Some(&read)), Configured::Back);
+    assert_eq!(read.judge(&key(8), Some(&alone)), Configured::Older);
+}

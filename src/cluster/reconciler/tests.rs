@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
 use crate::cluster::member::tests::{identity, keyring, member, record};
+use crate::cluster::membership::{Secret, Setup, Stored};
 use crate::cluster::roster::PEACE;
 use crate::cluster::{Member, Status, k3s};
 use crate::mesh::known::perform;
@@ -58,8 +59,17 @@ impl Shell {
             expelled: Expelled::default(),
         };
         let join = join.iter().map(ToString::to_string).collect();
+        let (stored, seed) = (Stored::new(Secret::new(&[7; 32]).unwrap()), [1; 32].into());
+        let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
+        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), seed };
         let mut shell = Shell {
-            reconciler: Reconciler::new(START, own, None, Discovery { join, port: 7946, ..Discovery::default() }),
+            reconciler: Reconciler::new(
+                START,
+                own,
+                None,
+                Discovery { join, port: 7946, ..Discovery::default() },
+                setup,
+            ),
             now: START,
             host: Host { addresses: vec![ip(1)], routed: Some(ip(1)), has_etcd: false },
             seeds: Vec::new(),
