@@ -461,7 +461,12 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     let done = AtomicBool::new(false);
     let mut links = Vec::new();
     thread::scope(|scope| {
-        scope.spawn(|| within(4 * LONG, || (0..20).map(|_| send()).count() > 0 && done.load(Ordering::Relaxed)));
+        scope.spawn(|| {
+            within(4 * LONG, || {
+                send();
+                done.load(Ordering::Relaxed)
+            })
+        });
         for _ in 0..2 {
             life.restart_agent();
             wait_until("a report", LONG, || life.node.root.join("run/cluster-os/peers.json").exists());

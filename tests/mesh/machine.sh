@@ -46,10 +46,12 @@ ln -s /proc/self/fd /dev/fd && ln -s fd/0 /dev/stdin
 for module in $(sed 's/#.*//' /etc/cluster-os/modules); do modprobe "$module"; done
 for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
 # These tests run on the host: those that need a kernel without WireGuard or a tool that is missing here, and those with
-# too many gossip processes for an emulated processor.
+# too many processes for an emulated processor.
 AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh $(cat /mesh/only) --test-threads=1 --nocapture --skip without_the_capability --skip without_a_tun_device \
     --skip the_process_in_user_space --skip beside_serf --skip would_lock_a_node_out --skip insider:: --skip collision:: --skip in_user_space_too \
-    --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite::
+    --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite:: \
+    --skip does_not_lock_the_owner_out --skip a_long_list_is_loaded --skip a_mistake_is_shown --skip configured_ranges \
+    --skip a_router_without_k3s --skip containers_and_trusted --skip false_removes --skip if_the_kernel_refuses --skip slip_through
 echo "ended: $?"
 poweroff -f
 SH

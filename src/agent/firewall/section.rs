@@ -78,7 +78,8 @@ impl Parser<'_> {
         };
         for (key, value) in keys {
             match key.as_str() {
-                "allow" | "trust" if value.is_null() => {}
+                // An empty text is what an unset variable leaves in a template. It must not close SSH.
+                "allow" | "trust" if value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty()) => {}
                 "allow" => policy.allow = Some(self.list(key, value, |entry| entry.parse::<Ports>())),
                 "trust" => policy.trust = self.list(key, value, interface),
                 _ => self.report(&[key], &format!("unknown key, expected allow or trust; {EXAMPLE}")),
@@ -98,7 +99,13 @@ impl Parser<'_> {
             let entries = match value {
                 Value::Null => Vec::new(),
                 Value::String(text) => entries(text),
-                Value::Number(_) | Value::Bool(_) | Value::Array(_) | Value::Object(_) => vec![value.to_string()],
+                // The parser of YAML takes a number with a leading zero for a float, which prints without a fraction.
+                Value::Number(number) => number.as_f64().iter().map(f64::to_string).collect(),
+                Value::Bool(_) => vec![value.to_string()],
+                Value::Array(_) | Value::Object(_) => {
+                    self.report(&[key], "not a plain list; write 'allow: [22, 53/udp]' or 'trust: [virbr0]'");
+                    continue;
+                }
             };
             for entry in entries {
                 match parse(&entry) {
@@ -200,6 +207,7 @@ mod tests {
         for (list, ports) in [
             ("[22, 80, 443, 30000-32767]", "22 80 443 30000-32767"),
             ("443", "443"),
+            ("[022, 0080]", "22 80"),
             ("[]", ""),
             ("['22', \"53/udp\", ssh]", "22 53/udp 22/tcp"),
             ("22, 80 443", "22 80 443"),
@@ -222,6 +230,13 @@ mod tests {
             "line 8: firewall.trust: * is not an interface; write a name such as virbr0, or virbr*",
         ];
         assert_eq!(read(text), (Some("80 22/tcp".to_owned()), mistakes.map(str::to_owned).into()));
+    }
+
+    #[test]
+    fn neither_an_empty_text_nor_a_map_closes_ssh() {
+        assert_eq!(read("firewall: {allow: ''}"), (None, Vec::new()));
+        let mistake = "line 2: firewall.allow: not a plain list; write 'allow: [22, 53/udp]' or 'trust: [virbr0]'";
+        assert_eq!(read("firewall:\n  allow: {tcp: [22]}\n"), (Some("22/tcp".to_owned()), vec![mistake.to_owned()]));
     }
 
     #[test]
