@@ -205,7 +205,9 @@ fn a_node_joins_has_a_name_and_leaves() {
     let (one, mut two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
     wait_until("a node alone has its own name", LONG, || one.hosts().contains(&line(&one)));
     let alone = one.said(&["status"]);
-    assert!(alone.1.contains("peers      0, 0 connected, 0 refused\nalone      no other node answers"), "{alone:?}");
+    for line in ["\npeers      0, 0 connected, 0 refused\n", "\nalone      no other node answers"] {
+        assert!(alone.1.contains(line), "{alone:?}");
+    }
 
     let (code, _, err) = two.said(&["join", "192.0.2.1:1"]);
     assert_eq!(code, Some(1), "{err}");

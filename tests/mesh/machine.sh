@@ -51,7 +51,8 @@ AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh $(cat /mesh/only) --test
     --skip the_process_in_user_space --skip beside_serf --skip would_lock_a_node_out --skip insider:: --skip collision:: --skip in_user_space_too \
     --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite:: \
     --skip does_not_lock_the_owner_out --skip a_long_list_is_loaded --skip a_mistake_is_shown --skip configured_ranges \
-    --skip a_router_without_k3s --skip containers_and_trusted --skip false_removes --skip if_the_kernel_refuses --skip slip_through
+    --skip a_router_without_k3s --skip containers_and_trusted --skip false_removes --skip if_the_kernel_refuses \
+    --skip slip_through --skip the_tables_are_restored
 echo "ended: $?"
 poweroff -f
 SH

@@ -32,12 +32,13 @@ use nftables::Nftables;
 pub fn load(paths: &Paths, node: &Node) {
     let host = Host { holdings: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
     let plan = Plan::new(&configured(paths).unwrap_or_else(|| Section::read("")), &host);
-    match Nftables::open() {
+    let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
         Ok(nftables) => plan.apply(&nftables),
+        // Without CAP_NET_ADMIN the interface cannot be created either, and that error names the remedy.
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => return,
         Err(error) => plan.refused(&error),
-    }
-    .status
-    .record(paths);
+    };
+    outcome.status.record(paths);
 }
 
 /// Deletes the tables and the status.
