@@ -1,4 +1,4 @@
-//! Checks that every test named in `tests/CHECKLIST.md` exists.
+//! Checks that every test named in `tests/CHECKLIST.md` or in the threat model exists.
 
 use super::source::{Finding, files, scripts};
 
@@ -15,31 +15,33 @@ fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
 }
 
 /// The named tests that do not exist, and the rows that name neither a test nor a reason.
-fn missing(list: &str, texts: &[(String, String)]) -> Vec<Finding> {
+fn missing(path: &str, list: &str, texts: &[(String, String)]) -> Vec<Finding> {
     let lines = list.lines().zip(1..);
     let of = |(line, number): (&str, usize)| {
         let absent = named(line).filter(|(file, test)| !has(texts, file, test));
-        let told = absent.map(|(file, test)| format!("tests/CHECKLIST.md:{number}: there is no {file}::{test}"));
+        let told = absent.map(|(file, test)| format!("{path}:{number}: there is no {file}::{test}"));
         let row = line.strip_prefix("| ").is_some_and(|row| row.ends_with("|  |"));
-        told.chain(row.then(|| format!("tests/CHECKLIST.md:{number}: neither a test nor a reason"))).collect::<Vec<_>>()
+        told.chain(row.then(|| format!("{path}:{number}: neither a test nor a reason"))).collect::<Vec<_>>()
     };
     lines.flat_map(of).map(Finding).collect()
 }
 
 #[test]
 fn every_test_that_is_named_is_there() {
-    let list = files("tests/CHECKLIST.md").remove(0).text;
     let sources = ["src", "tests"].into_iter().flat_map(super::source::rust);
     let mut texts: Vec<_> = sources.map(|source| (source.path, source.text)).collect();
     texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
-    assert!(named(&list).count() > 80);
-    super::none(&missing(&list, &texts));
+    for (path, least) in [("tests/CHECKLIST.md", 80), ("src/docs/security.md", 20)] {
+        let list = files(path).remove(0).text;
+        assert!(named(&list).count() >= least);
+        super::none(&missing(path, &list, &texts));
+    }
 }
 
 #[test]
 fn planted_breaches_are_found() {
     let texts = [("tests/ns/a.rs".to_owned(), "#[test]\nfn one() {}\n".to_owned())];
-    assert_eq!(missing("| x | `ns/a::one` |\n", &texts), []);
-    assert_eq!(missing("| x | `ns/a::on`, `ns/b::one` |\n", &texts).len(), 2);
-    assert_eq!(missing("| x |  |\n", &texts).len(), 1);
+    assert_eq!(missing("list", "| x | `ns/a::one` |\n", &texts), []);
+    assert_eq!(missing("list", "| x | `ns/a::on`, `ns/b::one` |\n", &texts).len(), 2);
+    assert_eq!(missing("list", "| x |  |\n", &texts).len(), 1);
 }
