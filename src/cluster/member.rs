@@ -571,7 +571,7 @@ pub(crate) mod tests {
             verify(&replayed, &local()).unwrap_err().to_string(),
             format!(
                 "its record was not made with this cluster's key (it names {}; 'node-agent info' shows this node's): it is of \
-                 another cluster, or a change of the key did not reach both; give both nodes the same key",
+                 another cluster, or one of the two has missed a change of the key, and a member then fetches it by itself",
                 theirs.fingerprints()[0]
             )
         );

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusteros_init::gossip::node::{Event, Link};
+use clusteros_init::gossip::node::{Event, Link, Setup};
 use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::wire::pack::{Flavour, Pack, Writer};
 use clusteros_init::gossip::wire::stream::{DIRECT_BYTES, direct};
@@ -68,12 +68,16 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
 fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
     for (step, is_sent_on) in [("alone", true), ("switch", false)] {
         let mut world = World::new(1);
-        world.start(|setup| setup.keyring = Some(keyring(7)));
-        world.start(|setup| (setup.keyring, setup.seeds) = (Some(keyring(7)), vec!["10.0.0.0".to_owned()]));
+        let encrypt = |setup: &mut Setup, byte| {
+            (setup.keyring, setup.serf.encrypted, setup.seeds) = (Some(keyring(byte)), true, vec!["10.0.0.0".to_owned()]);
+        };
+        for _ in 0..2 {
+            world.start(|setup| encrypt(setup, 7));
+        }
         world.until("they meet", Duration::from_secs(10), |world| world.all_see(0..2, Status::Alive));
         // The other node is ahead with its switch, and the query waits in the queue of the first one.
         world.kill(1);
-        world.restart(1, |setup| setup.keyring = Some(keyring(8)));
+        world.restart(1, |setup| encrypt(setup, 8));
         let (thief, agent) = (world.client(0), world.client(0));
         request(&mut world, thief, "install-key", &mut [("Key", &key(9))]);
         request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &step)]);
