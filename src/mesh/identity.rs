@@ -6,6 +6,7 @@
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -91,6 +92,8 @@ impl std::error::Error for NotANodeId {}
 pub struct Identity {
     signing: SigningKey,
     node_id: NodeId,
+    /// It is cached, because deriving it takes as long as a key exchange, and every sealed message needs it.
+    wireguard_key: OnceLock<WgKey>,
 }
 
 impl Debug for Identity {
@@ -104,7 +107,7 @@ impl Identity {
     pub fn from_seed(seed: &[u8; 32]) -> Identity {
         let signing = SigningKey::from_bytes(seed);
         let node_id = NodeId::of(signing.verifying_key().as_bytes());
-        Identity { signing, node_id }
+        Identity { signing, node_id, wireguard_key: OnceLock::new() }
     }
 
     /// Parses the text of an identity.json. The error names the wrong field and the reason.
@@ -172,7 +175,9 @@ impl Identity {
 
     /// The WireGuard public key.
     pub fn wireguard_key(&self) -> WgKey {
-        WgKey(PublicKey::from(&StaticSecret::from(*self.wireguard_secret())).to_bytes())
+        *self
+            .wireguard_key
+            .get_or_init(|| WgKey(PublicKey::from(&StaticSecret::from(*self.wireguard_secret())).to_bytes()))
     }
 }
 
