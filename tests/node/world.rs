@@ -44,6 +44,12 @@ pub struct Host {
     pub news: bool,
     /// The keyring file, once the node has written it.
     pub keyring: Option<Keyring>,
+    /// Whether every write to its disk fails.
+    pub disk_full: bool,
+    /// The number of crash points that the host passes before it crashes. Each write has one before and one after it.
+    pub crash_in: Option<usize>,
+    /// Whether it has crashed at such a point.
+    pub has_crashed: bool,
     /// Hosts with different values cannot reach each other.
     pub side: usize,
     /// The time of its entry in `ticks`.
@@ -52,12 +58,24 @@ pub struct Host {
     connections: BTreeMap<Link, End>,
 }
 
+impl Host {
+    /// Passes the crash points around a write. Returns whether the file is replaced.
+    pub fn writes(&mut self) -> bool {
+        let is_written = !self.disk_full && self.crash_in != Some(0);
+        self.has_crashed |= self.crash_in.is_some_and(|points| points < 2);
+        self.crash_in = self.crash_in.and_then(|points| points.checked_sub(2));
+        is_written
+    }
+}
+
 pub struct World {
     pub now: Time,
     pub hosts: Vec<Host>,
     dice: Seeded,
     /// Percentage of datagrams that are lost.
     pub loss: usize,
+    /// The datagrams that were sent, each with its sender; `None` unless a test reads them.
+    pub tap: Option<Vec<(usize, Vec<u8>)>>,
     parcels: BTreeMap<(Time, u64), Parcel>,
     count: u64,
     ticks: BTreeSet<(Time, usize)>,
@@ -121,6 +139,7 @@ impl World {
             hosts: Vec::new(),
             dice: Seeded(seed),
             loss: 0,
+            tap: None,
             parcels: BTreeMap::new(),
             count: 0,
             ticks: BTreeSet::new(),
@@ -141,6 +160,9 @@ impl World {
             exit: None,
             news: false,
             keyring: None,
+            disk_full: false,
+            crash_in: None,
+            has_crashed: false,
             side: 0,
             due: None,
             connections: BTreeMap::new(),
@@ -218,6 +240,9 @@ impl World {
                 Some(Action::Send { to, bytes }) => {
                     host.sent += 1;
                     host.said += bytes.len() as u64;
+                    if let Some(tap) = &mut self.tap {
+                        tap.push((at, bytes.clone()));
+                    }
                     if self.dice.below(100) >= self.loss {
                         self.send(Parcel::Datagram { from: address(at), to, bytes });
                     }
@@ -243,8 +268,13 @@ impl World {
                     let mut keys = keys.iter().map(|key| Key::from_base64(key).expect("a key"));
                     let mut ring = Keyring::new(keys.next().expect("a primary key")).expect("a ring");
                     keys.for_each(|key| assert_eq!(ring.install(key), Ok(true)));
-                    (host.keyring, host.news) = (Some(ring), true);
-                    node.handle(self.now, Event::Kept { key, why: None }, &mut host.dice);
+                    let is_written = host.writes();
+                    if is_written {
+                        (host.keyring, host.news) = (Some(ring), true);
+                    }
+                    let Some(node) = host.node.as_mut().filter(|_| !host.has_crashed) else { return self.kill(at) };
+                    let why = (!is_written).then(|| "no space left on device".to_owned());
+                    node.handle(self.now, Event::Kept { key, why }, &mut host.dice);
                 }
                 Some(Action::Happened(event)) => host.news |= matches!(event, serf::Event::Members { .. }),
                 Some(Action::Tags(_)) => {

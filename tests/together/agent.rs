@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusteros_init::cluster::Reconciler;
-use clusteros_init::cluster::membership::{Reply, Secret, Setup, Stored};
+use clusteros_init::cluster::membership::{self, Configured, Reply, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
 use clusteros_init::gossip::wire::crypt::{self, Key};
 use clusteros_init::gossip::wire::tags;
@@ -55,6 +55,14 @@ pub struct Agent {
     /// Its response to the last direct request, and its reply to the last command.
     pub response: Option<Vec<u8>>,
     pub reply: Option<Reply>,
+    /// The run that has taken the last command.
+    pub commanded_run: Option<u64>,
+    /// The number of its statements in the last note of the journal.
+    pub noted: Option<usize>,
+    /// A thief's agent ignores every statement about the expulsion of this node id.
+    pub ignores: Option<String>,
+    /// A thief's agent reports that it keeps the old key for older nodes, so that the others wait for it.
+    pub stalls: bool,
 }
 
 /// The files of a node, which outlive its agent.
@@ -69,8 +77,11 @@ pub struct Disk {
     /// The files `membership.json` and `expelled`.
     pub stored: Option<Stored>,
     pub expelled: Expelled,
-    /// The key in the configuration.
+    /// The key and the join targets in the configuration.
     pub configured: Secret,
+    pub join: Vec<String>,
+    /// Whether the node is of version 4729dd7: its record follows gossip's keyring, and it knows no statements.
+    pub is_older: bool,
 }
 
 impl Disk {
@@ -92,7 +103,8 @@ impl Disk {
             expelled: Expelled::default(),
         };
         let (configured, expelled) = (primary(&ring), Expelled::default());
-        Disk { keyring: own.keyring.clone(), own, ring, seeds: Vec::new(), stored: None, expelled, configured }
+        let (keyring, seeds, join) = (own.keyring.clone(), Vec::new(), Vec::new());
+        Disk { keyring, own, ring, seeds, stored: None, expelled, configured, join, is_older: false }
     }
 
     /// A copy of this disk in a machine called `name`. Under another name the node is neither settled nor has a first
@@ -110,8 +122,7 @@ impl Disk {
         (self.ring, self.keyring) = (ring.clone(), keyring(ring));
     }
 
-    /// Starts a reconciler with these files, without configured join targets. As in the program, the record gets a new
-    /// generation first.
+    /// Starts a reconciler with these files. As in the program, the record gets a new generation first.
     fn load(&mut self, now: Now, dice: &mut dyn Dice) -> Reconciler {
         (self.own.keyring, self.own.expelled) = (self.keyring.clone(), self.expelled.clone());
         self.own.renew(now.unix_secs());
@@ -126,7 +137,10 @@ impl Disk {
             configured: vec![self.configured.fingerprint()],
             seed: seed.into(),
         };
-        Reconciler::new(now, self.own.clone(), None, Discovery { port: GOSSIP_PORT, ..Discovery::default() }, setup)
+        let discovery = Discovery { join: self.join.clone(), port: GOSSIP_PORT, ..Discovery::default() };
+        let mut reconciler = Reconciler::new(now, self.own.clone(), None, discovery, setup);
+        reconciler.handle(now, Event::Membership(membership::Event::Direct(!self.is_older)));
+        reconciler
     }
 }
 
@@ -152,6 +166,10 @@ impl Agent {
             calls: Vec::new(),
             response: None,
             reply: None,
+            commanded_run: None,
+            noted: None,
+            ignores: None,
+            stalls: false,
         }
     }
 
@@ -195,7 +213,7 @@ impl Village {
     pub(super) fn handle(&mut self, at: usize, event: Event) {
         // A new reconciler has its first turn before its first event.
         self.drain(at);
-        if self.agents[at].is_running {
+        if self.runs(at) {
             self.agents[at].reconciler.handle(clocks(self.world.now), event);
             self.drain(at);
         }
@@ -209,11 +227,40 @@ impl Village {
     }
 
     fn drain(&mut self, at: usize) {
-        while self.agents[at].is_running
-            && let Some(action) = self.agents[at].reconciler.next()
-        {
+        while self.runs(at) {
+            let action = self.agents[at].reconciler.next();
+            self.note_statements(at);
+            let Some(action) = action else { return };
             self.perform(at, action);
         }
+    }
+
+    /// Whether the agent `at` runs. A crash at a write ends both the agent and gossip.
+    pub(super) fn runs(&mut self, at: usize) -> bool {
+        if std::mem::take(&mut self.world.hosts[at].has_crashed) {
+            self.kill(at);
+        }
+        self.agents[at].is_running
+    }
+
+    /// Gives a machine that is off another configured key, and does what `node-agent init` does about it.
+    pub(super) fn configure(&mut self, at: usize, key: &Secret) -> Configured {
+        self.hold(at);
+        let disk = &mut self.agents[at].disk;
+        disk.configured = key.clone();
+        let verdict = match &disk.stored {
+            _ if disk.ring.keys().any(|held| held.bytes() == key.bytes()) => Configured::Older,
+            Some(stored) => stored.judge(key, None),
+            None => Configured::New,
+        };
+        if verdict == Configured::New {
+            if disk.stored.take().is_some_and(|stored| stored.contested) {
+                disk.expelled = Expelled::default();
+            }
+            disk.store_ring(&ring_of(key));
+            self.world.hosts[at].keyring = None;
+        }
+        verdict
     }
 
     /// Reads the keyring and the expelled identities from the disk.
@@ -246,6 +293,8 @@ impl Village {
         self.hold(at);
         let agent = &mut self.agents[at];
         (agent.reconciler, agent.is_running) = (agent.disk.load(clocks(self.world.now), &mut self.dice), true);
+        agent.noted = None;
+        self.note_statements(at);
     }
 
     /// Connects the agent `at` to its gossip, which then shows the agent's record and sends it the membership.
@@ -296,7 +345,9 @@ impl Village {
                 agent.reconciler.handle(now, Event::DeviceChecked { observed, userspace: true });
             }
             Action::ReadDevice => agent.reconciler.handle(now, Event::DeviceRead(agent.device.seen.clone())),
-            Action::WriteDevice(operations) => {
+            Action::WriteDevice(mut operations) => {
+                self.regress_operations(&mut operations);
+                let agent = &mut self.agents[at];
                 agent.device.apply(&operations);
                 agent.reconciler.handle(now, Event::DeviceWritten);
                 agent.assert_complete(&operations, now);
@@ -322,6 +373,11 @@ pub fn clocks(now: Time) -> Now {
 /// The key that a gossip with this keyring uses.
 pub fn primary(ring: &crypt::Keyring) -> Secret {
     ring.keys().find_map(|key| Secret::new(key.bytes())).expect("a keyring has a key")
+}
+
+/// Gossip's keyring with this key alone.
+pub fn ring_of(key: &Secret) -> crypt::Keyring {
+    crypt::Keyring::new(Key::new(key.bytes()).expect("a key")).expect("a ring")
 }
 
 /// Converts the agent's tags to those of gossip.

@@ -6,8 +6,10 @@ use std::time::Duration;
 use clusteros_init::cluster::membership::{Event, Silence, Ticket};
 use clusteros_init::cluster::reconciler;
 use clusteros_init::gossip::Dice;
+use clusteros_init::mesh::sealed;
 use clusteros_init::unit::Time;
 
+use super::journal::{Note, expelled_by, open};
 use super::village::Village;
 use super::world::address;
 
@@ -38,6 +40,7 @@ impl Village {
     /// Sends a direct request of the agent `from`.
     pub(super) fn send(&mut self, from: usize, ticket: Ticket, to: SocketAddr, bytes: Vec<u8>) {
         let (due, run) = (self.world.now + MAX_DELAY.mul_f64(self.dice.fraction()), self.agents[from].run);
+        self.note(|| Note::Direct(bytes.clone()));
         self.flights.push(Flight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
     }
 
@@ -51,7 +54,8 @@ impl Village {
             let (delay, leg) = match leg {
                 Leg::Request(to, bytes) => self.serve(from, to, bytes),
                 Leg::Response(to, _) if !self.passes(from, to) => (RESPONSE_TIMEOUT, Leg::Timeout(Silence::NoAgent)),
-                Leg::Response(_, bytes) => {
+                Leg::Response(to, bytes) => {
+                    let bytes = self.receive(to, from, bytes);
                     self.answer(from, run, response(Ok(bytes)));
                     continue;
                 }
@@ -70,10 +74,33 @@ impl Village {
         let Some(at) = (0..self.agents.len()).find(listens).filter(|at| self.passes(from, *at)) else {
             return (CONNECT_TIMEOUT, Leg::Timeout(Silence::Unreachable));
         };
+        let bytes = self.receive(from, at, bytes);
         self.handle(at, reconciler::Event::Membership(Event::Request(0, bytes)));
         let response = self.agents[at].response.take();
+        response.iter().for_each(|bytes| self.note(|| Note::Direct(bytes.clone())));
         let leg = response.map_or(Leg::Timeout(Silence::NoAgent), |bytes| Leg::Response(at, bytes));
         (MAX_DELAY.mul_f64(self.dice.fraction()), leg)
+    }
+
+    /// What the agent `at` gets of a message: a thief may have edited it, as the sender or as the receiver.
+    fn receive(&mut self, from: usize, at: usize, message: Vec<u8>) -> Vec<u8> {
+        self.regress_message(at, &message);
+        let agent = &self.agents[at];
+        let (ignored, stalls) = (agent.ignores.as_deref(), self.agents[from].stalls);
+        if ignored.is_none() && !stalls {
+            return message;
+        }
+        let Some(mut content) = open(&agent.disk.own.identity, &message) else { return message };
+        let statements = content["statements"].as_array_mut().expect("a list");
+        statements.retain(|statement| expelled_by(statement).all(|node| Some(node) != ignored));
+        if stalls && content["report"].is_object() {
+            content["report"]["holding"] = true.into();
+        }
+        let (kind, mut salt) = (&message[..1], [0; 32]);
+        self.dice.fill(&mut salt);
+        let text = [kind, content.to_string().as_bytes()].concat();
+        [kind, &sealed::seal(&self.agents[from].disk.own.identity, agent.key, &salt, &text).expect("a good key")]
+            .concat()
     }
 
     /// Whether a message between the two machines arrives.

@@ -2,6 +2,7 @@
 //!
 //! `SWIM_SEED` replays a run. `MESH_NODES=1000` simulates a cluster of that size instead of a small one.
 //! `MESH_PREFIX=24` takes the addresses from a network of that size: of 100 nodes in 254 addresses a third must move.
+//! `RULES_RUNS=2000` tells that many random stories about expulsions and key changes instead of a sample.
 //! `MESH_FIGURES=tests/together` writes the results to `FIGURES.md` there.
 
 mod agent;
@@ -9,7 +10,10 @@ mod client;
 mod device;
 mod direct;
 mod figures;
+mod journal;
 mod membership;
+mod regression;
+mod rules;
 #[path = "../kit/seeded.rs"]
 mod seeded;
 mod told;

@@ -5,19 +5,33 @@ use clusteros_init::cluster::reconciler::{self, socket};
 
 use super::agent::GOSSIP_PORT;
 use super::client::Purpose;
+use super::journal::Note;
 use super::village::Village;
 
 impl Village {
     /// Performs an action of the agent `at`. Returns its answer if that is due at once.
     pub(super) fn perform_membership(&mut self, at: usize, action: Action) -> Option<Event> {
-        let agent = &mut self.agents[at];
+        if let Some(answer) = self.regress_action(at, &action) {
+            return Some(answer);
+        }
+        let (agent, host) = (&mut self.agents[at], &mut self.world.hosts[at]);
         match action {
-            Action::Log(..) => {}
+            Action::Store(_) if agent.disk.is_older => return Some(Event::Stored(Ok(()))),
+            _ if agent.disk.is_older => {}
+            Action::Log(_, text) => self.note(|| Note::Log(at, text)),
             Action::Store(stored) => {
-                agent.disk.stored = Some(*stored);
+                if !host.writes() {
+                    return Some(Event::Stored(Err("no space left on device".to_owned())));
+                }
+                agent.disk.stored = Some((*stored).clone());
+                self.note(|| Note::Wrote(at, stored));
                 return Some(Event::Stored(Ok(())));
             }
-            Action::StoreExpelled(all) => (agent.disk.expelled, agent.files_changed) = (all, true),
+            Action::StoreExpelled(all) => {
+                if host.writes() {
+                    (agent.disk.expelled, agent.files_changed) = (all, true);
+                }
+            }
             Action::Send(ticket, to, bytes) => self.send(at, ticket, to, bytes),
             Action::Respond(_, bytes) => agent.response = Some(bytes),
             Action::Resolve(target) => {
@@ -41,6 +55,7 @@ impl Village {
 
     /// Gives a command to the agent `at`. `None` if it does not run, or ends before its reply.
     pub fn command(&mut self, at: usize, command: Command) -> Option<Reply> {
+        self.agents[at].commanded_run = Some(self.agents[at].run);
         let keys = self.read_keys(at);
         self.handle(at, keys);
         self.handle(at, reconciler::Event::Membership(Event::Command(0, command)));

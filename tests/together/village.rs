@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusteros_init::cluster::membership::{Command, Refused};
+use clusteros_init::cluster::membership::{Command, Refused, Secret};
 use clusteros_init::cluster::reconciler;
 use clusteros_init::gossip::node::Event;
 use clusteros_init::gossip::serf::Status;
@@ -15,8 +15,10 @@ use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Identity, Subnet};
 use clusteros_init::unit::Time;
 
-use super::agent::{Agent, Disk, EPOCH, TURN, clocks};
+use super::agent::{Agent, Disk, EPOCH, TURN, clocks, ring_of};
 use super::direct::Flight;
+use super::journal::Note;
+use super::regression::Regression;
 use super::seeded::Seeded;
 use super::told::Told;
 use super::world::{Host, World, address, keyring, name};
@@ -25,7 +27,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The interval at which each tunnel carries a packet.
 pub const KEEPALIVE: Duration = Duration::from_secs(25);
 /// The time limit for every change: longer than a suspicion among 1,000 nodes, a reconnect and a push/pull.
-const LIMIT: Duration = Duration::from_secs(10 * 60);
+pub const LIMIT: Duration = Duration::from_secs(10 * 60);
 
 /// The cost of a change, over all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +64,10 @@ pub struct Village {
     copies: Vec<(usize, usize)>,
     /// The direct requests and responses that are under way.
     pub(super) flights: Vec<Flight>,
+    /// What has happened since the oracles last looked; `None` without oracles.
+    pub(super) journal: Option<Vec<Note>>,
+    /// The fault that the shells put back.
+    pub(super) regression: Option<Regression>,
     profile: Profile,
     /// Minimum interval between turns of the agents.
     pace: Duration,
@@ -98,6 +104,8 @@ impl Village {
             suspect,
             copies,
             flights,
+            journal: None,
+            regression: None,
             pace,
             profile,
         }
@@ -165,6 +173,16 @@ impl Village {
         assert_eq!(at, self.agents.len());
         let identity = self.identity();
         self.born(identity, Some(at));
+    }
+
+    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number.
+    pub fn add(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
+        let at = self.agents.len();
+        let mut disk = Disk::new(&name(at), self.identity(), self.subnet, ring_of(key));
+        (disk.join, disk.is_older) = (vec![address(near).ip().to_string()], is_older);
+        self.appear(disk, name(at), Vec::new());
+        self.world.side(at, self.world.hosts[near].side);
+        at
     }
 
     /// Changes the WireGuard port of a node.
@@ -361,7 +379,7 @@ impl Village {
     }
 
     /// The different keyrings of the running nodes.
-    fn keyrings(&self) -> BTreeSet<String> {
+    pub(super) fn keyrings(&self) -> BTreeSet<String> {
         let running = self.agents.iter().filter(|agent| agent.is_running);
         running.map(|agent| agent.reconciler.own().keyring.to_string()).collect()
     }
@@ -370,7 +388,7 @@ impl Village {
     fn rest(&mut self, span: Duration) {
         // Each poll of an absent node costs a key exchange, so the agents skip most of them until the last minutes.
         let dozing = span.saturating_sub(10 * MINUTE);
-        for (pace, span) in [(MINUTE, dozing), (Duration::from_secs(1), span - dozing)] {
+        for (pace, span) in [(5 * MINUTE, dozing), (Duration::from_secs(1), span - dozing)] {
             self.pace = pace;
             self.pass(span);
         }
@@ -378,7 +396,7 @@ impl Village {
     }
 
     /// Starts a machine with a copy of a running node's disk, under another name.
-    fn copy(&mut self, of: usize) -> usize {
+    pub(super) fn copy(&mut self, of: usize) -> usize {
         let at = self.agents.len();
         let disk = self.agents[of].disk.copy(&name(at));
         self.appear(disk, name(at), Vec::new());
@@ -497,7 +515,7 @@ impl Village {
 
     /// Passes to the agent `at` what has happened since its last turn. `reads`: it reads the membership in any case.
     fn turn(&mut self, at: usize, reads: bool) {
-        if !self.agents[at].is_running {
+        if !self.runs(at) {
             return;
         }
         match (self.agents[at].is_connected, self.world.hosts[at].node.is_some()) {
@@ -579,7 +597,7 @@ impl Village {
 
     /// The first error, if there is any. Gossip must show the right members, no address may be held twice, and every
     /// running device must have exactly the nodes that have not left, with their addresses and ports.
-    fn wrong(&mut self) -> Option<String> {
+    pub(super) fn wrong(&mut self) -> Option<String> {
         let mut present: Vec<_> = (0..self.agents.len()).filter(|at| self.present[*at]).collect();
         let addresses: BTreeSet<_> = present.iter().map(|at| self.agents[*at].address()).collect();
         if addresses.len() != present.len() {

@@ -50,7 +50,7 @@ use super::reconciler::Now;
 use crate::mesh::keyring::Fingerprint;
 use crate::mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
 
-/// The gossip tag of a node that takes direct requests. Nodes without it are of an older version, or run a `serf agent`.
+/// The gossip tag of a node that takes direct requests. A node without it is older, or runs a `serf agent`.
 pub const TAG: &str = "m";
 
 /// Interval between attempts after a write or a request to gossip has failed.
@@ -118,7 +118,8 @@ impl Membership {
     /// Creates the machine. It does nothing until it has a keyring and the members of gossip.
     pub fn new(now: Now, setup: Setup) -> Membership {
         let Setup { identity, name, port, mut stored, configured, seed } = setup;
-        let outdated = configured.into_iter().fold(false, |new, key| stored.former.insert(key) || new);
+        let outdated = configured.iter().any(|key| !stored.former.contains(key));
+        stored.former.extend(configured);
         Membership {
             now,
             wireguard: identity.wireguard_key(),

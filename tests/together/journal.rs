@@ -1,0 +1,104 @@
+//! What the simulated shells record for the oracles: raw statements and messages, never a verdict of the ledger.
+
+use std::collections::BTreeSet;
+
+use clusteros_init::cluster::membership::{Ledger, Secret, Stored};
+use clusteros_init::mesh::{Identity, NodeId, sealed};
+use serde_json::Value;
+
+use super::village::Village;
+
+/// An entry of the journal. The number is that of the machine.
+pub enum Note {
+    /// The agent has other statements in its memory than before.
+    Holds(usize, Held),
+    /// The agent has written `membership.json`.
+    Wrote(usize, Box<Stored>),
+    Log(usize, String),
+    /// A direct request or response is on the network.
+    Direct(Vec<u8>),
+}
+
+/// The statements of a node, void ones included.
+#[derive(Default)]
+pub struct Held {
+    pub barriers: Vec<Barrier>,
+    /// The digest of each statement that names a key, and the id of that key.
+    pub keys: Vec<(String, String)>,
+    /// The node ids of the joins.
+    pub joined: BTreeSet<String>,
+}
+
+/// An expulsion or a rotation.
+#[derive(Clone)]
+pub struct Barrier {
+    pub digest: String,
+    pub author: NodeId,
+    pub expels: Vec<NodeId>,
+    pub knows: BTreeSet<NodeId>,
+}
+
+impl Held {
+    pub fn of(ledger: &Ledger) -> Held {
+        let mut held = Held::default();
+        for (digest, entry) in ledger.entries() {
+            if let Some(barrier) = ledger.barrier(digest) {
+                let expels = barrier.expels.iter().map(|one| one.node_id.clone()).collect();
+                let (author, knows) = (barrier.author.clone(), barrier.knows.clone());
+                held.barriers.extend(barrier.closes().then(|| Barrier {
+                    digest: digest.to_string(),
+                    author,
+                    expels,
+                    knows,
+                }));
+            } else {
+                let body = serde_json::to_value(&entry.statement.body).expect("JSON");
+                held.keys.extend(body["key"]["key"].as_str().map(|key| (digest.to_string(), key.to_owned())));
+                held.joined.extend(body["join"]["node"].as_str().map(str::to_owned));
+            }
+        }
+        held
+    }
+
+    /// Whether a statement names `key` as the next one.
+    pub fn names(&self, key: &Secret) -> bool {
+        let id = key_id(key);
+        self.keys.iter().any(|(_, named)| *named == id)
+    }
+}
+
+/// The id by which statements name a key.
+pub fn key_id(key: &Secret) -> String {
+    serde_json::to_value(key.id()).expect("JSON").as_str().expect("a string").to_owned()
+}
+
+/// The content of a direct message, if it is sealed for `identity`.
+pub fn open(identity: &Identity, message: &[u8]) -> Option<Value> {
+    let (_, text) = sealed::open(identity, message.get(1..)?)?;
+    Some(serde_json::from_slice(&text[1..]).expect("a sealed message is JSON"))
+}
+
+/// The node ids that a statement in a direct message expels.
+pub fn expelled_by(statement: &Value) -> impl Iterator<Item = &str> {
+    let expels = statement["body"]["barrier"]["expels"].as_array().into_iter().flatten();
+    expels.map(|one| one["node_id"].as_str().expect("a node id"))
+}
+
+impl Village {
+    /// Adds a note to the journal, if one is kept.
+    pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
+        if let Some(journal) = &mut self.journal {
+            journal.push(note());
+        }
+    }
+
+    /// Notes the statements of the agent `at`, if their number has changed.
+    pub(super) fn note_statements(&mut self, at: usize) {
+        let (Some(journal), agent) = (&mut self.journal, &mut self.agents[at]) else { return };
+        let ledger = agent.reconciler.membership().ledger();
+        let count = ledger.entries().size_hint().0;
+        if agent.noted.replace(count) != Some(count) {
+            journal.push(Note::Holds(at, Held::of(ledger)));
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Faults of version 7fafa6c that the simulated shell can put back. They show that the oracles notice such faults.
+
+use clusteros_init::cluster::KeyStep;
+use clusteros_init::cluster::membership::{Action, Command, Event, KeySet, KeyUse, Silence};
+use clusteros_init::mesh::peers::Operation;
+
+use super::client::Purpose;
+use super::journal::{expelled_by, open};
+use super::village::Village;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Regression {
+    /// The new key goes out by Serf's `install-key`, under the old key.
+    InstallUnderOldKey,
+    /// Only the process that has taken a command drives the change.
+    StopsWithCaller,
+    /// A peer stays on the device, as during the roster's grace period.
+    GracePeriod,
+    /// A node takes every expulsion that it hears of, without a look at its author.
+    TakesRelayedExpulsion,
+}
+
+impl Village {
+    /// The answer to an action of the agent `at`, if the regression takes the place of that action.
+    pub(super) fn regress_action(&mut self, at: usize, action: &Action) -> Option<Event> {
+        let agent = &self.agents[at];
+        match (self.regression?, action) {
+            (Regression::InstallUnderOldKey, Action::SetKey(KeyUse::Switch, key))
+                if agent.disk.ring.keys().all(|held| held.bytes() != key.bytes()) =>
+            {
+                self.broadcast(at, Purpose::Other, KeyStep::Install, key);
+                Some(Event::KeySet(KeySet::Failed("the key is being installed".to_owned())))
+            }
+            (Regression::StopsWithCaller, Action::Send(ticket, ..)) if agent.commanded_run != Some(agent.run) => {
+                Some(Event::Response(*ticket, Err(Silence::Unreachable)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Drops the operations on a device that the regression leaves out.
+    pub(super) fn regress_operations(&self, operations: &mut Vec<Operation>) {
+        if self.regression == Some(Regression::GracePeriod) {
+            operations.retain(|operation| !matches!(operation, Operation::Remove(_)));
+        }
+    }
+
+    /// Lets the regression act on a direct message for the agent `at`.
+    pub(super) fn regress_message(&mut self, at: usize, message: &[u8]) {
+        if self.regression == Some(Regression::TakesRelayedExpulsion) {
+            let content = open(&self.agents[at].disk.own.identity, message).unwrap_or_default();
+            for node in content["statements"].as_array().into_iter().flatten().flat_map(expelled_by) {
+                let ledger = self.agents[at].reconciler.membership().ledger();
+                if ledger.is_closed() {
+                    self.command(at, Command::Expel { node: node.to_owned() });
+                }
+            }
+        }
+    }
+}

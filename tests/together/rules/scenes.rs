@@ -1,0 +1,184 @@
+//! Stories with a fixed plot, for the cases that random ones leave out or seldom reach.
+
+use std::time::Duration;
+
+use clusteros_init::cluster::membership::Standing;
+
+use super::trial::{Outcome, Trial};
+use crate::world::name;
+use crate::{MINUTE, seed};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn scene(nodes: usize, story: impl FnOnce(&mut Trial) -> Outcome) {
+    Trial::run(seed(), nodes, story).unwrap();
+}
+
+fn has_tunnel(trial: &Trial, at: usize, other: usize) -> bool {
+    trial.village.agents[at].device.peer(&trial.village.agents[other].key).is_some()
+}
+
+/// Waits until the node `at` says that it is expelled.
+fn await_notice(trial: &mut Trial, at: usize, limit: Duration) -> Outcome {
+    let is_told = |trial: &Trial| matches!(trial.status(at).standing, Standing::Expelled { .. });
+    trial.within(5, limit, |trial| (!is_told(trial)).then(|| format!("n{at} has not heard of its expulsion")))
+}
+
+#[test]
+fn a_change_survives_a_crash_before_and_after_every_write() {
+    let seed = seed();
+    for (expels, victim) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
+        let crashes = |points: &usize| {
+            let story = |trial: &mut Trial| {
+                trial.steal(3, false);
+                trial.tell(format!("n{victim} will crash after {points} crash points"));
+                trial.village.world.hosts[victim].crash_in = Some(*points);
+                let is_recorded = if expels { trial.expel(0, 3)? } else { trial.rotate(0)? };
+                trial.pass(3 * SECOND)?;
+                let has_crashed = !trial.is_up(victim);
+                trial.repair();
+                if is_recorded {
+                    // The owner does not repeat a command that was acknowledged.
+                    let is_old = |trial: &Trial| (0..3).any(|at| trial.key(at) == trial.used[0]);
+                    trial.within(3, MINUTE, |trial| is_old(trial).then(|| "the old key is in use".to_owned()))?;
+                }
+                trial.await_one_key(&[0, 1, 2])?;
+                trial.conclude().map(|()| has_crashed)
+            };
+            Trial::run(seed, 4, story).unwrap()
+        };
+        // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list.
+        assert!((0..).take_while(crashes).count() >= 2 * (3 + usize::from(expels)));
+    }
+}
+
+#[test]
+fn thirty_nodes_share_one_key_within_a_minute_of_concurrent_commands_and_a_power_loss() {
+    scene(30, |trial| {
+        trial.steal(29, true);
+        trial.steal(28, false);
+        trial.partition(&Vec::from_iter(10..20), 1);
+        assert!(trial.expel(0, 29)? && trial.expel(10, 28)? && trial.rotate(1)?);
+        trial.pass(SECOND / 5)?;
+        [0, 10, 20].into_iter().for_each(|at| trial.power_off(at));
+        trial.pass(20 * SECOND)?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_node_returns_after_many_changes_without_the_identities_that_it_has_met() {
+    scene(5, |trial| {
+        trial.steal(4, true);
+        trial.partition(&[3], 1);
+        assert!(trial.expel(0, 4)?);
+        let fresh = trial.take_fresh_identity(3);
+        for at in [1, 2, 0, 1, 2] {
+            trial.pass(10 * SECOND)?;
+            assert!(trial.rotate(at)?);
+        }
+        assert!(has_tunnel(trial, 3, fresh), "the absent node has met the fresh identity");
+        trial.conclude()?;
+        (0..8).try_for_each(|_| trial.configure_older(3))?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_planted_identity_is_listed_and_a_member_until_it_is_expelled_too() {
+    scene(4, |trial| {
+        trial.steal(3, false);
+        let planted = trial.take_fresh_identity(0);
+        trial.pass(10 * SECOND)?;
+        assert!(trial.expel(0, 3)?);
+        let nodes = trial.village.agents[0].reconciler.membership().progress().nodes;
+        assert!(nodes.iter().any(|node| node.node_id == *trial.id(planted)));
+        trial.await_one_key(&[0, 1, 2, planted])?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_node_that_gossip_has_forgotten_can_be_expelled() {
+    scene(4, |trial| {
+        trial.steal(3, false);
+        trial.power_off(3);
+        trial.pass(MINUTE)?;
+        trial.village.forget(0, "n3");
+        trial.pass(10 * SECOND)?;
+        (0..3).for_each(|at| trial.power_off(at));
+        trial.repair();
+        trial.pass(20 * SECOND)?;
+        assert!(trial.village.world.hosts[0].node.as_ref().is_some_and(|node| node.serf().member(&name(3)).is_none()));
+        assert!(trial.expel(0, 3)?);
+        trial.boot(3);
+        trial.conclude()
+    });
+}
+
+#[test]
+fn nodes_whose_writes_fail_take_the_new_key_and_say_that_it_is_not_saved() {
+    scene(4, |trial| {
+        trial.steal(3, false);
+        (0..2).for_each(|at| trial.village.world.hosts[at].disk_full = true);
+        assert!(trial.expel(0, 3)?);
+        trial.await_one_key(&[0, 1, 2])?;
+        assert!((0..2).all(|at| trial.status(at).unsaved.is_some()));
+        trial.village.stop_gossip(0);
+        trial.power_off(1);
+        trial.pass(SECOND)?;
+        (0..2).for_each(|at| trial.boot(at));
+        trial.await_one_key(&[0, 1, 2])?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn an_expulsion_is_upheld_if_it_was_accepted_before_its_author_was_expelled() {
+    scene(5, |trial| {
+        trial.steal(1, false);
+        trial.partition(&[4], 1);
+        assert!(trial.expel(0, 1)?);
+        trial.pass(10 * SECOND)?;
+        trial.keepers.retain(|at| *at != 0);
+        assert!(trial.expel(4, 0)?);
+        trial.conclude()
+    });
+}
+
+#[test]
+fn an_expulsion_is_void_if_its_author_was_expelled_before() {
+    scene(5, |trial| {
+        trial.steal(0, false);
+        trial.partition(&[4], 1);
+        assert!(trial.expel(4, 0)?);
+        trial.pass(SECOND)?;
+        assert!(trial.expel(0, 1)?);
+        await_notice(trial, 1, MINUTE)?;
+        trial.pass(10 * SECOND)?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
+    scene(4, |trial| {
+        let first = trial.key(0);
+        let older = trial.village.add(&first, 0, true);
+        trial.pass(20 * SECOND)?;
+        for at in [0, 1] {
+            let before = trial.key(0);
+            assert!(trial.rotate(at)?);
+            trial.within(3, MINUTE, |trial| {
+                let rings = trial.village.keyrings();
+                (rings.len() > 1
+                    || trial.key(older) == before
+                    || trial.village.agents[older].disk.ring.keys().count() > 1)
+                    .then(|| format!("the keyrings are {rings:?}"))
+            })?;
+            trial.pass(10 * SECOND)?;
+        }
+        trial.keepers.push(older);
+        trial.conclude()
+    });
+}

@@ -1,0 +1,110 @@
+//! The holder of a stolen node. It taps the whole network, also across partitions, and keeps every key that it reads.
+
+use std::collections::BTreeMap;
+
+use clusteros_init::cluster::membership::Secret;
+use clusteros_init::gossip::wire::crypt::{Key, Keyring};
+use clusteros_init::gossip::wire::message::Message;
+use clusteros_init::gossip::wire::serf::SerfMessage;
+use clusteros_init::gossip::wire::{Layers, Refusal, packet};
+use serde_json::Value;
+
+use crate::journal::{key_id, open};
+use crate::village::Village;
+
+pub struct Thief {
+    /// The stolen machine, and then those with its fresh identities.
+    pub machines: Vec<usize>,
+    /// Its keys by their ids, each with the place where it has read the key.
+    pub loot: BTreeMap<String, (Secret, &'static str)>,
+    /// The same keys, to decrypt gossip.
+    ring: Keyring,
+    /// The datagrams that none of its keys has opened. It tries them again with each new key.
+    recorded: Vec<Vec<u8>>,
+    has_new_key: bool,
+}
+
+impl Thief {
+    /// Steals the machine `at`.
+    pub fn new(village: &Village, at: usize) -> Thief {
+        let disk = &village.agents[at].disk;
+        let (loot, ring) = (BTreeMap::new(), disk.ring.clone());
+        let mut thief = Thief { machines: vec![at], loot, ring, recorded: Vec::new(), has_new_key: false };
+        disk.ring.keys().for_each(|key| thief.keep(key.bytes(), "its keyring"));
+        thief
+    }
+
+    /// Keeps `bytes` if they are a key.
+    pub fn keep(&mut self, bytes: &[u8], place: &'static str) {
+        let is_known = self.loot.values().any(|(key, _)| key.bytes() == bytes);
+        if !is_known && let Some(key) = Secret::new(bytes) {
+            self.ring.install(Key::new(bytes).expect("a key")).expect("no story has more keys than a ring holds");
+            self.loot.insert(key_id(&key), (key, place));
+            self.has_new_key = true;
+        }
+    }
+
+    /// Keeps every string in a document that is a key in base64, whatever its field is called.
+    pub fn read_json(&mut self, value: &Value, place: &'static str) {
+        match value {
+            Value::String(text) => Key::from_base64(text).iter().for_each(|key| self.keep(key.bytes(), place)),
+            Value::Array(items) => items.iter().for_each(|item| self.read_json(item, place)),
+            Value::Object(fields) => {
+                // The WireGuard keys in statements look like cluster keys. Digests and nonces have no padding.
+                let private = fields.iter().filter(|(name, _)| *name != "statements");
+                private.for_each(|(_, item)| self.read_json(item, place));
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Tries to open a direct message with each of its identities.
+    pub fn read_direct(&mut self, village: &Village, message: &[u8]) {
+        let content = self.machines.iter().find_map(|at| open(&village.agents[*at].disk.own.identity, message));
+        content.inspect(|content| self.read_json(content, "a direct message"));
+    }
+
+    /// Reads a datagram of gossip. Returns whether one of its keys opens it.
+    pub fn read_datagram(&mut self, bytes: &[u8]) -> bool {
+        let decoded = packet::decode(bytes, &Layers { keyring: Some(&self.ring), compress: true });
+        if matches!(decoded, Err(Refusal::Key)) {
+            self.recorded.push(bytes.to_vec());
+            return false;
+        }
+        for message in decoded.expect("gossip sends valid packets").messages {
+            if let Message::User(bytes) = message {
+                self.read_serf(&bytes);
+            }
+        }
+        true
+    }
+
+    fn read_serf(&mut self, bytes: &[u8]) {
+        match SerfMessage::decode(bytes) {
+            Ok(SerfMessage::Query(query)) => self.read_serf(&query.payload),
+            Ok(SerfMessage::Response(response)) => self.read_serf(&response.payload),
+            Ok(SerfMessage::Relay(relay)) => self.read_serf(&relay.message),
+            Ok(SerfMessage::KeyRequest(request)) => self.keep(&request.key, "a request of Serf"),
+            Ok(SerfMessage::KeyResponse(response)) => {
+                let texts = response.keys.into_iter().flatten().chain([response.primary]);
+                for key in texts.filter_map(|text| Key::from_base64(&text.to_string()).ok()) {
+                    self.keep(key.bytes(), "a response of Serf");
+                }
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+
+    /// Reads the keyring files of its machines, and the recorded datagrams if it has a new key.
+    pub fn review(&mut self, village: &Village) {
+        for at in self.machines.clone() {
+            let keys = village.world.hosts[at].keyring.iter().flat_map(Keyring::keys);
+            keys.for_each(|key| self.keep(key.bytes(), "its keyring"));
+        }
+        while std::mem::take(&mut self.has_new_key) {
+            for bytes in std::mem::take(&mut self.recorded) {
+                self.read_datagram(&bytes);
+            }
+        }
+    }
+}
