@@ -206,7 +206,8 @@ impl Membership {
                 (!told && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
             } else if let Some(sighting) = alive {
                 let behind = sighting.direct && target.is_some_and(|key| !sighting.uses(key));
-                if contact.push { Rank::News } else { behind.then_some(Rank::Behind)? }
+                // The owner may have ended the dispute, and only an exchange shows that.
+                if contact.push { Rank::News } else { (behind || contact.dispute.is_some()).then_some(Rank::Behind)? }
             } else if contact.push && (!replaced || contact.probed.is_some()) {
                 Rank::NewsForAbsent
             } else {
@@ -278,7 +279,7 @@ enum Rank {
     News,
     /// It has news for a node that gossip does not show as alive.
     NewsForAbsent,
-    /// A living member does not show the key that the cluster is to use.
+    /// A living member does not show the key that the cluster is to use, or was on the other side of a dispute.
     Behind,
     /// A node that gossip does not show as alive may have another key.
     Absent,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusteros_init::cluster::membership::Standing;
+use clusteros_init::cluster::membership::{Configured, Standing};
 
 use super::trial::{Outcome, Trial};
 use crate::world::name;
@@ -129,6 +129,31 @@ fn nodes_whose_writes_fail_take_the_new_key_and_say_that_it_is_not_saved() {
         trial.pass(SECOND)?;
         (0..2).for_each(|at| trial.boot(at));
         trial.await_one_key(&[0, 1, 2])?;
+        trial.conclude()
+    });
+}
+
+#[test]
+fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
+    scene(5, |trial| {
+        trial.partition(&[3, 4], 1);
+        assert!(trial.expel(0, 4)? && trial.expel(4, 0)?);
+        trial.pass(20 * SECOND)?;
+        trial.repair();
+        let names_way_out = |trial: &Trial, at: usize| {
+            let status = trial.status(at);
+            status.problems().iter().any(|line| line.contains("expelled each other") && line.contains("invite"))
+        };
+        let silent = |trial: &mut Trial| (0..5).find(|at| !names_way_out(trial, *at));
+        trial.within(5, MINUTE, |trial| silent(trial).map(|at| format!("n{at} has {:?}", trial.status(at))))?;
+        trial.pass(3 * MINUTE)?;
+        assert_eq!(silent(trial), None, "the dispute is shown for as long as it lasts");
+        let key = trial.key(0);
+        assert_eq!(trial.configure(3, &key), Configured::New);
+        // The expelled node loses its files, and so gets a new identity.
+        trial.power_off(4);
+        trial.keepers.retain(|at| *at != 4);
+        trial.invite(0);
         trial.conclude()
     });
 }
