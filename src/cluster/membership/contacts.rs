@@ -135,6 +135,17 @@ impl Membership {
         }
     }
 
+    /// Forgets the last exchange with each node that was a member then, and is none now. Its report must not hold up
+    /// the change of the key, and it has not yet been told that it is out.
+    pub(super) fn drop_outdated_reports(&mut self) {
+        let members: BTreeSet<WgKey> = self.ledger.members().map(|join| join.wireguard).collect();
+        for (wireguard, contact) in &mut self.contacts.peers {
+            if contact.report.take_if(|_| !members.contains(wireguard)).is_some() {
+                contact.outcome = None;
+            }
+        }
+    }
+
     /// Starts the exchanges and probes that are due.
     pub(super) fn contact(&mut self) {
         let now_ms = self.now.boot_ms;

@@ -350,6 +350,7 @@ impl Membership {
 
     fn ledger_changed(&mut self) {
         self.sightings.values_mut().for_each(Sighting::recheck);
+        self.drop_outdated_reports();
         self.stored.contested |= self.ledger.join_of(self.own_id()).is_some() && !self.is_member();
         self.stored.contested |= self.ledger.left_out().any(|join| join.node == *self.identity.node_id());
         (self.storage.outdated, self.changed) = (true, true);

@@ -186,6 +186,34 @@ fn an_expulsion_is_void_if_its_author_was_expelled_before() {
 }
 
 #[test]
+fn a_node_is_told_of_its_expulsion_although_it_has_answered_before() {
+    scene(3, |trial| {
+        trial.steal(2, false);
+        for at in 0..2 {
+            assert!(trial.rotate(at)?);
+            trial.pass(10 * SECOND)?;
+        }
+        trial.power_off(0);
+        assert!(trial.expel(1, 2)?);
+        await_notice(trial, 2, SECOND)
+    });
+}
+
+#[test]
+fn the_last_report_of_an_expelled_node_holds_up_no_change() {
+    scene(4, |trial| {
+        trial.steal(3, false);
+        trial.village.agents[3].stalls = true;
+        assert!(trial.rotate(3)?);
+        trial.pass(10 * SECOND)?;
+        assert!(trial.status(0).waiting.is_some(), "a member can hold up a change");
+        trial.power_off(3);
+        assert!(trial.expel(0, 3)?);
+        trial.conclude()
+    });
+}
+
+#[test]
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     scene(4, |trial| {
         let first = trial.key(0);
