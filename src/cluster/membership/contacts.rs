@@ -9,6 +9,7 @@ use super::statement::{Bytes, Join};
 use super::status::Dispute;
 use super::{Action, Membership};
 use crate::cluster::Status;
+use crate::cluster::reconciler::socket;
 use crate::mesh::WgKey;
 
 /// Maximum number of requests under way.
@@ -27,7 +28,7 @@ const BUSY_SYNC_MS: u64 = 2_000;
 /// An expelled node that has not answered for a day is tried only once an hour.
 const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = 3_600_000;
-/// A node that is alone probes its targets after this time, and then at doubling intervals up to the longest one.
+/// A node probes the targets that it has not found after this time, then at doubling intervals up to the longest one.
 const FIRST_PROBE_MS: u64 = 3_000;
 const LONGEST_PROBE_PAUSE_MS: u64 = 40_000;
 
@@ -50,8 +51,10 @@ pub(super) struct Contacts {
     pub met_ms: Option<u64>,
     /// The addresses at which this node searches for others.
     pub targets: Vec<String>,
-    /// While this node is alone: the time of its next probes, and the pause before them.
+    /// While there are targets to probe: the time of the next probes, and the pause before them.
     probes: Option<(u64, u64)>,
+    /// Whether this node was alone at the last pass.
+    was_alone: bool,
     /// The target that has said that this node's key is superseded, and when.
     pub superseded: Option<(String, u64)>,
 }
@@ -252,19 +255,29 @@ impl Membership {
         all.get(contact.address_index % all.len().max(1)).copied()
     }
 
-    /// Probes the targets while this node is alone: they may have another key by now.
+    /// Probes the targets that gossip has not found: they may have another key by now. A node that is not alone does
+    /// so, too, because the nodes that it has found may have the same superseded key.
     fn probe_targets(&mut self) {
-        if !self.is_alone() {
+        let is_alone = self.is_alone();
+        if std::mem::replace(&mut self.contacts.was_alone, is_alone) != is_alone {
             (self.contacts.probes, self.contacts.superseded) = (None, None);
+        }
+        let alive = self.sightings.values().filter(|sighting| sighting.is_alive());
+        let found: BTreeSet<SocketAddr> = alive.map(|sighting| sighting.address).collect();
+        // A host name may stand for a member that gossip shows, and would then be looked up for ever.
+        let is_lost = |target: &&String| is_alone || socket(target, self.port).is_some_and(|at| !found.contains(&at));
+        let lost: Vec<String> = self.contacts.targets.iter().filter(is_lost).cloned().collect();
+        if lost.is_empty() {
+            self.contacts.probes = None;
             return;
         }
         let first = (self.now.boot_ms + FIRST_PROBE_MS, FIRST_PROBE_MS);
         let (due_ms, pause_ms) = *self.contacts.probes.get_or_insert(first);
-        if !self.contacts.targets.is_empty() && self.reached(due_ms) {
+        if self.reached(due_ms) {
             let pause_ms = (pause_ms * 2).min(LONGEST_PROBE_PAUSE_MS);
             self.contacts.probes = Some((self.now.boot_ms + pause_ms, pause_ms));
             self.reached(self.now.boot_ms + pause_ms);
-            self.actions.extend(self.contacts.targets.iter().cloned().map(Action::Resolve));
+            self.actions.extend(lost.into_iter().map(Action::Resolve));
         }
     }
 }

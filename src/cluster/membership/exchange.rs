@@ -78,7 +78,10 @@ impl Membership {
             Some(Request::Probe { target, address, probe }) => {
                 let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
                 if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
-                    self.contacts.superseded = Some((target, self.now.boot_ms));
+                    // Any node that has had the key can answer. A node with company believes only the signed proof.
+                    if self.is_alone() {
+                        self.contacts.superseded = Some((target, self.now.boot_ms));
+                    }
                     if self.ledger.member_with(wireguard).is_some() {
                         self.contacts.peers.entry(wireguard).or_default().probed = Some(address);
                     }

@@ -214,6 +214,24 @@ fn the_last_report_of_an_expelled_node_holds_up_no_change() {
 }
 
 #[test]
+fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
+    scene(3, |trial| {
+        let old = trial.key(0);
+        let first = trial.village.add(&old, 0, false);
+        trial.partition(&[2, first], 1);
+        trial.approach(first, 2);
+        let second = trial.village.add(&old, first, false);
+        assert!(trial.rotate(0)?);
+        trial.pass(20 * SECOND)?;
+        trial.power_off(2);
+        trial.partition(&[first, second], 0);
+        trial.pass(MINUTE)?;
+        assert!(matches!(trial.status(first).standing, Standing::Superseded { .. }));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     scene(4, |trial| {
         let first = trial.key(0);
