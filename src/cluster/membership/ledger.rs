@@ -255,6 +255,13 @@ impl Ledger {
         self.closing().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
     }
 
+    /// Whether `key` was chosen in the history that counts here, and was superseded since. A key of the other side of a
+    /// dispute was chosen after a barrier that does not count here.
+    pub fn has_retired(&self, key: &KeyId) -> bool {
+        let is_ours = self.new_keys().any(|(_, new)| new.key == *key && new.after.is_subset(&self.counted));
+        is_ours && !self.superseding(key).is_empty()
+    }
+
     /// The names of the expelled nodes that may know `key`: it is older than their expulsion, or they have shown it.
     pub fn exposed_to(&self, key: &KeyId) -> BTreeSet<&str> {
         let later = self.superseding(key).into_iter().filter_map(Barrier::expelled_name).map(String::as_str);

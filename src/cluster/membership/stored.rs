@@ -82,7 +82,9 @@ impl Stored {
 
     /// Whether the cluster has had `key`. A contested node knows keys of the other side, and is to take one of them.
     pub fn has_had(&self, key: &Secret) -> bool {
-        self.former.contains(&key.fingerprint()) || !self.contested && self.ledger().keys().contains(key.id())
+        let ledger = self.ledger();
+        let is_named = if self.contested { ledger.has_retired(key.id()) } else { ledger.keys().contains(key.id()) };
+        self.former.contains(&key.fingerprint()) || is_named
     }
 
     /// Judges a changed configured key. `previous` is the state from before the last [`Configured::New`].

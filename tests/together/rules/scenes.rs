@@ -186,6 +186,26 @@ fn an_expulsion_is_void_if_its_author_was_expelled_before() {
 }
 
 #[test]
+fn a_node_that_was_expelled_in_vain_takes_no_older_key_that_it_has_missed() {
+    scene(4, |trial| {
+        trial.steal(3, true);
+        trial.partition(&[1], 1);
+        assert!(trial.rotate(0)?);
+        trial.pass(5 * SECOND)?;
+        let missed = trial.key(0);
+        assert!(trial.rotate(0)?);
+        trial.repair();
+        trial.await_one_key(&[0, 1, 2, 3])?;
+        trial.partition(&[1, 3], 1);
+        assert!(trial.expel(0, 3)? && trial.expel(3, 1)?);
+        await_notice(trial, 1, MINUTE)?;
+        trial.conclude()?;
+        assert_eq!(trial.configure(1, &missed), Configured::Older);
+        trial.conclude()
+    });
+}
+
+#[test]
 fn a_node_is_told_of_its_expulsion_although_it_has_answered_before() {
     scene(3, |trial| {
         trial.steal(2, false);
