@@ -99,7 +99,9 @@ impl Membership {
     pub(super) fn record_joins(&mut self) {
         if self.sightings.values().any(|sighting| !sighting.checked) {
             let own_keys = self.own_keys();
-            let ring: Vec<Secret> = self.ring().iter().filter(|key| own_keys.contains(key.id())).cloned().collect();
+            // The roster accepts every key of the ring, so the holder of any other one has to be barred, too.
+            let mut ring = self.ring().to_vec();
+            ring.sort_by_key(|key| !own_keys.contains(key.id()));
             let (mut joins, mut shown) = (Vec::new(), BTreeMap::new());
             for (name, sighting) in &mut self.sightings {
                 let Some(node) = sighting.node.as_ref().filter(|_| is_name(name)) else {
@@ -109,7 +111,8 @@ impl Membership {
                 let known =
                     self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
                 if !known && let Some((record, key)) = sighting.proof(name, &ring) {
-                    joins.extend((!sighting.checked).then(|| Statement::join(key, &record, &sighting.tags)));
+                    let is_new = !sighting.checked && own_keys.contains(key.id());
+                    joins.extend(is_new.then(|| Statement::join(key, &record, &sighting.tags)));
                     shown.insert(record.node_id, record.key);
                 }
                 sighting.checked = true;

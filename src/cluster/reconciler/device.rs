@@ -80,7 +80,12 @@ impl Reconciler {
         let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
         let keepalive = if is_translated || self.device.userspace { OFTEN } else { SELDOM };
         let now = self.now.unix_secs();
-        let difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
+        let mut difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
+        for removal in self.leftovers(known).into_iter().map(Operation::Remove) {
+            if !difference.operations.contains(&removal) {
+                difference.operations.push(removal);
+            }
+        }
         if may_doubt && doubtful(known, &difference.operations, now) {
             self.actions.push_back(Action::ReadDevice);
             return Step::CompareAgain;
@@ -92,6 +97,18 @@ impl Reconciler {
             self.device.writing = Some(difference);
         }
         Step::Report
+    }
+
+    /// The peers of an earlier agent that gossip has yet to show, and that are no members of a closed cluster.
+    fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
+        let (ledger, keys) = (self.membership.ledger(), known.peers.iter().map(|peer| peer.key));
+        let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_closed() && self.roster.awaits(key)).collect();
+        if !awaited.is_empty() {
+            for join in ledger.members() {
+                awaited.remove(&join.wireguard);
+            }
+        }
+        awaited
     }
 
     /// Records that the device has accepted the operations.

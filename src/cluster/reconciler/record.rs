@@ -1,10 +1,12 @@
 //! The steps of a turn that update the roster and this node's own record.
 
+use std::collections::BTreeMap;
+
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
 use crate::cluster::{Local, Member, Status, membership};
-use crate::mesh::expelled;
+use crate::mesh::{NodeId, WgKey, expelled};
 
 /// An older member whose mark has not changed is asked again after this time. This node may refuse some of its lines.
 const REFETCH_MS: u64 = 60_000;
@@ -22,7 +24,7 @@ impl Reconciler {
         }
         let keyring = Some(self.membership.keyring()).filter(|keyring| *keyring != self.own.keyring);
         let expelled = self.membership.expelled();
-        if keyring.is_none() && expelled == self.own.expelled && *self.membership.barred() == self.local.barred {
+        if keyring.is_none() && expelled == self.own.expelled && self.barred() == self.local.barred {
             return;
         }
         self.own.expelled = expelled;
@@ -37,6 +39,18 @@ impl Reconciler {
         self.publish_record();
         self.pending.keys = true;
         self.pending.turn |= needs_turn;
+    }
+
+    /// The identities that get no tunnel although they were not expelled. Once a barrier has closed the cluster, that
+    /// includes a peer without a join: the roster would keep it for its grace period when its key is gone.
+    fn barred(&self) -> BTreeMap<NodeId, WgKey> {
+        let (ledger, mut barred) = (self.membership.ledger(), self.membership.barred().clone());
+        if ledger.is_closed() {
+            let peers = self.roster.verified().map(|peer| peer.record());
+            let unknown = peers.filter(|record| ledger.join_of(&record.node_id).is_none());
+            barred.extend(unknown.map(|record| (record.node_id.clone(), record.key)));
+        }
+        barred
     }
 
     /// Updates the roster if the members or the keys have changed, and draws the conclusions from a new membership.
@@ -125,7 +139,7 @@ impl Reconciler {
     /// Passes a changed record on. It is stored before it is announced, so that a restart never announces an older one.
     fn publish_record(&mut self) {
         self.actions.push_back(Action::StoreRecord(Box::new(self.own.clone())));
-        self.local = Local { barred: self.membership.barred().clone(), ..self.own.local() };
+        self.local = Local { barred: self.barred(), ..self.own.local() };
         self.roster.renew(self.local.clone());
         self.announce();
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clusteros_init::cluster::KeyStep;
 use clusteros_init::cluster::membership::{Configured, Standing};
 
 use super::trial::{Outcome, Trial};
@@ -248,6 +249,36 @@ fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
         trial.pass(MINUTE)?;
         assert!(matches!(trial.status(first).standing, Standing::Superseded { .. }));
         Ok(())
+    });
+}
+
+#[test]
+fn an_identity_under_a_key_of_the_thief_gets_no_grace_period() {
+    scene(3, |trial| {
+        trial.steal(2, false);
+        let planted = trial.install_own_key(2);
+        trial.pass(2 * SECOND)?;
+        trial.serf_step(2, KeyStep::Use, &planted);
+        trial.pass(SECOND)?;
+        let fresh = trial.take_fresh_identity(0);
+        trial.pass(2 * SECOND)?;
+        assert!(has_tunnel(trial, 0, fresh) && trial.expel(0, 2)?);
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_tunnel_from_before_a_restart_gets_no_grace_period_unless_it_is_to_a_member() {
+    scene(3, |trial| {
+        trial.steal(2, false);
+        trial.partition(&[1], 1);
+        trial.village.world.hosts[1].disk_full = true;
+        let fresh = trial.take_fresh_identity(1);
+        trial.pass(5 * SECOND)?;
+        trial.power_off(fresh);
+        trial.village.kill(1);
+        assert!(has_tunnel(trial, 1, fresh) && trial.expel(0, 2)?);
+        trial.conclude()
     });
 }
 
