@@ -13,6 +13,10 @@ use crate::mesh::keyring::Fingerprint;
 use crate::mesh::record::{self, Tags};
 use crate::mesh::{NodeId, Record};
 
+/// Gossip forgets an outsider only when the statements have not changed for this long. A node that has just returned
+/// may follow a void expulsion for a moment, and gossip can lose a living member for good when it is told to forget it.
+const FORGET_DELAY_MS: u64 = 5_000;
+
 /// A member of gossip. Any holder of gossip's key can forge these values, so they only decide whom to wait for, never
 /// who gets a key.
 #[derive(Debug)]
@@ -142,7 +146,7 @@ impl Membership {
 
     /// Has gossip forget each failed member that is shut out. Gossip would list it for a day.
     pub(super) fn forget_outsiders(&mut self) {
-        if !self.is_member() {
+        if !self.is_member() || !self.reached(self.rollout.since_ms + FORGET_DELAY_MS) {
             return;
         }
         for (name, sighting) in &mut self.sightings {
