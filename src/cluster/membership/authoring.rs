@@ -13,6 +13,10 @@ use crate::mesh::{Expulsion, NodeId};
 impl Membership {
     /// Signs a barrier. False if the ledger is full.
     pub(super) fn state_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
+        self.state(Body::Barrier(self.next_barrier(reason, expels, orderer)))
+    }
+
+    fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
         let is_expelled = |node: &NodeId| expels.iter().any(|one| one.node_id == *node);
         let accepts = self.ledger.statements().filter(|(_, statement)| match &statement.body {
             Body::Barrier(barrier) => barrier.authorities().any(is_expelled),
@@ -23,7 +27,7 @@ impl Membership {
         let knows =
             self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
         let (author, at_ms, after) = (self.own_id().clone(), self.now.unix_ms, self.ledger.latest());
-        self.state(Body::Barrier(Barrier { author, orderer, at_ms, reason, expels, accepts, knows, after }))
+        Barrier { author, orderer, at_ms, reason, expels, accepts, knows, after, upholds: Vec::new() }
     }
 
     /// Makes a new key, and names it as the next one. False if the ledger is full.
@@ -100,11 +104,9 @@ impl Membership {
     /// it would void a thief's. Only their witnesses can tell the two apart, by the time.
     fn uphold(&mut self, digest: &Digest) {
         let (Some(entry), Some(voided)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
-        let came_first = |barrier: &Barrier| {
-            let shuts_out = voided.authorities().any(|node| barrier.expels(node) || barrier.omits(node));
-            shuts_out && !matches!(barrier.reason, Reason::Rotation { .. }) && barrier.at_ms <= entry.accepted_ms
-        };
-        let is_late = self.ledger.barriers().any(|(_, barrier)| came_first(barrier));
+        let signers = voided.authorities().map(|node| (node.clone(), entry.accepted_ms));
+        let upholds: Vec<(NodeId, u64)> = voided.upholds.iter().cloned().chain(signers).collect();
+        let is_late = upholds.iter().any(|(node, at_ms)| self.was_shut_out(node, *at_ms));
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (reason, expels): (_, Vec<Expulsion>) =
             (voided.reason.clone(), voided.expels.iter().filter(is_open).cloned().collect());
@@ -119,8 +121,17 @@ impl Membership {
                 );
             }
         } else {
-            self.state_barrier(reason, expels, None);
+            self.state(Body::Barrier(Barrier { upholds, ..self.next_barrier(reason, expels, None) }));
         }
+    }
+
+    /// Whether an expulsion had shut out `node` by the time `at_ms`. One that only omits it has not, if the node has
+    /// joined by a key that was chosen after that expulsion.
+    fn was_shut_out(&self, node: &NodeId, at_ms: u64) -> bool {
+        let joins = || self.ledger.joins().chain(self.ledger.left_out()).filter(|join| join.node == *node);
+        let supersedes = |barrier| joins().all(|join| self.ledger.superseding(&join.key).contains(&barrier));
+        let mut earlier = self.ledger.barriers().filter(|(_, barrier)| barrier.shut_out_by(node, at_ms));
+        earlier.any(|(_, barrier)| barrier.expels(node) || supersedes(barrier))
     }
 
     /// Logs the barriers that have begun to count.

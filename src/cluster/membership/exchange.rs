@@ -153,7 +153,8 @@ impl Membership {
     fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
         // An expelled node can leave out whom it likes. Only a named expulsion of its own expeller is worth a line.
         let shuts_out = |one: &Barrier, other: &Barrier| {
-            other.authorities().any(|node| one.expels(node) || member && one.omits(node))
+            let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
+            signers.any(|node| one.expels(node) || member && one.omits(node))
         };
         let (_, ours) = self.ledger.barriers().find(|(_, ours)| shuts_out(ours, theirs) && shuts_out(theirs, ours))?;
         let [ours, theirs] = [ours, theirs].map(|one| self.name_of(one.orderer.as_ref().unwrap_or(&one.author)));

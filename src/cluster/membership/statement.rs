@@ -91,6 +91,10 @@ pub struct Barrier {
     pub knows: BTreeSet<NodeId>,
     /// The latest barriers that the author had accepted.
     pub after: BTreeSet<Digest>,
+    /// If the author upholds a voided expulsion: the identities that have signed it before, each with the time at which
+    /// its witness accepted that. The statement falls if one of them turns out to have been shut out by then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upholds: Vec<(NodeId, u64)>,
 }
 
 /// Why a [`Barrier`] was signed.
@@ -171,6 +175,12 @@ impl Barrier {
     /// Whether it closes the cluster without this identity.
     pub fn omits(&self, node: &NodeId) -> bool {
         self.closes() && !self.knows.contains(node)
+    }
+
+    /// Whether it is an expulsion that has shut out `node` by the time `at_ms`, by name or by omitting it.
+    pub fn shut_out_by(&self, node: &NodeId, at_ms: u64) -> bool {
+        let is_expulsion = !matches!(self.reason, Reason::Rotation { .. });
+        is_expulsion && self.at_ms <= at_ms && (self.expels(node) || self.omits(node))
     }
 
     /// The identities on whose authority it rests.

@@ -1,7 +1,9 @@
 //! Decides which statements count. The result depends on the set of statements alone, not on their order.
 //!
-//! - A join counts unless a barrier omits the identity, and the key that it has shown was not chosen after that barrier.
+//! - A join counts unless a barrier omits the identity, and the key that it has shown was not chosen after that one.
 //! - A barrier or a new key counts if a join of its author counts, and every barrier that expels the author accepts it.
+//! - A barrier that upholds an expulsion counts unless one that its author did not know has shut out the first signer
+//!   before the witness accepted that expulsion.
 //!
 //! Barriers can void each other, so these rules have a fixed point rather than a direct answer. [`counted`] finds it by
 //! alternating between what may count and what must count.
@@ -105,7 +107,9 @@ impl<'a> Support<'a> {
             Body::Join(join) if (in_force || self.is_anchored(join)) && self.passes(join) => {
                 self.joined.insert(&join.node);
             }
-            Body::Barrier(barrier) if barrier.authorities().all(|node| self.may_state(node, digest)) => {
+            Body::Barrier(barrier)
+                if barrier.authorities().all(|node| self.may_state(node, digest)) && !self.is_late(digest, barrier) =>
+            {
                 if self.anchors.is_some() {
                     self.known.extend(&barrier.knows);
                 }
@@ -134,6 +138,17 @@ impl<'a> Support<'a> {
         let Some(latest) = self.chosen_after.get(&join.key) else { return false };
         let before = history(self.bodies, latest);
         omitting.all(|(digest, _)| before.contains(digest))
+    }
+
+    /// Whether `barrier` upholds the statement of an identity that was shut out already. Its author has checked that
+    /// against the barriers before it.
+    fn is_late(&self, digest: &Digest, barrier: &Barrier) -> bool {
+        if barrier.upholds.is_empty() {
+            return false;
+        }
+        let before = history(self.bodies, &barrier.after);
+        let mut unknown = self.barriers.iter().filter(|(other, _)| other != digest && !before.contains(other));
+        unknown.any(|(_, other)| barrier.upholds.iter().any(|(node, at_ms)| other.shut_out_by(node, *at_ms)))
     }
 
     /// Whether `node` has the authority for the statement `digest`.

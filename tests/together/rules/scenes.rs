@@ -6,6 +6,7 @@ use clusteros_init::cluster::KeyStep;
 use clusteros_init::cluster::membership::{Configured, Standing};
 
 use super::trial::{Outcome, Trial};
+use crate::journal::Barrier;
 use crate::world::name;
 use crate::{MINUTE, seed};
 
@@ -278,6 +279,45 @@ fn a_tunnel_from_before_a_restart_gets_no_grace_period_unless_it_is_to_a_member(
         trial.power_off(fresh);
         trial.village.kill(1);
         assert!(has_tunnel(trial, 1, fresh) && trial.expel(0, 2)?);
+        trial.conclude()
+    });
+}
+
+#[test]
+fn a_thief_cannot_have_an_absent_node_uphold_its_expulsions() {
+    scene(4, |trial| {
+        trial.steal(3, true);
+        trial.partition(&[2], 1);
+        trial.partition(&[3], 2);
+        assert!(trial.expel(0, 3)? && trial.rotate(3)?);
+        let fresh = trial.take_fresh_identity(2);
+        trial.pass(10 * SECOND)?;
+        assert!(trial.expel(fresh, 1)?);
+        trial.pass(5 * SECOND)?;
+        // The rotation voids the statement of the fresh identity, and the absent node signs it again.
+        trial.approach(3, 2);
+        trial.pass(MINUTE)?;
+        let is_upheld = |one: &Barrier| one.author == *trial.id(2) && one.expels == [trial.id(1).clone()];
+        assert!(trial.oracle.barriers.values().any(is_upheld));
+        trial.conclude()
+    });
+}
+
+#[test]
+fn an_expulsion_by_a_node_that_joined_after_an_earlier_one_is_upheld_too() {
+    scene(5, |trial| {
+        trial.power_off(3);
+        trial.keepers.retain(|at| *at != 3);
+        assert!(trial.expel(0, 3)?);
+        trial.pass(5 * SECOND)?;
+        let key = trial.key(0);
+        let author = trial.village.add(&key, 0, false);
+        trial.pass(10 * SECOND)?;
+        trial.partition(&[4], 1);
+        assert!(trial.expel(author, 1)?);
+        trial.pass(10 * SECOND)?;
+        assert!(trial.expel(4, author)?);
+        trial.keepers.retain(|at| *at != 1);
         trial.conclude()
     });
 }
