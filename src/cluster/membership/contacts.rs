@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::event::{Silence, Ticket};
 use super::message::{Probe, Report};
+use super::sighting::Sighting;
 use super::statement::{Bytes, Join};
 use super::status::Dispute;
 use super::{Action, Membership};
@@ -244,7 +245,12 @@ impl Membership {
         let reported = contact.report.as_ref().and_then(|report| report.address);
         let stored = self.stored.addresses.get(&join.node).copied();
         let mut all: Vec<SocketAddr> = Vec::new();
-        all.extend([contact.probed, reported, stored, shown.map(|sighting| sighting.address)].into_iter().flatten());
+        // The latest join, and with it the stored address, may be that of a copy of the node's disk that is gone.
+        let is_living = |sighting: &&Sighting| sighting.is_alive() && sighting.node.as_ref() == Some(&join.node);
+        let is_gone = shown.is_none_or(|sighting| !sighting.is_alive());
+        let renamed = self.sightings.values().filter(|_| is_gone).find(is_living);
+        let [renamed, shown] = [renamed, shown].map(|sighting| sighting.map(|sighting| sighting.address));
+        all.extend([contact.probed, reported, renamed, stored, shown].into_iter().flatten());
         if all.is_empty() || contact.address_index > 0 {
             let port = all.first().map_or(self.port, SocketAddr::port);
             let record = self.ledger.statement_of(&join.node)?.record()?;

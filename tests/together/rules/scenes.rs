@@ -323,6 +323,19 @@ fn an_expulsion_by_a_node_that_joined_after_an_earlier_one_is_upheld_too() {
 }
 
 #[test]
+fn a_node_gets_the_key_after_a_copy_of_its_disk_has_run_under_another_name() {
+    scene(3, |trial| {
+        let copy = trial.village.copy(2);
+        trial.pass(20 * SECOND)?;
+        trial.village.leave(copy);
+        assert!(trial.rotate(0)?);
+        trial.pass(SECOND)?;
+        assert_eq!(trial.key(2), trial.key(0));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     scene(4, |trial| {
         let first = trial.key(0);
