@@ -38,7 +38,9 @@ impl Membership {
     /// Names `key` as the next one. False if the ledger is full.
     pub(super) fn state_key(&mut self, key: Secret, adopted: bool) -> bool {
         let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
-        let new = NewKey { author: self.own_id().clone(), key: key.id().clone(), number, basis, after, adopted };
+        let earlier = self.ledger.closing().flat_map(|(_, barrier)| &barrier.after);
+        let lacks = earlier.filter(|digest| !self.ledger.counts(digest)).copied().collect();
+        let new = NewKey { author: self.own_id().clone(), key: key.id().clone(), number, basis, after, lacks, adopted };
         let stated = self.state(Body::Key(new));
         if stated {
             self.stored.next = Some(key);

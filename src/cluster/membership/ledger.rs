@@ -250,8 +250,8 @@ impl Ledger {
         if !self.is_closed() {
             return Vec::new();
         }
-        let latest = self.new_keys().filter(|(_, new)| new.key == *key).flat_map(|(_, new)| new.after.clone());
-        let before = verdict::history(&self.bodies(), &latest.collect());
+        let before =
+            verdict::known_to(&self.bodies(), self.new_keys().map(|(_, new)| new).filter(|new| new.key == *key));
         self.closing().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
     }
 

@@ -129,6 +129,10 @@ pub struct NewKey {
     pub basis: Digest,
     /// The latest of these barriers.
     pub after: BTreeSet<Digest>,
+    /// The barriers that those come after, and that the author had not accepted. An expelled node can pass on a barrier
+    /// without the earlier one that expels it, and must not get a key that seems to be chosen after both.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacks: BTreeSet<Digest>,
     /// Whether gossip used the key already, because it was changed step by step.
     pub adopted: bool,
 }

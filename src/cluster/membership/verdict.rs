@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::secret::KeyId;
-use super::statement::{Barrier, Body, Digest, Join};
+use super::statement::{Barrier, Body, Digest, Join, NewKey};
 use crate::mesh::NodeId;
 
 /// The bodies of statements, by digest.
@@ -69,9 +69,18 @@ pub(super) fn supported(
 
 /// The barriers in `latest`, and all that came before them.
 pub(super) fn history(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>) -> BTreeSet<Digest> {
+    history_without(bodies, latest, &BTreeSet::new())
+}
+
+/// The barriers that the authors of these keys had accepted.
+pub(super) fn known_to<'a>(bodies: &Bodies<'_>, keys: impl Iterator<Item = &'a NewKey>) -> BTreeSet<Digest> {
+    keys.flat_map(|new| history_without(bodies, &new.after, &new.lacks)).collect()
+}
+
+fn history_without(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>, lacks: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let (mut all, mut open) = (BTreeSet::new(), Vec::from_iter(latest));
     while let Some(digest) = open.pop() {
-        if let Some(barrier) = barrier(bodies, digest).filter(|_| all.insert(*digest)) {
+        if let Some(barrier) = barrier(bodies, digest).filter(|_| !lacks.contains(digest) && all.insert(*digest)) {
             open.extend(&barrier.after);
         }
     }
@@ -91,14 +100,14 @@ struct Support<'a> {
     /// The identities that a supported barrier knows. Only kept while there are anchors.
     known: BTreeSet<&'a NodeId>,
     joined: BTreeSet<&'a NodeId>,
-    /// For each key, the latest barriers before it was chosen.
-    chosen_after: BTreeMap<&'a KeyId, BTreeSet<Digest>>,
+    /// For each key, the statements that name it.
+    chosen: BTreeMap<&'a KeyId, Vec<&'a NewKey>>,
 }
 
 impl<'a> Support<'a> {
     fn empty(bodies: &'a Bodies<'a>) -> Support<'a> {
         let (known, joined) = Default::default();
-        Support { bodies, barriers: Vec::new(), anchors: None, known, joined, chosen_after: BTreeMap::new() }
+        Support { bodies, barriers: Vec::new(), anchors: None, known, joined, chosen: BTreeMap::new() }
     }
 
     /// Whether the statement is supported. If so, it supports later ones.
@@ -115,7 +124,7 @@ impl<'a> Support<'a> {
                 }
             }
             Body::Key(new) if self.may_state(&new.author, digest) => {
-                self.chosen_after.entry(&new.key).or_default().extend(&new.after);
+                self.chosen.entry(&new.key).or_default().push(new);
                 if let (Some(anchors), false) = (&mut self.anchors, in_force) {
                     anchors.insert(new.key.clone());
                 }
@@ -135,8 +144,8 @@ impl<'a> Support<'a> {
         if omitting.peek().is_none() {
             return true;
         }
-        let Some(latest) = self.chosen_after.get(&join.key) else { return false };
-        let before = history(self.bodies, latest);
+        let Some(keys) = self.chosen.get(&join.key) else { return false };
+        let before = known_to(self.bodies, keys.iter().copied());
         omitting.all(|(digest, _)| before.contains(digest))
     }
 

@@ -336,6 +336,27 @@ fn a_node_gets_the_key_after_a_copy_of_its_disk_has_run_under_another_name() {
 }
 
 #[test]
+fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
+    scene(4, |trial| {
+        trial.steal(3, true);
+        let planted = trial.take_fresh_identity(0);
+        trial.pass(10 * SECOND)?;
+        trial.partition(&[2], 1);
+        assert!(trial.expel(0, 3)? && trial.expel(0, planted)?);
+        trial.pass(SECOND)?;
+        trial.partition(&[3, planted], 1);
+        trial.power_off(3);
+        trial.boot(3);
+        let is_old = |trial: &Trial| trial.key(2) == trial.used[0] || trial.key(2) != trial.key(3);
+        trial.within(3, 6 * MINUTE, |trial| is_old(trial).then(|| "the absent node has no new key".to_owned()))?;
+        let fresh = trial.take_fresh_identity(2);
+        trial.pass(10 * SECOND)?;
+        assert!(has_tunnel(trial, 2, fresh));
+        trial.conclude()
+    });
+}
+
+#[test]
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     scene(4, |trial| {
         let first = trial.key(0);
