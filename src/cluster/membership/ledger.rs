@@ -327,7 +327,15 @@ impl Ledger {
     pub fn shutting_out(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
         let expelling = self.barriers().map(|(_, barrier)| barrier).filter(|barrier| barrier.expels(node));
         let omitting = || self.superseding(key).into_iter().filter(|barrier| barrier.omits(node));
-        expelling.min_by_key(|barrier| barrier.at_ms).or_else(|| omitting().min_by_key(|barrier| barrier.at_ms))
+        let first_omitting = || {
+            // The statement of the key may be void. Its holder is then not convinced by a barrier from before it.
+            let bodies = self.bodies();
+            let named = bodies.values().filter_map(|body| if let Body::Key(new) = body { Some(new) } else { None });
+            let before = verdict::known_to(&bodies, named.filter(|new| new.key == *key));
+            let is_before = |barrier| before.iter().any(|digest| self.barrier(digest) == Some(barrier));
+            omitting().min_by_key(|barrier| (is_before(barrier), barrier.at_ms))
+        };
+        expelling.min_by_key(|barrier| barrier.at_ms).or_else(first_omitting)
     }
 
     /// `barrier` and the statements that it rests on. They prove to a node that it is out, and tell it nothing about

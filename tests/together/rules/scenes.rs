@@ -357,6 +357,24 @@ fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
 }
 
 #[test]
+fn a_node_that_joined_by_a_void_key_is_shown_the_expulsion_that_voids_it() {
+    scene(4, |trial| {
+        trial.steal(3, true);
+        assert!(trial.rotate(0)?);
+        trial.pass(5 * SECOND)?;
+        trial.partition(&[2, 3], 1);
+        assert!(trial.expel(0, 3)? && trial.rotate(3)?);
+        trial.pass(5 * SECOND)?;
+        let newcomer = trial.invite(2);
+        trial.pass(10 * SECOND)?;
+        trial.partition(&[3, newcomer], 2);
+        trial.partition(&[2], 0);
+        trial.await_one_key(&[0, 1, 2])?;
+        trial.conclude()
+    });
+}
+
+#[test]
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     scene(4, |trial| {
         let first = trial.key(0);
