@@ -69,7 +69,8 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
     for (step, is_sent_on) in [("alone", true), ("switch", false)] {
         let mut world = World::new(1);
         let encrypt = |setup: &mut Setup, byte| {
-            (setup.keyring, setup.serf.encrypted, setup.seeds) = (Some(keyring(byte)), true, vec!["10.0.0.0".to_owned()]);
+            (setup.keyring, setup.serf.encrypted, setup.seeds) =
+                (Some(keyring(byte)), true, vec!["10.0.0.0".to_owned()]);
         };
         for _ in 0..2 {
             world.start(|setup| encrypt(setup, 7));

@@ -108,7 +108,7 @@ impl Contacts {
     /// Forgets the other nodes. Responses to requests under way are ignored.
     pub fn clear(&mut self) {
         let (last_ticket, targets) = (self.last_ticket, std::mem::take(&mut self.targets));
-        *self = Contacts { last_ticket, targets, sync_due_ms: Some(0), ..Contacts::default() };
+        *self = Contacts { last_ticket, targets, met_ms: self.met_ms, sync_due_ms: Some(0), ..Contacts::default() };
     }
 
     /// Registers a request, and returns its ticket.

@@ -42,7 +42,7 @@ pub(super) struct Rollout {
     ring_ms: u64,
     /// Since when an expelled identity is known to hold the key in use, or an older node last ordered a step.
     pub leak_ms: Option<u64>,
-    /// The keys that were in the ring beside the settled one: they came through this cluster's gossip.
+    /// The keys that were in the ring beside the settled one, or beside one of these: they came through this cluster's gossip.
     pub companions: BTreeSet<KeyId>,
     /// The key that gossip uses although its file does not have it, and why it does not.
     pub unsaved: Option<Secret>,
@@ -109,8 +109,12 @@ impl Membership {
     /// Handles a change of gossip's file.
     pub(super) fn ring_changed(&mut self) {
         self.rollout.unsaved.take_if(|key| self.saved_ring.first() == Some(key));
+        let ring = self.saved_ring.iter().map(|key| key.id().clone());
         if self.saved_ring.contains(&self.stored.key) {
-            self.rollout.companions = self.saved_ring.iter().map(|key| key.id().clone()).collect();
+            self.rollout.companions = ring.collect();
+        } else if ring.clone().any(|key| self.rollout.companions.contains(&key)) {
+            // An older node may begin a second rotation before a statement has named the key of the first.
+            self.rollout.companions.extend(ring);
         }
         if !self.own_keys().contains(self.primary().id()) && !self.rollout.companions.contains(self.primary().id()) {
             // A member may know the statement that names this key.

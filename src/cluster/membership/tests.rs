@@ -204,6 +204,18 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_takes_no_one_along() {
 }
 
 #[test]
+fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
+    let mut one = Node::new(1, &[2]);
+    for ring in [&[7, 8][..], &[8], &[8, 9], &[9]] {
+        let keys: Vec<Secret> = ring.iter().copied().map(key).collect();
+        one.0.set_keyring(one.0.now, &crate::mesh::Keyring::new(keys.iter().map(Secret::bytes)));
+    }
+    one.meet(&[1, 2], &key(9));
+    one.at(40_000).drain();
+    assert_eq!(one.0.ledger.target().map(|(_, new)| (&new.key, new.adopted)), Some((key(9).id(), true)));
+}
+
+#[test]
 fn a_name_stands_for_every_identity_that_had_it_last() {
     let mut one = Node::new(1, &[2]);
     let named = |seed: u8, name: &str, generation: u64| {
