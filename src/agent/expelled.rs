@@ -40,7 +40,8 @@ impl Source {
     }
 }
 
-/// Makes the file list exactly `all`. The lines that it already has for them stay, and so do those that cannot be parsed.
+/// Makes the file list exactly `all`. The lines that it already has for them stay, and so do those that cannot be
+/// parsed.
 pub(super) fn write(paths: &Paths, all: &Expelled) -> io::Result<()> {
     let path = paths.expelled();
     let old = files::read(&path)?.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The link of the mesh as `node-agent start` maintains it: performs the reconciler's actions on the device, and repairs
-//! what other programs have changed on the link.
+//! The link of the mesh as `node-agent start` maintains it: performs the reconciler's actions on the device, and
+//! repairs what other programs have changed on the link.
 
 use std::net::SocketAddr;
 

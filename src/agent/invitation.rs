@@ -93,7 +93,8 @@ impl Invitation {
 
     /// The text of node.yaml.
     pub(super) fn yaml(&self) -> Result<Zeroizing<String>, String> {
-        // By default a join key would go on a line of its own, and an owner who copies the line `auth_key:` would miss it.
+        // By default a join key would go on a line of its own, and an owner who copies the line `auth_key:` would miss
+        // it.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let body = serde_saphyr::to_string_with_options(self, options);
         let body = Zeroizing::new(body.map_err(|error| error.to_string())?);

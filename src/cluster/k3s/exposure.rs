@@ -1,7 +1,7 @@
 //! What an expelled node still holds of the cluster's Kubernetes, where it can use that, and the remedies.
 //!
-//! An expulsion closes the mesh and changes the gossip key. It changes no credential of k3s, and k3s on a server listens
-//! on every interface.
+//! An expulsion closes the mesh and changes the gossip key. It changes no credential of k3s, and k3s on a server
+//! listens on every interface.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -76,8 +76,9 @@ impl Membership {
         merged.refused
     }
 
-    /// Whether `statements` leave this node out by a barrier that knows none of its cluster. The author has then changed
-    /// its key while it was still alone. It goes its own way, and must not take the cluster from those who are in it.
+    /// Whether `statements` leave this node out by a barrier that knows none of its cluster. The author has then
+    /// changed its key while it was still alone. It goes its own way, and must not take the cluster from those who are
+    /// in it.
     fn is_unrelated(&self, statements: &[Statement], anchors: Option<&BTreeSet<KeyId>>) -> bool {
         let is_known = |node: &NodeId| self.ledger.join_of(node).is_some();
         let is_suspect = |one: &Statement| match &one.body {

@@ -42,7 +42,8 @@ pub(super) struct Rollout {
     ring_ms: u64,
     /// Since when an expelled identity is known to hold the key in use, or an older node last ordered a step.
     pub leak_ms: Option<u64>,
-    /// The keys that were in the ring beside the settled one, or beside one of these: they came through this cluster's gossip.
+    /// The keys that were in the ring beside the settled one, or beside one of these: they came through this cluster's
+    /// gossip.
     pub companions: BTreeSet<KeyId>,
     /// The key that gossip uses although its file does not have it, and why it does not.
     pub unsaved: Option<Secret>,
