@@ -84,8 +84,7 @@ pub(super) fn follow(paths: &Paths, mut progress: Progress) -> Result<Changed, S
     let (begun, mut answered) = (Instant::now(), Instant::now());
     let (mut last, mut since, mut said) = (None, Instant::now(), BTreeSet::new());
     let strangers = progress.strangers.clone();
-    loop {
-        let Some(obstacle) = Obstacle::of(&progress) else { break };
+    while let Some(obstacle) = Obstacle::of(&progress) {
         if last.replace(obstacle.text.clone()).as_ref() != Some(&obstacle.text) {
             since = Instant::now();
         }
