@@ -115,6 +115,8 @@ pub(super) fn follow(paths: &Paths, mut progress: Progress) -> Result<Changed, S
     let key = progress.target.ok_or("the cluster has no key yet; see 'node-agent status'")?;
     let (present, away): (Vec<&NodeProgress>, Vec<_>) =
         progress.nodes.iter().partition(|node| node.reach <= Reach::Switched);
+    // A living node has the name of an earlier identity. The list of receivers has shown both with their ids.
+    let away: Vec<_> = away.into_iter().filter(|node| present.iter().all(|other| other.name != node.name)).collect();
     let older = names(away.iter().copied().filter(|node| node.older));
     Ok(Changed { key, nodes: names(present), away: names(away), older, strangers })
 }

@@ -73,6 +73,9 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
         _ if status.standing != Standing::Member => {
             Err(refusal("this node's key is superseded; run the command on another node"))
         }
+        _ if status.unsaved.is_some() => {
+            Err(refusal("this node could not store the cluster's key; see 'node-agent status', or use another node"))
+        }
         Some(wait) => Err(refusal(&format!("the key is being changed, which waits for {wait}; try again after that"))),
         None if status.exposed_to.is_empty() => Ok(()),
         None => Err(refusal("an expelled node may know the key, so it is about to change; try again after that")),

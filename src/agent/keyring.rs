@@ -77,6 +77,10 @@ pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let made_of = node::keyring_source(paths).filter(|made_of| *made_of != configured);
     let verdict = match (&made_of, Secret::new(&key)) {
         (Some(_), Some(key)) => Some(judge(paths, stored.as_ref(), &key, held.is_some())?),
+        // The owner has removed both files to return to the previous cluster.
+        (None, Some(key)) if held.is_none() && stored.is_none() => {
+            Some(judge(paths, None, &key, false)?).filter(|verdict| *verdict == Configured::Back)
+        }
         _ => None,
     };
     let held = held.map(|held| keyring(&held));
@@ -121,13 +125,14 @@ fn judge(paths: &Paths, stored: Option<&Stored>, key: &Secret, has_keyring: bool
     let previous = membership::file::read(&paths.previous_membership())?;
     Ok(match stored {
         Some(stored) => stored.judge(key, previous.as_ref()),
-        None if !has_keyring => Configured::New,
-        // `node-agent start` has not run since the last change of the configured key.
+        // `node-agent start` has not run since the configured key changed, or the file was removed.
         None if previous.is_some() => {
             previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)
         }
         // An older version has expelled a node, and has not recorded the keys which that node knows.
-        None if expelled::Source::new(paths).read().is_some_and(|all| !all.is_empty()) => Configured::Older,
+        None if has_keyring && expelled::Source::new(paths).read().is_some_and(|all| !all.is_empty()) => {
+            Configured::Older
+        }
         None => Configured::New,
     })
 }

@@ -20,7 +20,7 @@ use super::rpc::codec::KeyAnswer;
 use super::rpc::{Client, Error};
 use super::{Failure, config, files, keyring, runtime, say, say_json, serf};
 pub(super) use crate::cluster::KeyStep as Step;
-use crate::cluster::membership::{Command, Progress, Secret};
+use crate::cluster::membership::{Command, Progress, Secret, Stored};
 use crate::cluster::{Census, Count, Obstacle};
 use crate::mesh::Keyring;
 use crate::mesh::keyring::{Fingerprint, MOST};
@@ -219,16 +219,20 @@ fn await_rest(paths: &Paths) -> Option<Progress> {
 /// Fails if a step with `key` could give a key to an expelled node, or make the cluster use one that it has. Serf's
 /// steps travel under the key in use. `progress` is the running agent's, which may know more than its file.
 fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progress>) -> Result<(), String> {
-    let ledger =
-        membership::file::read(&paths.membership()).map_err(|failure| failure.text)?.map(|stored| stored.ledger());
-    let ledger = ledger.unwrap_or_default();
+    let stored = membership::file::read(&paths.membership()).map_err(|failure| failure.text)?;
+    let ledger = stored.as_ref().map(Stored::ledger).unwrap_or_default();
     let known = ledger.keys();
     let exposure = |key: &Secret| if known.contains(key.id()) { ledger.exposed_to(key.id()) } else { BTreeSet::new() };
     let ring = keyring::read(&paths.keyring()).map_err(|failure| failure.text)?.unwrap_or_default();
     let listed = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join(", ");
     let readers = match progress {
         Some(progress) => progress.status.exposed_to.iter().map(String::as_str).collect(),
-        None => ring.keys().filter_map(Secret::new).flat_map(|key| exposure(&key)).collect::<BTreeSet<_>>(),
+        None => ring
+            .keys()
+            .filter_map(Secret::new)
+            .chain(stored.map(|stored| stored.key))
+            .flat_map(|key| exposure(&key))
+            .collect::<BTreeSet<_>>(),
     };
     let holders = Secret::parse(&key.text).map(|key| exposure(&key)).unwrap_or_default();
     match progress.and_then(|progress| progress.status.waiting.as_ref()) {

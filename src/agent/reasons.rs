@@ -13,7 +13,7 @@ use super::rpc::Client;
 use crate::text::printable;
 
 /// A reason is valid for this many seconds: gossip repeats its line once a minute.
-const STANDS: u64 = 130;
+pub const STANDS: u64 = 130;
 /// Maximum number of reasons of one kind: any node with the cluster's key can make gossip log many.
 const MOST: usize = 16;
 

@@ -190,12 +190,12 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     let key = cluster.converge(&[1, new], &[]);
     // The first key of the cluster, which this node has never had.
     restart_with(&mut cluster, new, OLD.1);
-    assert_eq!(cluster.keyring(new), [key.clone()]);
+    assert_eq!(cluster.keyring(new), [key.as_str()]);
     // A mistyped key, and its correction.
     restart_with(&mut cluster, new, NEW.1);
     assert_eq!(cluster.keyring(new), [NEW.1]);
     restart_with(&mut cluster, new, &invited);
-    assert_eq!(cluster.keyring(new), [key.clone()]);
+    assert_eq!(cluster.keyring(new), [key.as_str()]);
     // A lost keyring, and then a damaged file of statements.
     for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
         let (path, node) = (cluster.path(new, file), cluster.power_off(new));
@@ -284,4 +284,29 @@ fn a_node_that_was_away_during_the_steps_by_hand_returns() {
     }
     cluster.power_on(3, away);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), NEW.1);
+}
+
+#[test]
+fn a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one() {
+    need!("a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one", no_wireguard());
+    let mut cluster = Cluster::new(3);
+    cluster.run(1, &["keys", "rotate"]);
+    for number in [1, 2] {
+        restart_with(&mut cluster, number, NEW.1);
+    }
+    // The node with the old key has news for both, and reaches them.
+    cluster[3].said(&["keys", "rotate"]);
+    assert_eq!(cluster.converge(&[1, 2], &[3]), NEW.1);
+}
+
+#[test]
+fn a_first_node_with_an_empty_disk_learns_that_its_key_is_superseded() {
+    need!("a_first_node_with_an_empty_disk_learns_that_its_key_is_superseded", no_wireguard());
+    let mut cluster = Cluster::new(2);
+    cluster.run(1, &["keys", "rotate"]);
+    let node = cluster.power_off(1);
+    fs::remove_dir_all(node.root.join("var/lib/cluster-os")).expect("an empty disk");
+    cluster.power_on(1, node);
+    cluster.shows(1, "this node's key is superseded");
+    cluster.refused(1, &["invite"]);
 }

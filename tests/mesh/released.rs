@@ -105,3 +105,17 @@ fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_thr
         [listed.clone(), listed]
     );
 }
+
+#[test]
+fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
+    need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", lack());
+    let mut cluster = cluster(&[THIS, SECOND, THIS, THIS]);
+    cluster.run(1, &["keys", "rotate"]);
+    let (name, mut away) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    wait_until("it has failed", LONG, || peer(&cluster[1], &name)["status"] == "failed");
+    cluster.expel(1, 3);
+    let key = cluster.converge(&[1, 4], &[3]);
+    away.programs = None;
+    cluster.power_on(2, away);
+    assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
+}

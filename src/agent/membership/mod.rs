@@ -113,6 +113,13 @@ impl Performer {
         self.spawn(move |own| async move { Some(Event::Listed(name.clone(), older::list(&own, &name).await?)) });
     }
 
+    /// Looks up `target`. The machine then asks it whether this node's key is superseded.
+    pub(super) fn resolve(&self, target: String) {
+        self.spawn(move |own| async move {
+            Some(Event::Resolved(target.clone(), direct::resolve(&target, own.port).await))
+        });
+    }
+
     /// Performs an action. Returns its answer if that is due at once; any other one comes through the channel.
     pub(super) fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
@@ -131,11 +138,7 @@ impl Performer {
             Action::Send(ticket, address, bytes) => {
                 self.spawn(move |_| async move { Some(Event::Response(ticket, direct::send(address, &bytes).await)) });
             }
-            Action::Resolve(target) => {
-                self.spawn(move |own| async move {
-                    Some(Event::Resolved(target.clone(), direct::resolve(&target, own.port).await))
-                });
-            }
+            Action::Resolve(target) => self.resolve(target),
             Action::Respond(ticket, _) | Action::Reply(ticket, _) | Action::Obey(ticket, _) => {
                 self.mailbox.answer(ticket, action)
             }

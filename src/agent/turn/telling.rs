@@ -1,17 +1,23 @@
 //! The outputs of the main loop: `/etc/hosts`, peers.json, the supervisor's status text and the log.
 
+use std::net::IpAddr;
+
 use log::{Level, info, log, warn};
 
 use super::Agent;
 use crate::agent::files::{self, Place};
 use crate::agent::hosts::Names;
 use crate::agent::news::News;
-use crate::agent::reasons::{Kind, Reason};
+use crate::agent::reasons::{Kind, Reason, STANDS};
 use crate::agent::report::Document;
 use crate::agent::wg::{self, Mode};
 use crate::agent::{node, notify, underlay};
 use crate::cluster::{Member, Original, Status};
+use crate::mesh::keyring::Fingerprint;
 use crate::mesh::overlap::Clash;
+
+/// Minimum interval between probes of the hosts that call this node with another key.
+const PROBE_INTERVAL_SECS: u64 = 30;
 
 /// What the outputs show at present, so that each change is written once.
 #[derive(Default)]
@@ -21,6 +27,11 @@ pub(super) struct Outputs {
     named: bool,
     /// An address or route of this host that overlaps the mesh.
     overlap: Option<Clash>,
+    /// The key in the last report, and when it last changed, in seconds since boot.
+    key: Option<Fingerprint>,
+    key_changed: Option<u64>,
+    /// When the hosts with another key were last probed, in seconds since boot.
+    probed: Option<u64>,
     complaint: String,
     status: String,
     ready: bool,
@@ -72,7 +83,22 @@ impl Agent<'_> {
         document.alone_since = history.alone_since;
         document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
         let mut reasons = self.reasons.borrow().standing(history.alone_since.is_some(), node::since_boot());
-        if reasons.iter().any(|reason| reason.host.is_some()) {
+        // Gossip takes the packets that are lost during a change of the key for a closed port.
+        let key = document.membership.key;
+        if std::mem::replace(&mut self.outputs.key, key).is_some_and(|before| Some(before) != key) {
+            self.outputs.key_changed = Some(node::since_boot());
+        }
+        if self.outputs.key_changed.is_some_and(|at| node::since_boot() < at + 2 * STANDS) {
+            reasons.retain(|reason| reason.kind != Kind::Udp);
+        }
+        // A first node with an empty disk has no target to probe, but its cluster keeps calling it.
+        let callers: Vec<IpAddr> = reasons.iter().filter_map(|reason| reason.host).collect();
+        let is_due = self.outputs.probed.is_none_or(|at| node::since_boot() >= at + PROBE_INTERVAL_SECS);
+        if history.alone_since.is_some() && !callers.is_empty() && is_due {
+            self.outputs.probed = Some(node::since_boot());
+            callers.iter().for_each(|host| self.membership.resolve(host.to_string()));
+        }
+        if !callers.is_empty() {
             // A member fetches a key that it has missed by itself, and an expelled node is to have another one.
             let known = reconciler.membership().known_hosts();
             reasons.retain(|reason| reason.kind != Kind::Key || reason.host.is_none_or(|host| !known.contains(&host)));

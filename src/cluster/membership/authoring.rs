@@ -1,13 +1,12 @@
 //! Signs this node's statements, and takes in those of others.
 
-use std::collections::BTreeSet;
-
 use log::Level;
 
 use super::Membership;
 use super::ledger::Merged;
 use super::secret::{KeyId, Secret};
 use super::statement::{Barrier, Body, Digest, NewKey, Reason, Statement};
+use super::verdict::Anchors;
 use crate::mesh::{Expulsion, NodeId};
 
 impl Membership {
@@ -27,7 +26,13 @@ impl Membership {
         let knows =
             self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
         let (author, at_ms, after) = (self.own_id().clone(), self.now.unix_ms, self.ledger.latest());
-        Barrier { author, orderer, at_ms, reason, expels, accepts, knows, after, upholds: Vec::new() }
+        let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
+        let (origin, exposes) = (self.origin(), ring.map(|key| key.id().clone()).collect());
+        Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds: Vec::new() }
+    }
+
+    fn origin(&self) -> KeyId {
+        self.ledger.origin().unwrap_or(self.stored.key.id()).clone()
     }
 
     /// Makes a new key, and names it as the next one. False if the ledger is full.
@@ -40,9 +45,21 @@ impl Membership {
         let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
         let earlier = self.ledger.closing().flat_map(|(_, barrier)| &barrier.after);
         let lacks = earlier.filter(|digest| !self.ledger.counts(digest)).copied().collect();
-        let new = NewKey { author: self.own_id().clone(), key: key.id().clone(), number, basis, after, lacks, adopted };
+        let new = NewKey {
+            author: self.own_id().clone(),
+            origin: self.origin(),
+            key: key.id().clone(),
+            number,
+            basis,
+            after,
+            lacks,
+            adopted,
+        };
         let stated = self.state(Body::Key(new));
         if stated {
+            // A node that has nothing but this key can trust the author by this join, and through it all earlier keys.
+            let join = self.ledger.statement_of(self.own_id()).and_then(|join| join.with_key(&key));
+            self.ledger.merge(join.into_iter().collect(), None, self.now.unix_ms);
             self.stored.next = Some(key);
         }
         stated
@@ -60,7 +77,7 @@ impl Membership {
 
     /// Merges the statements of another node, and returns the barriers among them that do not count. `anchors`: see
     /// [`Ledger::merge`](super::Ledger::merge).
-    pub(super) fn merge(&mut self, statements: Vec<Statement>, anchors: Option<&BTreeSet<KeyId>>) -> Vec<Barrier> {
+    pub(super) fn merge(&mut self, statements: Vec<Statement>, anchors: Option<&Anchors>) -> Vec<Barrier> {
         let is_valid = |one: &Statement| self.ledger.entry(&one.body.digest()).is_some() || one.is_authentic();
         if !statements.iter().all(is_valid) || self.is_unrelated(&statements, anchors) {
             return Vec::new();
@@ -79,8 +96,8 @@ impl Membership {
     /// Whether `statements` leave this node out by a barrier that knows none of its cluster. The author has then
     /// changed its key while it was still alone. It goes its own way, and must not take the cluster from those who are
     /// in it.
-    fn is_unrelated(&self, statements: &[Statement], anchors: Option<&BTreeSet<KeyId>>) -> bool {
-        let is_known = |node: &NodeId| self.ledger.join_of(node).is_some();
+    fn is_unrelated(&self, statements: &[Statement], anchors: Option<&Anchors>) -> bool {
+        let is_known = |node: &NodeId| self.ledger.is_member(node);
         let is_suspect = |one: &Statement| match &one.body {
             Body::Barrier(barrier) => {
                 barrier.omits(self.own_id())

@@ -264,17 +264,24 @@ impl Membership {
         }
         let shown = self.sightings.get(wanted).and_then(|sighting| sighting.node.as_ref());
         let named: BTreeSet<&NodeId> =
-            self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).collect();
+            self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(shown).collect();
+        // What gossip shows is only a claim: an expelled node could put a member's id under its own name.
+        let has_signed = |node: &NodeId| self.ledger.joins().any(|join| join.node == *node && join.name == wanted);
         let (mut meant, mut renamed) = (Vec::new(), None);
+        let is_contested = shown.is_some_and(|node| !has_signed(node)) && named.len() > 1;
         for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
             let is_twin = |(name, sighting): &(&String, &Sighting)| {
                 *name != wanted && sighting.is_alive() && sighting.node.as_ref() == Some(&join.node)
             };
             let twin = self.sightings.iter().find(is_twin).map(|(name, _)| name.clone());
             match twin {
-                Some(twin) if shown == Some(&join.node) => return Err(Refused::Copy(twin, join.node.clone())),
+                Some(twin) if shown == Some(&join.node) && !is_contested => {
+                    return Err(Refused::Copy(twin, join.node.clone()));
+                }
                 Some(twin) => renamed = Some(twin),
-                None if join.name != wanted && shown != Some(&join.node) => renamed = Some(join.name.clone()),
+                None if join.name != wanted && !(shown == Some(&join.node) && has_signed(&join.node)) => {
+                    renamed = Some(join.name.clone())
+                }
                 None if join.node == *self.own_id() => return Err(Refused::Own),
                 None => meant.push(join.clone()),
             }

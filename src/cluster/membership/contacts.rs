@@ -26,6 +26,8 @@ const POLL_PERIOD_MS: u64 = 1_000;
 /// Interval between exchanges with one living member while nothing happens, and while members arrive.
 const RESTING_SYNC_MS: u64 = 300_000;
 const BUSY_SYNC_MS: u64 = 2_000;
+/// A report that a member keeps the old key counts for this long. The member is asked again well before that.
+const HOLD_MS: u64 = 15_000;
 /// An expelled node that has not answered for a day is tried only once an hour.
 const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -72,8 +74,9 @@ pub(super) struct Contact {
     pub address_index: usize,
     /// An address at which it has answered a probe.
     pub probed: Option<SocketAddr>,
-    /// Its last report since the last news.
+    /// Its last report since the last news, and the time of that.
     pub report: Option<Report>,
+    pub reported_ms: u64,
     /// The outcome of the last exchange since the last news.
     pub outcome: Option<Result<(), Silence>>,
     /// The dispute that its statements showed, and when.
@@ -103,6 +106,13 @@ impl Contacts {
         self.met_ms.get_or_insert(now_ms);
         let due_ms = self.sync_begun_ms.map_or(now_ms, |begun_ms| begun_ms + BUSY_SYNC_MS);
         self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
+    }
+
+    /// Until when a member is known to keep the old key for older nodes; `None` if none has said so.
+    pub fn held_until_ms(&self) -> Option<u64> {
+        let holding =
+            self.peers.values().filter(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
+        holding.map(|contact| contact.reported_ms + HOLD_MS).max()
     }
 
     /// Forgets the other nodes. Responses to requests under way are ignored.
@@ -229,7 +239,12 @@ impl Membership {
                 let has_left = sighting.is_some_and(|sighting| sighting.status == Status::Left);
                 (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
             };
-            let due_ms = if rank < Rank::Behind { 0 } else { contact.due_ms };
+            let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
+            let due_ms = match rank {
+                Rank::News | Rank::NewsForAbsent => 0,
+                _ if holds => contact.due_ms.min(contact.reported_ms + HOLD_MS / 3),
+                Rank::Behind | Rank::Absent => contact.due_ms,
+            };
             Some(Wanted { rank, due_ms, wireguard: join.wireguard, longest_pause_ms })
         };
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);

@@ -14,6 +14,7 @@ use super::event::{Silence, Ticket};
 use super::message::{Message, PROBE, Probe, REQUEST, RESPONSE, Report};
 use super::statement::{Barrier, Body, Bytes, Digest, Statement};
 use super::status::Dispute;
+use super::verdict::Anchors;
 use super::{Action, Membership};
 use crate::mesh::WgKey;
 
@@ -42,7 +43,7 @@ impl Membership {
     pub(super) fn serve(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         if bytes.first() == Some(&PROBE) {
             let probe = Probe::decode(bytes, self.ledger.keys())?;
-            let in_use = self.ring().iter().any(|key| *key.id() == probe.key);
+            let in_use = self.ring().iter().chain(self.target_key()).any(|key| *key.id() == probe.key);
             return (!in_use && self.is_member()).then(|| probe.answer(self.wireguard));
         }
         let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
@@ -120,8 +121,9 @@ impl Membership {
     fn take(&mut self, from: WgKey, statements: Vec<Statement>, report: Option<Report>) -> Vec<Statement> {
         let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
-        let anchors = self.ledger.member_with(from).is_none().then(|| self.own_keys());
-        let refused = self.merge(statements, anchors.as_ref());
+        let keys = self.own_keys();
+        let anchors = Anchors { open: self.ledger.member_with(from).is_none().then(|| keys.clone()), keys };
+        let refused = self.merge(statements, Some(&anchors));
         self.follow_target();
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
@@ -134,6 +136,7 @@ impl Membership {
         let dispute = refused.iter().find_map(|theirs| self.dispute(theirs, &join.name, is_member));
         let now_ms = self.now.boot_ms;
         let contact = self.contacts.peers.entry(from).or_default();
+        contact.reported_ms = now_ms;
         contact.report = report.filter(|_| is_member).map(|report| Report { target: None, ..report });
         contact.dispute.take_if(|(known, _)| {
             dispute.is_none()
@@ -144,6 +147,9 @@ impl Membership {
             && contact.dispute.replace((dispute.clone(), now_ms)).is_none()
         {
             self.log(Level::Warn, dispute.to_string());
+        }
+        // An expelled node alone must not make this node doubt its own statements.
+        if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
             self.storage.outdated |= !std::mem::replace(&mut self.stored.contested, true);
         }
         joins

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
-use super::verdict::{self, Bodies};
+use super::verdict::{self, Anchors, Bodies};
 use crate::mesh::{Expelled, NodeId, WgKey};
 
 /// Size limit of all statements in bytes. They fit into one message, together with their digests.
@@ -65,9 +65,9 @@ impl Ledger {
         ledger
     }
 
-    /// Adds those `offered` statements that count. The caller has checked their signatures. `anchors` is `None` if they
-    /// come from a member, and otherwise has the keys by which a stranger may join.
-    pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&BTreeSet<KeyId>>, now_ms: u64) -> Merged {
+    /// Adds those `offered` statements that count. The caller has checked their signatures. `anchors` is `None` for the
+    /// statements of this node.
+    pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&Anchors>, now_ms: u64) -> Merged {
         let mut offered: BTreeMap<Digest, Statement> =
             offered.into_iter().map(|one| (one.body.digest(), one)).collect();
         let barriers: Vec<(Digest, Barrier)> =
@@ -79,11 +79,13 @@ impl Ledger {
                 .collect();
         offered.retain(|digest, _| !self.entries.contains_key(digest));
         let (before, mut changed) = (self.counted.clone(), false);
+        let mut anchors = anchors.cloned();
         // A new barrier may void one that was in force, and so let further statements in.
         while !offered.is_empty() {
+            anchors.iter_mut().for_each(|anchors| anchors.keys.extend(self.lineage().cloned()));
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
-            let admitted = verdict::supported(&bodies, &self.counted, anchors);
+            let admitted = verdict::supported(&bodies, &self.counted, anchors.as_ref());
             let admitted: Vec<(Digest, Statement)> =
                 offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
             if !self.insert(admitted, now_ms) {
@@ -238,11 +240,32 @@ impl Ledger {
 
     /// The keys that any statement names, even a void one.
     pub fn keys(&self) -> BTreeSet<&KeyId> {
-        let keys = self.entries.values().filter_map(|entry| match &entry.statement.body {
-            Body::Join(Join { key, .. }) | Body::Key(NewKey { key, .. }) => Some(key),
-            Body::Barrier(_) => None,
+        let keys = self.entries.values().flat_map(|entry| match &entry.statement.body {
+            Body::Join(Join { key, .. }) | Body::Key(NewKey { key, .. }) => vec![key],
+            Body::Barrier(barrier) => barrier.exposes.iter().collect(),
         });
         keys.collect()
+    }
+
+    /// The keys that the statements which count tie to this cluster.
+    fn lineage(&self) -> impl Iterator<Item = &KeyId> {
+        let keys = self.statements().flat_map(|(_, one)| match &one.body {
+            Body::Join(join) => [Some(&join.key), None],
+            Body::Barrier(barrier) => [Some(&barrier.origin), None],
+            Body::Key(new) => [Some(&new.key), Some(&new.origin)],
+        });
+        keys.flatten()
+    }
+
+    /// The key with which this ledger begins; `None` until there is a barrier or a new key.
+    pub fn origin(&self) -> Option<&KeyId> {
+        let origins = self.statements().filter_map(|(digest, one)| match &one.body {
+            Body::Barrier(Barrier { origin, .. }) | Body::Key(NewKey { origin, .. }) => {
+                Some((self.entries.get(&digest)?.accepted_ms, origin))
+            }
+            Body::Join(_) => None,
+        });
+        origins.min().map(|(_, origin)| origin)
     }
 
     /// The closing barriers that `key` was not chosen after.
@@ -259,7 +282,7 @@ impl Ledger {
     /// dispute was chosen after a barrier that does not count here.
     pub fn has_retired(&self, key: &KeyId) -> bool {
         let is_ours = self.new_keys().any(|(_, new)| new.key == *key && new.after.is_subset(&self.counted));
-        is_ours && !self.superseding(key).is_empty()
+        (is_ours || self.origin() == Some(key)) && !self.superseding(key).is_empty()
     }
 
     /// The names of the expelled nodes that may know `key`: it is older than their expulsion, or they have shown it.

@@ -82,7 +82,9 @@ impl Membership {
         let mut keys = self.own_keys();
         // A key that came through gossip is known to whoever knew the key before it.
         let is_companion = |key: &Secret| self.rollout.companions.contains(key.id()) && !keys.contains(key.id());
-        if self.ring().iter().any(is_companion) {
+        // A restart forgets which keys came that way, so during a change every key but the target counts as one.
+        let is_unexplained = !self.is_settled() && self.ring().iter().any(|key| Some(key) != self.target_key());
+        if is_unexplained || self.ring().iter().any(is_companion) {
             keys.insert(self.stored.key.id().clone());
         }
         keys.iter().flat_map(|key| self.ledger.exposed_to(key)).collect()
@@ -169,8 +171,7 @@ impl Membership {
 
     /// Whether another member keeps the old key for older nodes, or may do so without this node's knowledge.
     fn is_held(&mut self) -> bool {
-        let holds =
-            self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
+        let holds = self.contacts.held_until_ms().is_some_and(|until_ms| !self.reached(until_ms));
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
         let is_informed = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
         holds || !(is_informed || is_author && !self.is_alone() || self.has_started())
@@ -210,7 +211,8 @@ impl Membership {
                     let orderer = self.older.ordered.take().map(|(_, orderer)| orderer);
                     let _ = self.expel_again(orderer) && self.state_key(self.primary().clone(), true);
                 }
-            } else if self.is_turn(leak_ms + OLDER_EXPULSION_MS) {
+            } else if self.living().next().is_some() && self.is_turn(leak_ms + OLDER_EXPULSION_MS) {
+                // A node without a living member may be the one that was away, and would leave the others out.
                 let _ = self.expel_again(None) && self.state_new_key();
             }
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {

@@ -1,6 +1,6 @@
 //! What gossip shows of each member, and the joins that follow from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -107,6 +107,11 @@ impl Membership {
             let mut ring = self.ring().to_vec();
             ring.sort_by_key(|key| !own_keys.contains(key.id()));
             let (mut joins, mut shown) = (Vec::new(), BTreeMap::new());
+            let is_original = |(name, sighting): (&String, &Sighting)| {
+                let join = self.ledger.join_of(sighting.node.as_ref().filter(|_| sighting.is_alive())?)?;
+                (join.name == *name && self.ledger.is_member(&join.node)).then(|| join.node.clone())
+            };
+            let present: BTreeSet<NodeId> = self.sightings.iter().filter_map(is_original).collect();
             for (name, sighting) in &mut self.sightings {
                 let Some(node) = sighting.node.as_ref().filter(|_| is_name(name)) else {
                     sighting.checked = true;
@@ -114,6 +119,10 @@ impl Membership {
                 };
                 let known =
                     self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
+                // A copy of a living member's disk gets no join: the member would lose its name and its address.
+                if !known && present.contains(node) {
+                    continue;
+                }
                 if !known && let Some((record, key)) = sighting.proof(name, &ring) {
                     let is_new = !sighting.checked && own_keys.contains(key.id());
                     joins.extend(is_new.then(|| Statement::join(key, &record, &sighting.tags)));

@@ -77,6 +77,9 @@ pub struct Join {
 pub struct Barrier {
     /// The member that signed it.
     pub author: NodeId,
+    /// The key with which the author's ledger begins. An identity can move to another cluster, and its statements must
+    /// not follow it there.
+    pub origin: KeyId,
     /// The node of an older version that gave the order. The statement falls with either of the two.
     pub orderer: Option<NodeId>,
     /// When it was signed, in milliseconds since 1970.
@@ -87,6 +90,8 @@ pub struct Barrier {
     pub expels: Vec<Expulsion>,
     /// The statements of these identities that the author had accepted. Their other statements do not count.
     pub accepts: BTreeSet<Digest>,
+    /// For an expulsion: the keys in the author's ring. No other statement names a key that was only installed.
+    pub exposes: BTreeSet<KeyId>,
     /// The identities that had joined, expelled ones included.
     pub knows: BTreeSet<NodeId>,
     /// The latest barriers that the author had accepted.
@@ -121,6 +126,8 @@ pub enum Reason {
 pub struct NewKey {
     /// The member that signed it.
     pub author: NodeId,
+    /// See [`Barrier::origin`].
+    pub origin: KeyId,
     /// The key.
     pub key: KeyId,
     /// One more than the highest number that the author knew. Of two keys with the same basis the higher one wins.
@@ -213,6 +220,11 @@ impl Statement {
         let record = tags.iter().filter(|(tag, _)| TAGS.contains(&tag.as_str()));
         let record = record.map(|(tag, value)| (tag.clone(), value.clone())).collect();
         Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
+    }
+
+    /// This join for another key; `None` if the statement is no join.
+    pub(super) fn with_key(&self, key: &Secret) -> Option<Statement> {
+        Some(Statement::join(key, &self.record()?, &self.record))
     }
 
     /// Signs a barrier or a new key.

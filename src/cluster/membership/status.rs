@@ -124,7 +124,9 @@ impl Display for Wait {
             Wait::Gossip { cause: Some(cause) } => {
                 write!(f, "gossip to take the new key: {cause}; look at the unit gossip")
             }
-            Wait::Older { nodes } if nodes.is_empty() => f.write_str("nodes of an older version to take the new key"),
+            Wait::Older { nodes } if nodes.is_empty() => {
+                f.write_str("nodes of an older version; 'node-agent status' on a member that sees them names them")
+            }
             Wait::Older { nodes } => write!(f, "{}, of an older version, to take the new key", nodes.join(", ")),
             Wait::Upgrade { nodes, cause } => write!(
                 f,
@@ -169,7 +171,8 @@ impl Status {
         all.extend(self.disputes.iter().filter(|dispute| dispute.member).map(ToString::to_string));
         if let (false, Standing::Member) = (self.exposed_to.is_empty(), &self.standing) {
             let (names, wait) = (self.exposed_to.join(", "), self.waiting.as_ref().unwrap_or(&Wait::Key));
-            all.push(format!("the expelled {names} may know the key in use: waiting for {wait}"));
+            let alone = if self.waiting.is_none() { "; without another member, expel that node again" } else { "" };
+            all.push(format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }
         all.extend(self.unsaved.iter().map(|cause| format!("{cause}; repair the disk, and it is tried again")));
         if self.full {
@@ -203,6 +206,8 @@ impl Membership {
             disputes.filter(|(_, at_ms)| is_fresh(at_ms)).map(|(one, _)| one.clone()).collect();
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
+        // The owner has set up a new node in the place of the expelled one.
+        disputes.retain(|dispute| dispute.member || !self.living().any(|(name, ..)| *name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
         let recent = self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + VOID_SHOWN_MS);
         let void = recent
@@ -243,8 +248,7 @@ impl Membership {
         if self.target_key().is_none() {
             return Some(Wait::Key);
         }
-        let is_held =
-            self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
+        let is_held = self.contacts.held_until_ms().is_some_and(|until_ms| self.now.boot_ms < until_ms);
         let cause =
             self.connected_ms.map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
         let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };

@@ -216,6 +216,51 @@ fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
 }
 
 #[test]
+fn the_statements_of_a_former_cluster_do_not_follow_a_node() {
+    let [mut one, _, mut three, _] = four();
+    one.rotate();
+    three.hear(&one);
+    one.0.saved_ring = vec![key(9)];
+    one.0.reset();
+    one.meet(&[1, 2], &key(9));
+    assert!(one.response_to(&three).report.is_none());
+    assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
+}
+
+#[test]
+fn a_node_that_has_nothing_but_a_later_key_finds_its_cluster_by_it() {
+    let [mut one, mut two, ..] = four();
+    one.rotate();
+    two.0.saved_ring = one.0.target_key().cloned().into_iter().collect();
+    two.0.reset();
+    two.meet(&[2], &two.0.primary().clone());
+    one.expel("node3").unwrap();
+    assert!(two.response_to(&one).report.is_some());
+    assert_eq!((two.members(), two.0.ledger.target()), (vec!["node1", "node2", "node4"], one.0.ledger.target()));
+}
+
+#[test]
+fn an_expulsion_exposes_a_key_that_was_only_installed_or_came_through_gossip() {
+    let [mut one, ..] = four();
+    one.0.saved_ring.push(key(8));
+    one.expel("node3").unwrap();
+    assert!(one.0.ledger.keys().contains(key(8).id()) && one.0.ledger.exposed_to(key(8).id()).contains("node3"));
+    // The expelled node has rotated by Serf's steps, and this agent has restarted since.
+    one.0.saved_ring = vec![key(9)];
+    assert_eq!(one.0.status().exposed_to, ["node3"]);
+}
+
+#[test]
+fn a_copy_of_a_living_member_does_not_take_its_place() {
+    let mut one = Node::new(1, &[2]);
+    let copy = Record { generation: 11, ..record(&identity(2), "copy") };
+    one.0.set_members(one.0.now, Some(&[shown(1, &key(7)), shown(2, &key(7)), member(&copy, &identity(2))]));
+    one.drain();
+    assert_eq!(one.members(), ["node1", "node2"]);
+    assert_eq!(one.expel("copy"), Err(Refused::Copy("node2".to_owned(), identity(2).node_id().clone())));
+}
+
+#[test]
 fn a_name_stands_for_every_identity_that_had_it_last() {
     let mut one = Node::new(1, &[2]);
     let named = |seed: u8, name: &str, generation: u64| {

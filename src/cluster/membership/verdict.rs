@@ -17,6 +17,16 @@ use crate::mesh::NodeId;
 /// The bodies of statements, by digest.
 pub(super) type Bodies<'a> = BTreeMap<Digest, &'a Body>;
 
+/// What ties the statements of another node to this node's cluster. Anyone can sign a join with a key of their own, and
+/// a member may have signed statements in another cluster.
+#[derive(Clone, Debug)]
+pub struct Anchors {
+    /// The keys of this cluster. A statement that names one of them ties its other keys to the cluster, too.
+    pub keys: BTreeSet<KeyId>,
+    /// If the sender is no member: the keys by which an identity may join that no barrier knows.
+    pub open: Option<BTreeSet<KeyId>>,
+}
+
 /// The statements that count.
 pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     let mut bodies = bodies.clone();
@@ -42,13 +52,11 @@ pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
 }
 
 /// The statements that would count if the barriers among `in_force` did, and no others.
-///
-/// With `anchors`, a join also needs a reason to be trusted: it is in force, or its key is an anchor or is named by a
-/// statement that is not in force yet, or a barrier knows the identity. Anyone can sign a join with a key of their own.
+/// With `anchors`, a statement that is not in force must also be tied to them.
 pub(super) fn supported(
     bodies: &Bodies<'_>,
     in_force: &BTreeSet<Digest>,
-    anchors: Option<&BTreeSet<KeyId>>,
+    anchors: Option<&Anchors>,
 ) -> BTreeSet<Digest> {
     let barriers = in_force.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))).collect();
     let mut support = Support { bodies, barriers, anchors: anchors.cloned(), ..Support::empty(bodies) };
@@ -96,7 +104,7 @@ struct Support<'a> {
     bodies: &'a Bodies<'a>,
     /// The barriers that are in force.
     barriers: Vec<(Digest, &'a Barrier)>,
-    anchors: Option<BTreeSet<KeyId>>,
+    anchors: Option<Anchors>,
     /// The identities that a supported barrier knows. Only kept while there are anchors.
     known: BTreeSet<&'a NodeId>,
     joined: BTreeSet<&'a NodeId>,
@@ -112,8 +120,11 @@ impl<'a> Support<'a> {
 
     /// Whether the statement is supported. If so, it supports later ones.
     fn admit(&mut self, digest: &Digest, body: &'a Body, in_force: bool) -> bool {
+        if !in_force && !self.is_anchored(body) {
+            return false;
+        }
         match body {
-            Body::Join(join) if (in_force || self.is_anchored(join)) && self.passes(join) => {
+            Body::Join(join) if self.passes(join) => {
                 self.joined.insert(&join.node);
             }
             Body::Barrier(barrier)
@@ -126,7 +137,8 @@ impl<'a> Support<'a> {
             Body::Key(new) if self.may_state(&new.author, digest) => {
                 self.chosen.entry(&new.key).or_default().push(new);
                 if let (Some(anchors), false) = (&mut self.anchors, in_force) {
-                    anchors.insert(new.key.clone());
+                    anchors.keys.extend([new.key.clone(), new.origin.clone()]);
+                    anchors.open.iter_mut().for_each(|open| open.extend([new.key.clone()]));
                 }
             }
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => return false,
@@ -134,8 +146,16 @@ impl<'a> Support<'a> {
         true
     }
 
-    fn is_anchored(&self, join: &Join) -> bool {
-        self.anchors.as_ref().is_none_or(|anchors| anchors.contains(&join.key) || self.known.contains(&join.node))
+    fn is_anchored(&self, body: &Body) -> bool {
+        let Some(Anchors { keys, open }) = &self.anchors else { return true };
+        match body {
+            Body::Join(join) => {
+                let is_open = open.as_ref().is_none_or(|open| open.contains(&join.key));
+                keys.contains(&join.key) && (is_open || self.known.contains(&join.node))
+            }
+            Body::Barrier(barrier) => keys.contains(&barrier.origin),
+            Body::Key(new) => keys.contains(&new.origin) || keys.contains(&new.key),
+        }
     }
 
     /// Whether every barrier lets this join through.
