@@ -210,7 +210,7 @@ group_ns() {
     done < <(sed -n '/^\[\[test\]\]/,/^$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
     one built cargo test --locked --no-run --test ns --test mesh "${others[@]}"
     # They wait more than they work.
-    at_once inits tunnels nodes
+    at_once inits tunnels members nodes
 }
 inits() {
     tests --test ns -- --nocapture
@@ -221,7 +221,8 @@ inits() {
 elsewhere=(--skip kernel:: --skip limits:: --skip machine:: --skip figures:: --skip clock_is_a_day_back --skip rest::)
 # tests/mesh/released.sh runs these, with the programs of earlier commits.
 elsewhere+=(--skip released::)
-tunnels() { tests --test mesh -- --nocapture "${elsewhere[@]}"; }
+tunnels() { tests --test mesh -- --nocapture "${elsewhere[@]}" --skip membership::; }
+members() { tests --test mesh -- --nocapture membership::; }
 nodes() { tests --no-fail-fast "${others[@]}" -- --nocapture "${elsewhere[@]}"; }
 
 group_build() {
