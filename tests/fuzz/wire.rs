@@ -72,7 +72,8 @@ pub fn streams(bytes: &[u8]) {
         assert_eq!(Incoming::<Reply>::new().feed(&sent, &keyed), Ok(Some(reply)));
     }
     let refused = Incoming::<Request>::new().feed(bytes, &keyed);
-    assert!(matches!(refused, Ok(None) | Err(_)), "opened");
+    // A direct request needs no key: `node-agent` checks it.
+    assert!(matches!(refused, Ok(None | Some(Request::Direct(_))) | Err(_)), "opened");
 }
 
 type Fed<T> = Result<Option<T>, Refusal>;
