@@ -24,6 +24,7 @@ fn all() -> Vec<(&'static str, Refusal)> {
         ("Own", Refusal::Own { settled: false }),
         ("Copy", Refusal::Copy(Original { name: name.clone(), addr: address.into() })),
         ("Expelled", Refusal::Expelled),
+        ("Superseded", Refusal::Superseded),
         ("WeakKey", Refusal::WeakKey),
         ("Outside", Refusal::Outside(address, Subnet::DEFAULT)),
         ("OwnAddress", Refusal::OwnAddress { address, kept: true }),

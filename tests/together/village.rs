@@ -575,6 +575,8 @@ impl Village {
         }
         let took = self.world.now.since(began);
         let said = self.world.hosts.iter().map(|host| host.said).sum();
+        // WireGuard shakes hands as soon as an endpoint is right. Without that the agent would try the next endpoint.
+        self.speak();
         self.pass(Duration::from_secs(10));
         assert_eq!(self.wrong(), None, "what is right stays right");
         let sum = |count: fn(&Agent) -> usize| self.agents.iter().map(count).sum();
