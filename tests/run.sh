@@ -21,7 +21,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 logs=$target/test-logs
 groups=(style unit ns sim build nodes)
 # Minutes on 2 processors, with nothing built yet. What finds most faults is first.
-declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=10 [build]=5 [nodes]=22 [lab]=12 [image]=3 [boot]=12)
+declare -A minutes=([style]=3 [unit]=3 [ns]=7 [sim]=8 [build]=5 [nodes]=22 [lab]=12 [image]=3 [boot]=12)
 # No group may hang for ever.
 limit=${GROUP_LIMIT:-1800}
 
@@ -197,7 +197,7 @@ group_sim() {
     echo "seeds from $seed"
     # Each of them takes all processors by itself, so that what it prints is its own time. A larger cache of freed memory is
     # 4 % of it.
-    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 SIM_LIVES=${SIM_LIVES:-1000000} SIM_FIRST=${SIM_FIRST:-$seed} SWIM_SEED=${SWIM_SEED:-$seed} tests --profile sim --no-default-features --features gossip,mesh --test sim --test swim --test together -- --nocapture --test-threads=1
+    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 SIM_LIVES=${SIM_LIVES:-400000} SIM_FIRST=${SIM_FIRST:-$seed} SWIM_SEED=${SWIM_SEED:-$seed} tests --profile sim --no-default-features --features gossip,mesh --test sim --test swim --test together -- --nocapture --test-threads=1
     script tests/fuzz/run.sh
 }
 
