@@ -1,5 +1,7 @@
 //! Signs this node's statements, and takes in those of others.
 
+use std::collections::BTreeSet;
+
 use log::Level;
 
 use super::Membership;
@@ -28,7 +30,14 @@ impl Membership {
         let (author, at_ms, after) = (self.own_id().clone(), self.now.unix_ms, self.ledger.latest());
         let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
         let (origin, exposes) = (self.origin(), ring.map(|key| key.id().clone()).collect());
-        Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds: Vec::new() }
+        let (upholds, lacks) = Default::default();
+        Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
+    }
+
+    /// The barriers that do not count here, although one that counts comes after them.
+    fn missing_barriers(&self) -> BTreeSet<Digest> {
+        let earlier = self.ledger.closing().flat_map(|(_, barrier)| &barrier.after);
+        earlier.filter(|digest| !self.ledger.counts(digest)).copied().collect()
     }
 
     fn origin(&self) -> KeyId {
@@ -43,8 +52,7 @@ impl Membership {
     /// Names `key` as the next one. False if the ledger is full.
     pub(super) fn state_key(&mut self, key: Secret, adopted: bool) -> bool {
         let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
-        let earlier = self.ledger.closing().flat_map(|(_, barrier)| &barrier.after);
-        let lacks = earlier.filter(|digest| !self.ledger.counts(digest)).copied().collect();
+        let lacks = self.missing_barriers();
         let new = NewKey {
             author: self.own_id().clone(),
             origin: self.origin(),
@@ -141,7 +149,8 @@ impl Membership {
                 );
             }
         } else {
-            self.state(Body::Barrier(Barrier { upholds, ..self.next_barrier(reason, expels, None) }));
+            let lacks = self.missing_barriers();
+            self.state(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, expels, None) }));
         }
     }
 

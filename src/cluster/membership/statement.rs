@@ -100,6 +100,10 @@ pub struct Barrier {
     /// its witness accepted that. The statement falls if one of them turns out to have been shut out by then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upholds: Vec<(NodeId, u64)>,
+    /// If it upholds an expulsion: the barriers that those in `after` come after, and that the author had not accepted.
+    /// The author could not check the times in `upholds` against them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacks: BTreeSet<Digest>,
 }
 
 /// Why a [`Barrier`] was signed.

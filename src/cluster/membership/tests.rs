@@ -177,6 +177,28 @@ fn an_expulsion_by_an_expelled_node_counts_only_if_a_witness_had_it_first() {
 }
 
 #[test]
+fn a_late_expulsion_is_not_upheld_by_a_witness_that_was_spared_the_earlier_barrier() {
+    let [mut one, mut two, mut three, mut four, mut five] =
+        [1, 2, 3, 4, 5].map(|seed| Node::new(seed, &[1, 2, 3, 4, 5]));
+    one.at(20_000).expel("node3").unwrap();
+    two.at(21_000).hear(&one);
+    two.rotate();
+    // The witness gets the rotation without the expulsion that it comes after.
+    let is_rotation = |one: &Statement| matches!(&one.body, Body::Barrier(barrier) if barrier.expels.is_empty());
+    four.at(25_000).0.merge(two.statements().into_iter().filter(is_rotation).collect(), None);
+    three.at(30_000).expel("node2").unwrap();
+    four.at(30_000).hear(&three);
+    // A node that was away expels node3 again. The witness had node3's statement before that one, and upholds it.
+    five.at(35_000).expel("node3").unwrap();
+    four.at(40_000).hear(&five);
+    assert_eq!(four.members(), ["node1", "node4", "node5"]);
+    one.at(50_000).hear(&four);
+    four.at(50_000).hear(&one);
+    let members = vec!["node1", "node2", "node4", "node5"];
+    assert_eq!((one.members(), four.members()), (members.clone(), members));
+}
+
+#[test]
 fn a_circle_of_expulsions_ends_the_same_in_every_order() {
     let [mut one, mut two, mut three, _] = four();
     one.at(20_000).expel("node2").unwrap();

@@ -170,12 +170,12 @@ impl<'a> Support<'a> {
     }
 
     /// Whether `barrier` upholds the statement of an identity that was shut out already. Its author has checked that
-    /// against the barriers before it.
+    /// against the barriers that it had accepted.
     fn is_late(&self, digest: &Digest, barrier: &Barrier) -> bool {
         if barrier.upholds.is_empty() {
             return false;
         }
-        let before = history(self.bodies, &barrier.after);
+        let before = history_without(self.bodies, &barrier.after, &barrier.lacks);
         let mut unknown = self.barriers.iter().filter(|(other, _)| other != digest && !before.contains(other));
         unknown.any(|(_, other)| barrier.upholds.iter().any(|(node, at_ms)| other.shut_out_by(node, *at_ms)))
     }
