@@ -13,7 +13,7 @@
 #
 # From the environment:
 #   LAB_STATE       /var/lib/clusteros-lab/docker   where the cluster's key is kept
-#   LAB_BIN         built by cargo                  folder with clusteros-init, logd, initctl, gossipd and node-agent
+#   LAB_BIN         built by cargo                  directory with clusteros-init, logd, initctl, gossipd and node-agent
 #   LAB_WAIT        90                              seconds to wait for any one thing
 #   CLUSTEROS_IMAGE cluster-os-node:latest          taken as it is, and nothing is built
 set -euo pipefail
@@ -52,13 +52,13 @@ running() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Name
 
 # --- compose -------------------------------------------------------------------------------------------------------
 
-# ARGUMENT...: docker compose of whatever kind is here.
+# ARGUMENT...: runs `docker compose` or `docker-compose`, whichever is installed.
 compose() {
     if docker compose version >/dev/null 2>&1; then
         docker compose --project-name cluster-os --file "$repo/images/compose.yaml" "$@"
     else
-        # 1.29 knows neither line. The first is said above; the second is what Docker does by itself on cgroups of
-        # version 2.
+        # docker-compose 1.29 knows neither key. The name is set above, and Docker's default on cgroup v2 is a private
+        # cgroup namespace.
         sed '/^name:/d; /^  cgroup: private$/d' "$repo/images/compose.yaml" >"$state/compose.yaml"
         docker-compose --project-name cluster-os --file "$state/compose.yaml" "$@"
     fi
@@ -123,7 +123,7 @@ up | down)
     CLUSTER_AUTH_KEY=${CLUSTER_AUTH_KEY:-$(<"$state/cluster.key")}
     export CLUSTER_AUTH_KEY
     ;;
-# apt-get's words go there.
+# `compose` may write its file there.
 status | exec | logs | start | stop) mkdir -p "$state" 2>/dev/null || true ;;
 *) usage ;;
 esac

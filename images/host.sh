@@ -1,17 +1,17 @@
 # shellcheck shell=bash
-# What the scripts want of the machine that they run on: sourced by those that install or build something.
+# Finds Rust and installs packages on the host. The scripts that install or build something source this file.
 
-# Root's own shell has it, sudo and su may not.
+# Root's login shell has these directories in PATH, but sudo and su may not.
 PATH=$PATH:/usr/sbin:/sbin
 
-# Rust is that of the user that called sudo: rustup puts it into that user's home. Another one counts only if it is in
-# PATH, but for Debian's, which may be there for something else, and older.
+# Under sudo, the scripts use the caller's Rust, which rustup has put into the caller's home. Another cargo in PATH
+# wins, except Debian's, which may be too old.
 export HOME=${HOME:-/root}
 caller=$HOME
 if [ -n "${SUDO_USER:-}" ]; then
-    # Unknown in a chroot that sudo entered.
+    # The user is unknown in a chroot that sudo has entered.
     caller=$(getent passwd "$SUDO_USER" | cut -d: -f6) || caller=$HOME
-    # After `sudo -E` it is the caller's still, in whose ~/.cargo root's cargo would leave files of root.
+    # After `sudo -E`, HOME is still the caller's, and cargo would leave root's files in ~/.cargo.
     [ "$(id -u)" != 0 ] || HOME=/root
 fi
 case $(command -v cargo || true) in
@@ -35,7 +35,7 @@ give_back() {
     find "$1/target" -path "$1/target/images/debian" -prune -o -exec chown -h "$(stat -c %u:%g "$1")" {} + || true
 }
 
-# FOLDER: waits until no other build uses it. The caller closes descriptor 8 for programs that stay.
+# DIR: waits until no other build uses it. The caller closes descriptor 8 for programs that stay.
 alone() {
     exec 8>"$1/build.lock"
     flock --nonblock 8 || {
@@ -44,14 +44,37 @@ alone() {
     }
 }
 
-# LOG PACKAGE...: installs Debian packages, and keeps in LOG what apt-get says. Waits up to five minutes for the lock of
-# another installation: a machine that has just started updates itself.
-apt_install() {
-    local log=$1 end=$((SECONDS + 300))
-    shift
+# What cargo needs of Debian: rustup brings no linker, and a static program needs libc.a.
+# shellcheck disable=SC2034 # for the callers
+linker_packages=(cc:build-essential)
+[ ! -e /etc/debian_version ] || linker_packages+=(/usr/include/stdio.h:libc6-dev)
+
+# COMMAND:PACKAGE...: prints the packages whose commands are missing, one a line. A COMMAND that begins with a slash is
+# a file. A PACKAGE may be a pattern for apt-get.
+missing_packages() {
+    local pair
+    for pair; do
+        type -P "${pair%%:*}" >/dev/null || [[ $pair == /* && -e ${pair%%:*} ]] || echo "${pair##*:}"
+    done | sort -u
+}
+
+# COMMAND:PACKAGE...: installs the missing packages of Debian, or calls the caller's `fail`. It waits up to five minutes
+# for the lock of another installation, since a machine that has just booted updates itself.
+install_packages() {
+    local missing log end=$((SECONDS + 300))
+    mapfile -t missing < <(missing_packages "$@")
+    [ "${#missing[@]}" != 0 ] || return 0
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+        fail "unable to install ${missing[*]}: that needs root and apt-get; install them by hand"
+    fi
+    say "installing ${missing[*]}"
+    log=$(mktemp --tmpdir clusteros-apt-XXXXXX.log)
     export DEBIAN_FRONTEND=noninteractive
-    until { LC_ALL=C apt-get update && LC_ALL=C apt-get install -y --no-install-recommends "$@"; } >"$log" 2>&1 8>&- 9>&-; do
-        if [ "$SECONDS" -ge "$end" ] || ! grep -q 'Could not get lock' "$log"; then return 1; fi
+    until { LC_ALL=C apt-get update && LC_ALL=C apt-get install -y --no-install-recommends "${missing[@]}"; } >"$log" 2>&1 8>&- 9>&-; do
+        if [ "$SECONDS" -ge "$end" ] || ! grep -q 'Could not get lock' "$log"; then
+            fail "unable to install ${missing[*]}: apt-get failed; see $log: $(tail -n 1 "$log")"
+        fi
         sleep 3
     done
+    rm "$log"
 }

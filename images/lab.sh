@@ -18,7 +18,7 @@
 #   LAB_STATE    /var/lib/clusteros-lab   where everything is kept
 #   LAB_BRIDGE   clos0                    name of the bridge, at most 10 characters
 #   LAB_NET      198.18.86.0/24           the nodes' network, a /24 free of the machine's own routes
-#   LAB_BIN      built by cargo           folder with clusteros-init, logd, initctl, gossipd and node-agent
+#   LAB_BIN      built by cargo           directory with clusteros-init, logd, initctl, gossipd and node-agent
 #   LAB_WITH     none                     programs of this machine that every node shall have, too: "serf strace"
 #   LAB_WAIT     90, with k3s 300         seconds to wait for any one thing
 # The bridge, the network and k3s are kept with the state: later calls need only LAB_STATE, and k3s stays until
@@ -29,13 +29,13 @@
 # STATE/nodeK/knobs, when there, makes a node unlike the others, one word a line: NAME=VALUE and -NAME change its
 # environment, no-tun takes /dev/net/tun away, no-net-admin the capability.
 set -euo pipefail
-# A node has other users than root, and PID 1 passes it on.
+# A node has users other than root, and its units inherit the umask from PID 1.
 umask 022
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
 repo=$(dirname "$(dirname "$self")")
 state=${LAB_STATE:-/var/lib/clusteros-lab}
-# What the nodes of this state were started with counts, but for a start: another lab's bridge is none of theirs.
+# Only `up` takes a new bridge or network. Other commands use the stored ones, so that they never touch another lab.
 kept_bridge='' kept_net=''
 { read -r kept_bridge kept_net <"$state/net"; } 2>/dev/null || true
 bridge=${LAB_BRIDGE:-${kept_bridge:-clos0}}
@@ -61,7 +61,7 @@ usage() {
 address() { printf '%s.%s\n' "${net%.*}" "$((10 + $1))"; }
 link() { printf '%sn%s\n' "$bridge" "$1"; }
 
-# K: whether node K runs. One whose start was interrupted waits for ever for its link, and is ended.
+# K: whether node K runs. A node whose start was interrupted would wait for its veth for ever, so this kills it.
 runs() {
     local pid
     pid=$(pid_of "$1") || return 1
@@ -112,7 +112,7 @@ has_k3s() { [ -e "$state/k3s" ]; }
 
 has_knob() { grep -qsx -- "$2" "$state/node$1/knobs"; }
 
-# K: the shipped unit tables into node K's /etc/cluster-os, except those that were edited there.
+# K: copies the shipped unit tables into node K's /etc/cluster-os, except those that were edited there.
 lay_tables() {
     local source=$1/etc/cluster-os etc=$state/node$2/etc file
     mkdir -p "$etc/units.d" "$etc/.shipped"
@@ -148,7 +148,7 @@ start_node() {
     say "node$k starts: $(address "$k"), PID 1 is process $pid here"
 }
 
-# K PID: node K's link to the bridge, its address, and the word that it may go on.
+# K PID: connects node K to the bridge, sets its address, and lets its start continue.
 connect() {
     local name
     name=$(link "$1")
@@ -169,11 +169,11 @@ connect() {
 
 is_init() { [ "$(cat "/proc/$1/comm" 2>/dev/null)" = clusteros-init ] || ! started "$1" >/dev/null; }
 
-# __hold K: outlives the person's terminal, makes node K's namespaces, and keeps how its PID 1 ended.
+# __hold K: creates node K's namespaces and stores the exit status of its PID 1. This process outlives the terminal.
 hold() {
     local k=$1 ended=0 wrap=()
     if has_knob "$k" no-net-admin; then wrap=(setpriv --bounding-set=-net_admin); fi
-    # PID 1 would make the device itself
+    # With CAP_MKNOD, PID 1 would create the device itself.
     if has_knob "$k" no-tun; then wrap=(setpriv --bounding-set=-mknod); fi
     if has_k3s; then wrap+=("$self" __cgroup "$k"); fi
     unshare --fork --pid --mount --uts --ipc --net --propagation private -- "${wrap[@]}" "$self" __node "$k" || ended=$?
@@ -192,7 +192,7 @@ enter_cgroups() {
             echo "+$controller" >"$at/cgroup.subtree_control" || warn "unable to hand the controller $controller on to the nodes: see above"
         done
         mkdir -p "$at/$name"
-        # Version 1 takes no process into a cpuset without processors and memory.
+        # Cgroup v1 admits no process to a cpuset without CPUs and memory nodes.
         [ ! -e "$at/cpuset.cpus" ] || [ -e "$at/cgroup.controllers" ] || {
             cat "$at/cpuset.cpus" >"$at/$name/cpuset.cpus"
             cat "$at/cpuset.mems" >"$at/$name/cpuset.mems"
@@ -221,7 +221,7 @@ remove_cgroups() {
     done < <(hierarchies)
 }
 
-# Values of the kernel that k3s needs, and that all of this machine shares.
+# k3s needs these sysctls, which are not namespaced.
 shared_values=(
     vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys
     kernel/keys/root_maxbytes fs/inotify/max_user_watches fs/inotify/max_user_instances
@@ -238,10 +238,10 @@ restore_values() {
     rm "$state/values"
 }
 
-# __node K: is PID 1 of the new namespaces, furnishes them, and becomes clusteros-init.
+# __node K: runs as PID 1 of the new namespaces, sets up their mounts, and executes clusteros-init.
 become_node() {
     local k=$1 dir=$state/node$1 root=$state/node$1/root pid environment device options=()
-    # A server first moves its pods to other nodes, and pods have time to end.
+    # A server first drains its node, and pods have a grace period.
     if has_k3s; then options=(--budget 65s); fi
     read -r pid _ </proc/self/stat # the host's /proc still: the host's pid
     printf '%s %s %s\n' "$pid" "$(started "$pid")" "$(</proc/sys/kernel/random/boot_id)" >"$dir/pid.new"
@@ -250,7 +250,7 @@ become_node() {
 
     echo "node$k" >/proc/sys/kernel/hostname
     if has_k3s; then
-        # kubelet and CNI write in many places.
+        # kubelet and CNI write all over the root, so the node gets an overlay.
         mkdir -p "$dir"/over/{upper,work}
         mount -t overlay -o "lowerdir=$(readlink -f "$dir/image"),upperdir=$dir/over/upper,workdir=$dir/over/work" overlay "$root"
     else
@@ -278,12 +278,12 @@ become_node() {
         fi
     fi
     mount --bind "$dir/etc" "$root/etc/cluster-os"
-    # k3s writes there. The root of an older lab has no such folders.
+    # k3s writes there. The root of an older lab lacks these directories.
     if [ -d "$root/etc/rancher" ]; then
         mount --bind "$dir/rancher/etc" "$root/etc/rancher"
         mount --bind "$dir/rancher/lib" "$root/var/lib/rancher"
     fi
-    # As in containers: a file of the node's own in a root that others have, too.
+    # As in containers, each node has its own hosts file on the shared root.
     cp "$root/etc/hosts" "$dir/hosts" && mount --bind "$dir/hosts" "$root/etc/hosts"
     mount --bind "$dir/lib" "$root/var/lib/cluster-os"
     mount --bind "$dir/log" "$root/var/log/cluster-os"
@@ -313,7 +313,7 @@ check_routes() {
         [[ $first =~ ^[0-9] ]] || continue
         bits=${first#*/}
         [ "$bits" != "$first" ] || bits=32
-        # The two halves of everything are a VPN's.
+        # A VPN routes 0.0.0.0/1 and 128.0.0.0/1, which count as a default route.
         [ "$bits" -gt 1 ] || continue
         shift=$((32 - (bits < 24 ? bits : 24)))
         if [ $(($(to_number "${first%/*}") >> shift)) = $((ours >> shift)) ]; then
@@ -322,8 +322,8 @@ check_routes() {
     done < <(ip -4 route show table main | grep -v " dev $bridge ")
 }
 
-# Whether the bridge is this lab's: it bears its name. Another may be named so, or be that of a lab with another
-# LAB_STATE.
+# Whether the bridge belongs to this lab, as its alias says. A foreign bridge, or that of a lab with another LAB_STATE,
+# may have the same name.
 ours() { [ "$(cat "/sys/class/net/$bridge/ifalias" 2>/dev/null)" = "lab of $(readlink -f "$state")" ]; }
 
 check_net() {
@@ -344,7 +344,7 @@ check_net() {
 lay_bridge() {
     printf '%s %s\n' "$bridge" "$net" >"$state/net"
     if ! ip link show dev "$bridge" >/dev/null 2>&1; then
-        # No Ctrl-C between the two.
+        # Ctrl-C must not come between creating the bridge and setting its alias.
         (
             trap '' INT TERM HUP
             ip link add "$bridge" type bridge stp_state 0 forward_delay 0
@@ -356,11 +356,11 @@ lay_bridge() {
     open_firewall
 }
 
-# Beside Docker the machine's firewall sees bridged packets and drops what is forwarded: the nodes would not meet.
+# On a host with Docker, iptables sees bridged packets and drops forwarded ones, so the lab needs a rule of its own.
 passage=(FORWARD -i "$bridge" -o "$bridge" -j ACCEPT)
 open_firewall() {
     [ "$(cat /proc/sys/net/bridge/bridge-nf-call-iptables 2>/dev/null)" = 1 ] || return 0
-    # No -q: iptables would fail to write to a reader that has gone.
+    # With grep -q, iptables would fail with SIGPIPE.
     iptables -w -S FORWARD 2>/dev/null | grep -- '-P FORWARD DROP' >/dev/null || return 0
     iptables -w -C "${passage[@]}" 2>/dev/null && return
     if iptables -w -I "${passage[@]}"; then
@@ -376,7 +376,8 @@ open_firewall() {
 lay_image() {
     local bin=$1 hash new=$state/image.new with=()
     rm -rf "$new"
-    # k3s brings most of them, but prefers those of its host. kubelet measures by `nice`, `du` and `find`.
+    # k3s bundles most of these, but prefers those of its host. kubelet measures disk usage with `nice`, `du` and
+    # `find`.
     if has_k3s; then with=(nice du find conntrack ipset ip{,6}tables{,-save,-restore}); fi
     # shellcheck disable=SC2086 # one word a program
     "$repo/images/root.sh" "$new" "$bin" wg ip ping "${with[@]}" ${LAB_WITH:-}
@@ -460,7 +461,7 @@ up() {
         # k3s unpacks itself first, and makes the cluster's certificates.
         [ -n "${LAB_WAIT:-}" ] || wait_limit=300
     fi
-    bin=$(build)
+    bin=$(build lab)
     lay_image "$bin"
     echo "$n" >"$state/size"
     [ -s "$state/cluster.key" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$state/cluster.key")
@@ -488,7 +489,7 @@ status() {
     local nodes k well=0
     [ -n "$(running)" ] || fail "unable to show a lab: no node runs; images/lab.sh up"
     mapfile -t nodes < <(wanted)
-    # Docker may have come since.
+    # Docker may have been installed since `up`.
     open_firewall
     ping_all 3 "${nodes[@]}"
     table "${nodes[@]}" || well=1
@@ -498,10 +499,10 @@ status() {
     return "$well"
 }
 
-# K PID: node K's PID 1 is gone, and its link with it.
+# K PID: whether node K's PID 1 has exited, and its veth is gone.
 gone() { ! started "$2" >/dev/null && [ ! -e "/sys/class/net/$(link "$1")" ]; }
 
-# K PID: wait for the end of a node that was told to stop; KILL after the limit.
+# K PID: waits for the exit of a node that was told to stop, and kills it after the timeout.
 finish_node() {
     local k=$1 pid=$2 since=$SECONDS
     while started "$pid" >/dev/null && [ $((SECONDS - since)) -lt "$wait_limit" ]; do sleep 0.05; done
@@ -538,7 +539,7 @@ down() {
         warn "the link $bridge stays: it is not of the lab in $state, but perhaps of one with another LAB_STATE"
     fi
     if [ "${1:-}" = --purge ]; then
-        # No more than what is the lab's: the folder may have other things.
+        # Only the lab's own files are removed, since the directory may have others.
         rm -rf "${state:?}"/{node{1..99},image,image.new,k3s,k3s.new,cluster.key,net,size,apt.log}
         sweep_images
         rm -f "$state/lock"

@@ -1,7 +1,7 @@
-# What both labs share, that of namespaces (images/lab.sh) and that of containers (images/containers.sh): the table of
-# the nodes, and which reaches which. Sourced, not run. The script that sources it has `ask K PATH FILTER` (jq's answer
-# about a file in node K, or "-"), `inside K CMD...`, `mesh_address K` and `mode K`. What it reads is set by them, too:
-# `lab` is how a person calls them.
+# The functions that images/lab.sh, images/containers.sh and images/appliance/run share: the table of the nodes, and the
+# pings between them. Sourced, not run. The caller defines `ask K PATH FILTER` (jq's result for a file in node K, or
+# "-"), `inside K CMD...`, `mesh_address K`, `mode K`, and the variables that this file reads. `$lab` is the caller's
+# command, for messages.
 # shellcheck shell=bash disable=SC2154
 
 # shellcheck source=images/host.sh
@@ -30,8 +30,8 @@ started() {
     printf '%s\n' "${fields[19]}"
 }
 
-# K: the pid in node K's file; fails when that process does not run. The pid file alone proves nothing: the pid may
-# be another process's by now, the start time may not.
+# K: prints the pid in node K's pid file, and fails if that process does not run. The pid may have been reused, so the
+# start time is compared, too.
 pid_of() {
     local pid since boot
     { read -r pid since boot <"$state/node$1/pid"; } 2>/dev/null || return 1
@@ -54,9 +54,9 @@ await() {
 }
 
 verified() { ask "$1" /run/cluster-os/peers.json '[.peers[] | select(.verified)] | length'; }
-# K: peers that have shaken hands within the 180 s that a session lasts. From the device: the file is some seconds late.
+# K: counts the peers with a handshake in the 180 s that a session lasts. It asks the device, since peers.json lags.
 connected() {
-    # By the node's clock: that of an emulated machine may be slow.
+    # The node's own clock is used, because that of an emulated machine may be slow.
     inside "$1" sh -c 'date +%s && wg show wg0 latest-handshakes' 2>/dev/null |
         awk 'NR == 1 { since = $1 - 180 } $2 > since { n++ } END { print n + 0 }'
 }
@@ -125,7 +125,7 @@ table() {
         all=$((all + reached))
         last=$(units "$k")
         if [ "$members" != 0 ]; then
-            # Kubernetes calls a node Ready for 40 s after its end.
+            # Kubernetes still reports a node as Ready for 40 s after it has stopped.
             found=$(k3s_unit "$k")
             case $found in
             up) found=$(awk -v "name=node$k" '$1 == name { print $2 }' <<<"$states") ;;
@@ -147,7 +147,7 @@ table() {
 
 # K...: waits until those that run k3s are Ready in Kubernetes.
 join_kubernetes() {
-    # k3s needs the processor that a question takes.
+    # Each poll takes CPU time from k3s, so the pause is long.
     local k members names=() said end=$((SECONDS + wait_limit)) pause=2
     mapfile -t members < <(k3s_nodes "$@")
     [ "${#members[@]}" != 0 ] || return 0
@@ -168,7 +168,7 @@ join_kubernetes() {
         warn "waited in vain for Kubernetes: $said"
 }
 
-# N K: whether node K has an address and has verified N - 1 others, or more: some may run from before.
+# N K: whether node K has an address and has verified at least N - 1 others. Nodes of an earlier `up` may still run.
 ready() {
     local others
     others=$(verified "$2")
@@ -211,33 +211,18 @@ meet() {
 
 # --- building ------------------------------------------------------------------------------------------------------
 
-# COMMAND:PACKAGE...: Debian packages for the programs that are not there.
-install_packages() {
-    local missing=() pair
-    for pair; do
-        command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
-    done
-    [ "${#missing[@]}" -gt 0 ] || return 0
-    command -v apt-get >/dev/null || fail "unable to install ${missing[*]}: no apt-get here; install them by hand"
-    say "installing ${missing[*]}"
-    local log=$state/apt.log
-    apt_install "$log" "${missing[@]}" ||
-        fail "unable to install ${missing[*]}: apt-get failed; see $log: $(tail -n 2 "$log")"
-}
-
-# Prints the folder of the binaries, building them unless LAB_BIN names one.
+# PROFILE: prints the directory of the programs. Cargo builds them with that profile, unless LAB_BIN names a directory.
 build() {
     if [ -n "${LAB_BIN:-}" ]; then
         readlink -f "$LAB_BIN"
         return
     fi
-    # rustup brings no linker, and a static program wants libc6-dev
-    install_packages cc:build-essential >&2
+    install_packages "${linker_packages[@]}" >&2
     command -v cargo >/dev/null || fail "unable to build: no cargo here; install Rust 1.95 or later, or name built programs in LAB_BIN"
-    say "building release binaries (some minutes the first time)" >&2
+    say "building the programs with the profile $1" >&2
     (
         trap 'give_back "$repo"' EXIT
-        cd "$repo" && cargo build --release --bins 9>&- >&2
+        cd "$repo" && cargo build --profile "$1" --bins 9>&- >&2
     ) || fail "unable to build: cargo failed; its messages are above"
-    printf '%s/%s/release\n' "$(cd "$repo" && realpath "${CARGO_TARGET_DIR:-target}")" "$(rustc -vV | sed -n 's/^host: //p')"
+    printf '%s/%s/%s\n' "$(cd "$repo" && realpath "${CARGO_TARGET_DIR:-target}")" "$(rustc -vV | sed -n 's/^host: //p')" "$1"
 }

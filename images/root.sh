@@ -27,8 +27,8 @@ for link in bin:usr/bin sbin:usr/bin lib:usr/lib lib64:usr/lib64 usr/sbin:bin us
     ln -s "${link#*:}" "$out/${link%%:*}"
 done
 cp -R "$here/rootfs/." "$out/"
-# Of a clone that was made under umask 077. The tables stay as they are: PID 1 reads them as root, and there may be
-# secrets in them.
+# The clone may have been made under umask 077. The tables keep their modes: PID 1 reads them as root, and they may have
+# secrets.
 chmod go+r "$out"/etc/{group,hosts,os-release,passwd}
 
 for program in clusteros-init logd initctl gossipd node-agent; do
@@ -41,7 +41,7 @@ done
 ln -s clusteros-init "$out/usr/bin/init"
 ln -s usr/bin/clusteros-init "$out/init"
 
-# FILE: copies its libraries to the places where its loader looks for them.
+# FILE: copies its libraries to the paths where its loader looks for them.
 install_libraries() {
     local library
     { ldd "$1" 2>/dev/null || true; } | sed -n 's,^[^/]*\(/[^ ]*\).*,\1,p' | while read -r library; do
@@ -66,7 +66,7 @@ if [ -e "$out/usr/bin/iptables" ]; then
     done
 fi
 
-# busybox's own ideas of an init stay out: its poweroff would send PID 1 signals that mean something else here.
+# busybox's init applets are left out: its poweroff would send PID 1 signals that mean something else here.
 "$out/usr/bin/busybox" --list | while read -r applet; do
     case $applet in init | linuxrc | halt | poweroff | reboot) continue ;; esac
     [ -e "$out/usr/bin/$applet" ] || ln -s busybox "$out/usr/bin/$applet"

@@ -1,6 +1,6 @@
-//! Build script. Tells the linker where `clusteros-init` starts (for the reason see `src/sys/entry.rs`) and what to
-//! leave out. Tells the compiler the date and the commit of the sources. If the libc of this machine supports DT_RELR,
-//! a program's relative relocations take a bit each, which saves 60 KB.
+//! Build script. Tells the linker where `clusteros-init` starts (for the reason see `src/sys/entry_point.rs`) and what
+//! to leave out. Tells the compiler the date and the commit of the sources. If the libc of this machine supports
+//! DT_RELR, a program's relative relocations take a bit each, which saves 60 KB.
 
 use std::env;
 use std::io::{self, Write};
@@ -32,14 +32,14 @@ fn main() -> io::Result<()> {
     let build = commit.map_or_else(|| linked.to_owned(), |commit| format!("{commit}, {linked}"));
     writeln!(out, "cargo:rustc-env=BUILD={build}")?;
     let here = env::var_os("HOST") == env::var_os("TARGET");
-    if here && target("ENV") == "gnu" && libc_version().is_some_and(|version| version >= PACKED) {
+    if here && target("ENV") == "gnu" && libc_version().is_some_and(|version| version >= MIN_GLIBC_FOR_RELR) {
         writeln!(out, "cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs")?;
     }
     Ok(())
 }
 
 /// Programs that abort instead of unwinding. Their unwind tables, a ninth of each program, are never read. On x86-64
-/// they have none, and no unwinder (`without_unwinder!` in `src/sys/lean.rs`). `node-agent` needs both: if
+/// they have none, and no unwinder (`without_unwinder!` in `src/sys/libc_stubs.rs`). `node-agent` needs both: if
 /// `RUST_BACKTRACE` is set, errors of WireGuard in user space take a backtrace.
 const WITHOUT_UNWINDING: [&str; 4] = ["clusteros-init", "logd", "initctl", "gossipd"];
 
@@ -47,7 +47,7 @@ const WITHOUT_UNWINDING: [&str; 4] = ["clusteros-init", "logd", "initctl", "goss
 const NO_UNWINDING: &str =
     "SECTIONS { /DISCARD/ : { *(.eh_frame) *(.gcc_except_table .gcc_except_table.*) } } INSERT AFTER .rodata;";
 
-/// The commit of the sources: that of the repository, or the one from which `cargo package` made this folder. Only
+/// The commit of the sources: that of the repository, or the one from which `cargo package` made this directory. Only
 /// release builds have it, because each new commit would rebuild the others.
 fn commit(out: &mut impl Write) -> io::Result<Option<String>> {
     if !Path::new(".git").exists() {
@@ -61,30 +61,30 @@ fn commit(out: &mut impl Write) -> io::Result<Option<String>> {
     Ok(git(&["rev-parse", "--short=12", "HEAD"]))
 }
 
-/// The output of a git command in the folder of the sources; `None` if it fails.
+/// The output of a git command in the directory of the sources; `None` if it fails.
 fn git(words: &[&str]) -> Option<String> {
-    let told = Command::new("git").args(words).output().ok().filter(|told| told.status.success())?;
-    Some(String::from_utf8(told.stdout).ok()?.trim().to_owned())
+    let output = Command::new("git").args(words).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 
-/// The date of the sources in seconds since 1970, so that a second build gives the same bytes: `SOURCE_DATE_EPOCH`, or
-/// the date of the commit, if it is known.
+/// The date of the sources in seconds since the Unix epoch, so that a second build gives the same bytes:
+/// `SOURCE_DATE_EPOCH`, or the date of the commit, if it is known.
 fn source_time(has_commit: bool, out: &mut impl Write) -> io::Result<Option<u64>> {
     writeln!(out, "cargo:rerun-if-env-changed=SOURCE_DATE_EPOCH")?;
     let read = |text: String| text.trim().parse().ok();
-    if let Ok(asked) = env::var("SOURCE_DATE_EPOCH") {
-        return Ok(read(asked));
+    if let Ok(configured) = env::var("SOURCE_DATE_EPOCH") {
+        return Ok(read(configured));
     }
     Ok(if has_commit && Path::new(".git").exists() { git(&["log", "-1", "--format=%ct"]).and_then(read) } else { None })
 }
 
 /// The first glibc that supports DT_RELR in static programs.
-const PACKED: (u32, u32) = (2, 36);
+const MIN_GLIBC_FOR_RELR: (u32, u32) = (2, 36);
 
 /// The version of glibc; `None` with another libc, or without `getconf`.
 fn libc_version() -> Option<(u32, u32)> {
-    let told = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
-    let told = String::from_utf8(told).ok()?;
-    let (major, minor) = told.trim().strip_prefix("glibc ")?.split_once('.')?;
+    let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output().ok()?.stdout;
+    let output = String::from_utf8(output).ok()?;
+    let (major, minor) = output.trim().strip_prefix("glibc ")?.split_once('.')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }

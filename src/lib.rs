@@ -5,7 +5,7 @@
 
 #[cfg(feature = "agent")]
 pub mod agent;
-pub mod boot;
+mod boot;
 #[cfg(any(feature = "agent", feature = "ctl", feature = "gossip"))]
 pub mod cli;
 #[cfg(feature = "mesh")]
@@ -22,11 +22,15 @@ pub mod gossip;
 pub mod gossipd;
 pub mod jobs;
 pub mod logd;
+mod logging;
 pub mod logs;
 #[cfg(feature = "mesh")]
 pub mod mesh;
 pub mod pid1;
-pub mod say;
+pub mod rng;
+#[cfg(test)]
+#[path = "../tests/kit/skip.rs"]
+mod skip;
 pub mod sys;
 pub mod text;
 pub mod unit;

@@ -58,16 +58,16 @@ pub fn utf16(bytes: &[u8], encoding: Encoding) -> impl Iterator<Item = char> {
 }
 
 /// Converts `bytes` to UTF-8 without a byte-order mark, with line feeds at the ends of lines. The last byte of `bytes`
-/// must be zero; it is not part of the text, and the result also ends with a zero byte. Does not allocate: UTF-16 is
-/// converted into a zeroed buffer, which `room` returns for a given size.
+/// must be zero; it is not part of the text, and the result also ends with a NUL byte. Does not allocate: UTF-16 is
+/// converted into a zeroed buffer, which `allocate` returns for a given size.
 ///
 /// Text in an older encoding is not changed.
 ///
 /// # Errors
-/// The error of `room`.
+/// The error of `allocate`.
 pub fn in_place<'a, E>(
     bytes: &'a mut [u8],
-    room: impl FnOnce(usize) -> Result<&'a mut [u8], E>,
+    allocate: impl FnOnce(usize) -> Result<&'a mut [u8], E>,
 ) -> Result<&'a mut [u8], E> {
     let length = bytes.len().saturating_sub(1);
     let (encoding, mark) = encoding(bytes.get(..length).unwrap_or_default());
@@ -75,7 +75,7 @@ pub fn in_place<'a, E>(
         bytes.get_mut(mark..).unwrap_or_default()
     } else {
         // Two bytes of UTF-16 become at most three bytes of UTF-8.
-        let into = room(2 * length + 1)?;
+        let into = allocate(2 * length + 1)?;
         let mut end = 0;
         for letter in utf16(bytes.get(mark..length).unwrap_or_default(), encoding) {
             end += into.get_mut(end..end + letter.len_utf8()).map_or(0, |to| letter.encode_utf8(to).len());
@@ -97,14 +97,14 @@ fn has_bare_returns(text: &[u8]) -> bool {
 ///
 /// # Errors
 /// The text is neither valid UTF-8 nor UTF-16.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Foreign> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, InvalidUtf8> {
     let (encoding, mark) = encoding(bytes);
     let bytes = bytes.get(mark..).unwrap_or_default();
     let text = if encoding == Encoding::Utf8 {
         Cow::Borrowed(std::str::from_utf8(bytes).map_err(|error| {
             let (good, bad) = bytes.split_at_checked(error.valid_up_to()).unwrap_or_default();
             let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
-            Foreign { line, byte: bad.first().copied().unwrap_or_default() }
+            InvalidUtf8 { line, byte: bad.first().copied().unwrap_or_default() }
         })?)
     } else {
         Cow::Owned(utf16(bytes, encoding).collect())
@@ -114,21 +114,21 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Foreign> {
 
 /// A byte that is not valid in UTF-8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Foreign {
+pub struct InvalidUtf8 {
     /// The number of its line, from 1.
     pub line: usize,
     /// The byte.
     pub byte: u8,
 }
 
-impl fmt::Display for Foreign {
+impl fmt::Display for InvalidUtf8 {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Foreign { line, byte } = self;
+        let InvalidUtf8 { line, byte } = self;
         write!(out, "line {line} is not UTF-8 text (byte 0x{byte:02X} is of another encoding); save the file as UTF-8")
     }
 }
 
-impl std::error::Error for Foreign {}
+impl std::error::Error for InvalidUtf8 {}
 
 /// Advice for a text that could not be parsed: finds a character that looks like one of the syntax, such as a
 /// typographic quote.
@@ -213,10 +213,10 @@ mod tests {
         ] {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
             let (mut own, mut more) = ([bytes, &[0]].concat(), Vec::new());
-            let room = &mut more;
+            let allocate = &mut more;
             let placed = in_place(&mut own, move |size| {
-                room.resize(size, 0);
-                Ok::<_, ()>(&mut room[..])
+                allocate.resize(size, 0);
+                Ok::<_, ()>(&mut allocate[..])
             });
             assert_eq!(placed.as_deref(), Ok([text.as_bytes(), &[0]].concat().as_slice()), "{bytes:?}");
         }
@@ -239,7 +239,7 @@ mod tests {
             "line 2 is not UTF-8 text (byte 0xE9 is of another encoding); save the file as UTF-8"
         );
         // A truncated character after a byte-order mark.
-        assert_eq!(decode(b"\xef\xbb\xbf\n\n\xc3"), Err(Foreign { line: 3, byte: 0xc3 }));
+        assert_eq!(decode(b"\xef\xbb\xbf\n\n\xc3"), Err(InvalidUtf8 { line: 3, byte: 0xc3 }));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What PID 1 and gossip weigh: the size of the static programs, PID 1's resident memory with ten units at rest, and
-# gossip's in a cluster of five. As root.
+# Checks the sizes of the static programs, the resident memory of an idle PID 1 with ten units, and that of gossipd in a
+# cluster of five. It needs root.
 #
 #   tests/footprint.sh DIR      with the built programs of DIR
 set -uo pipefail
@@ -23,7 +23,7 @@ for number in 0 1 2 3 4 5 6 7 8 9; do
     printf '[unit.s%d]\nexec = ["sleep", "1000"]\n' "$number"
 done >"$scratch/units.toml"
 
-# Of PID 1, in kB; what only the start needed is given back when every unit is where it stays.
+# Prints the resident memory of PID 1 in kB. PID 1 frees what only the start needed once all units have settled.
 memory() {
     local pid
     pid=$(cat "/proc/$outer/task/$outer/children") && sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
@@ -36,14 +36,14 @@ small_at_rest() {
         mount -t tmpfs none /run && mount -t tmpfs none /var/log && mount --bind /tmp /tmp &&
         exec "$1/clusteros-init" --units "$1/units.toml"' sh "$scratch" >"$scratch/out" 2>&1 &
     outer=$!
-    # The sum is the last line: the shell is to say nothing of its end.
+    # The sum must be the last line, so the shell must not report that this job was killed.
     disown "$outer"
     within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
     within 5 rests
     at_most "$(memory)" 1400 "kB with ten units"
 }
 
-# Five on one address each, with a key, as in a cluster.
+# Five gossipd run on one loopback address each, with a key.
 gossip_port=27946
 gossip_key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 met() {

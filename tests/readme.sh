@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The examples of the README, run as they stand there: each `sh` block under a comment `prints:` must print those lines,
-# in that order, if more words or other lines come between and behind them. As root.
+# Runs the examples of the README as they stand. Each `sh` block below a comment `prints:` must print those lines in
+# that order; further words and lines may come between. It needs root.
 #
 #   tests/readme.sh DIR      with the built programs of DIR
 set -uo pipefail
@@ -8,7 +8,7 @@ readme=$(dirname "$(readlink -f "$0")")/../README.md
 PATH=$(cd "$1" && pwd):$PATH
 passed=0 failed=0
 
-# What they write under /run and /var/log is not this machine's.
+# The examples must not write to the host's /run and /var/log.
 if [ "${2:-}" != inside ]; then
     exec unshare --mount --propagation private bash "$0" "$1" inside
 fi
@@ -16,7 +16,7 @@ mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
 scratch=$(mktemp -d) && cd "$scratch" || exit 70
 trap 'rm -rf "$scratch"' EXIT
 
-# NUMBER: the lines that example NUMBER is to print, then its text, into want and text.
+# NUMBER: writes the expected lines of that example to the file `want`, and its commands to `text`.
 example() {
     awk -v wanted="$1" '
         /^<!-- prints: / { number++; sub(/^<!-- prints: /, ""); listing = armed = 1 }
@@ -31,7 +31,7 @@ for number in 1 2 3 4 5 6 7 8 9; do
     rm -f want text
     example "$number"
     [ -e want ] || break
-    timeout 60 bash text >out 2>&1 </dev/null
+    timeout --foreground 60 bash text >out 2>&1 </dev/null
     if awk 'NR == FNR { want[NR] = $0; count = NR; next }
             { line = $0; gsub(/ +/, " ", line); first = want[at + 1]; gsub(/ +/, " ", first) }
             at < count && index(line, first) == 1 { at++ }

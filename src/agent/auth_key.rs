@@ -9,19 +9,19 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::{config, serf};
+use super::{config, serf_config};
 use crate::cluster::k3s::token::Token;
 
-/// The start of a join key. The dot is not in base64, so an older node refuses the key instead of misreading it.
+/// The prefix of a join key. The dot is not in base64, so an older node refuses the key instead of misreading it.
 const PREFIX: &str = "clusteros1.";
-/// The start of a join key of any version.
-const NAME: &str = "clusteros";
+/// The prefix of a join key of any version.
+const UNVERSIONED_PREFIX: &str = "clusteros";
 const CHECKSUM_BYTES: usize = 6;
 
 /// The remedy for a damaged join key.
-const COPY_AGAIN: &str = "copy the whole word again from 'node-agent invite' on a node of the cluster";
+const DAMAGED_KEY_ADVICE: &str = "copy the whole word again from 'node-agent invite' on a node of the cluster";
 
-/// A parsed `cluster.auth_key`. It has no `Debug` and no `Display`, so that no log line can have it.
+/// A parsed `cluster.auth_key`. It has no `Debug` and no `Display`, so that it cannot be logged.
 #[derive(Clone, PartialEq, Eq)]
 pub enum AuthKey {
     /// A cluster key of at least 32 bytes.
@@ -41,31 +41,38 @@ impl AuthKey {
     pub fn parse(text: &str) -> Result<AuthKey, String> {
         let word = config::without_white_space(text);
         if let Some(body) = word.strip_prefix(PREFIX) {
-            return decode(body).ok_or_else(|| format!("the join key is cut off or mistyped; {COPY_AGAIN}"));
+            return decode(body).ok_or_else(|| format!("the join key is cut off or mistyped; {DAMAGED_KEY_ADVICE}"));
         }
-        // Without this test the rest of a join key could pass as base64, and the node would begin another cluster.
+        // Without this check the rest of a join key could pass as base64, and the node would bootstrap another cluster.
         let has_body = (0..=PREFIX.len() + 1).filter_map(|start| word.get(start..)).any(|body| decode(body).is_some());
         if has_body || word.contains(PREFIX) {
-            return Err(format!("a join key begins with '{PREFIX}', and has no quotes around it; {COPY_AGAIN}"));
+            return Err(format!(
+                "a join key begins with '{PREFIX}', and has no quotes around it; {DAMAGED_KEY_ADVICE}"
+            ));
         }
-        let version = word.strip_prefix(NAME).and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
+        let version =
+            word.strip_prefix(UNVERSIONED_PREFIX).and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
         if version.is_some_and(|version| version.parse::<u32>().is_ok()) {
             return Err("the join key is of a newer version of node-agent; upgrade this node".to_owned());
         }
         config::cluster_key(text).map(AuthKey::Cluster)
     }
 
-    /// The key that gives a new node `gossip_key` and `token`. It is the configured key while both follow from that,
-    /// because older nodes know only cluster keys.
-    pub fn granting(configured: Option<AuthKey>, gossip_key: Zeroizing<Vec<u8>>, token: Option<Token>) -> AuthKey {
-        let fitting = configured.filter(|key| key.gossip_key() == gossip_key && key.token() == token);
-        fitting.unwrap_or(AuthKey::Join { gossip_key, token })
+    /// Returns the key that grants a new node `gossip_key` and `token`. This is the configured key as long as both
+    /// derive from it, because older nodes support only cluster keys.
+    pub fn for_invitation(
+        configured: Option<AuthKey>,
+        gossip_key: Zeroizing<Vec<u8>>,
+        token: Option<Token>,
+    ) -> AuthKey {
+        let matching = configured.filter(|key| key.gossip_key() == gossip_key && key.token() == token);
+        matching.unwrap_or(AuthKey::Join { gossip_key, token })
     }
 
-    /// The first key of gossip.
+    /// The initial gossip key.
     pub fn gossip_key(&self) -> Zeroizing<Vec<u8>> {
         match self {
-            AuthKey::Cluster(key) => serf::fitting(key.clone()),
+            AuthKey::Cluster(key) => serf_config::to_gossip_key(key.clone()),
             AuthKey::Join { gossip_key, .. } => gossip_key.clone(),
         }
     }
@@ -167,12 +174,12 @@ mod tests {
     #[test]
     fn the_cluster_key_is_passed_on_only_while_both_secrets_follow_from_it() {
         let configured = AuthKey::Cluster(bytes(7, 48));
-        let granting = |gossip_key, token| AuthKey::granting(Some(configured.clone()), gossip_key, token);
-        assert!(granting(configured.gossip_key(), configured.token()) == configured);
+        let for_invitation = |gossip_key, token| AuthKey::for_invitation(Some(configured.clone()), gossip_key, token);
+        assert!(for_invitation(configured.gossip_key(), configured.token()) == configured);
         for (gossip_key, token) in
             [(bytes(8, 32), configured.token()), (configured.gossip_key(), Token::parse("new").ok())]
         {
-            let key = AuthKey::parse(&granting(gossip_key.clone(), token.clone()).text()).unwrap();
+            let key = AuthKey::parse(&for_invitation(gossip_key.clone(), token.clone()).text()).unwrap();
             assert!(key.gossip_key() == gossip_key && key.token() == token);
         }
     }

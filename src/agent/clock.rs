@@ -1,4 +1,4 @@
-//! Stores the time on disk, so that a host without a working hardware clock does not start in the past. Otherwise the
+//! Stores the time on disk, so that a host without a working RTC does not boot with a time in the past. Otherwise the
 //! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet.
 
 use std::env;
@@ -10,74 +10,74 @@ use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 use tokio::time::Instant;
 
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::node;
 use super::paths::Paths;
 use crate::cluster::reconciler::CLOCK_STEP_SECS;
 use crate::mesh::peers::Observed;
-use crate::sys::clock::{EARLIEST, local};
+use crate::sys::clock::{MIN_UNIX_SECONDS, local};
 use crate::sys::process;
 
 /// Interval between writes of the time: short enough to lose little at a power failure, long enough to spare flash
 /// storage.
-const PACE: Duration = Duration::from_secs(300);
+const STORE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
-const YEARS: u64 = 10 * 31_556_952;
+const MAX_SECS_AFTER_BUILD: u64 = 10 * 31_556_952;
 
 /// Corrects handshake times after the clock was set forward. The kernel stores the time that the clock showed at the
 /// handshake, so live sessions would look expired.
 #[derive(Default)]
 pub struct HandshakeTimeCorrection {
     /// The boot time according to the clock, in seconds since 1970.
-    began: Option<u64>,
-    /// `by` is added to handshake times up to this one.
+    boot_time: Option<u64>,
+    /// Handshake times up to this one predate the clock step, and `offset` is added to them.
     before: u64,
-    by: u64,
+    offset: u64,
 }
 
 impl HandshakeTimeCorrection {
     /// Converts the handshake times of a device to the present setting of the clock. `now` is the clock's time,
     /// `since_boot` the seconds since boot.
     pub fn correct(&mut self, observed: &mut Observed, now: u64, since_boot: u64) {
-        let began = now.saturating_sub(since_boot);
-        let last = self.began.replace(began).unwrap_or(began);
-        if last.abs_diff(began) >= CLOCK_STEP_SECS {
-            self.by = began.saturating_sub(last);
-            self.before = now.saturating_sub(self.by);
+        let boot_time = now.saturating_sub(since_boot);
+        let last = self.boot_time.replace(boot_time).unwrap_or(boot_time);
+        if last.abs_diff(boot_time) >= CLOCK_STEP_SECS {
+            self.offset = boot_time.saturating_sub(last);
+            self.before = now.saturating_sub(self.offset);
         }
         for at in observed.peers.iter_mut().filter_map(|peer| peer.handshake.as_mut()) {
             if *at <= self.before {
-                *at += self.by;
+                *at += self.offset;
             }
         }
     }
 }
 
 /// Writes the time to disk while the node runs.
-pub struct Keeper {
+pub struct TimeStore {
     paths: Paths,
     /// When the next write is due; `None` until the node is up for the first time.
     due: Option<Instant>,
-    complained: bool,
+    warned: bool,
 }
 
-impl Keeper {
-    /// Creates a keeper that has not written yet.
-    pub fn new(paths: &Paths) -> Keeper {
-        Keeper { paths: paths.clone(), due: None, complained: false }
+impl TimeStore {
+    /// Creates a store that has not written yet.
+    pub fn new(paths: &Paths) -> TimeStore {
+        TimeStore { paths: paths.clone(), due: None, warned: false }
     }
 
-    /// Writes the time if the last write is at least `PACE` ago. Called while the node is up.
-    pub fn keep(&mut self) {
+    /// Writes the time if the last write is at least `STORE_INTERVAL` ago. Called while the node is up.
+    pub fn store_if_due(&mut self) {
         if self.due.is_none_or(|due| due <= Instant::now()) {
-            self.due = Some(Instant::now() + PACE);
+            self.due = Some(Instant::now() + STORE_INTERVAL);
             self.write();
         }
     }
 
-    /// Writes the time when the node stops, but only if it was up.
-    pub fn end(&mut self) {
+    /// Writes the time when the agent exits, but only if the node was up.
+    pub fn store_at_exit(&mut self) {
         if self.due.is_some() {
             self.write();
         }
@@ -89,11 +89,11 @@ impl Keeper {
         if check_plausible(now, built()).is_err() {
             return;
         }
-        if let Err(error) = files::replace(&path, &text(now), false, Place::State)
-            && !std::mem::replace(&mut self.complained, true)
+        if let Err(error) = files::replace(&path, &text(now), false, Location::State)
+            && !std::mem::replace(&mut self.warned, true)
         {
             warn!(
-                "unable to keep the time in {}: {error}; a host without a hardware clock starts with an earlier time",
+                "unable to store the time in {}: {error}; a host without a hardware clock starts with an earlier time",
                 path.display()
             );
         }
@@ -104,13 +104,13 @@ impl Keeper {
 /// sets it back. A failure is only logged: the other nodes recreate their peer when this node returns.
 pub fn restore(paths: &Paths) {
     let path = paths.clock();
-    let kept = files::read(&path).map_err(|error| error.to_string());
-    let kept = kept.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
+    let stored = files::read(&path).map_err(|error| error.to_string());
+    let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
         warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
         None
     });
     let now = node::now();
-    let Some((to, why)) = correction_target(now, kept, built()) else { return };
+    let Some((to, why)) = correction_target(now, stored, built()) else { return };
     let (from, then) = (date(now), date(to));
     match set_clock(to) {
         Ok(()) => info!("the clock was behind: it is set forward from {from} to {then}, {why}"),
@@ -122,10 +122,10 @@ pub fn restore(paths: &Paths) {
 }
 
 /// The time to which the clock must be set forward, with the reason; `None` if the clock is not behind.
-fn correction_target(now: u64, kept: Option<u64>, built: Option<u64>) -> Option<(u64, &'static str)> {
-    let kept = kept.map(|kept| (kept, "when this node was up last"));
+fn correction_target(now: u64, stored: Option<u64>, built: Option<u64>) -> Option<(u64, &'static str)> {
+    let stored = stored.map(|stored| (stored, "when this node was up last"));
     let built = built.map(|built| (built, "when this program was built"));
-    kept.into_iter().chain(built).filter(|(to, _)| *to > now).max_by_key(|(to, _)| *to)
+    stored.into_iter().chain(built).filter(|(to, _)| *to > now).max_by_key(|(to, _)| *to)
 }
 
 /// Parses a stored time. Fails if it is damaged or implausible.
@@ -143,8 +143,8 @@ fn text(time: u64) -> String {
 
 /// Rejects a time more than ten years after the build: a clock that was once wrong must not set this one forever.
 fn check_plausible(time: u64, built: Option<u64>) -> Result<(), String> {
-    let built = built.unwrap_or(EARLIEST).max(EARLIEST);
-    if time > built.saturating_add(YEARS) {
+    let built = built.unwrap_or(MIN_UNIX_SECONDS).max(MIN_UNIX_SECONDS);
+    if time > built.saturating_add(MAX_SECS_AFTER_BUILD) {
         return Err(format!("{time} seconds since 1970 are more than ten years after this program was built"));
     }
     Ok(())
@@ -164,7 +164,7 @@ fn set_clock(to: u64) -> io::Result<()> {
     }
     let to = TimeSpec::new(i64::try_from(to).unwrap_or(i64::MAX), 0);
     clock_settime(ClockId::CLOCK_REALTIME, to).map_err(|errno| match errno {
-        nix::Error::EPERM => io::Error::new(ErrorKind::PermissionDenied, "no right to (CAP_SYS_TIME)"),
+        nix::Error::EPERM => io::Error::new(ErrorKind::PermissionDenied, "permission denied (CAP_SYS_TIME is missing)"),
         errno => errno.into(),
     })
 }
@@ -177,7 +177,9 @@ fn date(time: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{EARLIEST, HandshakeTimeCorrection, YEARS, check_plausible, correction_target, read, text};
+    use super::{
+        HandshakeTimeCorrection, MAX_SECS_AFTER_BUILD, MIN_UNIX_SECONDS, check_plausible, correction_target, read, text,
+    };
     use crate::mesh::peers::{Observed, ObservedPeer, WgKey};
     use crate::mesh::{Psk, endpoints};
 
@@ -187,7 +189,7 @@ mod tests {
     #[test]
     fn the_clock_goes_to_the_latest_of_all_and_never_back() {
         let (up, built) = ("when this node was up last", "when this program was built");
-        for (kept, source, expected) in [
+        for (stored, source, expected) in [
             (None, None, None),
             (Some(NOW), Some(NOW), None),
             (Some(NOW - 1), Some(NOW - DAY), None),
@@ -196,7 +198,7 @@ mod tests {
             (Some(NOW - DAY), Some(NOW + 1), Some((NOW + 1, built))),
             (None, Some(NOW + DAY), Some((NOW + DAY, built))),
         ] {
-            assert_eq!(correction_target(NOW, kept, source), expected, "{kept:?} {source:?}");
+            assert_eq!(correction_target(NOW, stored, source), expected, "{stored:?} {source:?}");
         }
         // A host without a hardware clock starts in 1970.
         assert_eq!(correction_target(0, Some(NOW), Some(NOW - DAY)), Some((NOW, up)));
@@ -219,13 +221,13 @@ mod tests {
             let peers = vec![ObservedPeer { handshake: Some(handshake), ..peer.clone() }];
             let mut observed = Observed { peers, ..Observed::default() };
             forward.correct(&mut observed, now, since_boot);
-            endpoints::lives(&observed.peers[0], now)
+            endpoints::has_live_session(&observed.peers[0], now)
         };
         assert!(lives(NOW, NOW + 10, 10));
-        for since_boot in [20, endpoints::STALE] {
+        for since_boot in [20, endpoints::SESSION_TIMEOUT_SECS] {
             assert!(lives(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");
         }
-        assert!(!lives(NOW, NOW + DAY + endpoints::STALE + 1, endpoints::STALE + 1));
+        assert!(!lives(NOW, NOW + DAY + endpoints::SESSION_TIMEOUT_SECS + 1, endpoints::SESSION_TIMEOUT_SECS + 1));
         assert!(lives(NOW + DAY + 200, NOW + DAY + 210, 210), "it is of the clock as it is now");
         // The clock is set back again.
         assert!(lives(NOW + 220, NOW + 230, 230));
@@ -245,13 +247,13 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_once_far_ahead_does_not_count() {
-        for built in [None, Some(0), Some(EARLIEST)] {
-            assert_eq!(check_plausible(EARLIEST + YEARS, built), Ok(()));
-            assert!(check_plausible(EARLIEST + YEARS + 1, built).is_err());
+        for built in [None, Some(0), Some(MIN_UNIX_SECONDS)] {
+            assert_eq!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD, built), Ok(()));
+            assert!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD + 1, built).is_err());
         }
-        assert_eq!(check_plausible(NOW + YEARS, Some(NOW)), Ok(()));
-        let said = "4294967295 seconds since 1970 are more than ten years after this program was built";
-        assert_eq!(read("4294967295\n", Some(NOW)), Err(said.to_owned()));
+        assert_eq!(check_plausible(NOW + MAX_SECS_AFTER_BUILD, Some(NOW)), Ok(()));
+        let message = "4294967295 seconds since 1970 are more than ten years after this program was built";
+        assert_eq!(read("4294967295\n", Some(NOW)), Err(message.to_owned()));
         assert!(read(&text(u64::MAX), Some(NOW)).is_err());
     }
 }

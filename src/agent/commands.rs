@@ -1,18 +1,18 @@
 //! The commands of `node-agent` with their options and help texts.
 
 use crate::cli::completions::SHELLS;
-use crate::cli::{Command, Flag, Kind, Operands, PLAIN, Program, Value};
+use crate::cli::{Command, EMPTY_COMMAND, Flag, Operands, Program, Value, ValueKind};
 
 /// The command line of `node-agent`.
 pub(super) const PROGRAM: Program = Program {
     name: "node-agent",
-    what: "Manages the identity of a node, its interface wg0, and the peers.",
+    about: "Manages the identity of a node, its interface wg0, and the peers.",
     commands: COMMANDS,
-    usual: "",
+    default_command: "",
     options: &[Flag::with(
         &["--root"],
         "DIR",
-        Kind::Folder,
+        ValueKind::Directory,
         "use /etc, /var/lib and /run under DIR; processes, cgroups and links remain those of the host",
     )],
     codes: CODES,
@@ -30,7 +30,7 @@ const COMMANDS: &[Command] = &[
         text: "\
 Creates identity.json and the keyring if they are missing, updates node.yaml from the environment, and writes serf.json for \
 gossip. Existing files are kept. A damaged one is reported, and not replaced.",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["wg0"],
@@ -42,7 +42,7 @@ carries the packets in user space.",
             Flag::new(&["--down"], "bring it down"),
             Flag::new(&["--userspace"], "use WireGuard in user space even if the kernel has it"),
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["network"],
@@ -51,7 +51,7 @@ carries the packets in user space.",
 Brings lo up, and gives the interface NODE_INTERFACE the address NODE_ADDRESS and the gateway NODE_GATEWAY. Without NODE_ADDRESS \
 it sets what `network:` in node.yaml says.",
         options: &[Flag::new(&["--dhcp"], "also print the links that need an address by DHCP")],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["config"],
@@ -64,7 +64,7 @@ Prints every mistake with its line, and then exits with 78. Shows which logins t
             Flag::new(&["--ssh-keys"], "print the SSH keys that may log in"),
             Flag::new(&["--password-hash"], "print the hash of the password for a login"),
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["install"],
@@ -74,7 +74,7 @@ Prints every mistake with its line, and then exits with 78. Shows which logins t
 For a machine that was started from a stick with clusteros.img. FILE is the disk, such as /dev/sda; without it the command lists \
 the disks. It restarts the machine and moves the node then. The stick can become another node.",
         options: &[Flag::new(&["--erase"], "also if the disk has data, which is lost")],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["start"],
@@ -82,7 +82,7 @@ the disks. It restarts the machine and moves the node then. The stick can become
         text: "\
 Runs until it is stopped. Makes each member of gossip with a valid record a peer of wg0, follows changes of the keyring, \
 keeps the names of the mesh in /etc/hosts, and writes its report to /run/cluster-os/peers.json. The tunnels stay when it ends.",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["k3s"],
@@ -98,22 +98,22 @@ NODE_K3S_IGNORE=NAME,... overrides requirements.",
             Flag::new(&["--uncordon"], "on a server: accept pods again"),
             Flag::new(&["--json"], "with --check: as JSON"),
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["leave"],
         brief: "leave the cluster, and end gossip",
         text: "As the stop command of the unit gossip it does so only when the node shuts down.",
         options: &[JSON],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
-    Command { names: &["info"], brief: "show the identity of this node", text: "It prints no secrets.", options: &[JSON], ..PLAIN },
+    Command { names: &["info"], brief: "show the identity of this node", text: "It prints no secrets.", options: &[JSON], ..EMPTY_COMMAND },
     Command {
         names: &["peers"],
         brief: "show the peers and their tunnels",
         text: "Prints a line for each member: its addresses, and whether its tunnel is connected, or why not.",
         options: &[JSON],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["status"],
@@ -123,14 +123,14 @@ NODE_K3S_IGNORE=NAME,... overrides requirements.",
             Flag::new(&["--check"], "print in one line whether this node is in the mesh; exit 1 if not"),
             JSON,
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["mesh"],
         brief: "draw the cluster as this node sees it",
         text: "Prints a picture, or nodes and edges as JSON.",
         options: &[JSON, Flag::new(&["--svg"], "as SVG, for a browser")],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["invite"],
@@ -140,23 +140,23 @@ Prints a node.yaml with which a new node joins this cluster now, as an agent if 
 cluster.auth_key: the configured key, or a join key once the cluster's key or the token of k3s has changed. It is valid for \
 any number of nodes, until the next such change. Keep it readable by root alone.",
         options: &[Flag::new(&["--env"], "print variables instead, for `docker run --env-file` or a shell")],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["join"],
         operands: Operands::Texts {
             label: "ADDRESS...",
-            needs: "the address of a node, such as 10.0.0.1 or node1:7946",
-            most: usize::MAX,
+            missing: "the address of a node, such as 10.0.0.1 or node1:7946",
+            max: usize::MAX,
         },
         brief: "join the cluster through these nodes",
         text: "An ADDRESS is a host, or host:port. To join at every start, set NODE_JOIN.",
         options: &[JSON],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["keys"],
-        operands: Operands::Word { words: KEYS, needed: true, then: "[KEY]" },
+        operands: Operands::Word { words: KEYS, required: true, second: "[KEY]" },
         brief: "manage the keys of the cluster",
         text: "\
 `list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` has every member change to a \
@@ -168,17 +168,17 @@ more bytes in base64, `-` to read that from standard input, or the fingerprint o
 split the cluster, or if an expelled node could read or has the key.",
         options: &[
             JSON,
-            Flag::with(&["--file"], "FILE", Kind::File, "read the KEY from FILE"),
-            Flag::with(&["--serf-agent"], "NAME", Kind::Text, "also give the key to member NAME, a serf agent without node-agent; may be repeated"),
+            Flag::with(&["--file"], "FILE", ValueKind::File, "read the KEY from FILE"),
+            Flag::with(&["--serf-agent"], "NAME", ValueKind::Text, "also give the key to member NAME, a serf agent without node-agent; may be repeated"),
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["expel"],
         operands: Operands::Texts {
             label: "NAME",
-            needs: "the name of a node, as 'node-agent peers' shows it",
-            most: 1,
+            missing: "the name of a node, as 'node-agent peers' shows it",
+            max: 1,
         },
         brief: "expel a node that was stolen, lost or sold",
         text: "\
@@ -187,7 +187,7 @@ the name or the node id of any node that was ever a member. The command lists th
 that are up. The change goes on if the command ends. On a server of k3s the node is also deleted from Kubernetes; elsewhere the \
 command prints what to type there.",
         options: &[JSON],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["upgrade"],
@@ -202,45 +202,45 @@ is healthy again; with k3s its pods are moved first. This node is the last one. 
 goes on from there.",
         options: &[
             Flag::new(&["--all"], "upgrade the machines of all nodes, and restart them"),
-            Flag::with(&["--without"], "NAME", Kind::Text, "with --all: leave node NAME as it is; may be repeated"),
+            Flag::with(&["--without"], "NAME", ValueKind::Text, "with --all: leave node NAME as it is; may be repeated"),
             Flag {
                 names: &["--confirm"],
-                value: Value::May("SECONDS"),
+                value: Value::Optional("SECONDS"),
                 text: "as a unit: keep a new system once its units are up, or restart the machine after SECONDS; 600 without a number",
             },
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["completions"],
-        operands: Operands::Word { words: SHELLS, needed: true, then: "" },
+        operands: Operands::Word { words: SHELLS, required: true, second: "" },
         brief: "print a completion script for a shell",
         text: "\
 For the running shell: source <(node-agent completions bash), or in fish: node-agent completions fish | source.",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["man"],
         brief: "print the man page",
         text: "It is in roff. To read it: node-agent man | man -l -",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["help"],
-        operands: Operands::Page(&[]),
+        operands: Operands::HelpTopic(&[]),
         brief: "show this page, or that of a command",
         text: "The same as COMMAND --help.",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
-    Command { names: &["version"], brief: "show the version", text: "The same as --version.", ..PLAIN },
+    Command { names: &["version"], brief: "show the version", text: "The same as --version.", ..EMPTY_COMMAND },
 ];
 
 /// Exit codes.
 const CODES: &[(u8, &str)] = &[
     (0, "done"),
     (1, "not done, or not in the mesh"),
-    (super::k3s::ENDING, "k3s --drain: the pods were moved, and some still end here"),
-    (super::USAGE, "the command line is wrong"),
-    (super::INTERNAL, "an internal fault, or a lack of resources; trying again may help"),
-    (super::CONFIGURATION, "the configuration is wrong: trying again would not help"),
+    (super::k3s::EXIT_PODS_TERMINATING, "k3s --drain: the pods were moved, and some still end here"),
+    (super::EXIT_USAGE, "the command line is wrong"),
+    (super::EXIT_INTERNAL, "an internal fault, or a lack of resources; trying again may help"),
+    (super::EXIT_CONFIG, "the configuration is wrong: trying again would not help"),
 ];

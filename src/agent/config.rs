@@ -1,4 +1,4 @@
-//! `node.yaml`: reads it strictly and writes it back completely.
+//! `node.yaml`: a strict parser, and a serializer that writes every key back.
 //!
 //! Accepts every key of ClusterOS's file, used or not. Any other key is an error that names its line. Keys marked
 //! "Extension" do not exist in ClusterOS.
@@ -16,8 +16,8 @@ use zeroize::Zeroizing;
 
 use super::auth_key::AuthKey;
 use super::yaml::{list, or_default};
-use crate::cluster::k3s::configuration::Extra;
-use crate::cluster::k3s::election::MOST;
+use crate::cluster::k3s::configuration::ExtraConfig;
+use crate::cluster::k3s::election::MAX_EXPECTED_SERVERS;
 use crate::mesh::{Subnet, record};
 use crate::text;
 
@@ -26,15 +26,15 @@ pub const GOSSIP_PORT: u16 = 7946;
 /// ClusterOS's WireGuard port.
 pub const WIREGUARD_PORT: u16 = 51820;
 /// Advice for a missing or invalid cluster key.
-pub const MAKE_A_KEY: &str =
+pub const KEY_ADVICE: &str =
     "make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster the same";
 
 /// Error for a configuration that sets both `expect` and `bootstrap`.
-const BOTH: &str = "NODE_EXPECT has the first servers choose the one that begins the cluster, and NODE_BOOTSTRAP=true names it; set \
-                    NODE_BOOTSTRAP=false, or take NODE_EXPECT and this key away";
+const EXPECT_WITH_BOOTSTRAP: &str =
+    "`expect` (NODE_EXPECT) and `bootstrap` (NODE_BOOTSTRAP=true) exclude each other; remove one";
 
 /// Valid MTUs: at least what every IPv4 host must accept (RFC 791), at most what fits a packet of 65535 bytes.
-const MTU: std::ops::RangeInclusive<u32> = 576..=65455;
+const MTU_RANGE: std::ops::RangeInclusive<u32> = 576..=65455;
 
 /// Base64 decoder that accepts missing padding: it is often lost when a key is copied.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -55,15 +55,15 @@ pub struct Config {
     /// The WireGuard interface.
     #[serde(deserialize_with = "or_default")]
     pub networking: Networking,
-    /// The addresses of the machine's own links, which [`super::network::Settings`] reads: a mistake there must not
-    /// keep the node out of the cluster. Extension.
+    /// The addresses of the host's own interfaces. [`super::network::Settings`] parses this section separately: an
+    /// error in it must not keep the node out of the cluster. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<Value>,
-    /// The logins of a machine that boots from a disk, which [`super::login::Login`] reads. Extension.
+    /// The logins of a disk appliance. [`super::login::Login`] parses this section. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<Value>,
-    /// Which packets from outer interfaces pass. It is parsed on its own: a mistake there must not keep the node out of
-    /// the cluster. Extension.
+    /// The packet filter for external interfaces. This section is parsed separately: an error in it must not keep the
+    /// node out of the cluster. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub firewall: Option<Value>,
     /// The node's roles.
@@ -87,16 +87,16 @@ pub struct K3s {
     /// Names of findings of `node-agent k3s` that do not prevent k3s from starting.
     #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
-    /// The file with the token of k3s, which then does not follow from `cluster.auth_key`. Only the commands that need
-    /// the token check it: a mistake there must not keep the node out of the mesh.
+    /// The file with the k3s token, which is then not derived from `cluster.auth_key`. Only the commands that need the
+    /// token validate it: an error in it must not keep the node out of the mesh.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
     /// Additional keys for the config.yaml of a k3s server.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Extra::is_empty")]
-    pub server: Extra,
+    #[serde(deserialize_with = "or_default", skip_serializing_if = "ExtraConfig::is_empty")]
+    pub server: ExtraConfig,
     /// Additional keys for the config.yaml of a k3s agent.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Extra::is_empty")]
-    pub agent: Extra,
+    #[serde(deserialize_with = "or_default", skip_serializing_if = "ExtraConfig::is_empty")]
+    pub agent: ExtraConfig,
 }
 
 impl K3s {
@@ -139,10 +139,10 @@ pub struct Discovery {
     /// Whether gossip searches the local networks for nodes with the same key. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lan: Option<bool>,
-    /// Whether this node begins the cluster: it may then be alone without a warning. Extension.
+    /// Whether this node bootstraps the cluster: it may then be alone without a warning. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<bool>,
-    /// Number of first k3s servers, which begin the k3s cluster together. Must be the same on each. Extension.
+    /// Number of initial k3s servers, which bootstrap the k3s cluster together. Must be the same on each. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expect: Option<u8>,
     /// The node's name; the host name if absent.
@@ -257,7 +257,7 @@ impl Config {
         if text.trim().is_empty() {
             return Ok(Config::default());
         }
-        read(text).map(Config::filled).map_err(|cause: String| {
+        read(text).map(Config::with_defaults).map_err(|cause: String| {
             let misplaced = ["address", "gateway", "dns", "vlan", "ntp", "links"]
                 .iter()
                 .any(|key| cause.contains(&format!("unknown field `{key}`, expected one of interface, listen_port")));
@@ -266,7 +266,7 @@ impl Config {
     }
 
     /// Replaces empty values with their defaults.
-    fn filled(mut self) -> Config {
+    fn with_defaults(mut self) -> Config {
         let Config { identity, discovery, networking, .. } = Config::default();
         for (text, default) in [
             (&mut self.discovery.bind_addr, discovery.bind_addr),
@@ -299,7 +299,7 @@ impl Config {
             .map_err(|cause| format!("cluster.auth_key: {cause}"))
     }
 
-    /// Checks the values whose type does not rule out mistakes. Returns each mistake as `KEY: CAUSE`.
+    /// Validates the values that their type does not constrain. Returns each error as `KEY: CAUSE`.
     pub fn mistakes(&self) -> Vec<String> {
         let mut mistakes = Vec::new();
         let mut check =
@@ -307,13 +307,16 @@ impl Config {
         check("networking.subnet", self.networking.subnet.parse::<Subnet>().err().map(|cause| cause.to_string()));
         check("networking.listen_port", (self.networking.listen_port == 0).then(|| "0 is not a port".to_owned()));
         check("networking.interface", interface(&self.networking.interface).err());
-        let odd = self.networking.mtu.filter(|mtu| !MTU.contains(mtu));
-        check("networking.mtu", odd.map(|mtu| format!("{mtu} is not between {} and {}", MTU.start(), MTU.end())));
+        let odd = self.networking.mtu.filter(|mtu| !MTU_RANGE.contains(mtu));
+        check(
+            "networking.mtu",
+            odd.map(|mtu| format!("{mtu} is not between {} and {}", MTU_RANGE.start(), MTU_RANGE.end())),
+        );
         for text in &self.networking.endpoints {
             check("networking.endpoints", endpoint(text).err());
         }
-        let more = self.networking.endpoints.len() >= record::ENDPOINTS;
-        check("networking.endpoints", more.then(|| format!("more than {}", record::ENDPOINTS - 1)));
+        let more = self.networking.endpoints.len() >= record::MAX_ENDPOINTS;
+        check("networking.endpoints", more.then(|| format!("more than {}", record::MAX_ENDPOINTS - 1)));
         check("discovery.bind_port", (self.discovery.bind_port == 0).then(|| "0 is not a port".to_owned()));
         check("discovery.bind_addr", ip(&self.discovery.bind_addr).err());
         check("discovery.advertise", self.discovery.advertise.as_deref().and_then(|text| advertise(text).err()));
@@ -323,7 +326,7 @@ impl Config {
         }
         check("discovery.expect", self.discovery.expect.and_then(|count| expect(count).err()));
         let both = self.discovery.bootstrap == Some(true) && self.discovery.expect.is_some();
-        check("discovery.expect", both.then(|| BOTH.to_owned()));
+        check("discovery.expect", both.then(|| EXPECT_WITH_BOOTSTRAP.to_owned()));
         let encrypt_key = self.discovery.encrypt_key.as_deref().filter(|text| !text.is_empty());
         check("discovery.encrypt_key", encrypt_key.and_then(|text| gossip_key(text).err()));
         check("cluster.auth_key", self.cluster.auth_key.as_deref().and_then(|text| AuthKey::parse(text).err()));
@@ -336,24 +339,24 @@ impl Config {
 pub(super) fn read<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let options = serde_saphyr::options! { with_snippet: false };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| {
-        let said = error.without_snippet().to_string();
-        let said = said.strip_prefix("error: ").unwrap_or(&said).replace('\n', " ");
+        let message = error.without_snippet().to_string();
+        let message = message.strip_prefix("error: ").unwrap_or(&message).replace('\n', " ");
         match error.location() {
-            Some(place) => {
-                let (line, column) = (place.line(), place.column());
-                format!("line {line}, column {column}: {}{}", cause(&said), text::advice(text, line as usize))
+            Some(position) => {
+                let (line, column) = (position.line(), position.column());
+                format!("line {line}, column {column}: {}{}", cause(&message), text::advice(text, line as usize))
             }
-            None => said,
+            None => message,
         }
     })
 }
 
-/// Reads a port; [`GOSSIP_PORT`] if the key has no value.
+/// Deserializes a port; [`GOSSIP_PORT`] if the key has no value.
 fn gossip_port<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
     Option::deserialize(from).map(|port| port.unwrap_or(GOSSIP_PORT))
 }
 
-/// Reads a port; [`WIREGUARD_PORT`] if the key has no value.
+/// Deserializes a port; [`WIREGUARD_PORT`] if the key has no value.
 fn wireguard_port<'de, D: Deserializer<'de>>(from: D) -> Result<u16, D::Error> {
     Option::deserialize(from).map(|port| port.unwrap_or(WIREGUARD_PORT))
 }
@@ -375,11 +378,11 @@ pub(super) fn without_white_space(text: &str) -> Zeroizing<String> {
 pub fn cluster_key(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let wrong = |_| match text::lookalike(text) {
         Some(advice) => format!("not base64; {advice}"),
-        None => format!("not base64; {MAKE_A_KEY}"),
+        None => format!("not base64; {KEY_ADVICE}"),
     };
     let bytes = bytes(text).map_err(wrong)?;
     if bytes.len() < 32 {
-        return Err(format!("{} bytes, and at least 32 are needed; {MAKE_A_KEY}", bytes.len()));
+        return Err(format!("{} bytes, and at least 32 are needed; {KEY_ADVICE}", bytes.len()));
     }
     Ok(bytes)
 }
@@ -394,9 +397,13 @@ pub fn gossip_key(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     }
 }
 
-/// Checks the number of first k3s servers.
+/// Validates the number of initial k3s servers.
 pub fn expect(count: u8) -> Result<(), String> {
-    if (1..=MOST).contains(&count) { Ok(()) } else { Err(format!("{count} is not between 1 and {MOST}")) }
+    if (1..=MAX_EXPECTED_SERVERS).contains(&count) {
+        Ok(())
+    } else {
+        Err(format!("{count} is not between 1 and {MAX_EXPECTED_SERVERS}"))
+    }
 }
 
 /// Checks a node name: it must be valid for Serf, DNS and k3s.
@@ -447,7 +454,7 @@ pub fn endpoint(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Builds the error message for the mistakes found in the file at `path`.
-pub fn complaint(path: &Path, mistakes: &[String]) -> String {
+pub fn error_message(path: &Path, mistakes: &[String]) -> String {
     let mistakes = mistakes.join("; ");
     let advice = text::advice(&mistakes, 1);
     format!("unable to use {}: {mistakes}{advice}; correct it and start the node again", path.display())
@@ -489,9 +496,9 @@ const HEADER: &str = "\
 
 #[cfg(test)]
 mod tests {
-    use super::{Config, complaint, name};
+    use super::{Config, error_message, name};
 
-    fn said(text: &str) -> String {
+    fn message(text: &str) -> String {
         Config::parse(text).err().unwrap_or_default()
     }
 
@@ -513,9 +520,9 @@ mod tests {
     #[test]
     fn the_examples_of_the_docs_are_good() {
         for (page, blank) in [
-            (include_str!("../docs/cluster.md"), 1),
-            (include_str!("../docs/k3s.md"), 0),
-            (include_str!("../docs/kubernetes.md"), 0),
+            (include_str!("../docs/reference/cluster.md"), 1),
+            (include_str!("../docs/reference/k3s.md"), 0),
+            (include_str!("../docs/guide/kubernetes.md"), 0),
         ] {
             let (_, rest) = page.split_once("```yaml\n").unwrap();
             let config = Config::parse(rest.split_once("```").unwrap().0).unwrap();
@@ -559,7 +566,7 @@ mod tests {
         let two = read("discovery:\n  bootstrap_peers: 10.0.0.1, node2:7946\nroles:\n  enabled: server\n");
         assert_eq!((two.discovery.bootstrap_peers.len(), two.roles.enabled), (2, vec!["server".to_owned()]));
         assert_eq!(
-            said("discovery:\n  bootstrap_peers: {a: b}\n"),
+            message("discovery:\n  bootstrap_peers: {a: b}\n"),
             "line 2, column 20: invalid type: map, expected a list of texts, such as [10.0.0.1, node1]"
         );
     }
@@ -601,7 +608,7 @@ mod tests {
                  ordinary one",
             ),
         ] {
-            assert_eq!(said(text), expected);
+            assert_eq!(message(text), expected);
         }
     }
 
@@ -609,7 +616,7 @@ mod tests {
     fn typographic_quotes_are_named() {
         let config = Config::parse("discovery:\n  node_name: “node2”\ncluster:\n  auth_key: “c2VjcmV0”\n").unwrap();
         let advice = "it has typographic quotes: write \" in their place";
-        let told = complaint("/n".as_ref(), &config.mistakes()[..1]);
+        let told = error_message("/n".as_ref(), &config.mistakes()[..1]);
         assert!(told.contains(&format!("'-' or '.'; {advice}; correct it")), "{told}");
         assert_eq!(config.mistakes()[1], format!("cluster.auth_key: not base64; {advice}"));
     }
@@ -651,8 +658,7 @@ mod tests {
         assert_eq!(mistakes("expect: 0"), "discovery.expect: 0 is not between 1 and 9");
         assert_eq!(
             mistakes("expect: 3, bootstrap: true"),
-            "discovery.expect: NODE_EXPECT has the first servers choose the one that begins the cluster, and NODE_BOOTSTRAP=true \
-             names it; set NODE_BOOTSTRAP=false, or take NODE_EXPECT and this key away"
+            "discovery.expect: `expect` (NODE_EXPECT) and `bootstrap` (NODE_BOOTSTRAP=true) exclude each other; remove one"
         );
     }
 

@@ -12,7 +12,7 @@ pub const VARIABLES: [(&str, &str); 12] = [
     ("NODE_BOOTSTRAP", "discovery.bootstrap"),
     ("NODE_EXPECT", "discovery.expect"),
     ("NODE_JOIN", "discovery.bootstrap_peers"),
-    ("NODE_JOIN", LAN),
+    ("NODE_JOIN", LAN_KEY),
     ("NODE_K3S_ENABLED", "roles.k3s"),
     ("NODE_ROLES", "roles.enabled"),
     ("SERF_BIND_PORT", "discovery.bind_port"),
@@ -23,10 +23,10 @@ pub const VARIABLES: [(&str, &str); 12] = [
 ];
 
 /// The variables that set no key of node.yaml.
-const OTHERS: [&str; 4] = ["NODE_ADDRESS", "NODE_GATEWAY", "NODE_INTERFACE", "NODE_K3S_IGNORE"];
+const OTHER_VARIABLES: [&str; 4] = ["NODE_ADDRESS", "NODE_GATEWAY", "NODE_INTERFACE", "NODE_K3S_IGNORE"];
 
 /// The key that the word `lan` in `NODE_JOIN` sets.
-const LAN: &str = "discovery.lan";
+const LAN_KEY: &str = "discovery.lan";
 
 /// A change of the configuration by a variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,10 +56,11 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
     if mistakes.is_empty() { Ok(changes) } else { Err(mistakes) }
 }
 
-/// The variables in `names` that look like misspelt ones, each with the one that is probably meant. All others may belong
-/// to another program, as `NODE_ENV` does.
+/// Returns the variables in `names` that look misspelt, each with the likely intended name. Any other variable may
+/// belong to another program, as `NODE_ENV` does.
 pub fn misspelt(names: impl Iterator<Item = String>) -> Vec<(String, &'static str)> {
-    let known = || VARIABLES.iter().map(|(name, _)| *name).chain(OTHERS).filter_map(|name| name.strip_prefix("NODE_"));
+    let known =
+        || VARIABLES.iter().map(|(name, _)| *name).chain(OTHER_VARIABLES).filter_map(|name| name.strip_prefix("NODE_"));
     let meant = |name: String| {
         let word = name.strip_prefix("NODE_").filter(|word| !known().any(|known| known == *word))?;
         let near = nearest(word, known())?;
@@ -68,7 +69,7 @@ pub fn misspelt(names: impl Iterator<Item = String>) -> Vec<(String, &'static st
     names.filter_map(meant).collect()
 }
 
-/// Checks the value of one variable, and sets its key in `config`.
+/// Validates the value of one variable, and sets its key in `config`.
 fn set(config: &mut Config, variable: &str, key: &str, value: String) -> Result<(), String> {
     match variable {
         "NODE_NAME" => {
@@ -82,7 +83,7 @@ fn set(config: &mut Config, variable: &str, key: &str, value: String) -> Result<
             config.discovery.expect = Some(count);
         }
         "NODE_K3S_ENABLED" => config.roles.k3s = Some(boolean(&value)?),
-        "NODE_JOIN" if key == LAN => {
+        "NODE_JOIN" if key == LAN_KEY => {
             config.discovery.lan = yaml::parts(&value).iter().any(|word| word == "lan").then_some(true);
         }
         "NODE_JOIN" => {

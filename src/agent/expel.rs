@@ -1,5 +1,5 @@
-//! `node-agent expel NAME`: has the cluster refuse a stolen, lost or sold node for good, and change to a key that this
-//! node does not get.
+//! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
+//! the expelled node does not get.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use log::{info, warn};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::change::{self, Changed, INVITE};
+use super::key_change::{self, INVITE_HINT, KeyChange};
 use super::leave::Gossip;
 use super::paths::Paths;
 use super::rpc::Client;
-use super::{Failure, firewall, k3s, node, runtime, say, say_json};
+use super::{Failure, firewall, k3s, node, print_json, print_text, runtime};
 use crate::cluster::Member;
 use crate::cluster::k3s::exposure::Exposure;
 use crate::cluster::membership::Command;
@@ -22,12 +22,12 @@ use crate::text::printable;
 
 /// The port of Kubernetes's API.
 const API_PORT: u16 = 6443;
-/// Timeout for the members of gossip. They only tell which role the node had in k3s.
+/// Timeout for the member list from gossip, which is only needed to find the node's role in k3s.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of `expel`, as printed by `--json`.
 #[derive(Serialize)]
-struct Done {
+struct ExpelResult {
     version: u32,
     expelled: String,
     /// The latest identity of that name; `None` for a member of gossip without a record.
@@ -36,14 +36,14 @@ struct Done {
     node_ids: Vec<NodeId>,
     key: Fingerprint,
     #[serde(flatten)]
-    changed: Changed,
+    changed: KeyChange,
     kubernetes: Deletion,
-    /// What the node still holds of Kubernetes.
+    /// The Kubernetes credentials that the expelled node still holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     k3s: Option<Exposure>,
 }
 
-/// What has become of the node in Kubernetes.
+/// Whether the node was deleted from Kubernetes.
 #[derive(Clone, Copy, Serialize)]
 enum Deletion {
     #[serde(rename = "deleted")]
@@ -58,22 +58,23 @@ enum Deletion {
 pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
     let members = members(paths).unwrap_or_default();
-    let (recorded, progress) = change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
+    let (recorded, progress) =
+        key_change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
     let name = recorded.expelled.first().map_or(wanted, |one| &one.name).to_owned();
     if recorded.expelled.is_empty() {
         warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
     }
-    info!("{}", change::receivers(&progress));
-    // An earlier identity was expelled by its id, and the name in Kubernetes belongs to a member.
+    info!("{}", key_change::recipients_line(&progress));
+    // If an earlier identity was expelled by id, the Kubernetes node of that name belongs to a current member.
     let is_taken = progress.nodes.iter().any(|node| node.name == name);
-    let mut changed = change::follow(paths, progress).map_err(failed)?;
+    let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
     let deleted = if is_taken { Ok(false) } else { k3s::forget_node(paths, &name) };
     let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
     let config = node::configuration(paths).map(|(config, _)| config).unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
-    let done = Done {
+    let done = ExpelResult {
         version: 1,
         expelled: name,
         node_id: node_ids.first().cloned(),
@@ -87,7 +88,7 @@ pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failu
         },
         k3s: exposure,
     };
-    if json { say_json(&done) } else { say(&done.text()) }?;
+    if json { print_json(&done) } else { print_text(&done.text()) }?;
     deleted.map(drop)
 }
 
@@ -97,16 +98,16 @@ fn members(paths: &Paths) -> Option<Vec<Member>> {
     runtime().ok()?.block_on(async { timeout(GOSSIP_TIMEOUT, asked).await }).ok()?.ok()
 }
 
-/// Whether this node's firewall closes Kubernetes's API on the outer interfaces.
+/// Whether this node's firewall closes Kubernetes's API on the external interfaces.
 fn is_api_closed(paths: &Paths) -> bool {
     let allow = firewall::Status::present(paths).filter(|status| status.ports_closed).and_then(|status| status.allow);
     allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(API_PORT, Protocol::Tcp)))
 }
 
-impl Done {
+impl ExpelResult {
     /// The result for the user.
     fn text(&self) -> String {
-        let (name, Changed { nodes, strangers, .. }) = (printable(&self.expelled), &self.changed);
+        let (name, KeyChange { nodes, strangers, .. }) = (printable(&self.expelled), &self.changed);
         let refuse = match self.node_ids.len() {
             0 => String::new(),
             1 => "refuse its identity for good, and ".to_owned(),
@@ -114,7 +115,7 @@ impl Done {
         };
         let count = nodes.len();
         let mut text = format!("{name} is expelled: {count} of {count} nodes {refuse}use another key, {}\n", self.key);
-        text += &format!("with the new key: {}\n{}", nodes.join(", "), self.changed.absentees());
+        text += &format!("with the new key: {}\n{}", nodes.join(", "), self.changed.away_lines());
         if !strangers.is_empty() {
             text += &format!("without a valid record, and told no key: {}\n", strangers.join(", "));
         }
@@ -127,13 +128,13 @@ impl Done {
             Deletion::NoK3s => {}
         }
         text.extend(self.k3s.as_ref().map(ToString::to_string));
-        text + INVITE
+        text + INVITE_HINT
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Changed, Deletion, Done, Fingerprint};
+    use super::{Deletion, ExpelResult, Fingerprint, KeyChange};
     use crate::mesh::Identity;
 
     #[test]
@@ -141,13 +142,13 @@ mod tests {
         let (key, node_id) = (Fingerprint([0x45, 0xe4, 0xcf, 0x33]), Identity::from_seed(&[3; 32]).node_id().clone());
         let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
         let (nodes, away) = (names(&["node1", "node2"]), names(&["node4", "node5"]));
-        let done = Done {
+        let done = ExpelResult {
             version: 1,
             expelled: "Node3".to_owned(),
             node_id: Some(node_id.clone()),
             node_ids: vec![node_id.clone()],
             key,
-            changed: Changed { key, nodes, away, older: names(&["node5"]), strangers: names(&["printer"]) },
+            changed: KeyChange { key, nodes, away, older: names(&["node5"]), strangers: names(&["printer"]) },
             kubernetes: Deletion::ByHand,
             k3s: None,
         };

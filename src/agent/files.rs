@@ -12,17 +12,17 @@ use zeroize::Zeroizing;
 use crate::text;
 
 /// Size limit for the agent's own files.
-const LIMIT: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Size limit for files shared with other programs, and for the agent's report of thousands of members.
-const OTHERS: u64 = 16 << 20;
+const MAX_SHARED_FILE_BYTES: u64 = 16 << 20;
 
-/// Age after which a temporary file was left behind by a crash.
-const DRAFTED: Duration = Duration::from_secs(60);
+/// A temporary file older than this was left behind by a crash.
+const STALE_TEMP_AGE: Duration = Duration::from_secs(60);
 
 /// The directory of a file. It decides whether the file is synced to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// `/var/lib/cluster-os`, readable only by root. Synced before the rename.
     State,
     /// `/etc`. Synced before the rename.
@@ -31,11 +31,11 @@ pub enum Place {
     Run,
 }
 
-/// Reads a file as text; `None` if it does not exist. Does not follow a symbolic link in the last part of the path.
+/// Reads a file as text; `None` if it does not exist. Does not follow a symbolic link in the last path component.
 pub fn read(path: &Path) -> io::Result<Option<Zeroizing<String>>> {
     let Some(file) = open(path)? else { return Ok(None) };
     let mut bytes = Zeroizing::new(Vec::new());
-    if file.take(LIMIT).read_to_end(&mut bytes)? as u64 == LIMIT {
+    if file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_FILE_BYTES {
         return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
     }
     let text = text::decode(&bytes).map_err(|foreign| io::Error::new(ErrorKind::InvalidData, foreign))?;
@@ -60,7 +60,7 @@ fn open(path: &Path) -> io::Result<Option<File>> {
 pub fn read_shared(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let Some(file) = open(path)? else { return Ok(None) };
     let mut bytes = Vec::new();
-    if file.take(OTHERS).read_to_end(&mut bytes)? as u64 == OTHERS {
+    if file.take(MAX_SHARED_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_SHARED_FILE_BYTES {
         return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 16 MiB"));
     }
     Ok(Some(bytes))
@@ -73,26 +73,30 @@ pub fn read_shared(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// directory is read-only. Then writes in place, starting at the first byte that differs, and restores the old content
 /// if that fails.
 pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result<()> {
-    let draft = draft(path);
-    let drafted = (|| {
-        match fs::remove_file(&draft) {
+    let temp_path = temp_path(path);
+    let renamed = (|| {
+        match fs::remove_file(&temp_path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         let like = old.map(|_| fs::symlink_metadata(path)).transpose()?;
         let mode = like.as_ref().map_or(0o644, |like| like.permissions().mode() & 0o777);
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).custom_flags(libc::O_NOFOLLOW).open(&draft)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&temp_path)?;
         file.write_all(new)?;
         if let Some(like) = like {
             std::os::unix::fs::fchown(&file, Some(like.uid()), Some(like.gid()))?;
         }
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()?;
-        fs::rename(&draft, path)
+        fs::rename(&temp_path, path)
     })();
-    let Err(error) = drafted else { return Ok(()) };
-    drop(fs::remove_file(&draft));
+    let Err(error) = renamed else { return Ok(()) };
+    drop(fs::remove_file(&temp_path));
     match (error.raw_os_error(), old) {
         (Some(libc::EBUSY | libc::EROFS | libc::EXDEV | libc::EACCES | libc::EPERM), Some(old)) => {
             in_place(path, old, new)
@@ -118,24 +122,24 @@ fn in_place(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
 }
 
 /// Replaces a file atomically, with mode 0600 (`secret`) or 0644. Creates its directory if needed.
-pub fn replace(path: &Path, text: &str, secret: bool, place: Place) -> io::Result<()> {
-    write(path, text, secret, place, |draft| fs::rename(draft, path))
+pub fn replace(path: &Path, text: &str, secret: bool, location: Location) -> io::Result<()> {
+    write(path, text, secret, location, |temp_path| fs::rename(temp_path, path))
 }
 
 /// Creates a file with a secret. Fails with `AlreadyExists`, without a change, if the file exists.
 pub fn create(path: &Path, text: &str) -> io::Result<()> {
-    write(path, text, true, Place::State, |draft| {
-        match renameat2(AT_FDCWD, draft, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
+    write(path, text, true, Location::State, |temp_path| {
+        match renameat2(AT_FDCWD, temp_path, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
             // The file system does not support this flag. Not atomic: another process may create the file in between.
-            Err(nix::Error::EINVAL | nix::Error::ENOSYS) if !path.exists() => fs::rename(draft, path),
+            Err(nix::Error::EINVAL | nix::Error::ENOSYS) if !path.exists() => fs::rename(temp_path, path),
             other => other.map_err(io::Error::from),
         }
     })
 }
 
 /// Creates the parent directory of `path` if it does not exist.
-pub fn folder(path: &Path, place: Place) -> io::Result<()> {
-    let mode = if place == Place::State { 0o700 } else { 0o755 };
+pub fn create_parent(path: &Path, location: Location) -> io::Result<()> {
+    let mode = if location == Location::State { 0o700 } else { 0o755 };
     DirBuilder::new().recursive(true).mode(mode).create(parent(path))
 }
 
@@ -154,48 +158,52 @@ fn write(
     path: &Path,
     text: &str,
     secret: bool,
-    place: Place,
+    location: Location,
     name: impl FnOnce(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
-    folder(path, place)?;
-    let is_kept = place != Place::Run;
-    if is_kept {
-        sweep(path);
+    create_parent(path, location)?;
+    let is_persistent = location != Location::Run;
+    if is_persistent {
+        remove_stale_temps(path);
     }
-    let draft = draft(path);
-    match fs::remove_file(&draft) {
+    let temp_path = temp_path(path);
+    match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let mode = if secret { 0o600 } else { 0o644 };
     let written = (|| {
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).custom_flags(libc::O_NOFOLLOW).open(&draft)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&temp_path)?;
         file.write_all(text.as_bytes())?;
         // The umask may have removed permissions.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
-        if is_kept {
+        if is_persistent {
             file.sync_all()?;
         }
         drop(file);
-        name(&draft)?;
-        if is_kept {
+        name(&temp_path)?;
+        if is_persistent {
             File::open(parent(path))?.sync_all()?;
         }
         Ok(())
     })();
     if written.is_err() {
         // Reports the first error, not one of the removal.
-        drop(fs::remove_file(&draft));
+        drop(fs::remove_file(&temp_path));
     }
     written
 }
 
 /// Removes temporary files of `path` that a crash left behind: they may hold a key. Leaves those of the last minute,
 /// which another process may still be writing.
-fn sweep(path: &Path) {
+fn remove_stale_temps(path: &Path) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_draft = |entry: &fs::DirEntry| {
+    let is_temp = |entry: &fs::DirEntry| {
         let other = entry.file_name().to_string_lossy().into_owned();
         other
             .strip_prefix(&format!(".{name}."))
@@ -204,10 +212,9 @@ fn sweep(path: &Path) {
     };
     let old = |entry: &fs::DirEntry| {
         let written = entry.metadata().and_then(|known| known.modified());
-        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > DRAFTED))
+        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
     };
-    for entry in
-        fs::read_dir(parent(path)).into_iter().flatten().flatten().filter(|entry| is_draft(entry) && old(entry))
+    for entry in fs::read_dir(parent(path)).into_iter().flatten().flatten().filter(|entry| is_temp(entry) && old(entry))
     {
         drop(fs::remove_file(entry.path()));
     }
@@ -222,54 +229,56 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// The name of this process's temporary file for `path`.
-fn draft(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.{}.new", std::process::id()))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Place, create, folder, in_place, read, read_shared, replace, replace_shared, restrict_permissions};
+    use super::{
+        Location, create, create_parent, in_place, read, read_shared, replace, replace_shared, restrict_permissions,
+    };
     use std::fs;
     use std::io::ErrorKind;
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
     use std::path::PathBuf;
 
-    fn place(name: &str) -> PathBuf {
-        let folder = std::env::temp_dir().join(format!("clusteros-init-files-{}-{name}", std::process::id()));
-        drop(fs::remove_dir_all(&folder));
-        folder.join("inner/file.json")
+    fn temp_file(name: &str) -> PathBuf {
+        let directory = std::env::temp_dir().join(format!("clusteros-init-files-{}-{name}", std::process::id()));
+        drop(fs::remove_dir_all(&directory));
+        directory.join("inner/file.json")
     }
 
     #[test]
-    fn drafts_of_a_crash_go() {
-        let path = place("drafts");
-        folder(&path, Place::State).unwrap();
+    fn temporary_files_left_by_a_crash_are_removed() {
+        let path = temp_file("drafts");
+        create_parent(&path, Location::State).unwrap();
         let beside = |name: &str| path.with_file_name(name);
         let [old, new, other] = [".file.json.7.new", ".file.json.8.new", ".file.json.bak.new"].map(beside);
         for file in [&old, &new, &other] {
             fs::write(file, "secret").unwrap();
         }
-        let long_ago = std::time::SystemTime::now() - 2 * super::DRAFTED;
+        let long_ago = std::time::SystemTime::now() - 2 * super::STALE_TEMP_AGE;
         for file in [&old, &other] {
             fs::File::options().write(true).open(file).unwrap().set_modified(long_ago).unwrap();
         }
-        replace(&path, "one", true, Place::State).unwrap();
+        replace(&path, "one", true, Location::State).unwrap();
         assert_eq!([&old, &new, &other].map(|file| file.exists()), [false, true, true]);
         drop(fs::remove_dir_all(path.parent().and_then(std::path::Path::parent).unwrap()));
     }
 
     #[test]
     fn files_are_written_whole_and_secret_ones_closed() {
-        let path = place("whole");
+        let path = temp_file("whole");
         assert!(read(&path).unwrap().is_none());
-        folder(&path, Place::State).unwrap();
+        create_parent(&path, Location::State).unwrap();
         assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
         create(&path, "one").unwrap();
         assert_eq!(create(&path, "two").unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(read(&path).unwrap().unwrap().as_str(), "one");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        replace(&path, "three", false, Place::Run).unwrap();
+        replace(&path, "three", false, Location::Run).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
         assert!(restrict_permissions(&path).unwrap() && !restrict_permissions(&path).unwrap());
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
@@ -277,21 +286,21 @@ mod tests {
     }
 
     #[test]
-    fn links_and_folders_are_not_read() {
-        let path = place("links");
-        folder(&path, Place::Run).unwrap();
+    fn links_and_directories_are_not_read() {
+        let path = temp_file("links");
+        create_parent(&path, Location::Run).unwrap();
         symlink("/etc/passwd", &path).unwrap();
         assert!(read(&path).is_err());
         assert!(read(path.parent().unwrap()).is_err());
-        replace(&path, "mine", true, Place::State).unwrap();
+        replace(&path, "mine", true, Location::State).unwrap();
         assert!(!fs::symlink_metadata(&path).unwrap().is_symlink());
         fs::remove_dir_all(path.parent().unwrap().parent().unwrap()).unwrap();
     }
 
     #[test]
     fn a_file_of_others_keeps_its_mode_and_is_changed_whole_or_in_place() {
-        let path = place("others");
-        folder(&path, Place::Run).unwrap();
+        let path = temp_file("others");
+        create_parent(&path, Location::Run).unwrap();
         replace_shared(&path, None, b"one\n").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o664)).unwrap();

@@ -1,5 +1,5 @@
-//! Follows gossip: reads the whole membership after each change, and reconnects after each restart of gossip. Also
-//! announces this node's tags and address, and performs the joins that the reconciler asks for.
+//! Watches gossip: reads the whole membership after each change, and reconnects after each restart of gossip. Also
+//! announces this node's tags and address, and performs the joins that the reconciler requests.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -17,19 +17,18 @@ use super::supervisor;
 use crate::cluster::reconciler::{Event, socket};
 use crate::cluster::{Member, k3s, membership};
 use crate::mesh::expelled;
-use crate::mesh::record::{FIRST, TAGS, Tags};
+use crate::mesh::record::{FIRST_TAG, TAGS, Tags};
 
-/// The first and the longest delay before gossip is connected to again; the delay doubles in between. A restart of
-/// gossip takes some 100 ms.
-const SHORTEST: Duration = Duration::from_millis(100);
-pub(super) const LONGEST: Duration = Duration::from_secs(2);
-/// Events come in bursts. They are collected for this long, or for four times as long as the last read of the
-/// membership took.
-const BURST: Duration = Duration::from_millis(100);
-/// The membership is read this often without any event.
-const REFRESH: Duration = Duration::from_secs(60);
-/// Time limit for a test connection to a lost node, before gossip is asked to join it.
-const KNOCK: Duration = Duration::from_secs(5);
+/// Bounds of the exponential backoff for reconnecting to gossip. A restart of gossip takes a few hundred milliseconds.
+const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
+pub(super) const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(2);
+/// Events come in bursts. They are debounced for this long, or for four times the duration of the last membership read
+/// if that is longer.
+const MIN_DEBOUNCE: Duration = Duration::from_millis(100);
+/// Interval between membership reads when no event arrives.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout for a test connection to a lost node, before gossip is asked to join it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What this node announces in gossip, and how it reaches gossip.
 #[derive(Clone)]
@@ -43,7 +42,7 @@ pub struct Own {
     /// This node's current signed tags.
     pub tags: watch::Receiver<Tags>,
     /// The address at which gossip should show this node; `None` to keep the current one.
-    pub place: watch::Receiver<Option<IpAddr>>,
+    pub advertise: watch::Receiver<Option<IpAddr>>,
     /// The port for targets that have none.
     pub port: u16,
 }
@@ -51,25 +50,25 @@ pub struct Own {
 /// Sends the whole membership to `out` at the start, after each change and every minute. Also reports when gossip
 /// begins and stops answering. Returns when `out` is closed.
 pub async fn follow(own: Own, out: Sender<Event>) {
-    let (mut delay, mut said, mut stuck) = (SHORTEST, false, None);
+    let (mut delay, mut logged, mut stuck) = (MIN_RECONNECT_DELAY, false, None);
     while !out.is_closed() {
         let error = match Client::connect(&own.rpc, &own.password).await {
             Ok(client) => {
-                if std::mem::take(&mut said) {
+                if std::mem::take(&mut logged) {
                     info!("gossip at {} answers", own.rpc);
                 }
-                delay = SHORTEST;
+                delay = MIN_RECONNECT_DELAY;
                 let Err(error) = listen(client, &own, &out, &mut stuck).await else { return };
                 error
             }
             Err(error) => error,
         };
-        if !std::mem::replace(&mut said, true) {
+        if !std::mem::replace(&mut logged, true) {
             info!("waiting for gossip at {}: {error}; the peers stay as they are", own.rpc);
             drop(out.send(Event::GossipLost).await);
         }
         sleep(delay).await;
-        delay = (delay * 2).min(LONGEST);
+        delay = (delay * 2).min(MAX_RECONNECT_DELAY);
     }
 }
 
@@ -83,69 +82,78 @@ async fn listen(mut client: Client, own: &Own, out: &Sender<Event>, stuck: &mut 
     loop {
         let begun = Instant::now();
         let members = client.members().await?;
-        let burst = BURST.max(begun.elapsed() * 4);
-        // `out` is closed when this node has changed its address and the agent has begun its loop again: another task
-        // follows gossip then, and the tags here are out of date.
+        let burst = MIN_DEBOUNCE.max(begun.elapsed() * 4);
+        // `out` is closed when this node has changed its address and the agent has restarted its loop. Another task
+        // then watches gossip, and the tags here are stale.
         if out.is_closed() {
             return Ok(());
         }
         tags.mark_unchanged();
-        introduce(&mut client, own, &members).await?;
-        place(&mut client, own, &members, stuck).await?;
+        announce_tags(&mut client, own, &members).await?;
+        announce_address(&mut client, own, &members, stuck).await?;
         if out.send(Event::Members(members)).await.is_err() {
             return Ok(());
         }
         tokio::select! {
-            stirred = client.stirred() => {
-                stirred?;
-                // Reads the rest of the burst. If the connection has broken, the next request returns the error.
-                drop(timeout(burst, async { while client.stirred().await.is_ok() {} }).await);
+            event = client.next_event() => {
+                event?;
+                // Drains the rest of the burst. If the connection has broken, the next request returns the error.
+                drop(timeout(burst, async { while client.next_event().await.is_ok() {} }).await);
             }
             // If the sender is gone, this branch is disabled: the tags cannot change any more.
             Ok(()) = tags.changed() => {}
-            () = sleep(REFRESH) => {}
+            () = sleep(REFRESH_INTERVAL) => {}
             () = out.closed() => return Ok(()),
         }
     }
 }
 
 /// Sets this node's tags in gossip, if gossip shows others.
-async fn introduce(client: &mut Client, own: &Own, members: &[Member]) -> Result<(), Error> {
+async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Result<(), Error> {
     let Some(me) = members.iter().find(|member| member.name == own.name) else { return Ok(()) };
     let tags = own.tags.borrow().clone();
     let gone: Vec<&str> = TAGS
         .into_iter()
-        .chain([FIRST, k3s::TAG, membership::TAG, expelled::TAG])
+        .chain([FIRST_TAG, k3s::TAG, membership::TAG, expelled::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {
         return Ok(());
     }
     match client.set_tags(&tags, &gone).await {
-        Err(Error::Said(cause)) => {
+        Err(Error::Rejected(cause)) => {
             warn!("unable to announce this node's record: {cause}; the other nodes do not let it in");
             Ok(())
         }
-        Ok(()) => look(client).await,
+        Ok(()) => request_refresh(client).await,
         other => other,
     }
 }
 
-/// Sets the address at which gossip shows this node, if it shows another one. If gossip cannot change it while it runs,
-/// the unit gossip is restarted, once for each address: `stuck` is the last one.
-async fn place(client: &mut Client, own: &Own, members: &[Member], stuck: &mut Option<IpAddr>) -> Result<(), Error> {
+/// Updates the address that gossip advertises for this node. If gossip cannot change it at run time, restarts the unit
+/// gossip, once for each address. `stuck` is the last address for which that was done.
+async fn announce_address(
+    client: &mut Client,
+    own: &Own,
+    members: &[Member],
+    stuck: &mut Option<IpAddr>,
+) -> Result<(), Error> {
     let me = members.iter().find(|member| member.name == own.name).map(|me| me.addr.to_canonical());
-    let Some(place) = own.place.borrow().filter(|place| me.is_some_and(|me| me != *place)) else { return Ok(()) };
-    if *stuck == Some(place) {
+    let Some(address) = own.advertise.borrow().filter(|address| me.is_some_and(|me| me != *address)) else {
+        return Ok(());
+    };
+    if *stuck == Some(address) {
         return Ok(());
     }
-    match client.advertise(place).await {
-        Err(Error::Said(cause)) => {
-            *stuck = Some(place);
+    match client.advertise(address).await {
+        Err(Error::Rejected(cause)) => {
+            *stuck = Some(address);
             match supervisor::try_restart("gossip") {
-                Ok(()) => info!("gossip cannot move to {place} while it runs ({cause}): the unit gossip starts again"),
-                Err(unasked) => warn!(
-                    "unable to have gossip show this node at {place}: {cause}, and PID 1 does not start it again: {unasked}; \
+                Ok(()) => {
+                    info!("gossip cannot move to {address} while it runs ({cause}): the unit gossip starts again")
+                }
+                Err(restart_error) => warn!(
+                    "unable to have gossip show this node at {address}: {cause}, and PID 1 does not start it again: {restart_error}; \
                      restart the unit gossip"
                 ),
             }
@@ -156,17 +164,18 @@ async fn place(client: &mut Client, own: &Own, members: &[Member], stuck: &mut O
 }
 
 /// Makes every node read the membership now. If gossip refuses that, they do so a second later by themselves.
-async fn look(client: &mut Client) -> Result<(), Error> {
-    match client.have_all_look().await {
-        Err(Error::Said(_)) => Ok(()),
+async fn request_refresh(client: &mut Client) -> Result<(), Error> {
+    match client.broadcast_refresh().await {
+        Err(Error::Rejected(_)) => Ok(()),
         other => other,
     }
 }
 
-/// Joins through a lost node, if it accepts connections again. Without this test gossip would log an error each time.
+/// Joins through a lost node if it accepts TCP connections again. Without this probe gossip would log an error for each
+/// attempt.
 pub async fn seek(own: Own, target: String, out: Sender<Event>) {
     let Some(at) = socket(&target, own.port) else { return };
-    if let Ok(Ok(_)) = timeout(KNOCK, TcpStream::connect(at)).await {
+    if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await {
         join(own, vec![target], out).await;
     }
 }
@@ -176,10 +185,10 @@ pub async fn seek(own: Own, target: String, out: Sender<Event>) {
 pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
     let Ok(mut client) = Client::connect(&own.rpc, &own.password).await else { return };
     match client.join(&targets).await {
-        Ok(_) => drop(look(&mut client).await),
+        Ok(_) => drop(request_refresh(&mut client).await),
         // A failed join is not logged: the log already says that this node is alone, and the join is tried again.
-        Err(Error::Said(errors)) => {
-            let hosts = refusing(&errors);
+        Err(Error::Rejected(errors)) => {
+            let hosts = refusing_hosts(&errors);
             let is_refused =
                 |target: &String| socket(target, own.port).is_some_and(|at| hosts.contains(&at.ip().to_canonical()));
             for target in targets.into_iter().filter(is_refused) {
@@ -191,7 +200,7 @@ pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
 }
 
 /// The hosts that accepted a connection but refused the join, from gossip's error text for a failed join.
-fn refusing(errors: &str) -> BTreeSet<IpAddr> {
+fn refusing_hosts(errors: &str) -> BTreeSet<IpAddr> {
     let host = |error: &str| {
         let (host, cause) = error.split_once(": ")?;
         let host = host.parse().ok().or_else(|| Some(host.parse::<SocketAddr>().ok()?.ip()));
@@ -202,7 +211,7 @@ fn refusing(errors: &str) -> BTreeSet<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::refusing;
+    use super::refusing_hosts;
 
     #[test]
     fn a_host_that_takes_a_connection_and_no_join_is_told_from_one_that_is_not_there() {
@@ -210,7 +219,7 @@ mod tests {
                       10.0.0.2:7946: connect: connection refused\n\t* Failed to join 10.0.0.3:7946: read tcp \
                       10.0.0.9:40522->10.0.0.3:7946: read: connection reset by peer\n\t* Failed to resolve nowhere: \
                       lookup nowhere: no such host\n\n";
-        let hosts: Vec<String> = refusing(errors).iter().map(ToString::to_string).collect();
+        let hosts: Vec<String> = refusing_hosts(errors).iter().map(ToString::to_string).collect();
         assert_eq!(hosts, ["10.0.0.1", "10.0.0.3"]);
     }
 }

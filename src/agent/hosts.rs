@@ -6,46 +6,46 @@ use std::net::Ipv4Addr;
 
 use log::warn;
 
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::paths::Paths;
-use crate::cluster::{Local, Member, Roster, Status};
+use crate::cluster::{LocalNode, Member, Roster, Status};
 use crate::mesh::hosts;
 
 /// Updates `/etc/hosts`. Stores the last error, to log it only once.
 #[derive(Debug, Default)]
-pub struct Names {
-    complaint: String,
+pub struct HostsFile {
+    last_error: String,
 }
 
-impl Names {
+impl HostsFile {
     /// Writes the names of this node and of the verified peers, if they have changed. While gossip shows no other
     /// member, it has only just started: existing names stay. If this node leaves, removes all names.
-    pub fn keep(&mut self, paths: &Paths, local: &Local, roster: &Roster, members: &[Member]) {
+    pub fn update(&mut self, paths: &Paths, local: &LocalNode, roster: &Roster, members: &[Member]) {
         let own = members.iter().find(|member| member.name == local.record.name);
         if own.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
-            return self.say(clear(paths));
+            return self.log_error(clear(paths));
         }
         let own = hosts::lines([(local.record.name.as_str(), local.record.address)]);
         let alone = members.len() < 2;
         let lines = hosts::lines(claims(local, roster));
-        self.say(change(paths, &lines, |file| alone && !own.is_empty() && hosts::has(file, &own)));
+        self.log_error(change(paths, &lines, |file| alone && !own.is_empty() && hosts::block_contains(file, &own)));
     }
 
     /// Removes the names of the mesh from `/etc/hosts`.
     pub fn clear(&mut self, paths: &Paths) {
-        self.say(clear(paths));
+        self.log_error(clear(paths));
     }
 
     /// Logs an error, unless it is the same as the last one.
-    fn say(&mut self, done: io::Result<()>) {
-        let complaint = done.err().map(|error| error.to_string()).unwrap_or_default();
-        if complaint != self.complaint && !complaint.is_empty() {
+    fn log_error(&mut self, done: io::Result<()>) {
+        let last_error = done.err().map(|error| error.to_string()).unwrap_or_default();
+        if last_error != self.last_error && !last_error.is_empty() {
             warn!(
-                "unable to keep the names of the mesh in /etc/hosts: {complaint}; NAME.mesh is not found; everything \
+                "unable to keep the names of the mesh in /etc/hosts: {last_error}; NAME.mesh is not found; everything \
                  else works"
             );
         }
-        self.complaint = complaint;
+        self.last_error = last_error;
     }
 }
 
@@ -56,7 +56,7 @@ pub fn clear(paths: &Paths) -> io::Result<()> {
 
 /// The names with their addresses. If several nodes have the same name, the first entry wins: this node, then peers
 /// whose name is in lower case, like all names in the file, then the smaller node id.
-fn claims<'a>(local: &'a Local, roster: &'a Roster) -> impl Iterator<Item = (&'a str, Ipv4Addr)> {
+fn claims<'a>(local: &'a LocalNode, roster: &'a Roster) -> impl Iterator<Item = (&'a str, Ipv4Addr)> {
     let mut peers: Vec<_> = roster.verified().map(|peer| peer.record()).collect();
     peers.sort_by_key(|record| (record.name.chars().any(|letter| letter.is_ascii_uppercase()), &record.node_id));
     let own = &local.record;
@@ -71,11 +71,11 @@ fn change(paths: &Paths, lines: &str, enough: impl Fn(&[u8]) -> bool) -> io::Res
     if enough(old) {
         return Ok(());
     }
-    let Some(new) = hosts::with(old, lines) else { return Ok(()) };
+    let Some(new) = hosts::with_block(old, lines) else { return Ok(()) };
     match files::replace_shared(&path, file.as_deref(), &new) {
         // A container image may have no /etc.
         Err(error) if error.kind() == ErrorKind::NotFound && file.is_none() => {
-            files::folder(&path, Place::Configuration)?;
+            files::create_parent(&path, Location::Configuration)?;
             files::replace_shared(&path, None, &new)
         }
         done => done,
@@ -84,7 +84,7 @@ fn change(paths: &Paths, lines: &str, enough: impl Fn(&[u8]) -> bool) -> io::Res
 
 #[cfg(test)]
 mod tests {
-    use super::{Names, claims, clear};
+    use super::{HostsFile, claims, clear};
     use crate::agent::paths::Paths;
     use crate::cluster::member::tests::{identity, local, member as signed, record};
     use crate::cluster::{Member, Roster, Status};
@@ -129,10 +129,10 @@ mod tests {
     #[test]
     fn names_come_with_the_members_and_go_when_this_node_leaves() {
         let root = Root::new("members", b"127.0.0.1 localhost\n");
-        let (mut names, mut roster, local) = (Names::default(), Roster::new(local()), local());
+        let (mut names, mut roster, local) = (HostsFile::default(), Roster::new(local()), local());
         let mut members = vec![member(1, "node1"), member(2, "node2"), member(3, "not a host")];
         roster.update(&members, 0);
-        names.keep(&root.paths(), &local, &roster, &members);
+        names.update(&root.paths(), &local, &roster, &members);
         let line = |seed, name: &str| format!("{}\t{name}.mesh\n", address(seed));
         let all = format!(
             "127.0.0.1 localhost\n# begin of the mesh: node-agent keeps these lines\n{}{}# end of the mesh\n",
@@ -142,21 +142,21 @@ mod tests {
         assert_eq!(root.text(), all);
 
         // The names stay while gossip has just started, and while a node is only failed.
-        names.keep(&root.paths(), &local, &Roster::new(local.clone()), &members[..1]);
+        names.update(&root.paths(), &local, &Roster::new(local.clone()), &members[..1]);
         assert_eq!(root.text(), all);
         members[1].status = Status::Failed;
         roster.update(&members, 0);
-        names.keep(&root.paths(), &local, &roster, &members);
+        names.update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all);
 
         members[1].status = Status::Left;
         roster.update(&members, 0);
-        names.keep(&root.paths(), &local, &roster, &members);
+        names.update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all.replace(&line(2, "node2"), ""));
         members[0].status = Status::Leaving;
-        names.keep(&root.paths(), &local, &roster, &members);
+        names.update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), "127.0.0.1 localhost\n");
-        assert_eq!(names.complaint, "");
+        assert_eq!(names.last_error, "");
     }
 
     #[test]
@@ -179,9 +179,9 @@ mod tests {
         fs::write(root.0.join("etc/others"), "10.0.0.1 others\n").unwrap();
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(root.0.join("etc/others"), &path).unwrap();
-        let (mut names, local) = (Names::default(), local());
-        names.keep(&root.paths(), &local, &Roster::new(local.clone()), &[]);
-        assert_ne!(names.complaint, "");
+        let (mut names, local) = (HostsFile::default(), local());
+        names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
+        assert_ne!(names.last_error, "");
         assert_eq!(root.text(), "10.0.0.1 others\n");
     }
 
@@ -191,8 +191,8 @@ mod tests {
         fs::remove_dir_all(root.0.join("etc")).unwrap();
         clear(&root.paths()).unwrap();
         assert!(!root.0.join("etc").exists());
-        let (mut names, local) = (Names::default(), local());
-        names.keep(&root.paths(), &local, &Roster::new(local.clone()), &[]);
+        let (mut names, local) = (HostsFile::default(), local());
+        names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
         let text = root.text();
         assert!(text.starts_with("127.0.0.1\tlocalhost\n") && text.contains("\tnode1.mesh\n"), "{text}");
     }

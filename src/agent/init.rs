@@ -11,10 +11,10 @@ use log::{info, warn};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::node::{self, Node};
 use super::paths::Paths;
-use super::{Failure, k3s, keyring, random, say, say_json, seeds, serf, storage, underlay};
+use super::{Failure, disk_health, k3s, keyring, print_json, print_text, random, seeds, serf_config, underlay};
 use crate::agent::config::Config;
 use crate::agent::environment::{Change, misspelt};
 use crate::cluster::Member;
@@ -22,8 +22,8 @@ pub(super) use crate::cluster::reconciler::socket;
 use crate::cluster::reconciler::{Discovery, OwnRecord};
 use crate::mesh::{Identity, Subnet, ula};
 
-/// How long the first address may take. DHCP needs some seconds, and so does a link that has just been switched on.
-const ADDRESS_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for the host's first IP address. DHCP takes a few seconds, and so does a link that has just come up.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
 pub fn init(paths: &Paths) -> Result<(), Failure> {
@@ -31,18 +31,18 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     for (name, meant) in misspelt(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
         warn!("{name} has no effect; is NODE_{meant} meant?");
     }
-    serf::gossip_key(&config)
+    serf_config::gossip_key(&config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
     let identity = identity(paths, &paths.resolve(&config.identity.path))?;
-    keyring::keep(paths, &config)?;
+    keyring::ensure(paths, &config)?;
     let mut node = Node::new(paths, config, identity)?;
     node.follow_configured();
-    keep_configuration(paths, &node.config, &changes);
+    store_configuration(paths, &node.config, &changes);
     // A failure, for example on a full disk, is only logged: the identity is already stored.
-    keep(paths, &node);
+    store_record(paths, &node);
 
     await_address(&node);
-    gossip(paths, &node)?;
+    write_serf_json(paths, &node)?;
     info!("node {}: id {}, mesh address {}", node.name, node.identity.node_id(), node.address);
     if k3s::is_missing(&node.config) {
         info!("K3S: skipped: there is no k3s in PATH");
@@ -52,7 +52,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
 
 /// Loads the node for `node-agent start`. Gives its record a higher generation than any announced before, even if its
 /// files come from a backup, and stores the record before it is announced.
-pub(super) fn begin(paths: &Paths) -> Result<Node, Failure> {
+pub(super) fn load_for_start(paths: &Paths) -> Result<Node, Failure> {
     let mut node = Node::load(paths)?;
     node.renew();
     announce(paths, &node);
@@ -60,7 +60,7 @@ pub(super) fn begin(paths: &Paths) -> Result<Node, Failure> {
 }
 
 /// Writes serf.json. Fails if this node has no address to announce.
-pub(super) fn gossip(paths: &Paths, node: &Node) -> Result<(), Failure> {
+pub(super) fn write_serf_json(paths: &Paths, node: &Node) -> Result<(), Failure> {
     let advertise = advertised(node)?;
     let own: Vec<IpAddr> = underlay::own().into_iter().chain([advertise]).collect();
     let mut join = discovery(node).targets(&seeds::read(paths), &own);
@@ -72,29 +72,29 @@ pub(super) fn gossip(paths: &Paths, node: &Node) -> Result<(), Failure> {
     }
     let tags = node.tags(paths);
     let path = paths.serf_json();
-    let text = serf::text(&node.config, &paths.keyring(), &node.name, Some(advertise), &join, &tags)
+    let text = serf_config::text(&node.config, &paths.keyring(), &node.name, Some(advertise), &join, &tags)
         .map_err(|cause| Failure::configuration(format!("unable to make {}: {cause}", path.display())))?;
-    files::replace(&path, &text, true, Place::Run).map_err(|error| unwritable(&path, &error))
+    files::replace(&path, &text, true, Location::Run).map_err(|error| unwritable(&path, &error))
 }
 
 /// Stores the record with which the node has `moved` to another mesh address, and updates the files that contain the
 /// address. Fails if the record cannot be stored: after a restart the node would return to the address that it lost.
 pub(super) fn relocate(paths: &Paths, node: &mut Node, moved: OwnRecord) -> Result<(), Failure> {
     node.set_own(moved);
-    node.keep(paths).map_err(|error| unmovable(paths, &error.to_string()))?;
+    node.store(paths).map_err(|error| relocation_failure(paths, &error.to_string()))?;
     warn!(
         "another node has this node's mesh address, and had it first or has the smaller id: it is {} from now on",
         node.address
     );
     // If gossip restarts, it must not announce the old address.
-    if let Err(failure) = gossip(paths, node) {
+    if let Err(failure) = write_serf_json(paths, node) {
         warn!("{}", failure.text);
     }
     Ok(())
 }
 
 /// The error of a node that has lost its mesh address and cannot take another one.
-pub(super) fn unmovable(paths: &Paths, cause: &str) -> Failure {
+pub(super) fn relocation_failure(paths: &Paths, cause: &str) -> Failure {
     Failure::internal(format!(
         "unable to move to another mesh address and keep it in {}: {cause}; trying again",
         paths.address_json().display()
@@ -102,8 +102,8 @@ pub(super) fn unmovable(paths: &Paths, cause: &str) -> Failure {
 }
 
 /// Writes address.json. A failure is only logged.
-fn keep(paths: &Paths, node: &Node) {
-    if let Err(error) = node.keep(paths) {
+fn store_record(paths: &Paths, node: &Node) {
+    if let Err(error) = node.store(paths) {
         let path = paths.address_json();
         warn!(
             "unable to keep the record's generation in {}: {error}; the next one is taken from the clock",
@@ -114,9 +114,9 @@ fn keep(paths: &Paths, node: &Node) {
 
 /// Updates address.json and serf.json after a change of the node's record.
 pub(super) fn announce(paths: &Paths, node: &Node) {
-    keep(paths, node);
+    store_record(paths, node);
     // If gossip restarts, it must not announce the old record.
-    if let Err(failure) = gossip(paths, node) {
+    if let Err(failure) = write_serf_json(paths, node) {
         warn!("{}", failure.text);
     }
 }
@@ -140,7 +140,7 @@ struct Info<'a> {
 pub fn info(paths: &Paths, json: bool) -> Result<(), Failure> {
     let node = Node::load(paths)?;
     if json {
-        return say_json(&Info {
+        return print_json(&Info {
             version: 1,
             name: &node.name,
             node_id: node.identity.node_id().to_string(),
@@ -153,7 +153,7 @@ pub fn info(paths: &Paths, json: bool) -> Result<(), Failure> {
             record: crate::mesh::record::VERSION,
         });
     }
-    say(&format!(
+    print_text(&format!(
         "node          {}\nnode id       {}\nwireguard key {}\nmesh address  {} in {}\nmesh IPv6     {}\ncluster keys  {}\nversions      node-agent {}, member record {}\n",
         node.name,
         node.identity.node_id(),
@@ -161,7 +161,7 @@ pub fn info(paths: &Paths, json: bool) -> Result<(), Failure> {
         node.address,
         node.subnet,
         node.ula().map_or("none: networking.ipv6 is false".to_owned(), |own| {
-            format!("{own} in {}/{}", ula::network(node.subnet), ula::LENGTH)
+            format!("{own} in {}/{}", ula::network(node.subnet), ula::PREFIX_LENGTH)
         }),
         node.keyring,
         env!("CARGO_PKG_VERSION"),
@@ -176,19 +176,20 @@ pub(super) fn discovery(node: &Node) -> Discovery {
         join: config.discovery.bootstrap_peers.clone(),
         port: config.discovery.bind_port,
         advertise: config.discovery.advertise.as_deref().and_then(|text| text.parse().ok()),
-        is_pinned: is_placed_by_hand(config, node.subnet),
+        is_pinned: has_fixed_address(config, node.subnet),
         has_ipv6: can_send_to(config, Ipv6Addr::UNSPECIFIED.into()),
         endpoints: node::configured_endpoints(config),
     }
 }
 
-/// Reads the identity from the file at `path`. Creates a new one if there is no file, unless a disk has lost it.
+/// Reads the identity from the file at `path`. Creates a new one if there is no file, unless the disk appears to have
+/// lost it.
 fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
     if let Some(identity) = node::identity(path)? {
-        close(path, "this node's private key");
+        restrict_secret_file(path, "this node's private key");
         return Ok(identity);
     }
-    if let Some(why) = storage::lost_identity(paths) {
+    if let Some(why) = disk_health::lost_identity(paths) {
         return Err(Failure::configuration(format!(
             "unable to find {}, and no new one is made: {why}",
             path.display()
@@ -211,7 +212,7 @@ fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
 }
 
 /// Removes the permissions of group and others from a file that contains `secret`, and logs a warning if they had any.
-pub(super) fn close(path: &Path, secret: &str) {
+pub(super) fn restrict_secret_file(path: &Path, secret: &str) {
     let path_text = path.display();
     match files::restrict_permissions(path) {
         Ok(true) => {
@@ -231,18 +232,18 @@ fn has_key(config: &Config, changes: &[Change]) -> bool {
 
 /// Writes node.yaml if it does not exist or if the environment has changed it. A failure is only logged: every command
 /// also reads the environment.
-fn keep_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
+fn store_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
     let path = paths.node_yaml();
     let exists = path.exists();
     if exists && has_key(config, changes) {
-        close(&path, "the cluster's key");
+        restrict_secret_file(&path, "the cluster's key");
     }
     if exists && changes.is_empty() {
         return;
     }
-    let written = config
-        .text()
-        .and_then(|text| files::replace(&path, &text, true, Place::Configuration).map_err(|error| error.to_string()));
+    let written = config.text().and_then(|text| {
+        files::replace(&path, &text, true, Location::Configuration).map_err(|error| error.to_string())
+    });
     match written {
         Ok(()) if exists => {
             for Change { variable, key } in changes {
@@ -256,14 +257,14 @@ fn keep_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
     }
 }
 
-/// Waits until this node has an address to announce. Gives up after [`ADDRESS_LIMIT`].
+/// Waits until this node has an address to announce. Gives up after [`ADDRESS_TIMEOUT`].
 fn await_address(node: &Node) {
     let has_one = || reachable(&node.config, node.subnet).is_some();
     if has_one() {
         return;
     }
     info!("waiting for an address: no interface has one that other nodes can reach");
-    let end = Instant::now() + ADDRESS_LIMIT;
+    let end = Instant::now() + ADDRESS_TIMEOUT;
     while !has_one() && Instant::now() < end {
         sleep(Duration::from_millis(50));
     }
@@ -322,7 +323,7 @@ fn can_send_to(config: &Config, address: IpAddr) -> bool {
 }
 
 /// Whether the configuration sets the address to announce, or the one on which gossip listens.
-pub(super) fn is_placed_by_hand(config: &Config, subnet: Subnet) -> bool {
+pub(super) fn has_fixed_address(config: &Config, subnet: Subnet) -> bool {
     let advertise = config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
     let bind: Option<IpAddr> = config.discovery.bind_addr.parse().ok();
     advertise.is_some_and(|address| !subnet.contains(address)) || bind.is_some_and(|bind| !bind.is_unspecified())

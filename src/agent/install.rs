@@ -1,4 +1,4 @@
-//! `node-agent install`: moves this node to another disk of the machine. The image's own script does it.
+//! `node-agent install`: moves this node to another disk of the machine, by executing the appliance's install script.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::Failure;
 
-/// Part of the image of a disk.
+/// The install script. Only the disk image has it.
 const SCRIPT: &str = "/usr/libexec/cluster-os/install";
 
 /// Executes the script. Without a disk it lists the disks.
@@ -16,7 +16,7 @@ pub fn install(disk: &[OsString], erase: bool) -> Result<(), Failure> {
     Err(match error.kind() {
         ErrorKind::NotFound => Failure {
             code: 1,
-            text: "unable to install: this system was not started from a disk with clusteros.img; build one with \
+            text: "unable to install: this machine did not boot from a disk with clusteros.img; build one with \
                    images/appliance/build"
                 .to_owned(),
         },

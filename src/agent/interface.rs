@@ -1,35 +1,34 @@
-//! The link of the mesh as `node-agent start` maintains it: performs the reconciler's actions on the device, and
-//! repairs what other programs have changed on the link.
+//! The WireGuard interface as `node-agent start` maintains it: performs the reconciler's actions on the device, and
+//! reverts changes that other programs have made to the link.
 
 use std::net::SocketAddr;
 
 use log::{info, warn};
 
 use super::clock::HandshakeTimeCorrection;
-use super::wg::{self, Device, Mode, Question, Scout, Settings};
+use super::wg::{self, Device, EndpointProber, Mode, ProbeTarget, Settings};
 use super::{node, supervisor};
 use crate::cluster::reconciler::{DeviceFailure, Probe};
 use crate::mesh::WgKey;
-use crate::mesh::endpoints::lives;
-use crate::mesh::known::{awaken, displaced, perform, remember};
+use crate::mesh::device_cache::{apply_operations, carry_over_handshakes, force_keepalives, restore_endpoints};
+use crate::mesh::endpoints::has_live_session;
 use crate::mesh::peers::{Observed, Operation};
 
-/// After this host has changed its address, each peer gets a packet at this many reads of the device, because a peer
-/// sends to the address from which it last received one. A packet may be lost, and the next one would come with the
+/// Number of device reads at which every peer is sent a packet after this host's address has changed. A peer sends to
+/// the source address of the last packet that it received. One packet may be lost, and the next would only be the
 /// keepalive.
-const WAKEUPS: u8 = 3;
+const WAKEUP_COUNT: u8 = 3;
 
-/// The link of the mesh.
+/// The WireGuard interface of the mesh.
 #[derive(Default)]
 pub struct Interface {
     device: Option<Device>,
-    /// Whether the last device was one of the kernel. Kept after [`Interface::release`]: the device may fail with
-    /// another error before its link is found missing.
+    /// Whether the last device was a kernel device. The flag survives [`Interface::release`], because the device may
+    /// fail with another error before its link is found missing.
     kernel: bool,
-    /// The number of reads of the device at which each peer still gets a packet, because this host may have a new
-    /// address.
-    words: u8,
-    scout: Scout,
+    /// Remaining device reads at which every peer is sent a packet, because this host may have a new address.
+    wakeups_left: u8,
+    prober: EndpointProber,
     clock: HandshakeTimeCorrection,
 }
 
@@ -49,36 +48,36 @@ impl Interface {
         known: Option<&Observed>,
     ) -> Result<Observed, wg::Error> {
         let name = &settings.interface;
-        let begins = self.device.is_none();
+        let is_first_read = self.device.is_none();
         let device = match &mut self.device {
             Some(device) => device,
             None => self.device.insert(Device::open(name).await?),
         };
-        let mut observed = seen(device, &mut self.clock, known).await?;
+        let mut observed = read_device(device, &mut self.clock, known).await?;
         let changed = wg::repair(settings, own, device, &observed).await?;
         if !changed.is_empty() {
             // Not logged at the first read: the unit wg0 may still be configuring the link, and this node may have a
             // new address in the mesh since then.
-            if !begins {
+            if !is_first_read {
                 info!("{name} was changed by another program; restored: {}", changed.join(", "));
             }
-            observed = seen(device, &mut self.clock, known).await?;
+            observed = read_device(device, &mut self.clock, known).await?;
         }
-        if let (Some(before), Mode::Kernel, false) = (known, device.mode(), begins) {
-            let back = displaced(before, &observed);
+        if let (Some(before), Mode::Kernel, false) = (known, device.mode(), is_first_read) {
+            let back = restore_endpoints(before, &observed);
             device.apply(&back).await?;
-            perform(&mut observed, &back);
+            apply_operations(&mut observed, &back);
         }
-        if begins && !observed.peers.is_empty() {
+        if is_first_read && !observed.peers.is_empty() {
             // An earlier process held the device, and this host may have another address since then.
-            self.words = WAKEUPS;
+            self.wakeups_left = WAKEUP_COUNT;
         }
-        if self.words > 0 {
+        if self.wakeups_left > 0 {
             // At the first read peers without a live session are left out: they are about to be removed and added
             // again, and a peer ignores a handshake that follows another one at once.
             let now = node::now();
-            device.apply(&awaken(&observed, |peer| !begins || lives(peer, now))).await?;
-            self.words -= 1;
+            device.apply(&force_keepalives(&observed, |peer| !is_first_read || has_live_session(peer, now))).await?;
+            self.wakeups_left -= 1;
         }
         self.kernel = false;
         Ok(observed)
@@ -87,7 +86,7 @@ impl Interface {
     /// Reads the open device without repairing it. `known` is its last known state.
     pub async fn read(&mut self, settings: &Settings, known: Option<&Observed>) -> Result<Observed, wg::Error> {
         let device = self.device.as_mut().ok_or_else(|| closed(settings))?;
-        seen(device, &mut self.clock, known).await
+        read_device(device, &mut self.clock, known).await
     }
 
     /// Applies `operations` to the open device.
@@ -98,24 +97,22 @@ impl Interface {
     /// Sends a handshake to each endpoint of these peers.
     pub fn probe(&mut self, settings: &Settings, probes: Vec<Probe>) {
         let Some(mode) = self.mode() else { return };
-        let questions =
-            probes.into_iter().map(|Probe { key, psk, endpoints }| Question { key, psk, places: endpoints });
-        self.scout.ask(&settings.private_key, mode, questions.collect());
+        let targets = probes.into_iter().map(|Probe { key, psk, endpoints }| ProbeTarget { key, psk, endpoints });
+        self.prober.probe(&settings.private_key, mode, targets.collect());
     }
 
-    /// This host has a new address: at the next reads of the device each peer gets a packet, and then sends to that
-    /// address.
+    /// Records that this host has a new address. At the next device reads every peer is sent a packet, from which it
+    /// learns the address.
     pub fn moved(&mut self) {
-        self.words = WAKEUPS;
+        self.wakeups_left = WAKEUP_COUNT;
     }
 
-    /// Waits until a silent peer answers a probe, and returns its key and the endpoint. Dropping the future loses
-    /// nothing.
+    /// Waits until a silent peer answers a probe, and returns its key and the endpoint. Cancel-safe.
     pub async fn answered(&mut self) -> (WgKey, SocketAddr) {
-        self.scout.answer().await
+        self.prober.answer().await
     }
 
-    /// Closes the device after an error; `absent`: because its link is missing.
+    /// Closes the device after an error. `absent` is true if the error was a missing link.
     pub fn release(&mut self, absent: bool) -> DeviceFailure {
         let held = self.device.take();
         self.kernel |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
@@ -130,22 +127,22 @@ impl Interface {
             return;
         }
         let name = &settings.interface;
-        let Err(unasked) = supervisor::try_restart("wg0") else {
+        let Err(restart_error) = supervisor::try_restart("wg0") else {
             info!("{name} was deleted: the unit wg0 starts again if it was active");
             return;
         };
         match wg::restore(settings).await {
             Ok(()) => info!("{name} was deleted: it is made anew"),
             Err(error) => warn!(
-                "unable to make {name} anew, which was deleted: {error}, and PID 1 does not: {unasked}; restart the unit wg0"
+                "unable to make {name} anew, which was deleted: {error}, and PID 1 does not: {restart_error}; restart the unit wg0"
             ),
         }
     }
 }
 
-/// Reads the state of the device. Corrects the times of handshakes after a change of the clock, and takes those that
-/// the device has forgotten from `known`, its state before.
-async fn seen(
+/// Reads the state of the device. Corrects handshake times after a clock step, and fills in those that the device has
+/// forgotten from `known`, its previous state.
+async fn read_device(
     device: &mut Device,
     clock: &mut HandshakeTimeCorrection,
     known: Option<&Observed>,
@@ -153,7 +150,7 @@ async fn seen(
     let mut observed = device.dump().await?;
     clock.correct(&mut observed, node::now(), node::since_boot());
     if let Some(known) = known {
-        remember(known, &mut observed);
+        carry_over_handshakes(known, &mut observed);
     }
     Ok(observed)
 }

@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use super::auth_key::AuthKey;
 use super::config::Config;
-use crate::cluster::k3s::configuration::Extra;
-use crate::cluster::k3s::{Role, equal};
+use crate::cluster::k3s::configuration::ExtraConfig;
+use crate::cluster::k3s::{Role, cluster_settings};
 use crate::mesh::Subnet;
 
 const HEADER: &str = "\
@@ -17,10 +17,10 @@ const HEADER: &str = "\
 # It holds the cluster's secret: keep it readable by root alone.
 ";
 
-/// The unit table starts k3s by the variable. Only `/init` of a machine sets it from node.yaml.
+/// The unit table enables k3s by this variable. Only the appliance's `/init` sets it from node.yaml.
 const K3S_NOTE: &str = "# In a container, k3s also needs the variable NODE_K3S_ENABLED=true.\n";
 
-/// The keys of node.yaml that a new node needs. It has no key that belongs to one node.
+/// The keys of node.yaml that a new node needs. Node-specific keys are left out.
 #[derive(Serialize)]
 pub(super) struct Invitation {
     cluster: Cluster,
@@ -63,7 +63,7 @@ struct Roles {
 
 #[derive(Serialize)]
 struct K3s {
-    server: Extra,
+    server: ExtraConfig,
 }
 
 impl Invitation {
@@ -72,7 +72,7 @@ impl Invitation {
     pub(super) fn new(config: &Config, key: &AuthKey, targets: Vec<String>, has_k3s: bool) -> Invitation {
         // Gossip reaches an IPv6 address only if it listens on IPv6.
         let has_ipv6 = config.discovery.bind_addr.parse().is_ok_and(|bind: IpAddr| bind.is_ipv6());
-        let server = equal::settings(&config.k3s.server);
+        let server = cluster_settings::settings(&config.k3s.server);
         Invitation {
             cluster: Cluster { auth_key: key.text() },
             discovery: Discovery {
@@ -93,8 +93,8 @@ impl Invitation {
 
     /// The text of node.yaml.
     pub(super) fn yaml(&self) -> Result<Zeroizing<String>, String> {
-        // By default a join key would go on a line of its own, and an owner who copies the line `auth_key:` would miss
-        // it.
+        // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
+        // miss it.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let body = serde_saphyr::to_string_with_options(self, options);
         let body = Zeroizing::new(body.map_err(|error| error.to_string())?);

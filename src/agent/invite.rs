@@ -16,14 +16,14 @@ use super::membership::control;
 use super::paths::Paths;
 use super::report::Document;
 use super::rpc::Client;
-use super::{Failure, files, init, k3s, node, runtime, say, seeds};
+use super::{Failure, files, init, k3s, node, print_text, runtime, seeds};
 use crate::cluster::membership::{Command, Standing};
 use crate::cluster::{Member, Status};
 use crate::mesh::Subnet;
 
-/// The number of addresses in an invitation. One that answers is enough for the new node.
+/// Maximum number of addresses in an invitation. The new node needs only one that answers.
 const MAX_TARGETS: usize = 4;
-/// After this time without an answer of gossip, the stored addresses are used.
+/// If gossip does not answer within this time, the stored addresses are used.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The form in which the invitation is printed.
@@ -45,7 +45,7 @@ pub(super) fn invite(paths: &Paths, form: Form) -> Result<(), Failure> {
     let key = auth_key(paths, &config, has_k3s)?;
     let invitation = Invitation::new(&config, &key, targets(paths, &config, report.as_ref())?, has_k3s);
     match form {
-        Form::Yaml => say(&invitation.yaml().map_err(|cause| {
+        Form::Yaml => print_text(&invitation.yaml().map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))
         })?),
         Form::Variables => {
@@ -56,7 +56,7 @@ pub(super) fn invite(paths: &Paths, form: Form) -> Result<(), Failure> {
                     missing.join(", ")
                 );
             }
-            say(&invitation.variables())
+            print_text(&invitation.variables())
         }
     }
 }
@@ -66,7 +66,7 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     if report.is_some_and(|report| report.expelled_by.is_some()) {
         return Err(refusal("this node was expelled from the cluster; run the command on another node"));
     }
-    // The agent's report may be a moment behind an `expel` that has just been interrupted.
+    // Ask the agent directly: its report may lag behind an `expel` that was just interrupted.
     let asked = control::ask(paths, &Command::Progress).ok().map(|reply| reply.progress.status);
     let Some(status) = asked.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
     match &status.waiting {
@@ -87,7 +87,7 @@ fn refusal(why: &str) -> Failure {
     Failure { code: 1, text: format!("unable to invite a node: {why}") }
 }
 
-/// The one secret of the invitation.
+/// Returns `cluster.auth_key` for the invitation, which is its only secret.
 fn auth_key(paths: &Paths, config: &Config, has_k3s: bool) -> Result<AuthKey, Failure> {
     let gossip_key = key_in_use(paths)?;
     let token = k3s::token(paths, config)?;
@@ -102,10 +102,10 @@ fn auth_key(paths: &Paths, config: &Config, has_k3s: bool) -> Result<AuthKey, Fa
              'k3s token rotate' name the new token in k3s.token_file, and invite again"
         );
     }
-    Ok(AuthKey::granting(config.auth_key().map_err(|cause| refusal(&cause))?, gossip_key, token))
+    Ok(AuthKey::for_invitation(config.auth_key().map_err(|cause| refusal(&cause))?, gossip_key, token))
 }
 
-/// The first key of the keyring.
+/// The primary key of the keyring.
 fn key_in_use(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let (path, elsewhere) = (paths.keyring(), "run the command on another node");
     let failed = |cause: &str| Failure::configuration(format!("unable to read {}: {cause}", path.display()));
@@ -120,7 +120,7 @@ fn key_in_use(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, Failure> {
 fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<Vec<String>, Failure> {
     let port = config.discovery.bind_port;
     let mut all: Vec<String> = match report.zip(members(paths)) {
-        Some((report, members)) => living(report, &members).iter().map(ToString::to_string).collect(),
+        Some((report, members)) => alive_addresses(report, &members).iter().map(ToString::to_string).collect(),
         None => Vec::new(),
     };
     if all.is_empty() {
@@ -154,8 +154,9 @@ fn members(paths: &Paths) -> Option<Vec<Member>> {
     runtime().ok()?.block_on(async { timeout(GOSSIP_TIMEOUT, asked).await }).ok()?.ok()
 }
 
-/// The gossip addresses of this node and then of its living peers. A member that is not verified may be expelled.
-fn living(report: &Document, members: &[Member]) -> Vec<SocketAddr> {
+/// The gossip addresses of this node and then of its live peers. Unverified members are skipped, because they may have
+/// been expelled.
+fn alive_addresses(report: &Document, members: &[Member]) -> Vec<SocketAddr> {
     let peers = report.peers.iter().filter(|peer| peer.verified).map(|peer| &peer.name);
     let alive = |name: &String| members.iter().find(|member| member.name == *name && member.status == Status::Alive);
     let found = std::iter::once(&report.own.name).chain(peers).filter_map(alive);

@@ -8,24 +8,24 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::config::GOSSIP_PORT;
+use super::gossip_diagnostics::failed_joins;
 use super::leave::Gossip;
 use super::membership::control;
 use super::paths::Paths;
-use super::reasons::failed_joins;
 use super::rpc::{Client, Error};
-use super::{Failure, init, node, runtime, say, say_json, underlay};
+use super::{Failure, init, node, print_json, print_text, runtime, underlay};
 use crate::cluster::Status;
 use crate::cluster::membership::Command;
 
 /// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.
-const AGAIN: Duration = Duration::from_secs(5);
-const BACK: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A missed key arrives within a few round trips.
+/// Timeout for fetching a key that this node has missed, which takes a few round trips.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-const OTHER: &str = "name the address of another one";
+const OWN_ADDRESS_ADVICE: &str = "name the address of another one";
 
 /// The result of `join`, as printed by `--json`.
 #[derive(Serialize)]
@@ -53,7 +53,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
     };
     let others: Vec<String> = targets.iter().filter(|target| !is_own(target)).cloned().collect();
     if others.is_empty() {
-        return Err(failed(own.to_owned(), OTHER));
+        return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
     }
     let gossip = Gossip::read(paths).map_err(|cause| failed(cause, running))?;
     let asked = async {
@@ -61,7 +61,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         let begun = Instant::now();
         let (joined, outcome) = loop {
             let joined = match client.join(&others).await {
-                Err(Error::Said(_)) if fetches_key(paths, &others).await => client.join(&others).await?,
+                Err(Error::Rejected(_)) if fetches_key(paths, &others).await => client.join(&others).await?,
                 joined => joined?,
             };
             let members = client.members().await?;
@@ -71,38 +71,41 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
             }
             // A host name may also resolve to this node.
             if members.len() < 2 || others.iter().all(leads_here) {
-                break (joined, Err((own, OTHER)));
+                break (joined, Err((own, OWN_ADDRESS_ADVICE)));
             }
-            if begun.elapsed() > BACK {
+            if begun.elapsed() > RETRY_TIMEOUT {
                 break (
                     joined,
                     Err(("it answers, but gossip does not accept its new address yet", "run the same again")),
                 );
             }
-            if begun.elapsed() < AGAIN {
+            if begun.elapsed() < RETRY_INTERVAL {
                 info!("the other nodes have new addresses: gossip accepts these 10 s after it has lost the nodes");
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         };
         // An error is ignored: without this event the other nodes read the membership one second later.
-        drop(client.have_all_look().await);
+        drop(client.broadcast_refresh().await);
         Ok((joined, outcome))
     };
     let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
-        Error::Said(cause) => failed(
-            said(&cause),
+        Error::Rejected(cause) => failed(
+            one_line(&cause),
             "is it the address of a node's gossip, is its port open for TCP and UDP, is the cluster key the same?",
         ),
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
     if json {
-        return say_json(&Joined { version: 1, asked: targets.len(), answered: joined });
+        return print_json(&Joined { version: 1, asked: targets.len(), answered: joined });
     }
-    say(&format!("joined through {joined} of {}; 'node-agent peers' shows the members that come in\n", targets.len()))
+    print_text(&format!(
+        "joined through {joined} of {}; 'node-agent peers' shows the members that come in\n",
+        targets.len()
+    ))
 }
 
-/// Has the agent ask `targets` for a key that this node has missed. Returns whether it has got one.
+/// Makes the agent ask `targets` for a key that this node has missed. Returns whether it received one.
 async fn fetches_key(paths: &Paths, targets: &[String]) -> bool {
     let key = |command: &Command| control::ask(paths, command).ok()?.progress.status.key;
     let Some(before) = key(&Command::Probe { targets: targets.to_vec() }) else { return false };
@@ -116,8 +119,8 @@ async fn fetches_key(paths: &Paths, targets: &[String]) -> bool {
     false
 }
 
-/// The text of gossip's error without the frame of Go's `multierror`.
-fn said(error: &str) -> String {
+/// The text of gossip's error without the framing of Go's `multierror`.
+fn one_line(error: &str) -> String {
     let failed: Vec<(&str, &str)> = failed_joins(error).collect();
     match *failed {
         [] => error.trim().replace('\n', " "),
@@ -128,16 +131,16 @@ fn said(error: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::said;
+    use super::one_line;
 
     #[test]
     fn an_error_of_gossip_is_one_line() {
         let one = "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: connect: no route to host\n";
-        assert_eq!(said(&format!("1 error occurred:\n\t{one}\n")), "no route to host");
+        assert_eq!(one_line(&format!("1 error occurred:\n\t{one}\n")), "no route to host");
         assert_eq!(
-            said(&format!("2 errors occurred:\n\t{one}\t* Failed to resolve seed: lookup seed: no such host\n\n")),
+            one_line(&format!("2 errors occurred:\n\t{one}\t* Failed to resolve seed: lookup seed: no such host\n\n")),
             "10.0.0.9: no route to host, seed: lookup seed: no such host"
         );
-        assert_eq!(said("no such command\n"), "no such command");
+        assert_eq!(one_line("no such command\n"), "no such command");
     }
 }

@@ -1,6 +1,6 @@
 //! `/var/lib/cluster-os/keyring`: the gossip keys in Serf's format, the primary key first. `node-agent init` creates
-//! the file from the configured key. Later only gossip writes it: for `node-agent start` of this node, or for Serf's
-//! steps on any node.
+//! the file from the configured key. Later only gossip writes it: on request of this node's `node-agent start`, or for
+//! a Serf key operation from any node.
 
 use std::future::pending;
 use std::os::fd::AsFd;
@@ -15,14 +15,14 @@ use tokio::net::unix::pipe::Receiver;
 use zeroize::Zeroizing;
 
 use super::config::{self, Config};
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::paths::Paths;
-use super::{Failure, expelled, init, membership, node, serf};
+use super::{Failure, expelled, init, membership, node, serf_config};
 use crate::cluster::membership::{Configured, Secret, Stored};
 use crate::mesh::Keyring;
 
 /// Advice for a damaged keyring.
-const MEND: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
+const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
 
 /// Reads the keyring; `None` if there is no file. A damaged file is an error and is not changed.
 pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
@@ -36,10 +36,12 @@ fn keyring(keys: &[Zeroizing<Vec<u8>>]) -> Keyring {
 
 /// Reads all keys in the file; `None` if there is no file.
 fn keys(path: &Path) -> Result<Option<Vec<Zeroizing<Vec<u8>>>>, Failure> {
-    let Some(text) = files::read(path).map_err(|error| node::unreadable(path, &error, MEND))? else { return Ok(None) };
+    let Some(text) = files::read(path).map_err(|error| node::unreadable(path, &error, DAMAGE_ADVICE))? else {
+        return Ok(None);
+    };
     parse(&text)
         .map(Some)
-        .map_err(|cause| Failure::configuration(format!("unable to read {}: {cause}; {MEND}", path.display())))
+        .map_err(|cause| Failure::configuration(format!("unable to read {}: {cause}; {DAMAGE_ADVICE}", path.display())))
 }
 
 /// Parses the content of the file. The error never contains a value, which may be a key.
@@ -61,13 +63,13 @@ fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
 
 /// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
 /// neither in it nor an older key of the cluster.
-pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
+pub(super) fn ensure(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let path = paths.keyring();
-    let key = serf::gossip_key(config)
+    let key = serf_config::gossip_key(config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
-    let (configured, held) = (serf::configured(config), keys(&path)?);
+    let (configured, held) = (serf_config::configured(config), keys(&path)?);
     if held.is_some() {
-        init::close(&path, "the cluster's key");
+        init::restrict_secret_file(&path, "the cluster's key");
     }
     // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
     if held.as_ref().is_some_and(|held| held.contains(&key)) {
@@ -76,17 +78,17 @@ pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let (shown, stored) = (path.display(), membership::file::read(&paths.membership())?);
     let made_of = node::keyring_source(paths).filter(|made_of| *made_of != configured);
     let verdict = match (&made_of, Secret::new(&key)) {
-        (Some(_), Some(key)) => Some(judge(paths, stored.as_ref(), &key, held.is_some())?),
-        // The owner has removed both files to return to the previous cluster.
+        (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),
+        // The operator has removed both files to return to the previous cluster.
         (None, Some(key)) if held.is_none() && stored.is_none() => {
-            Some(judge(paths, None, &key, false)?).filter(|verdict| *verdict == Configured::Back)
+            Some(classify_configured_key(paths, None, &key, false)?).filter(|verdict| *verdict == Configured::Back)
         }
         _ => None,
     };
     let held = held.map(|held| keyring(&held));
     match (verdict, held, stored) {
         (Some(Configured::New), held, stored) => {
-            // The statements go first: they must never be found beside the key of another cluster.
+            // Move the statements aside first: they must never be found beside the key of another cluster.
             stored.map_or(Ok(()), |stored| membership::file::set_aside(paths, &stored))?;
             write(&path, &key)?;
             let (made_of, held) = (made_of.unwrap_or_default(), held.unwrap_or_default());
@@ -120,8 +122,13 @@ pub(super) fn keep(paths: &Paths, config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Judges a configured key that has changed. `has_keyring`: the file with the keys exists.
-fn judge(paths: &Paths, stored: Option<&Stored>, key: &Secret, has_keyring: bool) -> Result<Configured, Failure> {
+/// Classifies a configured key that has changed. `has_keyring` is true if the keyring file exists.
+fn classify_configured_key(
+    paths: &Paths,
+    stored: Option<&Stored>,
+    key: &Secret,
+    has_keyring: bool,
+) -> Result<Configured, Failure> {
     let previous = membership::file::read(&paths.previous_membership())?;
     Ok(match stored {
         Some(stored) => stored.judge(key, previous.as_ref()),
@@ -130,7 +137,7 @@ fn judge(paths: &Paths, stored: Option<&Stored>, key: &Secret, has_keyring: bool
             previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)
         }
         // An older version has expelled a node, and has not recorded the keys which that node knows.
-        None if has_keyring && expelled::Source::new(paths).read().is_some_and(|all| !all.is_empty()) => {
+        None if has_keyring && expelled::Reader::new(paths).read().is_some_and(|all| !all.is_empty()) => {
             Configured::Older
         }
         None => Configured::New,
@@ -141,19 +148,19 @@ fn judge(paths: &Paths, stored: Option<&Stored>, key: &Secret, has_keyring: bool
 fn write(path: &Path, key: &[u8]) -> Result<(), Failure> {
     let encoded = Zeroizing::new(STANDARD.encode(key));
     let text = Zeroizing::new(format!("[\n  \"{}\"\n]", encoded.as_str()));
-    files::replace(path, &text, true, Place::State).map_err(|error| init::unwritable(path, &error))
+    files::replace(path, &text, true, Location::State).map_err(|error| init::unwritable(path, &error))
 }
 
 /// Reads the keyring repeatedly while gossip may write it, and logs a problem only once.
-pub struct Source {
+pub struct Reader {
     path: PathBuf,
-    damage: String,
+    last_error: String,
 }
 
-impl Source {
-    /// Source for the file at `path`.
-    pub fn new(path: PathBuf) -> Source {
-        Source { path, damage: String::new() }
+impl Reader {
+    /// Creates a reader for the file at `path`.
+    pub fn new(path: PathBuf) -> Reader {
+        Reader { path, last_error: String::new() }
     }
 
     /// The keys in the file. `None` if it cannot be read, for example while Serf is writing it in place: the caller
@@ -161,13 +168,13 @@ impl Source {
     pub fn read(&mut self) -> Option<Keyring> {
         match read(&self.path) {
             Ok(keyring) => {
-                self.damage.clear();
+                self.last_error.clear();
                 keyring
             }
             Err(failure) => {
-                if self.damage != failure.text {
+                if self.last_error != failure.text {
                     warn!("{}; this node goes on with the keys that it has", failure.text);
-                    self.damage = failure.text;
+                    self.last_error = failure.text;
                 }
                 None
             }
@@ -185,19 +192,19 @@ impl Watch {
         let watch = || -> std::io::Result<Receiver> {
             let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
             // Serf writes the file in place, gossipd replaces it.
-            let folder = path.parent().unwrap_or(Path::new("/"));
-            inotify.add_watch(folder, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
+            let directory = path.parent().unwrap_or(Path::new("/"));
+            inotify.add_watch(directory, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
             Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)
         };
-        let said = |error: &_| warn!("unable to watch {}: {error}; looking every minute instead", path.display());
-        Watch(watch().inspect_err(said).ok())
+        let message = |error: &_| warn!("unable to watch {}: {error}; polling every minute instead", path.display());
+        Watch(watch().inspect_err(message).ok())
     }
 
     /// Returns when one of the files has changed. Never returns if watching has failed.
     pub async fn changed(&mut self) {
         let Some(events) = &mut self.0 else { return pending().await };
         loop {
-            // Each event ends with the file name, which ends with a zero byte.
+            // Each inotify event ends with the NUL-terminated file name.
             let mut text = [0; 4096];
             match events.read(&mut text).await {
                 Ok(length) if length > 0 => {
@@ -240,7 +247,7 @@ mod tests {
     #[test]
     fn damage_is_said_without_a_key() {
         let key = STANDARD.encode([1; 32]);
-        for (text, said) in [
+        for (text, message) in [
             ("", "the file is empty"),
             ("[]", "it holds no key"),
             (&format!("[\"{key}"), "line 1, column 46: not a list of keys in base64"),
@@ -248,7 +255,7 @@ mod tests {
             ("[\"c2VjcmV0\"]", "key 1: 6 bytes, not 16, 24 or 32"),
             (&format!("[\"{key}\", \"!\"]"), "key 2: not base64"),
         ] {
-            assert_eq!(parse(text), Err(said.to_owned()), "{text}");
+            assert_eq!(parse(text), Err(message.to_owned()), "{text}");
         }
     }
 }

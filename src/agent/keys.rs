@@ -18,23 +18,23 @@ use super::membership::{self, control};
 use super::paths::Paths;
 use super::rpc::codec::KeyAnswer;
 use super::rpc::{Client, Error};
-use super::{Failure, config, files, keyring, runtime, say, say_json, serf};
+use super::{Failure, config, files, keyring, print_json, print_text, runtime, serf_config};
 pub(super) use crate::cluster::KeyStep as Step;
 use crate::cluster::membership::{Command, Progress, Secret, Stored};
-use crate::cluster::{Census, Count, Obstacle};
+use crate::cluster::{KeyCounts, KeyDistribution, Obstacle};
 use crate::mesh::Keyring;
-use crate::mesh::keyring::{Fingerprint, MOST};
+use crate::mesh::keyring::{Fingerprint, MAX_KEYS};
 
 /// Maximum length of a key on standard input, in bytes.
-const LIMIT: u64 = 4096;
+const MAX_KEY_INPUT_BYTES: u64 = 4096;
 
-/// How long gossip may fail to answer while [`Session::wait`] waits.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Interval between reads of the records in that time.
-const LOOK: Duration = Duration::from_millis(500);
+/// How long [`Session::wait`] tolerates that gossip does not answer.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between polls while a command waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a step waits for [`await_rest`]. Gossip takes some seconds to notice that a member has another key.
-const REST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of [`await_settled`]. Gossip takes a few seconds to notice that a member has another key.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The version of the documents that `--json` prints.
 pub(super) const VERSION: u32 = 1;
@@ -69,22 +69,22 @@ impl Key {
 
 /// A key given by the user: complete, or only its fingerprint.
 #[derive(PartialEq, Eq)]
-enum Named {
-    Whole(Key),
+enum KeyArgument {
+    Complete(Key),
     ByFingerprint(Fingerprint),
 }
 
-impl Named {
+impl KeyArgument {
     /// Parses a fingerprint, a gossip key in base64, or a cluster key, from which the gossip key is derived. The error
     /// contains no part of the text.
-    fn parse(text: &str) -> Result<Named, &'static str> {
+    fn parse(text: &str) -> Result<KeyArgument, &'static str> {
         let text = text.trim();
         if let Ok(name) = text.parse() {
-            return Ok(Named::ByFingerprint(name));
+            return Ok(KeyArgument::ByFingerprint(name));
         }
         let bytes = config::bytes(text);
-        let key = bytes.ok().and_then(|bytes| Key::of(&serf::fitting(bytes)));
-        key.map(Named::Whole).ok_or("neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one")
+        let key = bytes.ok().and_then(|bytes| Key::of(&serf_config::to_gossip_key(bytes)));
+        key.map(KeyArgument::Complete).ok_or("neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one")
     }
 }
 
@@ -99,20 +99,20 @@ pub(super) enum Origin<'a> {
 
 impl Origin<'_> {
     /// Reads the key from its source.
-    fn read(self) -> Result<Named, Failure> {
-        let (place, text) = match self {
+    fn read(self) -> Result<KeyArgument, Failure> {
+        let (label, text) = match self {
             Origin::Typed("-") => {
-                let mut text = Zeroizing::new(String::with_capacity(LIMIT as usize));
-                let read = std::io::stdin().lock().take(LIMIT).read_to_string(&mut text);
+                let mut text = Zeroizing::new(String::with_capacity(MAX_KEY_INPUT_BYTES as usize));
+                let read = std::io::stdin().lock().take(MAX_KEY_INPUT_BYTES).read_to_string(&mut text);
                 ("the key from standard input".to_owned(), read.map(|_| Some(text)))
             }
             Origin::Typed(text) => ("the key".to_owned(), Ok(Some(Zeroizing::new(text.to_owned())))),
             Origin::File(path) => (path.display().to_string(), files::read(path)),
         };
         let failed =
-            |cause: &str| Failure { code: 1, text: format!("unable to read {place}: {cause}; nothing was changed") };
+            |cause: &str| Failure { code: 1, text: format!("unable to read {label}: {cause}; nothing was changed") };
         let text = text.map_err(|error| failed(&error.to_string()))?.ok_or_else(|| failed("no such file"))?;
-        Named::parse(&text).map_err(failed)
+        KeyArgument::parse(&text).map_err(failed)
     }
 }
 
@@ -120,7 +120,7 @@ impl Origin<'_> {
 struct Session {
     runtime: Runtime,
     client: Client,
-    place: String,
+    label: String,
     what: String,
     paths: Paths,
 }
@@ -131,10 +131,10 @@ impl Session {
         let failed = |cause: String| failure(&what, &cause, "is the unit gossip up?");
         let gossip = Gossip::read(paths).map_err(failed)?;
         let runtime = runtime()?;
-        let place = format!("gossip at {}", gossip.rpc_addr);
+        let label = format!("gossip at {}", gossip.rpc_addr);
         let client = runtime.block_on(Client::connect(&gossip.rpc_addr, &gossip.rpc_auth));
-        let client = client.map_err(|error| failed(format!("{place}: {error}")))?;
-        Ok(Session { runtime, client, place, what, paths: paths.clone() })
+        let client = client.map_err(|error| failed(format!("{label}: {error}")))?;
+        Ok(Session { runtime, client, label, what, paths: paths.clone() })
     }
 
     /// The error for a failed operation: cause and next step.
@@ -149,13 +149,13 @@ impl Session {
 
     /// The error if gossip does not answer.
     fn silent(&self, error: &Error) -> Failure {
-        self.failed(&format!("{}: {error}", self.place), "'node-agent keys list' shows the present state")
+        self.failed(&format!("{}: {error}", self.label), "'node-agent keys list' shows the present state")
     }
 
     /// Requests the keys of every node, and compares them with the records of the members.
-    fn census(&mut self) -> Result<(Census, Vec<Key>), Failure> {
+    fn census(&mut self) -> Result<(KeyDistribution, Vec<Key>), Failure> {
         let answer = self.ask(None, "").map_err(|error| self.silent(&error))?;
-        let mut count = Count { nodes: answer.nodes, answered: answer.answered, ..Count::default() };
+        let mut count = KeyCounts { nodes: answer.nodes, answered: answer.answered, ..KeyCounts::default() };
         let mut keys = Vec::new();
         for (text, nodes) in answer.keys {
             let key = config::gossip_key(&text).ok().and_then(|bytes| Key::of(&bytes));
@@ -169,55 +169,56 @@ impl Session {
         let own =
             own.ok_or_else(|| self.failed(&format!("there is no {}", path.display()), "run 'node-agent init'"))?;
         let members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
-        Ok((Census::new(count, &own, &members), keys))
+        Ok((KeyDistribution::new(count, &own, &members), keys))
     }
 
     /// Waits until `ready` accepts the state of the cluster. The error is the reason why it did not in time.
-    fn wait(&mut self, ready: impl Fn(&Census) -> Result<(), Obstacle>) -> Result<(), String> {
+    fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> Result<(), String> {
         let begun = Instant::now();
         loop {
-            let (cause, patience) = match self.census().map(|(census, _)| ready(&census)) {
+            let (cause, timeout) = match self.census().map(|(census, _)| ready(&census)) {
                 Ok(Ok(())) => return Ok(()),
-                Ok(Err(obstacle)) => (obstacle.to_string(), obstacle.patience()),
-                Err(failure) => (failure.text, PATIENCE),
+                Ok(Err(obstacle)) => (obstacle.to_string(), obstacle.timeout()),
+                Err(failure) => (failure.text, GOSSIP_TIMEOUT),
             };
-            if begun.elapsed() >= patience {
+            if begun.elapsed() >= timeout {
                 return Err(cause);
             }
-            self.runtime.block_on(async { tokio::time::sleep(LOOK).await });
+            self.runtime.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
         }
     }
 
     /// Performs the step on every node. Returns the number of nodes if all have succeeded, otherwise an error that
     /// names the others.
     fn step(&mut self, step: Step, key: &Key) -> Result<u64, String> {
-        all_done(&self.ask(Some(step), &key.text).map_err(|error| format!("{}: {error}", self.place))?)
+        all_done(&self.ask(Some(step), &key.text).map_err(|error| format!("{}: {error}", self.label))?)
     }
 }
 
-/// The number of nodes if all have taken a step, otherwise an error that names the others.
+/// The number of nodes if the step succeeded on all, otherwise an error that names the others.
 pub(super) fn all_done(answer: &KeyAnswer) -> Result<u64, String> {
     let done = answer.answered.saturating_sub(answer.failed);
-    if done == answer.nodes { Ok(done) } else { Err(partly(answer)) }
+    if done == answer.nodes { Ok(done) } else { Err(partial_failure(answer)) }
 }
 
-/// Waits for a change of the key that is under way, and for gossip to notice the nodes that it has shut out. Returns
-/// the last state; `None` if `node-agent start` does not answer.
-fn await_rest(paths: &Paths) -> Option<Progress> {
+/// Waits until a key change in progress has finished, and gossip has noticed the nodes that it excluded. Returns the
+/// last state; `None` if `node-agent start` does not answer.
+fn await_settled(paths: &Paths) -> Option<Progress> {
     let begun = Instant::now();
     loop {
         let progress = control::ask(paths, &Command::Progress).ok()?.progress;
         let is_passing = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
         let is_noticed = progress.outsiders.is_empty() || progress.status.waiting.is_some();
-        if !is_passing && is_noticed || begun.elapsed() >= REST_TIMEOUT {
+        if !is_passing && is_noticed || begun.elapsed() >= SETTLE_TIMEOUT {
             return Some(progress);
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Fails if a step with `key` could give a key to an expelled node, or make the cluster use one that it has. Serf's
-/// steps travel under the key in use. `progress` is the running agent's, which may know more than its file.
+/// Fails if a step could disclose `key` to an expelled node, or make the cluster use a key that such a node has. Serf's
+/// key operations are encrypted with the key in use. `progress` comes from the running agent, which may be ahead of its
+/// file.
 fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progress>) -> Result<(), String> {
     let stored = membership::file::read(&paths.membership()).map_err(|failure| failure.text)?;
     let ledger = stored.as_ref().map(Stored::ledger).unwrap_or_default();
@@ -250,9 +251,9 @@ fn failure(what: &str, cause: &str, next: &str) -> Failure {
 }
 
 /// The error for a step that failed on some nodes: their number, and their messages.
-fn partly(answer: &KeyAnswer) -> String {
+fn partial_failure(answer: &KeyAnswer) -> String {
     let KeyAnswer { nodes, answered, failed, messages, .. } = answer;
-    let mut why: Vec<String> = messages.iter().map(|(node, said)| format!("{node}: {said}")).collect();
+    let mut why: Vec<String> = messages.iter().map(|(node, message)| format!("{node}: {message}")).collect();
     match nodes.saturating_sub(*answered) {
         0 => {}
         1 => why.push("one did not answer".to_owned()),
@@ -263,7 +264,7 @@ fn partly(answer: &KeyAnswer) -> String {
 
 /// The result of one step, as printed by `--json`.
 #[derive(Serialize)]
-struct Done {
+struct StepResult {
     version: u32,
     step: &'static str,
     key: String,
@@ -281,15 +282,15 @@ pub(super) fn change(
 ) -> Result<(), Failure> {
     let named = origin.read()?;
     let name = match &named {
-        Named::Whole(key) => key.name,
-        Named::ByFingerprint(name) => *name,
+        KeyArgument::Complete(key) => key.name,
+        KeyArgument::ByFingerprint(name) => *name,
     };
-    let progress = await_rest(paths);
+    let progress = await_settled(paths);
     let mut session = Session::open(paths, format!("{} key {name}", step.word()))?;
     let (census, keys) = session.census()?;
     let key = match named {
-        Named::Whole(key) => key,
-        Named::ByFingerprint(name) => keys.into_iter().find(|key| key.name == name).ok_or_else(|| {
+        KeyArgument::Complete(key) => key,
+        KeyArgument::ByFingerprint(name) => keys.into_iter().find(|key| key.name == name).ok_or_else(|| {
             session
                 .failed("no node holds it", "'node-agent keys list' shows those that are there (nothing was changed)")
         })?,
@@ -299,7 +300,9 @@ pub(super) fn change(
     check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(&cause, &next))?;
     if step == Step::Use {
         // A node with a full disk or an older gossip has the key only in memory, and its record does not name it.
-        session.wait(|census| census.announced(name)).map_err(|cause| session.failed(&cause, &lacking(name)))?;
+        session
+            .wait(|census| census.announced(name))
+            .map_err(|cause| session.failed(&cause, &missing_key_advice(name)))?;
     }
     for member in census.away() {
         warn!("{member}: {}", absent(step));
@@ -311,11 +314,11 @@ pub(super) fn change(
         )
     })?;
     if step != Step::Install {
-        // If no agent takes this, one of them notices the key in use some seconds later.
+        // If this request fails, one of the agents notices the new primary key a few seconds later.
         drop(control::ask(paths, &Command::Stepped { removed: step == Step::Remove }));
     }
     if json {
-        return say_json(&Done { version: VERSION, step: step.word(), key: name.to_string(), nodes });
+        return print_json(&StepResult { version: VERSION, step: step.word(), key: name.to_string(), nodes });
     }
     let next = match step {
         Step::Install => format!("; 'node-agent keys use {name}' makes them use it"),
@@ -325,23 +328,28 @@ pub(super) fn change(
             .map_or_else(String::new, |old| format!("; 'node-agent keys remove {old}' removes the old one")),
         Step::Remove => String::new(),
     };
-    say(&format!("{}{next}\n", step.done(name, nodes)))
+    print_text(&format!("{}{next}\n", step.done(name, nodes)))
 }
 
 /// Fails if a step would split the cluster. The error is the cause and what to do first.
-fn check_step(step: Step, key: Fingerprint, census: &Census, serf_agents: &[String]) -> Result<(), (String, String)> {
+fn check_step(
+    step: Step,
+    key: Fingerprint,
+    census: &KeyDistribution,
+    serf_agents: &[String],
+) -> Result<(), (String, String)> {
     // These two steps send the key to every member.
     if matches!(step, Step::Install | Step::Use) {
-        census.recorded(serf_agents).map_err(|obstacle| (obstacle.to_string(), WHOSE.to_owned()))?;
+        census.recorded(serf_agents).map_err(|obstacle| (obstacle.to_string(), NO_RECORD_ADVICE.to_owned()))?;
     }
     match step {
-        Step::Install if census.keys().len() >= MOST && !census.keys().contains(&key) => {
+        Step::Install if census.keys().len() >= MAX_KEYS && !census.keys().contains(&key) => {
             Err((full(census.keys().len()), "remove one first (nothing was changed)".to_owned()))
         }
         Step::Install => Ok(()),
         // Some nodes already have the key: `Session::wait` waits for the records of the others.
         Step::Use if census.held(key) > 0 => Ok(()),
-        Step::Use => census.installed(key).map_err(|obstacle| (obstacle.to_string(), lacking(key))),
+        Step::Use => census.installed(key).map_err(|obstacle| (obstacle.to_string(), missing_key_advice(key))),
         Step::Remove => census.removable(key).map_err(|obstacle| {
             let next = "run 'node-agent keys use' with another key first (nothing was changed)";
             (obstacle.to_string(), next.to_owned())
@@ -350,12 +358,12 @@ fn check_step(step: Step, key: Fingerprint, census: &Census, serf_agents: &[Stri
 }
 
 /// Advice for a key that is missing on some nodes.
-fn lacking(key: Fingerprint) -> String {
+fn missing_key_advice(key: Fingerprint) -> String {
     format!("'node-agent keys install {key}' first: nodes without it would be lost (nothing was changed)")
 }
 
 /// Advice for members without a record.
-const WHOSE: &str = "nothing was changed: if it is a node of yours, start node-agent there; if it is a serf agent of yours, \
+const NO_RECORD_ADVICE: &str = "nothing was changed: if it is a node of yours, start node-agent there; if it is a serf agent of yours, \
                      add '--serf-agent NAME'; else a stranger has the cluster's key: 'node-agent expel NAME'";
 
 /// Advice for members that are unreachable during a step.
@@ -370,7 +378,7 @@ const fn absent(step: Step) -> &'static str {
 
 /// The error if the nodes already hold the maximum number of keys.
 fn full(held: usize) -> String {
-    format!("the nodes hold {held} keys, and {MOST} are the most")
+    format!("the nodes hold {held} keys, and {MAX_KEYS} are the most")
 }
 
 /// The keys of the cluster, as printed by `--json`.
@@ -395,7 +403,7 @@ struct Row {
 }
 
 impl Listing {
-    fn new(census: &Census) -> Listing {
+    fn new(census: &KeyDistribution) -> Listing {
         let (nodes, answered) = census.nodes();
         let row = |key: Fingerprint| {
             let (held, used) = (census.held(key), census.used(key));
@@ -431,17 +439,17 @@ impl Listing {
 
 /// Prints the keys of the cluster, and how many nodes hold and use each.
 pub(super) fn list(paths: &Paths, json: bool) -> Result<(), Failure> {
-    await_rest(paths);
+    await_settled(paths);
     let mut session = Session::open(paths, "list the cluster's keys".to_owned())?;
     let listing = Listing::new(&session.census()?.0);
-    if json { say_json(&listing) } else { say(&listing.table()) }
+    if json { print_json(&listing) } else { print_text(&listing.table()) }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Key, Listing, Named, Step, check_step, partly};
+    use super::{Key, KeyArgument, Listing, Step, check_step, partial_failure};
     use crate::agent::rpc::codec::KeyAnswer;
-    use crate::cluster::{Census, Count};
+    use crate::cluster::{KeyCounts, KeyDistribution};
     use crate::mesh::Keyring;
     use crate::mesh::keyring::Fingerprint;
     use base64::Engine;
@@ -453,19 +461,19 @@ mod tests {
     }
 
     /// The state of three nodes without records: all hold the first key, two hold each other key.
-    fn census(keys: &[u8]) -> Census {
+    fn census(keys: &[u8]) -> KeyDistribution {
         let held = keys.iter().enumerate().map(|(at, n)| (key(*n), if at == 0 { 3 } else { 2 })).collect();
         let bytes: Vec<[u8; 32]> = keys.iter().map(|n| [*n; 32]).collect();
         let ring = Keyring::new(bytes.iter().map(|key| &key[..]));
-        Census::new(Count { nodes: 3, answered: 3, held }, &ring, &[])
+        KeyDistribution::new(KeyCounts { nodes: 3, answered: 3, held }, &ring, &[])
     }
 
     #[test]
     fn a_key_is_named_in_three_ways_and_never_shown() {
         let named = |text: &str| {
-            Named::parse(text).map(|named| match named {
-                Named::Whole(key) => (key.name, Some(key.text.len())),
-                Named::ByFingerprint(name) => (name, None),
+            KeyArgument::parse(text).map(|named| match named {
+                KeyArgument::Complete(key) => (key.name, Some(key.text.len())),
+                KeyArgument::ByFingerprint(name) => (name, None),
             })
         };
         let text = STANDARD.encode([7; 32]);
@@ -475,40 +483,43 @@ mod tests {
         // A cluster key that is too long for gossip: the derived key is used.
         assert_eq!(named(&STANDARD.encode([7; 40])).map(|(_, length)| length), Ok(Some(44)));
         for wrong in ["", "c2VjcmV0", "secret!", "0001ABFF", &STANDARD.encode([7; 20])] {
-            let said = "neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one";
-            assert_eq!(named(wrong), Err(said), "{wrong}");
+            let message = "neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one";
+            assert_eq!(named(wrong), Err(message), "{wrong}");
         }
     }
 
     #[test]
     fn a_step_that_would_part_the_cluster_is_refused() {
-        let said = |step: Step, n: u8, keys: &[u8]| {
+        let message = |step: Step, n: u8, keys: &[u8]| {
             check_step(step, key(n), &census(keys), &[]).map_err(|(cause, next)| format!("{cause}; {next}"))
         };
-        assert_eq!(said(Step::Install, 2, &[1]), Ok(()));
-        assert_eq!(said(Step::Install, 4, &[1, 2, 3, 4]), Ok(()));
+        assert_eq!(message(Step::Install, 2, &[1]), Ok(()));
+        assert_eq!(message(Step::Install, 4, &[1, 2, 3, 4]), Ok(()));
         assert_eq!(
-            said(Step::Install, 5, &[1, 2, 3, 4]),
+            message(Step::Install, 5, &[1, 2, 3, 4]),
             Err("the nodes hold 4 keys, and 4 are the most; remove one first (nothing was changed)".to_owned())
         );
-        assert_eq!(said(Step::Use, 1, &[1, 2]), Ok(()));
+        assert_eq!(message(Step::Use, 1, &[1, 2]), Ok(()));
         let lost = format!(
             "0 of 3 nodes hold it; 'node-agent keys install {}' first: nodes without it would be lost (nothing was changed)",
             key(2)
         );
-        assert_eq!(said(Step::Use, 2, &[1]), Err(lost));
-        assert_eq!(said(Step::Remove, 2, &[1, 2]), Ok(()));
+        assert_eq!(message(Step::Use, 2, &[1]), Err(lost));
+        assert_eq!(message(Step::Remove, 2, &[1, 2]), Ok(()));
         let used = "this node uses it; run 'node-agent keys use' with another key first (nothing was changed)";
-        assert_eq!(said(Step::Remove, 1, &[1, 2]), Err(used.to_owned()));
+        assert_eq!(message(Step::Remove, 1, &[1, 2]), Err(used.to_owned()));
     }
 
     #[test]
     fn what_is_not_done_everywhere_is_said() {
         let messages = BTreeMap::from([("node3".to_owned(), "the keyring is full".to_owned())]);
         let answer = KeyAnswer { nodes: 4, answered: 3, failed: 1, messages, keys: Vec::new() };
-        assert_eq!(partly(&answer), "2 of 4 nodes have done it (node3: the keyring is full; one did not answer)");
+        assert_eq!(
+            partial_failure(&answer),
+            "2 of 4 nodes have done it (node3: the keyring is full; one did not answer)"
+        );
         let silent = KeyAnswer { nodes: 3, answered: 1, ..KeyAnswer::default() };
-        assert_eq!(partly(&silent), "1 of 3 nodes have done it (2 did not answer)");
+        assert_eq!(partial_failure(&silent), "1 of 3 nodes have done it (2 did not answer)");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `node-agent leave`: tells the other nodes that this one leaves, so that they see it as `left` and not as failed.
+//! `node-agent leave`: leaves the cluster gracefully, so that the other nodes see this one as `left` and not as
+//! `failed`.
 
 use std::env;
 use std::time::Duration;
@@ -10,17 +11,17 @@ use zeroize::Zeroizing;
 
 use super::paths::Paths;
 use super::rpc::{Client, Error};
-use super::{Failure, files, hosts, node, runtime, say, say_json};
-use crate::unit::stopping::{REASON, Reason, SPAN};
+use super::{Failure, files, hosts, node, print_json, print_text, runtime};
+use crate::unit::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
 
 /// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tells gossip to leave, and waits until the other nodes are informed; gossip then exits. As the `stop` command of a
 /// unit it does this only when the host shuts down: if only the unit restarts or stops, the tunnels must stay open.
 /// Prints the result as JSON if `json`.
 pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
-    let [reason, span] = [REASON, SPAN].map(|name| env::var(name).ok());
+    let [reason, span] = [REASON_VARIABLE, TIMEOUT_VARIABLE].map(|name| env::var(name).ok());
     let by_hand = reason.is_none();
     if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
         return Ok(());
@@ -30,9 +31,9 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
         text: format!("unable to leave the cluster: {cause}; the others see this node as failed until it is back"),
     };
     let gossip = Gossip::read(paths).map_err(failed)?;
-    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(PATIENCE).await };
+    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
     runtime()?
-        .block_on(async { timeout(patience(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
+        .block_on(async { timeout(leave_timeout(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
         .map_err(|error| failed(format!("gossip at {}: {error}", gossip.rpc_addr)))?;
     info!("left the cluster");
     if let Err(error) = node::unsettle(paths) {
@@ -45,10 +46,10 @@ pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
         warn!("unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere now");
     }
     if json {
-        return say_json(&Left { version: 1, left: true });
+        return print_json(&Left { version: 1, left: true });
     }
     if by_hand {
-        say(
+        print_text(
             "the other nodes close their tunnels to this one; it is back when PID 1 starts gossip again: 'initctl stop gossip' keeps it out\n",
         )?;
     }
@@ -64,9 +65,9 @@ struct Left {
 
 /// The timeout for leaving. Uses at most three quarters of `span`, the stop timeout from PID 1 in microseconds: the
 /// rest is for the signal that follows.
-fn patience(span: Option<&str>) -> Duration {
+fn leave_timeout(span: Option<&str>) -> Duration {
     let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
-    span.map_or(PATIENCE, |span| PATIENCE.min(span * 3 / 4))
+    span.map_or(LEAVE_TIMEOUT, |span| LEAVE_TIMEOUT.min(span * 3 / 4))
 }
 
 /// The part of serf.json that is needed to connect to gossip.
@@ -93,13 +94,13 @@ impl Gossip {
 mod tests {
     use std::time::Duration;
 
-    use super::patience;
+    use super::leave_timeout;
 
     #[test]
     fn what_is_granted_is_not_all_used() {
-        assert_eq!(patience(None), Duration::from_secs(5));
-        assert_eq!(patience(Some("10000000")), Duration::from_secs(5));
-        assert_eq!(patience(Some("1000000")), Duration::from_millis(750));
-        assert_eq!(patience(Some("soon")), Duration::from_secs(5));
+        assert_eq!(leave_timeout(None), Duration::from_secs(5));
+        assert_eq!(leave_timeout(Some("10000000")), Duration::from_secs(5));
+        assert_eq!(leave_timeout(Some("1000000")), Duration::from_millis(750));
+        assert_eq!(leave_timeout(Some("soon")), Duration::from_secs(5));
     }
 }

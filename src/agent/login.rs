@@ -1,6 +1,6 @@
-//! `login:` of node.yaml: which logins a machine that boots from a disk allows. Without it there is none.
+//! `login:` of node.yaml: the logins that a disk appliance allows. Without this section no login is possible.
 //!
-//! Read apart from the rest of the file, so that a mistake elsewhere does not lock the operator out.
+//! The section is parsed separately, so that an error elsewhere in the file does not lock the operator out.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,10 +12,10 @@ use super::config::read;
 use super::yaml::{lines, or_default};
 
 /// Advice for a password that is not a hash.
-const MAKE_A_HASH: &str = "write password_hash with what 'openssl passwd -6' prints";
+const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";
 
 /// The types of SSH keys that dropbear accepts. It also accepts ssh-dss, which is broken.
-const TYPES: &[&str] = &[
+const SSH_KEY_TYPES: &[&str] = &[
     "ssh-ed25519",
     "ssh-rsa",
     "ecdsa-sha2-nistp256",
@@ -34,39 +34,39 @@ pub struct Login {
     pub password_hash: Option<Zeroizing<String>>,
 }
 
-/// The only section that is read here.
+/// The only section of node.yaml that is parsed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct File {
+struct LoginOnly {
     #[serde(deserialize_with = "or_default")]
-    login: Keys,
+    login: LoginKeys,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Keys {
+struct LoginKeys {
     #[serde(deserialize_with = "lines")]
     ssh_authorized_keys: Vec<String>,
     password_hash: Option<Spanned<Zeroizing<String>>>,
 }
 
 impl Login {
-    /// Reads the section from the text of node.yaml. Returns what is valid, and each mistake with its line but without
-    /// its value, which may be a secret.
+    /// Parses the section from the text of node.yaml. Returns the valid logins, and each error with its line number but
+    /// without the value, which may be a secret.
     pub fn read(text: &str) -> (Login, Vec<String>) {
         let mut login = Login::default();
         if text.trim().is_empty() {
             return (login, Vec::new());
         }
-        let keys = match read::<File>(text) {
+        let keys = match read::<LoginOnly>(text) {
             Ok(file) => file.login,
             Err(cause) if cause.contains("unknown field `password`,") => {
-                return (login, vec![format!("{cause}; {MAKE_A_HASH}")]);
+                return (login, vec![format!("{cause}; {HASH_ADVICE}")]);
             }
             Err(cause) => return (login, vec![cause]),
         };
         let mut mistakes = Vec::new();
-        // Each key is behind the one before, also if both are on one line.
+        // Search for each key after the previous one, so that its line number is right even if two share a line.
         let mut end = text.find("ssh_authorized_keys").unwrap_or(0);
         for key in keys.ssh_authorized_keys {
             end = text[end..].find(&key).map_or(end, |start| end + start + key.len());
@@ -84,7 +84,7 @@ impl Login {
                 Ok(()) => login.password_hash = Some(hash.value),
                 Err(cause) => {
                     let line = hash.referenced.line();
-                    mistakes.push(format!("line {line}: login.password_hash: {cause}; {MAKE_A_HASH}"));
+                    mistakes.push(format!("line {line}: login.password_hash: {cause}; {HASH_ADVICE}"));
                 }
             },
             None => {}
@@ -92,7 +92,7 @@ impl Login {
         (login, mistakes)
     }
 
-    /// What is allowed, a line for each login. Has no secret.
+    /// Describes the allowed logins, one per line, without secrets.
     pub fn described(&self) -> String {
         let mut text = String::new();
         for key in &self.keys {
@@ -107,32 +107,33 @@ impl Login {
     }
 }
 
-/// Checks a line of `authorized_keys`, and returns it with single blanks. A line that dropbear would skip is an error.
+/// Validates a line of `authorized_keys`, and returns it with normalized white space. A line that dropbear would skip
+/// is an error.
 fn public_key(line: &str) -> Result<String, String> {
     if line.contains("PRIVATE KEY") {
         return Err("this is a private key; write the line in the file that ends with .pub".to_owned());
     }
     let words: Vec<&str> = line.split_whitespace().collect();
     let kind = words.first().copied().unwrap_or_default();
-    if !TYPES.contains(&kind) {
-        return Err(match TYPES.iter().find(|kind| words.contains(kind)) {
+    if !SSH_KEY_TYPES.contains(&kind) {
+        return Err(match SSH_KEY_TYPES.iter().find(|kind| words.contains(kind)) {
             Some(kind) => format!("options in front of the key are not supported; begin with {kind}"),
             None => format!(
                 "not a public key such as 'ssh-ed25519 AAAA... name'; its type must be one of {}",
-                TYPES.join(", ")
+                SSH_KEY_TYPES.join(", ")
             ),
         });
     }
     let blob = words.get(1).and_then(|text| STANDARD.decode(text).ok());
-    if blob.is_some_and(|blob| is_whole(&blob, kind)) {
+    if blob.is_some_and(|blob| is_valid_blob(&blob, kind)) {
         Ok(words.join(" "))
     } else {
         Err("the key is damaged or not complete; copy the whole line".to_owned())
     }
 }
 
-/// Whether the bytes are fields with their lengths in front (RFC 4253, section 6.6), of which the first is the type.
-fn is_whole(mut blob: &[u8], kind: &str) -> bool {
+/// Whether the blob is a sequence of length-prefixed fields (RFC 4253, section 6.6) whose first is the key type.
+fn is_valid_blob(mut blob: &[u8], kind: &str) -> bool {
     let mut fields = Vec::new();
     while let Some((length, rest)) = blob.split_first_chunk::<4>() {
         let Some((field, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize) else { return false };
@@ -142,7 +143,7 @@ fn is_whole(mut blob: &[u8], kind: &str) -> bool {
     blob.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes()
 }
 
-/// Checks that the text is a hash by SHA-512 or SHA-256 of crypt(3), which busybox knows.
+/// Validates a SHA-512 or SHA-256 crypt(3) hash. These are the kinds that busybox supports.
 fn password_hash(text: &str) -> Result<(), &'static str> {
     let fits = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
     let parts: Vec<&str> = text.split('$').collect();
@@ -172,7 +173,7 @@ mod tests {
     const HASH: &str =
         "$6$3skIwDgRETTG1PPU$LSMnRptY6fYgQhbx5ztFeslg0.jiUtJIer1TdmS5rE/xCozTiJAmGBvbKt/7v.U8P.M8S4dO.UpCEdMdcjuO/.";
 
-    fn said(section: &str) -> String {
+    fn output(section: &str) -> String {
         let (login, mistakes) = Login::read(&format!("login:\n  {section}\n"));
         login.described() + &mistakes.join("\n")
     }
@@ -200,7 +201,7 @@ mod tests {
             format!("ssh_authorized_keys:\n    - {KEY} me@laptop   # mine"),
             format!("ssh_authorized_keys: |\n    # mine\n    {KEY} me@laptop\n\n"),
         ] {
-            assert_eq!(said(&section), "login by SSH: me@laptop (ssh-ed25519)\n", "{section}");
+            assert_eq!(output(&section), "login by SSH: me@laptop (ssh-ed25519)\n", "{section}");
         }
     }
 
@@ -256,7 +257,7 @@ mod tests {
                        sk-ssh-ed25519@openssh.com, sk-ecdsa-sha2-nistp256@openssh.com",
             ),
         ] {
-            assert_eq!(said(&section), expected);
+            assert_eq!(output(&section), expected);
         }
     }
 

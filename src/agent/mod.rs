@@ -1,52 +1,52 @@
 //! `node-agent`: manages the node's identity and configuration files, the WireGuard link, and its peers, which are the
 //! members of gossip. [`crate::mesh`] and [`crate::cluster`] make the decisions; this module performs them.
 
-pub mod auth_key;
+mod auth_key;
 mod call;
-mod change;
-mod check;
-pub mod clock;
+mod clock;
 mod commands;
 pub mod config;
-pub mod environment;
+mod config_check;
+mod disk_health;
+mod environment;
+mod event_loop;
 mod expel;
 mod expelled;
-pub mod files;
+mod files;
 mod firewall;
 pub mod gossip;
-pub mod hosts;
-pub mod init;
+mod gossip_diagnostics;
+mod hosts;
+mod init;
 mod install;
-pub mod interface;
+mod interface;
 mod invitation;
 mod invite;
-pub mod join;
+mod join;
 pub mod k3s;
-pub mod keyring;
+mod key_change;
+mod keyring;
 mod keys;
-pub mod leave;
+mod leave;
 mod login;
 mod manual;
 mod membership;
-pub mod network;
-pub mod news;
-pub mod node;
-pub mod notify;
+mod network;
+mod node;
+mod notify;
 pub mod paths;
-pub mod picture;
-pub mod reasons;
+mod picture;
 mod report;
 mod rotation;
 pub mod rpc;
-pub mod seeds;
-pub mod serf;
-pub mod state;
-mod storage;
-pub mod supervisor;
-pub mod turn;
-pub mod underlay;
-pub mod upgrade;
-pub mod view;
+mod seeds;
+mod serf_config;
+mod staleness;
+mod status;
+mod supervisor;
+mod tunnel_state;
+mod underlay;
+mod upgrade;
 pub mod wg;
 mod yaml;
 
@@ -60,20 +60,20 @@ use log::{LevelFilter, error};
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Line, Typed};
+use crate::cli::{Args, Invocation};
 use crate::text;
-use check::Part;
 use commands::PROGRAM;
+use config_check::Query;
 use keys::{Origin, Step};
 use paths::Paths;
-use view::View;
+use status::View;
 
 /// Exit code for an unusable configuration: trying again does not help.
-pub const CONFIGURATION: u8 = 78;
+pub const EXIT_CONFIG: u8 = 78;
 /// Exit code for an internal error or a missing resource of the system: trying again may help.
-pub const INTERNAL: u8 = 70;
+pub const EXIT_INTERNAL: u8 = 70;
 /// Exit code for an invalid command line.
-pub const USAGE: u8 = 64;
+pub const EXIT_USAGE: u8 = 64;
 
 /// The error that ended a command.
 #[derive(Debug)]
@@ -87,20 +87,20 @@ pub struct Failure {
 impl Failure {
     /// An unusable configuration.
     pub fn configuration(text: impl Into<String>) -> Failure {
-        Failure { code: CONFIGURATION, text: text.into() }
+        Failure { code: EXIT_CONFIG, text: text.into() }
     }
 
     /// An internal error or a missing resource of the system.
     pub fn internal(text: impl Into<String>) -> Failure {
-        Failure { code: INTERNAL, text: text.into() }
+        Failure { code: EXIT_INTERNAL, text: text.into() }
     }
 }
 
 /// Runs the command in `arguments`, which do not include the program's name.
 pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    crate::sys::seccomp::do_without_clone3();
-    crate::say::start("node-agent", env_logger::Target::Stderr, LevelFilter::Info);
-    match PROGRAM.read(arguments).map_err(mistaken).and_then(run) {
+    crate::sys::seccomp::force_clone_fallback();
+    crate::logging::init("node-agent", env_logger::Target::Stderr, LevelFilter::Info);
+    match PROGRAM.parse(arguments).map_err(mistaken).and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             error!("{}", failure.text);
@@ -111,73 +111,73 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 
 /// The error for an invalid command line.
 fn mistaken(mistake: String) -> Failure {
-    Failure { code: USAGE, text: format!("unable to read the command line: {mistake}; run 'node-agent help'") }
+    Failure { code: EXIT_USAGE, text: format!("unable to read the command line: {mistake}; run 'node-agent help'") }
 }
 
 /// Performs a parsed command line.
-fn run(line: Line) -> Result<(), Failure> {
-    let version = || say(concat!("node-agent ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n"));
-    let (name, typed) = match &line {
-        Line::Help(name) => return say(&PROGRAM.help_of(name.as_deref().unwrap_or_default())),
-        Line::Version => return version(),
-        Line::Command(name, typed) => (name.as_str(), typed),
+fn run(line: Invocation) -> Result<(), Failure> {
+    let version = || print_text(concat!("node-agent ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n"));
+    let (name, args) = match &line {
+        Invocation::Help(name) => return print_text(&PROGRAM.help_of(name.as_deref().unwrap_or_default())),
+        Invocation::Version => return version(),
+        Invocation::Command(name, args) => (name.as_str(), args),
     };
-    call::fits(name, typed).map_err(mistaken)?;
-    let paths = &Paths::new(typed.value("--root").map_or_else(|| "/".into(), PathBuf::from));
-    let json = typed.has("--json");
+    call::fits(name, args).map_err(mistaken)?;
+    let paths = &Paths::new(args.value("--root").map_or_else(|| "/".into(), PathBuf::from));
+    let json = args.has("--json");
     match name {
         "init" => init::init(paths),
         "info" => init::info(paths, json),
-        "config" if typed.has("--name") => check::check(paths, Part::Name),
-        "config" if typed.has("--k3s") => check::check(paths, Part::K3s),
-        "config" if typed.has("--ssh-keys") => check::check(paths, Part::SshKeys),
-        "config" if typed.has("--password-hash") => check::check(paths, Part::PasswordHash),
-        "config" => check::check(paths, Part::Summary),
-        "install" => install::install(&typed.operands, typed.has("--erase")),
-        "network" => network::network(paths, typed.has("--dhcp")),
-        "wg0" => wg::command(paths, typed.has("--down"), typed.has("--userspace")),
-        "k3s" if typed.has("--down") => k3s::down(paths),
-        "k3s" if typed.has("--clear") => k3s::clear(paths),
-        "k3s" if typed.has("--drain") => k3s::drain(paths),
-        "k3s" if typed.has("--uncordon") => k3s::uncordon(paths),
-        "k3s" => k3s::command(paths, typed.has("--check"), json),
-        "start" => turn::start(paths),
+        "config" if args.has("--name") => config_check::check(paths, Query::Name),
+        "config" if args.has("--k3s") => config_check::check(paths, Query::K3s),
+        "config" if args.has("--ssh-keys") => config_check::check(paths, Query::SshKeys),
+        "config" if args.has("--password-hash") => config_check::check(paths, Query::PasswordHash),
+        "config" => config_check::check(paths, Query::Summary),
+        "install" => install::install(&args.operands, args.has("--erase")),
+        "network" => network::network(paths, args.has("--dhcp")),
+        "wg0" => wg::command(paths, args.has("--down"), args.has("--userspace")),
+        "k3s" if args.has("--down") => k3s::down(paths),
+        "k3s" if args.has("--clear") => k3s::clear(paths),
+        "k3s" if args.has("--drain") => k3s::drain(paths),
+        "k3s" if args.has("--uncordon") => k3s::uncordon(paths),
+        "k3s" => k3s::command(paths, args.has("--check"), json),
+        "start" => event_loop::start(paths),
         "leave" => leave::leave(paths, json),
-        "peers" => view::show(paths, View::Peers, json),
-        "mesh" if json => view::mesh_json(paths),
-        "mesh" => view::mesh_svg(paths),
-        "keys" => of_keys(paths, typed),
-        "expel" => expel::expel(paths, &typed.word(), json),
-        "invite" if typed.has("--env") => invite::invite(paths, invite::Form::Variables),
+        "peers" => status::show(paths, View::Peers, json),
+        "mesh" if json => status::mesh_json(paths),
+        "mesh" => status::mesh_svg(paths),
+        "keys" => of_keys(paths, args),
+        "expel" => expel::expel(paths, &args.first_operand(), json),
+        "invite" if args.has("--env") => invite::invite(paths, invite::Form::Variables),
         "invite" => invite::invite(paths, invite::Form::Yaml),
-        "join" => join::join(paths, &typed.texts(), json),
-        "status" if typed.has("--check") => view::check(paths),
-        "status" => view::show(paths, View::Status, json),
-        "upgrade" if typed.has("--confirm") => upgrade::confirm(paths, confirm_limit(typed).map_err(mistaken)?),
+        "join" => join::join(paths, &args.operand_strings(), json),
+        "status" if args.has("--check") => status::check(paths),
+        "status" => status::show(paths, View::Status, json),
+        "upgrade" if args.has("--confirm") => upgrade::confirm(paths, confirm_limit(args).map_err(mistaken)?),
         "upgrade" => {
-            let source = typed.operands.first().map_or(OsStr::new(""), OsString::as_os_str);
-            if typed.has("--all") {
-                upgrade::all(paths, source, &typed.values("--without").collect::<Vec<_>>())
+            let source = args.operands.first().map_or(OsStr::new(""), OsString::as_os_str);
+            if args.has("--all") {
+                upgrade::all(paths, source, &args.values("--without").collect::<Vec<_>>())
             } else {
                 upgrade::upgrade(paths, source)
             }
         }
-        "completions" => say(&PROGRAM.completions(&typed.word())),
-        "man" => say(&manual::page()),
+        "completions" => print_text(&PROGRAM.completions(&args.first_operand())),
+        "man" => print_text(&manual::page()),
         "version" => version(),
-        _ => say(&PROGRAM.help_of(&typed.word())),
+        _ => print_text(&PROGRAM.help_of(&args.first_operand())),
     }
 }
 
 /// Performs `node-agent keys`.
-fn of_keys(paths: &Paths, typed: &Typed) -> Result<(), Failure> {
-    let (json, serf_agents) = (typed.has("--json"), typed.values("--serf-agent").collect::<Vec<_>>());
-    let words = typed.texts();
-    match (typed.word().as_str(), Step::of(&typed.word())) {
+fn of_keys(paths: &Paths, args: &Args) -> Result<(), Failure> {
+    let (json, serf_agents) = (args.has("--json"), args.values("--serf-agent").collect::<Vec<_>>());
+    let words = args.operand_strings();
+    match (args.first_operand().as_str(), Step::parse(&args.first_operand())) {
         ("list", _) => keys::list(paths, json),
         (_, Some(step)) => {
             let key = words.get(1).map_or("-", String::as_str);
-            let origin = typed.value("--file").map_or(Origin::Typed(key), |file| Origin::File(Path::new(file)));
+            let origin = args.value("--file").map_or(Origin::Typed(key), |file| Origin::File(Path::new(file)));
             keys::change(paths, step, origin, &serf_agents, json)
         }
         _ => rotation::rotate(paths, &serf_agents, json),
@@ -185,9 +185,9 @@ fn of_keys(paths: &Paths, typed: &Typed) -> Result<(), Failure> {
 }
 
 /// The value of `--confirm`.
-fn confirm_limit(typed: &Typed) -> Result<Duration, String> {
-    match typed.value("--confirm").filter(|value| !value.is_empty()) {
-        None => Ok(upgrade::LIMIT),
+fn confirm_limit(args: &Args) -> Result<Duration, String> {
+    match args.value("--confirm").filter(|value| !value.is_empty()) {
+        None => Ok(upgrade::DEFAULT_TRIAL_TIMEOUT),
         Some(value) => {
             let seconds = value.to_str().and_then(|value| value.parse().ok());
             seconds.map(Duration::from_secs).ok_or_else(|| "--confirm needs a number of seconds".to_owned())
@@ -196,7 +196,7 @@ fn confirm_limit(typed: &Typed) -> Result<Duration, String> {
 }
 
 /// Writes `text` to stdout. A closed pipe, as in `node-agent help | head -1`, is not an error.
-pub(crate) fn say(text: &str) -> Result<(), Failure> {
+pub(crate) fn print_text(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     // The text may come from another node, so control characters are replaced.
     match out.write_all(text::lines(text).as_bytes()).and_then(|()| out.flush()) {
@@ -208,10 +208,10 @@ pub(crate) fn say(text: &str) -> Result<(), Failure> {
 }
 
 /// Writes a document to stdout as JSON.
-fn say_json(document: &impl Serialize) -> Result<(), Failure> {
+fn print_json(document: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(document)
         .map_err(|error| Failure::internal(format!("unable to write JSON: {error}; nothing else was changed")))?;
-    say(&(text + "\n"))
+    print_text(&(text + "\n"))
 }
 
 /// Fills `bytes` with random ones for a key. It returns no key, because a move would leave a copy in memory.
@@ -231,13 +231,13 @@ fn runtime() -> Result<Runtime, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Line, PROGRAM, call};
+    use super::{Invocation, PROGRAM, call};
 
     #[test]
     fn an_option_is_its_commands_and_stands_alone() {
-        let said = |line: &str| match PROGRAM.read(line.split(' ').map(Into::into))? {
-            Line::Command(name, typed) => call::fits(&name, &typed),
-            Line::Help(_) | Line::Version => Ok(()),
+        let said = |line: &str| match PROGRAM.parse(line.split(' ').map(Into::into))? {
+            Invocation::Command(name, args) => call::fits(&name, &args),
+            Invocation::Help(_) | Invocation::Version => Ok(()),
         };
         for line in [
             "k3s",

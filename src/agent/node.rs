@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 use super::Failure;
 use super::config::{self, Config};
 use super::environment::{self, Change};
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::paths::Paths;
-use super::{expelled, init, k3s as service, keyring, serf};
+use super::{expelled, init, k3s as service, keyring, serf_config};
 use crate::cluster::reconciler::{Now, OwnRecord, endpoints};
 use crate::mesh::address::address;
 use crate::mesh::record::Tags;
 use crate::mesh::{Expelled, Identity, Keyring, Subnet, ula};
 
 /// Advice for a damaged identity.json.
-const MEND: &str =
+const DAMAGE_ADVICE: &str =
     "restore the file from a backup, or move it away to give this node a new identity (nothing was changed)";
 
 /// This node, as its files describe it. The fields of the record change only through [`Node::set_own`].
@@ -37,7 +37,7 @@ pub struct Node {
     pub subnet: Subnet,
     /// The address in the mesh.
     pub address: Ipv4Addr,
-    /// The index of the address in the sequence that follows from the node id: 0 unless other nodes had the earlier
+    /// The index of the address in the sequence that is derived from the node id: 0 unless other nodes had the earlier
     /// ones.
     pub attempt: u32,
     /// Where WireGuard can be reached, as announced in the signed record.
@@ -57,7 +57,7 @@ pub struct Node {
     /// The identities that were expelled from the cluster.
     pub expelled: Expelled,
     /// Fingerprint of the configured key from which the keyring was made.
-    made_of: String,
+    keyring_origin: String,
 }
 
 impl Node {
@@ -71,54 +71,57 @@ impl Node {
                 path.display()
             )));
         };
-        let kept = StoredState::of(paths, &identity);
+        let stored = StoredState::of(paths, &identity);
         // Uses the name with which gossip was started. The host name or node.yaml may have changed since then, and
         // address.json may be missing.
-        let name = serf::name(paths).or_else(|| kept.as_ref().map(|kept| kept.name.clone()));
+        let name = serf_config::name(paths).or_else(|| stored.as_ref().map(|stored| stored.name.clone()));
         let name = name.map_or_else(|| self::name(&config), Ok)?;
-        Node::with(paths, config, identity, name, kept)
+        Node::with(paths, config, identity, name, stored)
     }
 
     /// Creates the node from a checked configuration and an identity. Uses the configured name, not the one of the
     /// running gossip.
     pub(super) fn new(paths: &Paths, config: Config, identity: Identity) -> Result<Node, Failure> {
-        let (name, kept) = (name(&config)?, StoredState::of(paths, &identity));
-        Node::with(paths, config, identity, name, kept)
+        let (name, stored) = (name(&config)?, StoredState::of(paths, &identity));
+        Node::with(paths, config, identity, name, stored)
     }
 
-    /// Combines the configuration with the stored state `kept`. Renews the record if it differs from the stored one.
+    /// Combines the configuration with the stored state `stored`. Renews the record if it differs from the stored one.
     fn with(
         paths: &Paths,
         config: Config,
         identity: Identity,
         name: String,
-        kept: Option<StoredState>,
+        stored: Option<StoredState>,
     ) -> Result<Node, Failure> {
         let subnet = config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT);
-        // A file of an older version has no first generation; its record is the oldest that is known.
-        let first = kept.as_ref().filter(|kept| kept.name == name).map(|kept| kept.first.unwrap_or(kept.generation));
-        let (attempt, settled) = match kept.as_ref().filter(|kept| kept.subnet == subnet.to_string()) {
+        // A file of an older version has no first generation, so its record counts as the first.
+        let first = stored
+            .as_ref()
+            .filter(|stored| stored.name == name)
+            .map(|stored| stored.first.unwrap_or(stored.generation));
+        let (attempt, settled) = match stored.as_ref().filter(|stored| stored.subnet == subnet.to_string()) {
             // Under another name the other nodes treat this as another node, possibly one with a copied disk.
-            Some(kept) => (kept.attempt, kept.settled && kept.name == name),
+            Some(stored) => (stored.attempt, stored.settled && stored.name == name),
             None => (0, false),
         };
         let address = address(identity.node_id(), subnet, attempt);
-        let keyring = keyring::read(&paths.keyring())?.unwrap_or_else(|| serf::keyring(&config));
+        let keyring = keyring::read(&paths.keyring())?.unwrap_or_else(|| serf_config::keyring(&config));
         // The stored fingerprint may be older than a keyring that already has the configured key.
-        let configured = serf::configured(&config);
+        let configured = serf_config::configured(&config);
         let holds = keyring.fingerprints().iter().any(|key| key.to_string() == configured);
-        let made_of = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
-        let expelled = expelled::Source::new(paths).read().unwrap_or_default();
+        let keyring_origin = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
+        let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
         let host = init::reachable(&config, subnet);
         let endpoints = match endpoints(&configured_endpoints(&config), host, config.networking.listen_port, subnet) {
             // No address was found: an interface may get its address late, or lose it for a moment. Uses the stored
             // endpoints.
-            found if found.is_empty() => kept.as_ref().map(|kept| kept.endpoints.clone()).unwrap_or_default(),
+            found if found.is_empty() => stored.as_ref().map(|stored| stored.endpoints.clone()).unwrap_or_default(),
             found => found,
         };
-        let set_back = kept.as_ref().map_or(0, |kept| kept.set_back_in(run()));
-        let run = run().map(|run| run.wrapping_add(set_back));
-        let generation = kept.as_ref().map_or(0, |kept| kept.generation);
+        let set_back = stored.as_ref().map_or(0, |stored| stored.set_back_in(current_boot_id()));
+        let run = current_boot_id().map(|run| run.wrapping_add(set_back));
+        let generation = stored.as_ref().map_or(0, |stored| stored.generation);
         let mut node = Node {
             name,
             subnet,
@@ -132,29 +135,29 @@ impl Node {
             first,
             keyring,
             expelled,
-            made_of,
+            keyring_origin,
             config,
             identity: Arc::new(identity),
         };
-        if kept.is_none_or(|kept| node.stored_state() != kept) {
+        if stored.is_none_or(|stored| node.stored_state() != stored) {
             node.renew();
         }
         Ok(node)
     }
 
     /// Writes address.json, if its content has changed.
-    pub(super) fn keep(&self, paths: &Paths) -> std::io::Result<()> {
+    pub(super) fn store(&self, paths: &Paths) -> std::io::Result<()> {
         let path = paths.address_json();
         let text = serde_json::to_string_pretty(&self.stored_state())? + "\n";
-        if files::read(&path).is_ok_and(|kept| kept.is_some_and(|kept| *kept == text)) {
+        if files::read(&path).is_ok_and(|stored| stored.is_some_and(|stored| *stored == text)) {
             return Ok(());
         }
-        files::replace(&path, &text, false, Place::State)
+        files::replace(&path, &text, false, Location::State)
     }
 
     /// Records that the keyring was made from the configured key, or contains it.
     pub(super) fn follow_configured(&mut self) {
-        self.made_of = serf::configured(&self.config);
+        self.keyring_origin = serf_config::configured(&self.config);
     }
 
     /// Increases the generation of the record, so that it is newer than all earlier ones.
@@ -174,7 +177,7 @@ impl Node {
             port: self.config.networking.listen_port,
             endpoints: self.endpoints.clone(),
             settled: self.settled,
-            run: self.run,
+            boot_id: self.run,
             set_back: self.set_back,
             generation: self.generation,
             first: self.first,
@@ -183,10 +186,10 @@ impl Node {
         }
     }
 
-    /// Takes the changes of a value that [`Node::own`] has returned.
+    /// Applies a record that [`Node::own`] returned and the caller has changed.
     pub(super) fn set_own(&mut self, own: OwnRecord) {
         (self.address, self.attempt, self.settled) = (own.address(), own.attempt, own.settled);
-        (self.endpoints, self.run, self.set_back) = (own.endpoints, own.run, own.set_back);
+        (self.endpoints, self.run, self.set_back) = (own.endpoints, own.boot_id, own.set_back);
         (self.generation, self.first) = (own.generation, own.first);
         (self.keyring, self.expelled) = (own.keyring, own.expelled);
     }
@@ -207,7 +210,7 @@ impl Node {
             generation: self.generation,
             first: self.first,
             keys: self.keyring.fingerprints().iter().map(ToString::to_string).collect(),
-            configured: self.made_of.clone(),
+            configured: self.keyring_origin.clone(),
         }
     }
 
@@ -242,14 +245,14 @@ pub(super) fn unsettle(paths: &Paths) -> std::io::Result<()> {
         return Ok(());
     }
     let path = paths.address_json();
-    let kept = files::read(&path)?.and_then(|text| StoredState::parse(&path, &text));
-    let Some(kept) = kept.filter(|kept| kept.settled) else { return Ok(()) };
-    let claim = StoredState { settled: false, generation: kept.generation.saturating_add(1), ..kept };
-    files::replace(&path, &(serde_json::to_string_pretty(&claim)? + "\n"), false, Place::State)
+    let stored = files::read(&path)?.and_then(|text| StoredState::parse(&path, &text));
+    let Some(stored) = stored.filter(|stored| stored.settled) else { return Ok(()) };
+    let claim = StoredState { settled: false, generation: stored.generation.saturating_add(1), ..stored };
+    files::replace(&path, &(serde_json::to_string_pretty(&claim)? + "\n"), false, Location::State)
 }
 
 /// Identifies the boot of the host, by the kernel's random boot id. `None` without `/proc`.
-fn run() -> Option<u32> {
+fn current_boot_id() -> Option<u32> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     u32::from_str_radix(text.get(..8)?, 16).ok()
 }
@@ -264,7 +267,7 @@ pub(super) fn configured_endpoints(config: &Config) -> Vec<SocketAddr> {
 pub(super) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
     let path = paths.node_yaml();
     let text = files::read(&path).map_err(|error| unreadable(&path, &error, "correct it and start the node again"))?;
-    let wrong = |mistakes: &[String]| Failure::configuration(config::complaint(&path, mistakes));
+    let wrong = |mistakes: &[String]| Failure::configuration(config::error_message(&path, mistakes));
     let mut config = match &text {
         Some(text) => Config::parse(text).map_err(|cause| wrong(&[cause]))?,
         None => Config::default(),
@@ -281,17 +284,20 @@ pub(super) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Fail
 
 /// Reads the identity; `None` if there is no file. A damaged file is an error and is not changed.
 pub(super) fn identity(path: &Path) -> Result<Option<Identity>, Failure> {
-    let Some(text) = files::read(path).map_err(|error| unreadable(path, &error, MEND))? else { return Ok(None) };
-    let damaged = |damage| Failure::configuration(format!("unable to read {}: {damage}; {MEND}", path.display()));
+    let Some(text) = files::read(path).map_err(|error| unreadable(path, &error, DAMAGE_ADVICE))? else {
+        return Ok(None);
+    };
+    let damaged =
+        |damage| Failure::configuration(format!("unable to read {}: {damage}; {DAMAGE_ADVICE}", path.display()));
     Identity::parse(&text).map(Some).map_err(damaged)
 }
 
-/// The error for an unreadable file. If the file itself is wrong, advises `mend`. Otherwise the cause is the present
+/// The error for an unreadable file. If the file itself is wrong, advises `advice`. Otherwise the cause is the present
 /// state of the system, and the supervisor tries again.
-pub(super) fn unreadable(path: &Path, error: &std::io::Error, mend: &str) -> Failure {
+pub(super) fn unreadable(path: &Path, error: &std::io::Error, advice: &str) -> Failure {
     let is_no_file = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::FileTooLarge);
     if is_no_file || error.raw_os_error() == Some(libc::ELOOP) {
-        return Failure::configuration(format!("unable to read {}: {error}; {mend}", path.display()));
+        return Failure::configuration(format!("unable to read {}: {error}; {advice}", path.display()));
     }
     let next = if error.kind() == ErrorKind::PermissionDenied { "run as root" } else { "trying again" };
     Failure::internal(format!("unable to read {}: {error}; {next}", path.display()))
@@ -367,14 +373,14 @@ impl StoredState {
     /// Reads address.json; `None` if it belongs to another identity or cannot be read.
     fn of(paths: &Paths, identity: &Identity) -> Option<StoredState> {
         let path = paths.address_json();
-        let kept = match files::read(&path) {
+        let stored = match files::read(&path) {
             Ok(text) => text.and_then(|text| StoredState::parse(&path, &text)),
             Err(error) => {
                 warn!("unable to read {}: {error}; the address is computed anew", path.display());
                 None
             }
         };
-        kept.filter(|kept| kept.node_id == identity.node_id().as_str())
+        stored.filter(|stored| stored.node_id == identity.node_id().as_str())
     }
 
     fn parse(path: &Path, text: &str) -> Option<StoredState> {
@@ -385,30 +391,30 @@ impl StoredState {
 
     /// How often the clock was set back since boot; 0 if the host was rebooted.
     fn set_back_in(&self, run: Option<u32>) -> u32 {
-        let same = self.run.map(|kept| kept.wrapping_sub(self.set_back)) == run;
+        let same = self.run.map(|stored| stored.wrapping_sub(self.set_back)) == run;
         if same { self.set_back } else { 0 }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{MEND, StoredState, since_boot, unreadable};
+    use super::{DAMAGE_ADVICE, StoredState, since_boot, unreadable};
     use std::io::{Error, ErrorKind};
     use std::path::Path;
 
     #[test]
     fn a_disk_that_fails_is_no_damaged_identity() {
-        let said = |error: Error| {
-            let failure = unreadable(Path::new("/identity.json"), &error, MEND);
+        let outcome = |error: Error| {
+            let failure = unreadable(Path::new("/identity.json"), &error, DAMAGE_ADVICE);
             (failure.code, failure.text.rsplit("; ").next().unwrap_or_default().to_owned())
         };
         for errno in [libc::EIO, libc::EMFILE, libc::ENOMEM, libc::ENOTCONN] {
-            assert_eq!(said(Error::from_raw_os_error(errno)), (70, "trying again".to_owned()), "{errno}");
+            assert_eq!(outcome(Error::from_raw_os_error(errno)), (70, "trying again".to_owned()), "{errno}");
         }
-        assert_eq!(said(Error::from_raw_os_error(libc::EACCES)), (70, "run as root".to_owned()));
-        assert_eq!(said(Error::from_raw_os_error(libc::ELOOP)), (78, MEND.to_owned()));
+        assert_eq!(outcome(Error::from_raw_os_error(libc::EACCES)), (70, "run as root".to_owned()));
+        assert_eq!(outcome(Error::from_raw_os_error(libc::ELOOP)), (78, DAMAGE_ADVICE.to_owned()));
         for kind in [ErrorKind::InvalidInput, ErrorKind::InvalidData, ErrorKind::FileTooLarge] {
-            assert_eq!(said(Error::from(kind)), (78, MEND.to_owned()));
+            assert_eq!(outcome(Error::from(kind)), (78, DAMAGE_ADVICE.to_owned()));
         }
     }
 

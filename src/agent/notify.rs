@@ -2,8 +2,8 @@
 
 use log::warn;
 
-use crate::say::reason;
-use crate::sys::notification;
+use crate::logging::reason;
+use crate::sys::sd_notify;
 
 /// Reports that this unit is ready, with a status text.
 pub fn ready(status: &str) {
@@ -17,7 +17,7 @@ pub fn status(status: &str) {
 
 /// Sends a message. A failure is only logged.
 fn notify(text: &str) {
-    if let Err(cause) = notification::notify(text) {
+    if let Err(cause) = sd_notify::notify(text) {
         let text = text.replace('\n', " ");
         warn!("unable to notify the supervisor: {}; it does not know: {text}", reason(&cause));
     }

@@ -74,14 +74,12 @@ impl Paths {
         self.root.join("run/cluster-os/firewall.json")
     }
 
-    /// The partition with the systems of this machine, if it boots from a disk of `images/appliance/disk`. `/init`
-    /// writes it.
+    /// Contains the device of the ESP, if this machine is a disk appliance. `/init` writes it.
     pub fn esp(&self) -> PathBuf {
         self.root.join("run/esp")
     }
 
-    /// The disks of this system, one on each line: the one that the machine was started from, and the one that has the
-    /// node, if it is another.
+    /// The appliance's disks, one per line: the boot disk, and the disk with the node's data if that is another one.
     pub fn disks(&self) -> PathBuf {
         self.root.join("run/disks")
     }
@@ -91,22 +89,22 @@ impl Paths {
         self.root.join("run/in-memory")
     }
 
-    /// The version of the system, for the status.
-    pub fn system(&self) -> PathBuf {
+    /// The version and upgrade status of the running image.
+    pub fn image_status(&self) -> PathBuf {
         self.root.join("run/cluster-os/system")
     }
 
-    /// Locked while this node upgrades the systems of all nodes.
-    pub fn upgrades_all(&self) -> PathBuf {
+    /// The rollout lock, held while this node coordinates `upgrade --all`.
+    pub fn rollout_lock(&self) -> PathBuf {
         self.root.join("run/cluster-os/upgrade-all.lock")
     }
 
-    /// What was noted about a new system.
+    /// The record of a trial boot: the health baseline before the upgrade, and the last failure.
     pub fn trial(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/trial.json")
     }
 
-    /// The names of hosts. Other programs write this file, too.
+    /// The hosts file. Other programs write it, too.
     pub fn hosts(&self) -> PathBuf {
         self.root.join("etc/hosts")
     }
@@ -126,8 +124,8 @@ impl Paths {
         self.root.join("var/lib/cluster-os/k3s-server")
     }
 
-    /// The servers of k3s that this node has joined although they did not answer, one on each line. If
-    /// [`Paths::k3s_server`] is deleted, they count as gone for good.
+    /// The k3s servers that this node has joined although they did not answer, one per line. If [`Paths::k3s_server`]
+    /// is deleted, they count as permanently gone.
     pub fn k3s_silent(&self) -> PathBuf {
         self.root.join("run/cluster-os/k3s-silent")
     }
@@ -147,8 +145,7 @@ impl Paths {
         self.root.join("var/lib/cluster-os/k3s-address")
     }
 
-    /// Exists while this node is cordoned because its pods were moved to other nodes at its end. It has the outcome of
-    /// that.
+    /// Exists while this node is cordoned because it was drained at shutdown. Contains the outcome of the drain.
     pub fn k3s_drained(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/k3s-drained")
     }
@@ -158,7 +155,7 @@ impl Paths {
         self.root.join("run/cluster-os/k3s-ready")
     }
 
-    /// `path`, which is absolute in a configuration, below the root.
+    /// Maps an absolute path from the configuration below the root.
     pub fn resolve(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }

@@ -7,24 +7,24 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use serde::Serialize;
 
 use super::report::{Document, Peer};
-use super::state::{State, lasted};
-use crate::cli::columns::{shortened, width};
-use crate::cli::svg::{LETTER, Rect, Svg, extent, pixels};
+use super::tunnel_state::{State, format_secs};
+use crate::cli::columns::{truncated, width};
+use crate::cli::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 
 /// In pixels: the margin of the picture, the height of a node's box, its padding, the space between boxes, and the
 /// height of the legend.
 const MARGIN: f64 = 24.0;
-const HIGH: f64 = 62.0;
+const BOX_HEIGHT: f64 = 62.0;
 const PADDING: f64 = 12.0;
-const BETWEEN: f64 = 36.0;
-const LEGEND: f64 = 44.0;
+const BOX_GAP: f64 = 36.0;
+const LEGEND_HEIGHT: f64 = 44.0;
 /// The smallest radius of the circle of nodes.
-const RADIUS: f64 = 170.0;
+const MIN_RADIUS: f64 = 170.0;
 /// The number of columns after which a name is cut. The title has the whole name.
-const NAME: usize = 28;
+const MAX_NAME_COLUMNS: usize = 28;
 
 /// The box of a node: three lines of text.
-struct Drawn {
+struct NodeBox {
     lines: [String; 3],
     title: String,
     state: Option<State>,
@@ -33,62 +33,67 @@ struct Drawn {
 /// The picture as SVG. `now` is in seconds since 1970.
 pub fn svg(document: &Document, now: u64) -> String {
     let own = &document.own;
-    let mut nodes = vec![Drawn {
-        lines: [shortened(&own.name, NAME), own.address.to_string(), "this node".to_owned()],
+    let mut nodes = vec![NodeBox {
+        lines: [truncated(&own.name, MAX_NAME_COLUMNS), own.address.to_string(), "this node".to_owned()],
         title: format!("{}, this node: node id {}, WireGuard {}", own.name, own.node_id, own.mode),
         state: None,
     }];
-    nodes.extend(document.peers.iter().map(|peer| drawn(peer, now)));
+    nodes.extend(document.peers.iter().map(|peer| peer_box(peer, now)));
     let title = format!("The mesh as {} sees it", own.name);
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
-    let wide = pixels(columns) * extent("m", LETTER) + 2.0 * PADDING;
-    let radius = RADIUS.max(pixels(nodes.len()) * (wide.max(HIGH) + BETWEEN) / TAU);
-    let (across, down) = (2.0 * (radius + MARGIN) + wide, 2.0 * (radius + MARGIN) + HIGH);
+    let wide = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
+    let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (wide.max(BOX_HEIGHT) + BOX_GAP) / TAU);
+    let (across, down) = (2.0 * (radius + MARGIN) + wide, 2.0 * (radius + MARGIN) + BOX_HEIGHT);
     let legend = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
-    let room = legend.iter().map(|text| extent(text, LETTER) + BETWEEN + 2.0 * MARGIN).sum::<f64>();
-    let across = across.max(room + MARGIN).max(extent(&title, LETTER) + 2.0 * MARGIN);
+    let legend_width = legend.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
+    let across = across.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
 
-    let mut svg = Svg::new(across, down + 2.0 * LETTER + LEGEND, &title);
+    let mut svg = Svg::new(across, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
     svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
-    let (x, y) = (across / 2.0, 2.0 * LETTER + MARGIN + HIGH / 2.0 + radius);
+    let (x, y) = (across / 2.0, 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius);
     // This node is at the top; the others follow clockwise.
-    let place = |number: usize| {
-        let angle = pixels(number) * TAU / pixels(nodes.len()) - FRAC_PI_2;
+    let position = |number: usize| {
+        let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
         (x + radius * angle.cos(), y + radius * angle.sin())
     };
-    let (from_x, from_y) = place(0);
+    let (from_x, from_y) = position(0);
     for (number, node) in nodes.iter().enumerate() {
         if let Some(state) = node.state {
-            let (to_x, to_y) = place(number);
+            let (to_x, to_y) = position(number);
             let (class, dashes) = line(state);
             svg.path(class, &format!("M{from_x:.1} {from_y:.1}L{to_x:.1} {to_y:.1}"), dashes);
         }
     }
     for (number, node) in nodes.iter().enumerate() {
-        let (x, y) = place(number);
+        let (x, y) = position(number);
         let (class, more) =
             node.state.map_or(("plain", "rx=\"8\" stroke-width=\"3\""), |state| (line(state).0, "rx=\"8\""));
-        svg.rect(class, Rect { x: x - wide / 2.0, y: y - HIGH / 2.0, wide, high: HIGH }, more, &node.title);
+        svg.rect(
+            class,
+            Rect { x: x - wide / 2.0, y: y - BOX_HEIGHT / 2.0, width: wide, height: BOX_HEIGHT },
+            more,
+            &node.title,
+        );
         for (line, (text, class)) in node.lines.iter().zip(["head", "small", "small"]).enumerate() {
             let weight = if line == 0 { " font-weight=\"bold\"" } else { "" };
-            svg.text(class, x, y - 14.0 + 18.0 * pixels(line), &format!("text-anchor=\"middle\"{weight}"), text);
+            svg.text(class, x, y - 14.0 + 18.0 * to_f64(line), &format!("text-anchor=\"middle\"{weight}"), text);
         }
     }
-    let (mut x, y) = (MARGIN, down + 2.0 * LETTER + LEGEND / 2.0);
+    let (mut x, y) = (MARGIN, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0);
     for (state, text) in State::ALL.into_iter().zip(&legend) {
         let (class, dashes) = line(state);
-        svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BETWEEN, y - 4.0), dashes);
-        svg.text("small", x + BETWEEN + 8.0, y, "", text);
-        x += BETWEEN + 2.0 * MARGIN + extent(text, LETTER);
+        svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BOX_GAP, y - 4.0), dashes);
+        svg.text("small", x + BOX_GAP + 8.0, y, "", text);
+        x += BOX_GAP + 2.0 * MARGIN + text_width(text, FONT_SIZE_PX);
     }
     svg.finish()
 }
 
 /// The box of a peer: its name, its address, and its state.
-fn drawn(peer: &Peer, now: u64) -> Drawn {
+fn peer_box(peer: &Peer, now: u64) -> NodeBox {
     let state = State::of(peer);
-    let age = peer.handshake.map(|at| lasted(now.saturating_sub(at)));
+    let age = peer.handshake.map(|at| format_secs(now.saturating_sub(at)));
     let last = match (state, age) {
         (State::Connected, Some(age)) => format!("handshake {age} ago"),
         (State::Silent | State::Failed, Some(age)) => format!("{}, last {age} ago", state.word()),
@@ -100,7 +105,7 @@ fn drawn(peer: &Peer, now: u64) -> Drawn {
     let id = peer.node_id.as_ref().map(|id| format!(", node id {id}")).unwrap_or_default();
     let endpoint = peer.endpoint.map(|endpoint| format!(", endpoint {endpoint}")).unwrap_or_default();
     let title = format!("{}, {}{why}{id}{endpoint}, gossip: {}", peer.name, state.word(), peer.status);
-    Drawn { lines: [shortened(&peer.name, NAME), address, last], title, state: Some(state) }
+    NodeBox { lines: [truncated(&peer.name, MAX_NAME_COLUMNS), address, last], title, state: Some(state) }
 }
 
 /// The description of the picture as text, for people who cannot see it.
@@ -109,7 +114,7 @@ fn description(document: &Document, now: u64) -> String {
         return "No other node is known.".to_owned();
     }
     let one = |peer: &Peer| {
-        let node = drawn(peer, now);
+        let node = peer_box(peer, now);
         format!("{}: {}", peer.name, node.lines.last().map(String::as_str).unwrap_or_default())
     };
     let all: Vec<String> = document.peers.iter().map(one).collect();
@@ -216,7 +221,7 @@ mod tests {
         ];
         all.peers.extend(more);
         for peer in &mut all.peers {
-            peer.why = crate::agent::state::why(peer, &all.own, 1012);
+            peer.why = crate::agent::tunnel_state::why(peer, &all.own, 1012);
         }
         all
     }

@@ -7,18 +7,18 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::files;
-use super::news::News;
 use super::paths::Paths;
-use super::state::{self, State, lasted};
+use super::staleness::Freshness;
+use super::tunnel_state::{self, State, format_secs};
 use super::wg::LinkStatus;
 use crate::cluster::k3s;
 use crate::cluster::k3s::condition::Condition;
 use crate::cluster::member::claimed_id;
 pub use crate::cluster::reconciler::Lost;
-use crate::cluster::{Local, Member, Roster, Status, membership};
+use crate::cluster::{LocalNode, Member, Roster, Status, membership};
 use crate::mesh::WgKey;
-use crate::mesh::endpoints::lives;
-use crate::mesh::overlap::Clash;
+use crate::mesh::endpoints::has_live_session;
+use crate::mesh::overlap::Overlap;
 use crate::mesh::peers::{Observed, ObservedPeer};
 use crate::mesh::record::Tags;
 
@@ -51,9 +51,9 @@ pub struct Document {
     /// Possible reasons why gossip cannot reach other nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<String>,
-    /// The age of the membership.
+    /// When gossip last answered.
     #[serde(default)]
-    pub news: News,
+    pub news: Freshness,
     /// The node that expelled this one from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expelled_by: Option<String>,
@@ -62,11 +62,11 @@ pub struct Document {
     pub membership: membership::Status,
     /// An address or route of this host that overlaps the mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overlap: Option<Clash>,
+    pub overlap: Option<Overlap>,
     /// The state of this node in Kubernetes, if k3s runs here. Only `node-agent status` asks for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Condition>,
-    /// The version of the system, on a machine that boots from a disk. Only `node-agent status` adds it.
+    /// The version and upgrade status of the image, on a disk appliance. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
     /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
@@ -169,7 +169,7 @@ impl Document {
     /// Creates the document from the membership and the decisions of the roster. `ula` is this node's IPv6 address.
     /// [`Document::observe`] adds the state of the tunnels.
     pub fn new(
-        local: &Local,
+        local: &LocalNode,
         ula: Option<Ipv6Addr>,
         interface: &str,
         members: &[Member],
@@ -226,7 +226,7 @@ impl Document {
             peers,
             trouble: Vec::new(),
             reasons: Vec::new(),
-            news: News::default(),
+            news: Freshness::default(),
             membership: membership::Status::default(),
             overlap: None,
             kubernetes: None,
@@ -237,9 +237,9 @@ impl Document {
     }
 
     /// Adds the state of the device, at the time `now` in seconds since 1970. Without a device no tunnel is connected.
-    pub fn observe(&mut self, mode: &str, sight: LinkStatus, observed: Option<&Observed>, now: u64) {
+    pub fn observe(&mut self, mode: &str, link_status: LinkStatus, observed: Option<&Observed>, now: u64) {
         mode.clone_into(&mut self.own.mode);
-        (self.own.mtu, self.own.ipv6) = (sight.mtu, sight.ipv6);
+        (self.own.mtu, self.own.ipv6) = (link_status.mtu, link_status.ipv6);
         let held = observed.into_iter().flat_map(|device| &device.peers);
         let held: BTreeMap<WgKey, &ObservedPeer> = held.map(|peer| (peer.key, peer)).collect();
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
@@ -254,12 +254,12 @@ impl Document {
             // alive.
             let heard = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
-            peer.connected = seen.is_some_and(|seen| lives(seen, now) && (!failed || heard(seen)));
+            peer.connected = seen.is_some_and(|seen| has_live_session(seen, now) && (!failed || heard(seen)));
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
         }
         for peer in &mut self.peers {
             State::of(peer).word().clone_into(&mut peer.state);
-            peer.why = state::why(peer, &self.own, now);
+            peer.why = tunnel_state::why(peer, &self.own, now);
         }
     }
 
@@ -277,9 +277,9 @@ impl Document {
         }
     }
 
-    /// A line about this node's connection to the mesh. Fails if the report is outdated, or the node was expelled, has
-    /// a problem, has no interface, has no tunnel to any live peer, or is alone although it searches for others. Being
-    /// alone is allowed to the node that begins the cluster (`begin`). `since_boot`: seconds since boot.
+    /// Returns a one-line summary of this node's connection to the mesh. Fails if the report is stale, or if the node
+    /// was expelled, has a problem, has no interface, has no tunnel to any live peer, or is alone although it has nodes
+    /// to join. The bootstrap node (`begin`) may be alone. `since_boot` is in seconds.
     pub fn mesh(&self, begin: bool, since_boot: u64) -> Result<String, String> {
         if let Some(why) = self.news.stale(since_boot) {
             return Err(why);
@@ -303,7 +303,7 @@ impl Document {
             let why = self.reasons.first().map_or("is udp open between the nodes?", String::as_str);
             return Err(format!("no tunnel to any of {all} peers; {why}"));
         }
-        // The node that begins the cluster is alone until the others start, and they may wait until it is healthy.
+        // The bootstrap node is alone until the others start, and they may wait until it is healthy.
         if all == 0 && !begin && !self.asking.is_empty() {
             return Err(match self.reasons.first() {
                 Some(reason) => format!("no verified peer is alive: {reason}"),
@@ -313,7 +313,7 @@ impl Document {
                 ),
             });
         }
-        let search = self.searched(since_boot).map(|lasted| format!("; searching for other nodes for {lasted}"));
+        let search = self.searched(since_boot).map(|duration| format!("; searching for other nodes for {duration}"));
         let search = search.unwrap_or_default();
         Ok(format!("{address} on {interface}, {connected} of {all} peers connected{search}"))
     }
@@ -321,7 +321,7 @@ impl Document {
     /// How long this node has been searching its networks for others; `None` if it does not. `since_boot`: seconds
     /// since boot.
     pub fn searched(&self, since_boot: u64) -> Option<String> {
-        self.alone_since.filter(|_| self.searching).map(|since| lasted(since_boot.saturating_sub(since)))
+        self.alone_since.filter(|_| self.searching).map(|since| format_secs(since_boot.saturating_sub(since)))
     }
 
     /// The number of peers, and of those that are connected.
@@ -347,8 +347,8 @@ impl Peer {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::{Document, News, Own, Peer, VERSION};
-    use crate::agent::state::{State, why};
+    use super::{Document, Freshness, Own, Peer, VERSION};
+    use crate::agent::tunnel_state::{State, why};
 
     /// A document with three other nodes: one connected, one failed, one refused.
     pub(crate) fn document() -> Document {
@@ -407,7 +407,7 @@ pub(super) mod tests {
             ],
             trouble: Vec::new(),
             reasons: Vec::new(),
-            news: News::default(),
+            news: Freshness::default(),
             expelled_by: None,
             membership: crate::cluster::membership::Status::default(),
             overlap: None,

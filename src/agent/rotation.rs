@@ -1,12 +1,12 @@
-//! `node-agent keys rotate`: has the whole cluster change to a new key.
+//! `node-agent keys rotate`: rotates the key of the whole cluster.
 
 use log::info;
 use serde::Serialize;
 
-use super::change::{self, INVITE};
+use super::key_change::{self, INVITE_HINT};
 use super::keys::{Step, VERSION};
 use super::paths::Paths;
-use super::{Failure, say, say_json};
+use super::{Failure, print_json, print_text};
 use crate::cluster::membership::Command;
 use crate::mesh::keyring::Fingerprint;
 
@@ -25,16 +25,16 @@ struct Rotated {
 pub(super) fn rotate(paths: &Paths, serf_agents: &[String], json: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to change the cluster's key: {cause}") };
     let command = Command::Rotate { serf_agents: serf_agents.to_vec() };
-    let (recorded, progress) = change::record(paths, &command).map_err(failed)?;
-    info!("{}", change::receivers(&progress));
-    let changed = change::follow(paths, progress).map_err(failed)?;
+    let (recorded, progress) = key_change::record(paths, &command).map_err(failed)?;
+    info!("{}", key_change::recipients_line(&progress));
+    let changed = key_change::follow(paths, progress).map_err(failed)?;
     let agents = changed.strangers.iter().filter(|name| serf_agents.contains(name));
     let (key, nodes) = (changed.key, (changed.nodes.len() + agents.count()) as u64);
     if json {
-        return say_json(&Rotated { version: VERSION, key, removed: recorded.replaced, nodes, away: changed.away });
+        return print_json(&Rotated { version: VERSION, key, removed: recorded.replaced, nodes, away: changed.away });
     }
     let removals = recorded.replaced.into_iter().map(|old| (Step::Remove, old));
     let steps = [(Step::Install, key), (Step::Use, key)].into_iter().chain(removals);
     let lines: String = steps.map(|(step, key)| step.done(key, nodes) + "\n").collect();
-    say(&(lines + &changed.absentees() + INVITE))
+    print_text(&(lines + &changed.away_lines() + INVITE_HINT))
 }

@@ -4,19 +4,19 @@
 use std::io;
 use std::net::SocketAddr;
 
-use super::files::{self, Place};
+use super::files::{self, Location};
 use super::paths::Paths;
-use crate::cluster::search::KEPT;
+use crate::cluster::search::MAX_SEEDS;
 
 /// The stored addresses; empty if the file cannot be read.
 pub fn read(paths: &Paths) -> Vec<String> {
     let text = files::read(&paths.seeds()).ok().flatten();
     let lines = text.iter().flat_map(|text| text.lines());
-    lines.filter(|line| line.parse::<SocketAddr>().is_ok()).take(KEPT).map(str::to_owned).collect()
+    lines.filter(|line| line.parse::<SocketAddr>().is_ok()).take(MAX_SEEDS).map(str::to_owned).collect()
 }
 
 /// Replaces the stored addresses.
 pub fn write(paths: &Paths, addresses: &[String]) -> io::Result<()> {
     let text: String = addresses.iter().map(|address| format!("{address}\n")).collect();
-    files::replace(&paths.seeds(), &text, false, Place::State)
+    files::replace(&paths.seeds(), &text, false, Location::State)
 }

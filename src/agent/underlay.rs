@@ -1,4 +1,4 @@
-//! Finds this host's addresses on the networks below the mesh, and chooses the one to announce.
+//! Finds this host's addresses on the underlay networks, and chooses the one to announce.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -6,17 +6,11 @@ use crate::mesh::Subnet;
 pub use crate::sys::address::{addresses, source};
 
 /// An address reserved for documentation (RFC 5737). Only the default route leads to it.
-const ANYWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const DEFAULT_ROUTE_PROBE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// The addresses of this host.
 pub fn own() -> Vec<IpAddr> {
     addresses().into_iter().map(|(_, address)| address.to_canonical()).collect()
-}
-
-/// Whether one of the `announced` addresses does not belong to this host: then it is behind address translation.
-pub fn is_foreign(announced: &[SocketAddr]) -> bool {
-    let own = own();
-    announced.iter().any(|at| !own.contains(&at.ip().to_canonical()))
 }
 
 /// The address to announce: the source address of the route to the first join target, otherwise that of the default
@@ -40,7 +34,7 @@ pub fn routed(
 
 /// The source addresses of the routes to `targets`, then of the default route.
 fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
-    targets.iter().copied().chain([SocketAddr::from((ANYWHERE, 9))]).filter_map(source)
+    targets.iter().copied().chain([SocketAddr::from((DEFAULT_ROUTE_PROBE, 9))]).filter_map(source)
 }
 
 /// The addresses of all interfaces except `lo` and `interface`, IPv4 first.

@@ -1,4 +1,4 @@
-//! Reads values of `node.yaml` as people write them: a key without a value, or a single value instead of a list.
+//! Lenient deserializers for `node.yaml`: they accept a key without a value, and a scalar instead of a list.
 
 use std::fmt::{self, Formatter};
 
@@ -9,31 +9,31 @@ pub fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
-/// A list of texts: written as a list, as one text with commas or blanks between the parts, or without a value.
+/// Deserializes a list of strings from a sequence, from one string separated by commas or spaces, or from no value.
 pub fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
-    from.deserialize_any(Texts { split: parts, example: "[10.0.0.1, node1]" })
+    from.deserialize_any(StringList { split: parts, example: "[10.0.0.1, node1]" })
 }
 
-/// A list of lines: written as a list, as one text with a line for each, or without a value. Leaves out comments.
+/// Deserializes a list of lines from a sequence, from one multi-line string, or from no value. Skips comments.
 pub fn lines<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     let texts =
-        from.deserialize_any(Texts { split: |text| vec![text.to_owned()], example: "[a line, another line]" })?;
+        from.deserialize_any(StringList { split: |text| vec![text.to_owned()], example: "[a line, another line]" })?;
     let lines = texts.iter().flat_map(|text| text.lines()).map(str::trim);
     Ok(lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect())
 }
 
-/// The parts of a text that is separated by commas and blanks.
+/// Splits a string at commas and white space.
 pub fn parts(text: &str) -> Vec<String> {
     text.split([',', ' ', '\t', '\n']).filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
-/// Reads a list, or one text that is split.
-struct Texts {
+/// A visitor for a sequence of strings, or for one string that `split` divides.
+struct StringList {
     split: fn(&str) -> Vec<String>,
     example: &'static str,
 }
 
-impl<'de> Visitor<'de> for Texts {
+impl<'de> Visitor<'de> for StringList {
     type Value = Vec<String>;
 
     fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {

@@ -1,42 +1,42 @@
 //! Decides whether this node may create cgroups for its units. If not, it names the cause and the remedy.
 //!
-//! The node may do so if it sees a version 2 tree that begins at its own cgroup, since the whole tree is then its own.
-//! This is so on a machine, and in a container with its own cgroup namespace.
+//! The node may do so if it sees a cgroup v2 hierarchy that begins at its own cgroup, since the whole hierarchy is then
+//! its own. This is so on a machine, and in a container with its own cgroup namespace.
 
 use crate::unit::Errno;
-use crate::unit::words::errno_text;
+use crate::unit::messages::errno_text;
 
-/// The mount point of the cgroup tree.
-pub const ROOT: &str = "/sys/fs/cgroup";
+/// The mount point of the cgroup hierarchy.
+pub const MOUNT_POINT: &str = "/sys/fs/cgroup";
 /// The cgroup for PID 1 and for all other processes that were in the root. The name is fixed: if PID 1 is
 /// in a cgroup of another name, k3s moves itself out of the cgroup of its unit.
-pub const INIT: &str = "init.scope";
+pub const INIT_SCOPE: &str = "init.scope";
 /// Suffix of the cgroup of a unit. It must not be `.scope`, because k3s would move itself out of such a cgroup.
-pub const ENDING: &str = ".service";
+pub const UNIT_SUFFIX: &str = ".service";
 
 /// The input of [`verdict`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// True on a machine, false in a container.
     pub appliance: bool,
-    /// The file system mounted at [`ROOT`] has the type cgroup2, as reported by statfs.
+    /// The file system mounted at [`MOUNT_POINT`] has the type cgroup2, as reported by statfs.
     pub version_2: bool,
-    /// A file system is mounted at [`ROOT`]. All further facts are only needed if it has the type cgroup2.
+    /// A file system is mounted at [`MOUNT_POINT`]. All further facts are only needed if it has the type cgroup2.
     pub mounted: bool,
     /// The text of /proc/self/mountinfo; `None` without /proc.
     pub mountinfo: Option<String>,
     /// The text of /proc/self/cgroup; `None` without /proc.
     pub own: Option<String>,
-    /// [`ROOT`] is the root cgroup of the kernel, which is the only cgroup without `cgroup.events`.
+    /// [`MOUNT_POINT`] is the root cgroup of the kernel, which is the only cgroup without `cgroup.events`.
     pub true_root: bool,
-    /// [`INIT`] contains a process of another pid namespace: another PID 1 has already divided this tree.
+    /// [`INIT_SCOPE`] contains a process of another pid namespace: another PID 1 already manages this hierarchy.
     pub shared: bool,
 }
 
 /// Whether units get cgroups, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The whole tree belongs to this node.
+    /// The whole hierarchy belongs to this node.
     Ours {
         /// The mount is read-only, so it must be remounted before use.
         read_only: bool,
@@ -48,29 +48,29 @@ pub enum Verdict {
 /// Why units get no cgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// This process is not PID 1, so the tree belongs to another process.
+    /// This process is not PID 1, so the hierarchy belongs to another process.
     NotInit,
     /// There were no cgroups before the re-exec of PID 1, which logged the cause when it first started.
     Before,
     /// /proc is missing, so the cgroups cannot be found.
     Unknown,
-    /// Nothing is mounted at [`ROOT`].
+    /// Nothing is mounted at [`MOUNT_POINT`].
     NotMounted,
-    /// Version 1 is mounted, alone or beside version 2.
+    /// cgroup v1 is mounted, alone or beside v2.
     Version1,
-    /// The mount shows more than our own cgroup: the host's tree was bind-mounted.
+    /// The mount shows more than our own cgroup: the host's hierarchy was bind-mounted.
     HostTree,
     /// No cgroup namespace: our own cgroup is not the root of what we see.
     NoNamespace,
-    /// The tree is mounted read-only, and remounting it failed with this errno.
+    /// The hierarchy is mounted read-only, and remounting it failed with this errno.
     ReadOnly(i32),
-    /// No cgroup can be created in the tree, because of this errno.
+    /// No cgroup can be created in the hierarchy, because of this errno.
     NotDelegated(i32),
 }
 
 impl Reason {
     /// The cause, and what the administrator can do about it.
-    pub fn words(self) -> (String, &'static str) {
+    pub fn cause_and_remedy(self) -> (String, &'static str) {
         let text = |cause: &str| cause.to_owned();
         match self {
             Reason::NotInit => (text("this process is not PID 1"), "run it as PID 1"),
@@ -104,16 +104,16 @@ impl Reason {
     }
 }
 
-/// The topmost mount at [`ROOT`].
+/// The topmost mount at [`MOUNT_POINT`].
 struct Mount<'a> {
     /// The cgroup at the root of this mount, relative to our cgroup namespace.
     root: &'a str,
     read_only: bool,
 }
 
-/// Parses the last line of mountinfo about [`ROOT`]: the last mount is on top.
+/// Parses the last line of mountinfo about [`MOUNT_POINT`]: the last mount is on top.
 fn mount(mountinfo: &str) -> Option<Mount<'_>> {
-    let line = mountinfo.lines().rfind(|line| line.split(' ').nth(4) == Some(ROOT))?;
+    let line = mountinfo.lines().rfind(|line| line.split(' ').nth(4) == Some(MOUNT_POINT))?;
     let mut fields = line.split(' ').skip(3);
     let (root, _, options) = (fields.next()?, fields.next()?, fields.next()?);
     Some(Mount { root, read_only: options.split(',').any(|option| option == "ro") })
@@ -131,9 +131,9 @@ pub fn verdict(facts: &Facts) -> Verdict {
     match own {
         _ if mount.root != "/" => without(Reason::HostTree),
         Some("/") if facts.appliance || !facts.true_root => Verdict::Ours { read_only: mount.read_only },
-        // Already divided by this process, before it re-executed itself.
+        // This process moved itself into `init.scope` before it re-executed itself.
         Some(path)
-            if path.strip_prefix('/') == Some(INIT) && !facts.shared && (facts.appliance || !facts.true_root) =>
+            if path.strip_prefix('/') == Some(INIT_SCOPE) && !facts.shared && (facts.appliance || !facts.true_root) =>
         {
             Verdict::Ours { read_only: mount.read_only }
         }
@@ -157,16 +157,6 @@ pub fn members(text: &str) -> Members {
     Members { pids, foreign: foreign.len() }
 }
 
-/// Whether `/proc/PID/stat` is that of a kernel thread. Kernel threads stay in the root cgroup of a machine: most
-/// cannot be moved, and none should be charged to a cgroup.
-pub fn is_kernels(stat: &str) -> bool {
-    /// `PF_KTHREAD` of linux/sched.h.
-    const KERNEL_THREAD: u32 = 0x0020_0000;
-    // The name, in parentheses, may contain any character. The flags are the seventh field after it.
-    let flags = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(6)?.parse::<u32>().ok());
-    flags.is_some_and(|flags| flags & KERNEL_THREAD != 0)
-}
-
 /// Splits the text of `cgroup.controllers` or `cgroup.subtree_control` into names.
 pub fn controllers(text: &str) -> Vec<&str> {
     text.split_ascii_whitespace().collect()
@@ -174,7 +164,7 @@ pub fn controllers(text: &str) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Facts, Members, Reason, Verdict, is_kernels, members, mount, verdict};
+    use super::{Facts, Members, Reason, Verdict, members, mount, verdict};
 
     /// docker run --privileged on a host with version 2: the container has its own cgroup namespace.
     const PRIVATE: &str = "\
@@ -183,7 +173,7 @@ mod tests {
 1043 1039 0:97 / /sys rw,nosuid,nodev,noexec,relatime - sysfs sysfs rw
 1044 1043 0:30 / /sys/fs/cgroup rw,nosuid,nodev,noexec,relatime - cgroup2 cgroup rw,nsdelegate,memory_recursiveprot
 ";
-    /// docker run: the tree is mounted read-only.
+    /// docker run: the hierarchy is mounted read-only.
     const PLAIN: &str = "\
 1043 1039 0:97 / /sys ro,nosuid,nodev,noexec,relatime - sysfs sysfs ro
 1044 1043 0:30 / /sys/fs/cgroup ro,nosuid,nodev,noexec,relatime - cgroup2 cgroup rw,nsdelegate,memory_recursiveprot
@@ -216,7 +206,7 @@ mod tests {
     fn ours() {
         assert_eq!(verdict(&facts(true, PRIVATE, "0::/\n")), WRITABLE);
         assert_eq!(verdict(&facts(true, PLAIN, "0::/\n")), Verdict::Ours { read_only: true });
-        // LXC mounts the tree under another source name. If version 1 is mounted elsewhere, /proc/self/cgroup has
+        // LXC mounts the hierarchy under another source name. If version 1 is mounted elsewhere, /proc/self/cgroup has
         // more lines.
         let lxc = "529 523 0:28 / /sys/fs/cgroup rw,nosuid,nodev,noexec,relatime - cgroup2 none rw,nsdelegate\n";
         assert_eq!(verdict(&facts(true, lxc, "4:memory:/x\n1:name=systemd:/\n0::/\n")), WRITABLE);
@@ -230,7 +220,7 @@ mod tests {
         let machine = Facts { appliance: true, true_root: true, ..facts(true, mounted, "0::/\n") };
         assert_eq!(verdict(&machine), WRITABLE);
         assert_eq!(verdict(&Facts { own: Some("0::/init.scope\n".into()), ..machine.clone() }), WRITABLE);
-        // The same tree seen from a container belongs to the host.
+        // The same hierarchy seen from a container belongs to the host.
         assert_eq!(verdict(&Facts { appliance: false, ..machine }), Verdict::Without(Reason::NoNamespace));
     }
 
@@ -266,7 +256,7 @@ mod tests {
             Reason::NotDelegated(13),
         ];
         for reason in reasons {
-            let (cause, remedy) = reason.words();
+            let (cause, remedy) = reason.cause_and_remedy();
             assert!(
                 !cause.is_empty() && !remedy.is_empty() && !format!("{cause}{remedy}").contains('\n'),
                 "{reason:?}"
@@ -278,13 +268,5 @@ mod tests {
     fn the_members_of_a_cgroup_are_parsed() {
         assert_eq!(members("0\n1\n17\n0\n"), Members { pids: vec![1, 17], foreign: 2 });
         assert_eq!(members(""), Members::default());
-    }
-
-    #[test]
-    fn threads_of_the_kernel() {
-        assert!(is_kernels("2 (kthreadd) S 0 0 0 0 -1 2129984 0 0 0 0"));
-        assert!(is_kernels("17 (a) b) (c) I 2 0 0 0 -1 69238880 0 0 0 0"));
-        assert!(!is_kernels("1 (init) S 0 1 1 0 -1 4194560 1 2 3"));
-        assert!(!is_kernels("") && !is_kernels("1 (x) S"));
     }
 }

@@ -2,29 +2,29 @@
 
 use std::collections::BTreeSet;
 
-use super::module::Wanted;
+use super::kernel_modules::ModuleSpec;
 
-/// Folders that are tested for write access.
-pub const ASKED_WRITABLE: &[&str] = &["/run", "/tmp"];
+/// Directories that are tested for write access.
+pub const WRITABLE_CHECKS: &[&str] = &["/run", "/tmp"];
 /// The mount points that a container needs. The list of all mounts is only read if it lacks one.
-pub const ASKED_MOUNTED: &[&str] = &["/proc", "/sys", "/dev/pts", "/dev/shm", "/run", "/tmp"];
+pub const MOUNT_CHECKS: &[&str] = &["/proc", "/sys", "/dev/pts", "/dev/shm", "/run", "/tmp"];
 /// Paths that are tested for existence.
-pub const ASKED_PRESENT: &[&str] = &["/dev/fd", "/dev/stdin", "/dev/stdout", "/dev/stderr", "/var/run"];
+pub const EXISTENCE_CHECKS: &[&str] = &["/dev/fd", "/dev/stdin", "/dev/stdout", "/dev/stderr", "/var/run"];
 
 /// The input of the boot plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// True on a machine, false in a container.
     pub appliance: bool,
-    /// Mount points. If each of [`ASKED_MOUNTED`] is mounted or writable in a container, just these. Empty if there is
+    /// Mount points. If each of [`MOUNT_CHECKS`] is mounted or writable in a container, just these. Empty if there is
     /// no /proc to read them from: then only the root is mounted.
     pub mounted: BTreeSet<String>,
-    /// The folders of [`ASKED_WRITABLE`] that are writable.
+    /// The directories of [`WRITABLE_CHECKS`] that are writable.
     pub writable: BTreeSet<String>,
-    /// The paths of [`ASKED_PRESENT`] that exist.
+    /// The paths of [`EXISTENCE_CHECKS`] that exist.
     pub present: BTreeSet<String>,
     /// The modules listed in /etc/cluster-os/modules; none in a container, which loads none.
-    pub modules: Vec<Wanted>,
+    pub modules: Vec<ModuleSpec>,
     /// `NODE_NAME` from the environment, if it is set and not empty.
     pub node_name: Option<String>,
 }

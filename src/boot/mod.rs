@@ -1,13 +1,14 @@
 //! Plans what a node needs before its first unit: mounts, devices, modules, a host name. [`plan()`] turns [`Facts`]
-//! into a list of duties without any system call; `pid1::boot` performs them.
+//! into a list of steps without any system call; `pid1::boot` performs them.
 //!
-//! Every duty has its own failure policy, and none ends the boot: a half-booted machine can still be inspected.
+//! Every step has its own failure policy, and none ends the boot: a half-booted machine can still be inspected.
 #![cfg_attr(not(test), deny(clippy::indexing_slicing, clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 
-pub mod cgroup;
-pub mod facts;
-pub mod module;
-pub mod plan;
+pub(crate) mod cgroup;
+pub(crate) mod facts;
+pub(crate) mod kernel_modules;
+mod plan;
+pub(crate) mod proc_stat;
 
 pub use facts::Facts;
-pub use plan::{Act, Duty, Flag, Need, plan};
+pub use plan::{BootAction, BootStep, MountFlag, Severity, plan};

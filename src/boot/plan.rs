@@ -1,33 +1,33 @@
-//! Plans the boot: which duties there are, and in which order.
+//! Plans the boot: which steps there are, and in which order.
 
 use super::facts::Facts;
-use super::module::Wanted;
+use super::kernel_modules::ModuleSpec;
 
-/// How severe the failure of a duty is.
+/// How severe the failure of a step is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
-    /// Later duties probably fail, too. Logged as an error; the boot continues.
+pub enum Severity {
+    /// Later steps probably fail, too. Logged as an error; the boot continues.
     Must,
     /// Something will be missing. Logged as a warning.
     Should,
-    /// The duty was probably not needed. Logged at debug level.
+    /// The step was probably not needed. Logged at debug level.
     May,
 }
 
 /// One step of the boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Duty {
+pub struct BootStep {
     /// How severe its failure is.
-    pub need: Need,
+    pub severity: Severity,
     /// The action.
-    pub act: Act,
+    pub action: BootAction,
     /// What is missing if it fails, for the log line.
-    pub why: &'static str,
+    pub consequence: &'static str,
 }
 
 /// An action. If its result already exists, it is left unchanged, and the action succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum BootAction {
     /// Mounts a file system, and creates the mount point if it is missing.
     Mount {
         /// The source, as /proc/mounts will show it.
@@ -37,16 +37,16 @@ pub enum Act {
         /// The type of the file system.
         fstype: &'static str,
         /// Restrictions of the mount.
-        flags: &'static [Flag],
+        flags: &'static [MountFlag],
         /// Options of the file system.
         data: &'static str,
         /// Further options, which older kernels do not know. If the kernel refuses the mount, they are dropped one by
         /// one, the last first.
         newer: &'static [&'static str],
     },
-    /// Creates a folder.
+    /// Creates a directory.
     Dir {
-        /// Its path. The parent folder must exist.
+        /// Its path. The parent directory must exist.
         path: &'static str,
         /// Its permissions.
         mode: u32,
@@ -70,7 +70,7 @@ pub enum Act {
         target: &'static str,
     },
     /// Loads a kernel module and its dependencies.
-    Module(Wanted),
+    Module(ModuleSpec),
     /// Sets the host name.
     Hostname(String),
     /// Brings up the network interface `lo`.
@@ -79,7 +79,8 @@ pub enum Act {
 
 /// A restriction of a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flag {
+#[expect(clippy::enum_variant_names, reason = "they are the options of mount(8)")]
+pub enum MountFlag {
     /// Set-user-id bits have no effect.
     NoSuid,
     /// Device nodes cannot be opened.
@@ -89,37 +90,57 @@ pub enum Flag {
 }
 
 /// For file systems that contain neither devices nor programs.
-const NOTHING: &[Flag] = &[Flag::NoSuid, Flag::NoDev, Flag::NoExec];
+const PSEUDO_FS_FLAGS: &[MountFlag] = &[MountFlag::NoSuid, MountFlag::NoDev, MountFlag::NoExec];
 /// For file systems that contain devices.
-const DEVICES: &[Flag] = &[Flag::NoSuid, Flag::NoExec];
+const DEVICE_FS_FLAGS: &[MountFlag] = &[MountFlag::NoSuid, MountFlag::NoExec];
 /// For file systems that contain ordinary files.
-const FILES: &[Flag] = &[Flag::NoSuid, Flag::NoDev];
+const DATA_FS_FLAGS: &[MountFlag] = &[MountFlag::NoSuid, MountFlag::NoDev];
 
-/// Every mount of a machine, in order: its need on a machine, the mount, what is missing without it, and whether a
+/// Every mount of a machine, in order: its severity on a machine, the mount, what is missing without it, and whether a
 /// container that lacks it gets it, too.
-const MOUNTS: &[(Need, Act, &str, bool)] = &[
-    (Need::Must, mount("proc", "/proc", "proc", NOTHING, ""), "nothing can look at processes", true),
-    (Need::Must, mount("sysfs", "/sys", "sysfs", NOTHING, ""), "nothing can look at devices", true),
+const MOUNTS: &[(Severity, BootAction, &str, bool)] = &[
+    (Severity::Must, mount("proc", "/proc", "proc", PSEUDO_FS_FLAGS, ""), "nothing can look at processes", true),
+    (Severity::Must, mount("sysfs", "/sys", "sysfs", PSEUDO_FS_FLAGS, ""), "nothing can look at devices", true),
     // In a container this would show the devices of the whole machine.
-    (Need::Must, mount("devtmpfs", "/dev", "devtmpfs", DEVICES, "mode=0755"), "there are no devices", false),
     (
-        Need::Should,
+        Severity::Must,
+        mount("devtmpfs", "/dev", "devtmpfs", DEVICE_FS_FLAGS, "mode=0755"),
+        "there are no devices",
+        false,
+    ),
+    (
+        Severity::Should,
         // gid 5 is the group tty on every distribution.
-        mount("devpts", "/dev/pts", "devpts", DEVICES, "gid=5,mode=0620,ptmxmode=0666"),
+        mount("devpts", "/dev/pts", "devpts", DEVICE_FS_FLAGS, "gid=5,mode=0620,ptmxmode=0666"),
         "there are no terminals",
         true,
     ),
-    (Need::Should, mount("tmpfs", "/dev/shm", "tmpfs", FILES, "mode=1777"), "there is no shared memory", true),
-    (Need::Must, mount("tmpfs", "/run", "tmpfs", FILES, "mode=0755"), "there is no status file and no readiness", true),
-    (Need::Should, mount("tmpfs", "/tmp", "tmpfs", FILES, "mode=1777"), "temporary files stay on the root", true),
     (
-        Need::Should,
+        Severity::Should,
+        mount("tmpfs", "/dev/shm", "tmpfs", DATA_FS_FLAGS, "mode=1777"),
+        "there is no shared memory",
+        true,
+    ),
+    (
+        Severity::Must,
+        mount("tmpfs", "/run", "tmpfs", DATA_FS_FLAGS, "mode=0755"),
+        "there is no status file and no readiness",
+        true,
+    ),
+    (
+        Severity::Should,
+        mount("tmpfs", "/tmp", "tmpfs", DATA_FS_FLAGS, "mode=1777"),
+        "temporary files stay on the root",
+        true,
+    ),
+    (
+        Severity::Should,
         // The cgroups of a container are up to its runtime.
-        Act::Mount {
+        BootAction::Mount {
             source: "cgroup2",
             target: "/sys/fs/cgroup",
             fstype: "cgroup2",
-            flags: NOTHING,
+            flags: PSEUDO_FS_FLAGS,
             data: "",
             // `nsdelegate` exists since Linux 4.13, `memory_recursiveprot` since 5.7.
             newer: &["nsdelegate", "memory_recursiveprot"],
@@ -141,80 +162,80 @@ const fn mount(
     source: &'static str,
     target: &'static str,
     fstype: &'static str,
-    flags: &'static [Flag],
+    flags: &'static [MountFlag],
     data: &'static str,
-) -> Act {
-    Act::Mount { source, target, fstype, flags, data, newer: &[] }
+) -> BootAction {
+    BootAction::Mount { source, target, fstype, flags, data, newer: &[] }
 }
 
-/// The duties of this boot, in order.
-pub fn plan(facts: &Facts) -> Vec<Duty> {
+/// The steps of this boot, in order.
+pub fn plan(facts: &Facts) -> Vec<BootStep> {
     if facts.appliance { appliance(facts) } else { container(facts) }
 }
 
-/// The duties of a machine.
-fn appliance(facts: &Facts) -> Vec<Duty> {
-    let mut duties = Vec::new();
-    let mut add = |need, act, why| duties.push(Duty { need, act, why });
-    for (need, act, why, _) in MOUNTS {
-        if !is_mounted(act, facts) {
-            add(*need, act.clone(), *why);
+/// The steps of a machine.
+fn appliance(facts: &Facts) -> Vec<BootStep> {
+    let mut steps = Vec::new();
+    let mut add = |severity, action, consequence| steps.push(BootStep { severity, action, consequence });
+    for (severity, action, consequence, _) in MOUNTS {
+        if !is_mounted(action, facts) {
+            add(*severity, action.clone(), *consequence);
         }
     }
     for (path, target) in LINKS {
-        add(Need::Should, Act::Symlink { path, target }, "programs that use it fail");
+        add(Severity::Should, BootAction::Symlink { path, target }, "programs that use it fail");
     }
     if !facts.present.contains("/var/run") {
-        let act = Act::Symlink { path: "/var/run", target: "/run" };
-        add(Need::May, act, "wg does not find WireGuard in user space");
+        let action = BootAction::Symlink { path: "/var/run", target: "/run" };
+        add(Severity::May, action, "wg does not find WireGuard in user space");
     }
-    add(Need::Should, Act::Dir { path: "/run/cluster-os", mode: 0o755 }, "there is no status file");
+    add(Severity::Should, BootAction::Dir { path: "/run/cluster-os", mode: 0o755 }, "there is no status file");
     for wanted in &facts.modules {
-        add(Need::Should, Act::Module(wanted.clone()), "what needs it fails");
+        add(Severity::Should, BootAction::Module(wanted.clone()), "what needs it fails");
     }
     // After the modules: the module tun creates both by itself.
-    add(Need::Should, Act::Dir { path: "/dev/net", mode: 0o755 }, "there is no WireGuard in user space");
-    let tun = Act::Device { path: "/dev/net/tun", major: 10, minor: 200, mode: 0o666 };
-    add(Need::Should, tun, "there is no WireGuard in user space");
+    add(Severity::Should, BootAction::Dir { path: "/dev/net", mode: 0o755 }, "there is no WireGuard in user space");
+    let tun = BootAction::Device { path: "/dev/net/tun", major: 10, minor: 200, mode: 0o666 };
+    add(Severity::Should, tun, "there is no WireGuard in user space");
     if let Some(name) = &facts.node_name {
-        add(Need::Should, Act::Hostname(name.clone()), "the machine keeps the name that it has");
+        add(Severity::Should, BootAction::Hostname(name.clone()), "the machine keeps the name that it has");
     }
-    add(Need::Should, Act::Loopback, "programs of this node do not reach each other");
-    duties
+    add(Severity::Should, BootAction::Loopback, "programs of this node do not reach each other");
+    steps
 }
 
 /// Adds only what is missing, and nothing that has an effect outside the container: no host name (it may be that of the
 /// host), no devices, no modules, no cgroups.
-fn container(facts: &Facts) -> Vec<Duty> {
-    let mut duties = Vec::new();
-    let mut add = |act, why| duties.push(Duty { need: Need::May, act, why });
-    for (_, act, why, given) in MOUNTS {
-        let Act::Mount { target, .. } = act else { continue };
+fn container(facts: &Facts) -> Vec<BootStep> {
+    let mut steps = Vec::new();
+    let mut add = |action, consequence| steps.push(BootStep { severity: Severity::May, action, consequence });
+    for (_, action, consequence, given) in MOUNTS {
+        let BootAction::Mount { target, .. } = action else { continue };
         // A new mount would hide the mounts below it, which are mostly secrets below /run.
         let below = format!("{target}/");
         let taken = facts.mounted.iter().any(|point| point.starts_with(&below));
-        let usable = taken || is_mounted(act, facts) || facts.writable.contains(*target);
+        let usable = taken || is_mounted(action, facts) || facts.writable.contains(*target);
         if *given && !usable {
-            add(act.clone(), *why);
+            add(action.clone(), *consequence);
         }
     }
     for (path, target) in LINKS.iter().filter(|(path, _)| !facts.present.contains(*path)) {
-        add(Act::Symlink { path, target }, "programs that use it fail");
+        add(BootAction::Symlink { path, target }, "programs that use it fail");
     }
-    add(Act::Dir { path: "/run/cluster-os", mode: 0o755 }, "there is no status file");
-    add(Act::Loopback, "programs of this node do not reach each other");
-    duties
+    add(BootAction::Dir { path: "/run/cluster-os", mode: 0o755 }, "there is no status file");
+    add(BootAction::Loopback, "programs of this node do not reach each other");
+    steps
 }
 
-fn is_mounted(act: &Act, facts: &Facts) -> bool {
-    matches!(act, Act::Mount { target, .. } if facts.mounted.contains(*target))
+fn is_mounted(action: &BootAction, facts: &Facts) -> bool {
+    matches!(action, BootAction::Mount { target, .. } if facts.mounted.contains(*target))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Act, Duty, Need, plan};
+    use super::{BootAction, BootStep, Severity, plan};
     use crate::boot::facts::Facts;
-    use crate::boot::module::wanted;
+    use crate::boot::kernel_modules::wanted;
 
     fn facts(appliance: bool) -> Facts {
         Facts { appliance, ..Facts::default() }
@@ -224,20 +245,20 @@ mod tests {
         names.iter().map(|&name| name.to_owned()).collect()
     }
 
-    /// Formats each duty as a line: its need and its action.
-    fn lines(duties: &[Duty]) -> Vec<String> {
-        let what = |act: &Act| match act {
-            Act::Mount { source, target, fstype, flags, data, newer } => {
+    /// Formats each step as a line: its need and its action.
+    fn lines(steps: &[BootStep]) -> Vec<String> {
+        let what = |action: &BootAction| match action {
+            BootAction::Mount { source, target, fstype, flags, data, newer } => {
                 format!("mount {source} {target} {fstype} {flags:?} {data}{}", newer.join(","))
             }
-            Act::Dir { path, mode } => format!("dir {path} {mode:o}"),
-            Act::Device { path, major, minor, mode } => format!("device {path} {major}:{minor} {mode:o}"),
-            Act::Symlink { path, target } => format!("link {path} {target}"),
-            Act::Module(wanted) => format!("module {} {}", wanted.name, wanted.parameters),
-            Act::Hostname(name) => format!("hostname {name}"),
-            Act::Loopback => "loopback".into(),
+            BootAction::Dir { path, mode } => format!("dir {path} {mode:o}"),
+            BootAction::Device { path, major, minor, mode } => format!("device {path} {major}:{minor} {mode:o}"),
+            BootAction::Symlink { path, target } => format!("link {path} {target}"),
+            BootAction::Module(wanted) => format!("module {} {}", wanted.name, wanted.parameters),
+            BootAction::Hostname(name) => format!("hostname {name}"),
+            BootAction::Loopback => "loopback".into(),
         };
-        duties.iter().map(|duty| format!("{:?}: {}", duty.need, what(&duty.act))).collect()
+        steps.iter().map(|step| format!("{:?}: {}", step.severity, what(&step.action))).collect()
     }
 
     #[test]
@@ -322,6 +343,6 @@ mod tests {
                 "May: loopback",
             ]
         );
-        assert!(plan(&facts(false)).iter().all(|duty| duty.need == Need::May));
+        assert!(plan(&facts(false)).iter().all(|step| step.severity == Severity::May));
     }
 }

@@ -1,28 +1,26 @@
-//! Measures text in terminal columns, and shortens, pads and wraps it.
+//! Measures text in terminal columns, and truncates, pads and wraps it.
 
-pub use crate::text::printable as plain;
-
-/// Marks shortened text.
+/// Marks truncated text.
 const ELLIPSIS: char = '…';
 
 /// The number of columns of `text`: two for each East Asian wide character and emoji, none for combining marks.
 pub fn width(text: &str) -> usize {
-    text.chars().map(columns).sum()
+    text.chars().map(char_width).sum()
 }
 
-/// Shortens `text` to at most `limit` columns, with `…` at its end if it was cut.
-pub fn shortened(text: &str, limit: usize) -> String {
+/// Truncates `text` to at most `limit` columns, with `…` at its end if it was cut.
+pub fn truncated(text: &str, limit: usize) -> String {
     if width(text) <= limit {
         return text.to_owned();
     }
     let (mut short, mut used) = (String::new(), 0);
-    for letter in text.chars() {
+    for character in text.chars() {
         // One column is reserved for the ellipsis.
-        if used + columns(letter) + 1 > limit {
+        if used + char_width(character) + 1 > limit {
             break;
         }
-        used += columns(letter);
-        short.push(letter);
+        used += char_width(character);
+        short.push(character);
     }
     if limit > 0 {
         short.push(ELLIPSIS);
@@ -53,45 +51,45 @@ pub fn aligned<const N: usize>(rows: &[[String; N]], gap: &str) -> Vec<String> {
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
     let mut text = String::new();
     for line in aligned(rows, "  ") {
-        end(&mut text, &line);
+        push_line(&mut text, &line);
     }
     text
 }
 
 /// Wraps `words` into lines of at most `limit` columns. The first line begins with `first`, the others with `rest`. A
-/// word longer than a line is shortened.
-pub fn filled<'a>(words: impl IntoIterator<Item = &'a str>, limit: usize, first: &str, rest: &str) -> String {
+/// word longer than a line is truncated.
+pub fn wrap_words<'a>(words: impl IntoIterator<Item = &'a str>, limit: usize, first: &str, rest: &str) -> String {
     let mut out = String::new();
     let mut line = first.to_owned();
-    let mut begun = false;
+    let mut has_word = false;
     for word in words {
-        if begun && width(&line) + 1 + width(word) > limit {
-            end(&mut out, &line);
+        if has_word && width(&line) + 1 + width(word) > limit {
+            push_line(&mut out, &line);
             line = rest.to_owned();
-            begun = false;
+            has_word = false;
         }
-        if begun {
+        if has_word {
             line.push(' ');
         }
-        line.push_str(&shortened(word, limit.saturating_sub(width(&line))));
-        begun = true;
+        line.push_str(&truncated(word, limit.saturating_sub(width(&line))));
+        has_word = true;
     }
-    end(&mut out, &line);
+    push_line(&mut out, &line);
     out
 }
 
 /// Appends `line` and a newline to `out`, without the spaces at the end of the line.
-fn end(out: &mut String, line: &str) {
+fn push_line(out: &mut String, line: &str) {
     out.push_str(line.trim_end());
     out.push('\n');
 }
 
-/// The number of columns that a terminal uses for `letter`.
-fn columns(letter: char) -> usize {
-    let within = |ranges: &[(char, char)]| ranges.iter().any(|(from, to)| (*from..=*to).contains(&letter));
-    if within(NONE) {
+/// The number of columns that a terminal uses for `character`.
+fn char_width(character: char) -> usize {
+    let within = |ranges: &[(char, char)]| ranges.iter().any(|(from, to)| (*from..=*to).contains(&character));
+    if within(ZERO_WIDTH) {
         0
-    } else if within(TWO) {
+    } else if within(DOUBLE_WIDTH) {
         2
     } else {
         1
@@ -99,7 +97,7 @@ fn columns(letter: char) -> usize {
 }
 
 /// Combining marks (the blocks that contain only Unicode category Mn), zero-width spaces and joiners.
-const NONE: &[(char, char)] = &[
+const ZERO_WIDTH: &[(char, char)] = &[
     ('\u{300}', '\u{36f}'),
     ('\u{1ab0}', '\u{1aff}'),
     ('\u{1dc0}', '\u{1dff}'),
@@ -111,7 +109,7 @@ const NONE: &[(char, char)] = &[
 ];
 
 /// Blocks of wide characters (East_Asian_Width W and F, and emoji).
-const TWO: &[(char, char)] = &[
+const DOUBLE_WIDTH: &[(char, char)] = &[
     ('\u{1100}', '\u{115f}'),
     ('\u{2e80}', '\u{303e}'),
     ('\u{3041}', '\u{a4cf}'),
@@ -130,9 +128,10 @@ const TWO: &[(char, char)] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::text::printable;
 
     #[test]
-    fn columns_of_letters() {
+    fn display_width_of_characters() {
         for (text, columns) in [("", 0), ("web", 3), ("größe", 5), ("e\u{301}", 1), ("漢字", 4), ("a🚀", 3), ("한", 2)]
         {
             assert_eq!(width(text), columns, "{text}");
@@ -140,22 +139,22 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_longer_than_it_may_be() {
+    fn output_respects_the_width_limit() {
         let text = "web 漢字 größe 🚀 e\u{301}nd";
         for limit in 0..30 {
-            let short = shortened(text, limit);
+            let short = truncated(text, limit);
             assert!(width(&short) <= limit, "{limit}: {short}");
             assert_eq!(short == text, limit >= width(text), "{limit}: {short}");
             assert_eq!(width(&padded(&short, limit)), limit);
-            for line in filled(text.split(' '), limit, "> ", "  ").lines() {
+            for line in wrap_words(text.split(' '), limit, "> ", "  ").lines() {
                 assert!(width(line) <= limit.max(1), "{limit}: {line}");
             }
         }
-        assert_eq!(shortened("漢字漢字", 6), "漢字…");
+        assert_eq!(truncated("漢字漢字", 6), "漢字…");
     }
 
     #[test]
-    fn nothing_drives_a_terminal() {
-        assert_eq!(plain("a\u{1b}[31m\u{202e}b\u{9b}\n"), "a?[31m?b??");
+    fn control_characters_are_replaced() {
+        assert_eq!(printable("a\u{1b}[31m\u{202e}b\u{9b}\n"), "a?[31m?b??");
     }
 }

@@ -1,7 +1,7 @@
 //! Generates the completion scripts for shells from the table of commands. The scripts run `initctl list` while the
 //! user types, to get the names of the units.
 
-use super::{Command, Flag, Kind, Operands, Program, Value};
+use super::{Command, Flag, Operands, Program, Value, ValueKind};
 
 /// The shells that have a completion script.
 pub const SHELLS: &[&str] = &["bash", "zsh", "fish"];
@@ -17,15 +17,15 @@ impl Program {
         script.replace("PROGRAM", self.name).replace("FUNCTION", &self.name.replace('-', "_"))
     }
 
-    /// Joins the names of the options that require a value of one of these `kinds`, with `between`. An option has the
+    /// Joins the names of the options that require a value of one of these `kinds`, with `separator`. An option has the
     /// same kind in every command.
-    fn valued(&self, kinds: &[Kind], between: &str) -> String {
-        let such = |flag: &&Flag| matches!(flag.value, Value::Must(_, kind) if kinds.contains(&kind));
-        let flags = self.options(None).into_iter().filter(such);
+    fn options_with_value(&self, kinds: &[ValueKind], separator: &str) -> String {
+        let has_kind = |flag: &&Flag| matches!(flag.value, Value::Required(_, kind) if kinds.contains(&kind));
+        let flags = self.options(None).into_iter().filter(has_kind);
         let mut names: Vec<&str> = flags.flat_map(|flag| flag.names).copied().collect();
         names.sort_unstable();
         names.dedup();
-        names.join(between)
+        names.join(separator)
     }
 
     /// Whether any command has units as operands.
@@ -34,19 +34,19 @@ impl Program {
     }
 
     fn bash(&self) -> String {
-        let spelled =
+        let format_names =
             |flags: &[Flag]| flags.iter().flat_map(|flag| flag.names).map(|name| format!("{name} ")).collect();
-        let general: String = spelled(self.options);
-        let mut text = BASH.replace("VALUED", &self.valued(&KINDS, " | "));
+        let global: String = format_names(self.options);
+        let mut text = BASH.replace("VALUED", &self.options_with_value(&KINDS, " | "));
         for (kind, what) in KINDS.into_iter().zip(["text", "process", "folder", "file"]) {
-            let options = self.valued(&[kind], " | ");
+            let options = self.options_with_value(&[kind], " | ");
             if !options.is_empty() {
                 text.push_str(&format!("        {options}) what={what} ;;\n"));
             }
         }
         let names: Vec<&str> = self.names().collect();
         text.push_str(&format!(
-            "        *)\n            case $command in\n                '') words='{}' options='{general}--help --version' ;;\n",
+            "        *)\n            case $command in\n                '') words='{}' options='{global}--help --version' ;;\n",
             names.join(" ")
         ));
         for command in self.commands {
@@ -55,10 +55,12 @@ impl Program {
                 Operands::Texts { .. } => "what=text ".to_owned(),
                 Operands::Units { .. } => "what=unit ".to_owned(),
                 Operands::Files | Operands::File => "what=file ".to_owned(),
-                Operands::Page(_) | Operands::Word { .. } => format!("words='{}' ", self.words(command).join(" ")),
+                Operands::HelpTopic(_) | Operands::Word { .. } => {
+                    format!("words='{}' ", self.allowed_words(command).join(" "))
+                }
             };
-            let (names, options) = (command.names.join(" | "), spelled(command.options));
-            text.push_str(&format!("                {names}) {operands}options='{options}{general}--help' ;;\n"));
+            let (names, options) = (command.names.join(" | "), format_names(command.options));
+            text.push_str(&format!("                {names}) {operands}options='{options}{global}--help' ;;\n"));
         }
         text.push_str(BASH_REPLY);
         if self.takes_units() {
@@ -69,40 +71,42 @@ impl Program {
 
     fn zsh(&self) -> String {
         let options = |flags: &[Flag]| flags.iter().map(zsh_option).collect::<String>();
-        let general = options(self.options);
+        let global = options(self.options);
         let mut text =
             "#compdef PROGRAM\n# Completion of PROGRAM for zsh; `PROGRAM completions zsh` made it.\n".to_owned();
         if self.takes_units() {
             text.push_str(ZSH_UNITS);
         }
         text.push_str("_FUNCTION() {\n    local state line\n    local -a commands=(\n");
-        for (name, command) in self.each() {
-            text.push_str(&format!("        {}\n", single(&format!("{name}:{}", command.brief))));
+        for (name, command) in self.named_commands() {
+            text.push_str(&format!("        {}\n", quote_sh(&format!("{name}:{}", command.brief))));
         }
-        text.push_str(&ZSH.replace("GENERAL", &general));
+        text.push_str(&ZSH.replace("GENERAL", &global));
         for command in self.commands {
             let operands = match command.operands {
                 Operands::None | Operands::Texts { .. } => String::new(),
                 Operands::Units { .. } => " '*:unit:_FUNCTION_units'".to_owned(),
                 Operands::Files | Operands::File => " '*:file:_files'".to_owned(),
-                Operands::Page(_) | Operands::Word { .. } => format!(" '1:word:({})'", self.words(command).join(" ")),
+                Operands::HelpTopic(_) | Operands::Word { .. } => {
+                    format!(" '1:word:({})'", self.allowed_words(command).join(" "))
+                }
             };
             let (names, own) = (command.names.join(" | "), options(command.options));
             text.push_str(&format!(
-                "                {names}) _arguments -s -S{own}{general} '--help[what the command does]'{operands} ;;\n"
+                "                {names}) _arguments -s -S{own}{global} '--help[what the command does]'{operands} ;;\n"
             ));
         }
         text + ZSH_END
     }
 
     fn fish(&self) -> String {
-        let mut text = FISH.replace("VALUED", &self.valued(&KINDS, " "));
+        let mut text = FISH.replace("VALUED", &self.options_with_value(&KINDS, " "));
         if self.takes_units() {
             text.push_str(FISH_UNITS);
         }
         self.options.iter().for_each(|flag| text.push_str(&fish_option("", flag)));
-        for (name, command) in self.each() {
-            let brief = fished(command.brief);
+        for (name, command) in self.named_commands() {
+            let brief = quote_fish(command.brief);
             text.push_str(&format!("complete -c PROGRAM -n __FUNCTION_command -a {name} -d {brief}\n"));
         }
         for command in self.commands {
@@ -112,15 +116,17 @@ impl Program {
                 Operands::None | Operands::Texts { .. } => continue,
                 Operands::Units { .. } => "-a '(__FUNCTION_units)'".to_owned(),
                 Operands::Files | Operands::File => "-F".to_owned(),
-                Operands::Page(_) | Operands::Word { .. } => format!("-a '{}'", self.words(command).join(" ")),
+                Operands::HelpTopic(_) | Operands::Word { .. } => {
+                    format!("-a '{}'", self.allowed_words(command).join(" "))
+                }
             };
             text.push_str(&format!("complete -c PROGRAM{when} {operands}\n"));
         }
         text
     }
 
-    /// Every name of every command, each with its command.
-    fn each(&self) -> impl Iterator<Item = (&'static str, &'static Command)> {
+    /// Returns every command name, paired with its command.
+    fn named_commands(&self) -> impl Iterator<Item = (&'static str, &'static Command)> {
         self.commands.iter().flat_map(|command| command.names.iter().map(move |name| (*name, command)))
     }
 }
@@ -131,52 +137,52 @@ fn zsh_option(flag: &Flag) -> String {
     let what: String = flag.text.chars().map(escaped).collect();
     let value = match flag.value {
         Value::None => String::new(),
-        Value::May(label) | Value::Next(label, _) => format!("::{label}:"),
-        Value::Must(label, Kind::Folder) => format!(":{label}:_files -/"),
-        Value::Must(label, Kind::File) => format!(":{label}:_files"),
-        Value::Must(label, Kind::Process) => format!(":{label}:_pids"),
-        Value::Must(label, Kind::Text) => format!(":{label}:"),
+        Value::Optional(label) | Value::OptionalNextWord(label, _) => format!("::{label}:"),
+        Value::Required(label, ValueKind::Directory) => format!(":{label}:_files -/"),
+        Value::Required(label, ValueKind::File) => format!(":{label}:_files"),
+        Value::Required(label, ValueKind::Pid) => format!(":{label}:_pids"),
+        Value::Required(label, ValueKind::Text) => format!(":{label}:"),
     };
     let one = |name: &&str| {
         let sign = match flag.value {
             Value::None => "",
-            Value::May(_) | Value::Next(..) => "=-",
-            Value::Must(..) if name.starts_with("--") => "=",
-            Value::Must(..) => "+",
+            Value::Optional(_) | Value::OptionalNextWord(..) => "=-",
+            Value::Required(..) if name.starts_with("--") => "=",
+            Value::Required(..) => "+",
         };
-        format!(" {}", single(&format!("({}){name}{sign}[{what}]{value}", flag.names.join(" "))))
+        format!(" {}", quote_sh(&format!("({}){name}{sign}[{what}]{value}", flag.names.join(" "))))
     };
     flag.names.iter().map(one).collect()
 }
 
 /// The `complete` line of fish for this option. `when` is the condition for it.
 fn fish_option(when: &str, flag: &Flag) -> String {
-    let spelled = |name: &&str| match name.strip_prefix("--") {
+    let format_names = |name: &&str| match name.strip_prefix("--") {
         Some(long) => format!(" -l {long}"),
         None => format!(" -s {}", name.trim_start_matches('-')),
     };
-    let names: String = flag.names.iter().map(spelled).collect();
+    let names: String = flag.names.iter().map(format_names).collect();
     let value = match flag.value {
-        Value::None | Value::May(_) | Value::Next(..) => "",
-        Value::Must(_, Kind::Folder) => " -x -a '(__fish_complete_directories)'",
-        Value::Must(_, Kind::File) => " -r -F",
-        Value::Must(_, Kind::Process) => " -x -a '(__fish_complete_pids)'",
-        Value::Must(_, Kind::Text) => " -x",
+        Value::None | Value::Optional(_) | Value::OptionalNextWord(..) => "",
+        Value::Required(_, ValueKind::Directory) => " -x -a '(__fish_complete_directories)'",
+        Value::Required(_, ValueKind::File) => " -r -F",
+        Value::Required(_, ValueKind::Pid) => " -x -a '(__fish_complete_pids)'",
+        Value::Required(_, ValueKind::Text) => " -x",
     };
-    format!("complete -c PROGRAM{when}{names}{value} -d {}\n", fished(flag.text))
+    format!("complete -c PROGRAM{when}{names}{value} -d {}\n", quote_fish(flag.text))
 }
 
 /// Quotes `text` as one word for bash and zsh.
-fn single(text: &str) -> String {
+fn quote_sh(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
 /// Quotes `text` as one word for fish.
-fn fished(text: &str) -> String {
+fn quote_fish(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
-const KINDS: [Kind; 4] = [Kind::Text, Kind::Process, Kind::Folder, Kind::File];
+const KINDS: [ValueKind; 4] = [ValueKind::Text, ValueKind::Pid, ValueKind::Directory, ValueKind::File];
 
 /// The start of the script, which finds the command in the typed words. Placeholders of all scripts: `PROGRAM` is the
 /// program's name, `FUNCTION` that name with `_` for `-`, and `VALUED` the options that require a value.

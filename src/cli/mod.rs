@@ -3,24 +3,24 @@
 
 pub mod columns;
 pub mod completions;
-pub mod page;
+pub mod help;
+mod parser;
 pub mod roff;
 pub mod size;
 pub mod svg;
-pub mod typed;
 
-pub use typed::{Line, Typed};
+pub use parser::{Args, Invocation};
 
 /// A program whose first operand is a command.
 pub struct Program {
     /// Its name.
     pub name: &'static str,
     /// Its purpose in one line.
-    pub what: &'static str,
+    pub about: &'static str,
     /// Every command, in the order of the help.
     pub commands: &'static [Command],
     /// The command that runs if none is typed; empty if a command is required.
-    pub usual: &'static str,
+    pub default_command: &'static str,
     /// The options of every command. They may also precede the command.
     pub options: &'static [Flag],
     /// Its exit codes and their meanings.
@@ -44,7 +44,7 @@ pub struct Command {
 }
 
 /// Default values for a row of the table: no options, operands or exit codes.
-pub const PLAIN: Command =
+pub const EMPTY_COMMAND: Command =
     Command { names: &[], brief: "", text: "", options: &[], operands: Operands::None, codes: &[] };
 
 /// An option.
@@ -64,33 +64,38 @@ impl Flag {
     }
 
     /// An option that requires a value of this kind. `label` is the name of the value in the help.
-    pub const fn with(names: &'static [&'static str], label: &'static str, kind: Kind, text: &'static str) -> Flag {
-        Flag { names, value: Value::Must(label, kind), text }
+    pub const fn with(
+        names: &'static [&'static str],
+        label: &'static str,
+        kind: ValueKind,
+        text: &'static str,
+    ) -> Flag {
+        Flag { names, value: Value::Required(label, kind), text }
     }
 }
 
-/// Whether an option has a value, and where the value stands. The text is its name in the help.
+/// Whether an option takes a value, and where the value is written. The string is the value's placeholder in the help.
 #[derive(Clone, Copy)]
 pub enum Value {
     /// No value.
     None,
     /// Required: after a space or `=`.
-    Must(&'static str, Kind),
+    Required(&'static str, ValueKind),
     /// Optional: only after `=`.
-    May(&'static str),
+    Optional(&'static str),
     /// Optional: after `=`, or the next word if the function accepts that word.
-    Next(&'static str, fn(&str) -> bool),
+    OptionalNextWord(&'static str, fn(&str) -> bool),
 }
 
 /// The kind of a value, for completions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ValueKind {
     /// Any text.
     Text,
     /// A pid.
-    Process,
-    /// A folder.
-    Folder,
+    Pid,
+    /// A directory.
+    Directory,
     /// A file.
     File,
 }
@@ -103,31 +108,31 @@ pub enum Operands {
     /// Names of units.
     Units {
         /// Whether at least one is required.
-        needed: bool,
+        required: bool,
     },
     /// Files.
     Files,
     /// At most one file.
     File,
     /// The name of a command, or one of these words.
-    Page(&'static [&'static str]),
+    HelpTopic(&'static [&'static str]),
     /// One of these words.
     Word {
         /// The words.
         words: &'static [&'static str],
         /// Whether it is required.
-        needed: bool,
+        required: bool,
         /// The second operand, as shown in the usage; empty if there is none.
-        then: &'static str,
+        second: &'static str,
     },
     /// Free text. At least one operand is required.
     Texts {
         /// Their name in the usage.
         label: &'static str,
-        /// The missing thing, for the message if there is no operand.
-        needs: &'static str,
-        /// The largest number of operands.
-        most: usize,
+        /// A description of the operand, for the error message if it is missing.
+        missing: &'static str,
+        /// The maximum number of operands.
+        max: usize,
     },
 }
 
@@ -150,9 +155,9 @@ impl Program {
     }
 
     /// The accepted values of the first operand of `command`; empty if any is accepted.
-    fn words(&self, command: &Command) -> Vec<&'static str> {
+    fn allowed_words(&self, command: &Command) -> Vec<&'static str> {
         match command.operands {
-            Operands::Page(more) => self.names().chain(more.iter().copied()).collect(),
+            Operands::HelpTopic(more) => self.names().chain(more.iter().copied()).collect(),
             Operands::Word { words, .. } => words.to_vec(),
             Operands::None | Operands::Units { .. } | Operands::Files | Operands::File | Operands::Texts { .. } => {
                 Vec::new()
@@ -163,7 +168,7 @@ impl Program {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::{Program, Value, page::WIDTH};
+    use super::{Program, Value, help::PAGE_COLUMNS};
 
     /// Checks that the table of a program is consistent, and that its help fits the width of a page.
     pub fn check(program: &Program) {
@@ -179,8 +184,8 @@ pub(crate) mod tests {
         // agree.
         let kind = |value: Value| match value {
             Value::None => None,
-            Value::Must(_, kind) => Some(Some(kind)),
-            Value::May(_) | Value::Next(..) => Some(None),
+            Value::Required(_, kind) => Some(Some(kind)),
+            Value::Optional(_) | Value::OptionalNextWord(..) => Some(None),
         };
         let flags = program.options(None);
         for flag in &flags {
@@ -193,7 +198,7 @@ pub(crate) mod tests {
             );
         }
         for page in program.names().map(|name| program.help_of(name)).chain([program.help()]) {
-            assert!(page.lines().all(|line| line.chars().count() <= WIDTH && line == line.trim_end()), "{page}");
+            assert!(page.lines().all(|line| line.chars().count() <= PAGE_COLUMNS && line == line.trim_end()), "{page}");
         }
     }
 }

@@ -10,15 +10,15 @@ const SOURCE: &str = concat!("clusteros\\-init ", env!("CARGO_PKG_VERSION"));
 pub struct Roff(String);
 
 impl Roff {
-    /// Begins the page `name` in this section of the manual; `what` is its short description.
-    pub fn new(name: &str, section: u8, what: &str) -> Roff {
+    /// Begins the page `name` in this section of the manual; `about` is its short description.
+    pub fn new(name: &str, section: u8, about: &str) -> Roff {
         let mut roff = Roff(String::new());
-        roff.line(&format!(".TH {} {section} \"\" \"{SOURCE}\" \"clusteros\\-init\"", plain(&name.to_uppercase())));
+        roff.line(&format!(".TH {} {section} \"\" \"{SOURCE}\" \"clusteros\\-init\"", escape(&name.to_uppercase())));
         // Left-aligned and without hyphenation: a hyphen would change the names of options and files.
         roff.line(".ad l");
         roff.line(".nh");
         roff.heading("NAME");
-        roff.line(&format!("{} \\- {}", plain(name), plain(what)));
+        roff.line(&format!("{} \\- {}", escape(name), escape(about)));
         roff
     }
 
@@ -43,8 +43,8 @@ impl Roff {
     pub fn words(&mut self, text: &str) {
         let flat = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let mut line = String::new();
-        for (place, part) in flat.split('`').enumerate() {
-            line.push_str(&if place % 2 == 1 { format!("\\fB{}\\fR", plain(part)) } else { plain(part) });
+        for (index, part) in flat.split('`').enumerate() {
+            line.push_str(&if index % 2 == 1 { format!("\\fB{}\\fR", escape(part)) } else { escape(part) });
         }
         // roff interprets a line that begins with a dot or a quote as a request.
         self.line(&if line.starts_with(['.', '\'']) { format!("\\&{line}") } else { line });
@@ -53,7 +53,7 @@ impl Roff {
     /// Appends a list item: `tag` in bold, then `text`.
     pub fn tagged(&mut self, tag: &str, text: &str) {
         self.line(".TP");
-        self.line(&format!("\\fB{}\\fR", plain(tag)));
+        self.line(&format!("\\fB{}\\fR", escape(tag)));
         self.words(text);
     }
 
@@ -62,7 +62,7 @@ impl Roff {
         self.line(".PP");
         self.line(".nf");
         for line in text.lines() {
-            self.line(&format!("\\&    {}", plain(line)));
+            self.line(&format!("\\&    {}", escape(line)));
         }
         self.line(".fi");
     }
@@ -79,7 +79,7 @@ impl Roff {
         self.heading("SYNOPSIS");
         for command in program.commands {
             self.line(".br");
-            self.line(&format!("\\fB{}\\fR {}", plain(program.name), plain(&command.usage().join(" "))));
+            self.line(&format!("\\fB{}\\fR {}", escape(program.name), escape(&command.usage().join(" "))));
         }
     }
 
@@ -87,10 +87,10 @@ impl Roff {
     pub fn commands(&mut self, program: &Program) {
         self.heading("COMMANDS");
         for command in program.commands {
-            self.line(&format!(".SS \"{}\"", plain(&command.usage().join(" "))));
+            self.line(&format!(".SS \"{}\"", escape(&command.usage().join(" "))));
             self.paragraph(&sentence(command.brief));
             command.text.split("\n\n").for_each(|paragraph| self.paragraph(paragraph));
-            command.options.iter().for_each(|flag| self.tagged(&flag.spelled(), &sentence(flag.text)));
+            command.options.iter().for_each(|flag| self.tagged(&flag.signature(), &sentence(flag.text)));
             if !command.codes.is_empty() {
                 self.paragraph("Exit status:");
                 self.line(".RS");
@@ -100,19 +100,19 @@ impl Roff {
         }
         if !program.options.is_empty() {
             self.heading("OPTIONS");
-            program.options.iter().for_each(|flag| self.tagged(&flag.spelled(), &sentence(flag.text)));
+            program.options.iter().for_each(|flag| self.tagged(&flag.signature(), &sentence(flag.text)));
         }
     }
 
     /// Appends a list of options and their descriptions.
     pub fn options(&mut self, options: &[Flag]) {
-        options.iter().for_each(|flag| self.tagged(&flag.spelled(), flag.text));
+        options.iter().for_each(|flag| self.tagged(&flag.signature(), flag.text));
     }
 
     /// Appends the references to other pages, each with name and section. Returns the text of the whole page.
     pub fn see_also(mut self, pages: impl Iterator<Item = (&'static str, u8)>) -> String {
         self.heading("SEE ALSO");
-        let others: Vec<String> = pages.map(|(name, section)| format!("\\fB{}\\fR({section})", plain(name))).collect();
+        let others: Vec<String> = pages.map(|(name, section)| format!("\\fB{}\\fR({section})", escape(name))).collect();
         self.line(&others.join(", "));
         self.0
     }
@@ -129,6 +129,6 @@ fn sentence(text: &str) -> String {
 }
 
 /// Escapes `text` for roff.
-pub fn plain(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     text.replace('\\', "\\e").replace('-', "\\-").replace('~', "\\(ti").replace('^', "\\(ha").replace('\'', "\\(aq")
 }

@@ -2,13 +2,14 @@
 
 use std::fmt::{Display, Write};
 
-use super::columns::width;
+use super::columns;
 use crate::text::replace_control;
 
 /// The font size in pixels.
-pub const LETTER: f64 = 13.0;
-/// The width of a monospaced letter, as a part of the font size. DejaVu, Liberation, Menlo and Consolas stay within it.
-const ADVANCE: f64 = 0.62;
+pub const FONT_SIZE_PX: f64 = 13.0;
+/// The width of a monospaced character, as a fraction of the font size. DejaVu, Liberation, Menlo and Consolas stay
+/// within it.
+const CHAR_WIDTH_EM: f64 = 0.62;
 
 /// The stylesheet of every picture. Colours are set by class, so that browsers in dark mode can use others. Viewers
 /// without media queries use the light ones.
@@ -31,8 +32,8 @@ pub struct Svg {
 
 impl Svg {
     /// Begins a picture of this size in pixels.
-    pub fn new(wide: f64, high: f64, title: &str) -> Svg {
-        let (w, h) = (wide.ceil(), high.ceil());
+    pub fn new(width: f64, height: f64, title: &str) -> Svg {
+        let (w, h) = (width.ceil(), height.ceil());
         let text = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{w}\" height=\"{h}\" viewBox=\"0 0 {w} {h}\" role=\"img\">\n\
              <title>{}</title>\n<style>{STYLE}</style>\n<rect class=\"paper\" width=\"{w}\" height=\"{h}\"/>\n",
@@ -46,25 +47,28 @@ impl Svg {
         self.line(format_args!("<desc>{}</desc>", escaped(text)));
     }
 
-    /// Adds a rectangle. `more` are further attributes; `title` is its tooltip.
-    pub fn rect(&mut self, class: &str, place: Rect, more: &str, title: &str) {
-        let Rect { x, y, wide, high } = place;
+    /// Adds a rectangle. `attributes` is inserted into the tag unescaped; `title` is its tooltip.
+    pub fn rect(&mut self, class: &str, bounds: Rect, attributes: &str, title: &str) {
+        let Rect { x, y, width, height } = bounds;
         self.line(format_args!(
-            "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{high:.1}\" {more}>\
+            "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{height:.1}\" {attributes}>\
              <title>{}</title></rect>",
-            wide.max(0.0),
+            width.max(0.0),
             escaped(title)
         ));
     }
 
-    /// Adds a path. `data` is its attribute `d`; `more` are further attributes.
-    pub fn path(&mut self, class: &str, data: &str, more: &str) {
-        self.line(format_args!("<path class=\"{class}\" d=\"{data}\" {more}/>"));
+    /// Adds a path. `data` is its attribute `d`; `attributes` is inserted into the tag unescaped.
+    pub fn path(&mut self, class: &str, data: &str, attributes: &str) {
+        self.line(format_args!("<path class=\"{class}\" d=\"{data}\" {attributes}/>"));
     }
 
-    /// Adds a line of text with its baseline at `y`. `more` are further attributes.
-    pub fn text(&mut self, class: &str, x: f64, y: f64, more: &str, text: &str) {
-        self.line(format_args!("<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" {more}>{}</text>", escaped(text)));
+    /// Adds a line of text with its baseline at `y`. `attributes` is inserted into the tag unescaped.
+    pub fn text(&mut self, class: &str, x: f64, y: f64, attributes: &str, text: &str) {
+        self.line(format_args!(
+            "<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{}</text>",
+            escaped(text)
+        ));
     }
 
     /// Ends the picture and returns its text.
@@ -82,38 +86,38 @@ impl Svg {
 /// The position of a rectangle, in pixels from the left and the top, and its size.
 #[derive(Clone, Copy, Debug)]
 pub struct Rect {
-    /// Its left side.
+    /// Its left edge.
     pub x: f64,
-    /// Its upper side.
+    /// Its top edge.
     pub y: f64,
     /// Its width.
-    pub wide: f64,
+    pub width: f64,
     /// Its height.
-    pub high: f64,
+    pub height: f64,
 }
 
 /// The largest width that `text` can have, in pixels, at this font size.
-pub fn extent(text: &str, size: f64) -> f64 {
-    pixels(width(text)) * size * ADVANCE
+pub fn text_width(text: &str, size: f64) -> f64 {
+    to_f64(columns::width(text)) * size * CHAR_WIDTH_EM
 }
 
 /// Converts a count to a floating-point number.
-pub fn pixels(count: usize) -> f64 {
+pub fn to_f64(count: usize) -> f64 {
     f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
 /// Escapes `text` for XML. Characters that XML does not allow become `?`.
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for character in text.chars() {
+        match character {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '"' => out.push_str("&quot;"),
             '\'' => out.push_str("&#39;"),
             '\u{fffe}' | '\u{ffff}' => out.push('?'),
-            letter => out.push(replace_control(letter)),
+            character => out.push(replace_control(character)),
         }
     }
     out
@@ -124,7 +128,7 @@ mod tests {
     use super::escaped;
 
     #[test]
-    fn no_text_is_markup() {
+    fn markup_is_escaped() {
         assert_eq!(escaped("<a href=\"x\">&'\u{1b}\u{ffff}ä"), "&lt;a href=&quot;x&quot;&gt;&amp;&#39;??ä");
     }
 }

@@ -2,17 +2,17 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::copies::Original;
+use super::duplicate_identity::Original;
 use super::member::{Refusal, Status, Verified};
-use super::roster::GRACE;
+use super::roster::GRACE_SECS;
 use crate::mesh::NodeId;
-use crate::mesh::record::Flaw;
+use crate::mesh::record::RecordError;
 
 /// A change since the last update. Each is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delta {
     /// A member has become a peer.
-    CameIn(Verified),
+    Added(Verified),
     /// A peer announces another endpoint, address or key.
     Changed(Verified),
     /// A peer does not answer gossip any more. It stays a peer.
@@ -21,15 +21,15 @@ pub enum Delta {
     Returned(String),
     /// A member is not a peer, for this reason.
     Refused(String, Refusal),
-    /// A peer shows an invalid record. It stays a peer, with its last valid one, for [`GRACE`] seconds.
-    Doubted(String, Refusal),
+    /// A peer announces an invalid record. It stays a peer, with its last valid one, for [`GRACE_SECS`] seconds.
+    InvalidRecord(String, Refusal),
     /// Another node has the name of a peer, and replaces it: the id of the old peer, and the new one.
     Replaced(NodeId, Verified),
     /// This node is a copy of another one, which is up: it has no peers.
     Copy(Original),
     /// A peer left: it is not a peer any more.
     Left(String),
-    /// Gossip has not shown a peer for [`GRACE`] seconds: it is not a peer any more.
+    /// Gossip has not shown a peer for [`GRACE_SECS`] seconds: it is not a peer any more.
     Forgotten(String),
 }
 
@@ -38,9 +38,9 @@ impl Delta {
     pub fn is_warning(&self) -> bool {
         match self {
             // At each change of the key some nodes are a moment ahead of the others.
-            Delta::Doubted(_, Refusal::Record(Flaw::Foreign(_))) => false,
-            Delta::Refused(..) | Delta::Doubted(..) | Delta::Replaced(..) | Delta::Copy(_) => true,
-            Delta::CameIn(peer) | Delta::Changed(peer) => peer.astray().is_some(),
+            Delta::InvalidRecord(_, Refusal::Record(RecordError::Foreign(_))) => false,
+            Delta::Refused(..) | Delta::InvalidRecord(..) | Delta::Replaced(..) | Delta::Copy(_) => true,
+            Delta::Added(peer) | Delta::Changed(peer) => peer.gossip_address_error().is_some(),
             Delta::Failed(_) | Delta::Returned(_) | Delta::Left(_) | Delta::Forgotten(_) => false,
         }
     }
@@ -49,27 +49,29 @@ impl Delta {
 impl Display for Delta {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Delta::CameIn(peer) => write!(f, "node {} authenticated successfully: {}", peer.record().name, Facts(peer)),
-            Delta::Changed(peer) => write!(f, "node {} announces a change: {}", peer.record().name, Facts(peer)),
+            Delta::Added(peer) => {
+                write!(f, "node {} authenticated successfully: {}", peer.record().name, PeerSummary(peer))
+            }
+            Delta::Changed(peer) => write!(f, "node {} announces a change: {}", peer.record().name, PeerSummary(peer)),
             Delta::Failed(name) => write!(f, "node {name} does not answer gossip; its tunnel stays"),
             Delta::Returned(name) => write!(f, "node {name} answers gossip again"),
             Delta::Refused(name, refusal) => {
                 write!(f, "unable to let member {name} in: {refusal}; {name} stays out until this changes")
             }
-            Delta::Doubted(name, refusal @ Refusal::Older { .. }) => {
+            Delta::InvalidRecord(name, refusal @ Refusal::Older { .. }) => {
                 write!(
                     f,
                     "unable to accept the new record of node {name}: {refusal}; its tunnel stays, and the record \
-                     counts if there is no newer one within {GRACE} s"
+                     counts if there is no newer one within {GRACE_SECS} s"
                 )
             }
-            Delta::Doubted(name, Refusal::Record(Flaw::Foreign(_))) => {
-                write!(f, "node {name} has another key than this one; its tunnel stays for {GRACE} s as it was")
+            Delta::InvalidRecord(name, Refusal::Record(RecordError::Foreign(_))) => {
+                write!(f, "node {name} has another key than this one; its tunnel stays for {GRACE_SECS} s as it was")
             }
-            Delta::Doubted(name, refusal) => {
+            Delta::InvalidRecord(name, refusal) => {
                 write!(
                     f,
-                    "unable to read the new record of node {name}: {refusal}; its tunnel stays for {GRACE} s as it was"
+                    "unable to read the new record of node {name}: {refusal}; its tunnel stays for {GRACE_SECS} s as it was"
                 )
             }
             Delta::Replaced(old, peer) => {
@@ -78,29 +80,29 @@ impl Display for Delta {
                     "unable to tell whether node {} is still the same node: it had node id {old}, and has {} now; if \
                      you did not set it up again, another node has taken its name",
                     peer.record().name,
-                    Facts(peer)
+                    PeerSummary(peer)
                 )
             }
             Delta::Copy(original) => write!(f, "unable to have tunnels: {original}"),
             Delta::Left(name) => write!(f, "node {name} left; its tunnel is closed"),
             Delta::Forgotten(name) => {
-                write!(f, "gossip has not shown node {name} for {GRACE} s; its tunnel is closed until it is back")
+                write!(f, "gossip has not shown node {name} for {GRACE_SECS} s; its tunnel is closed until it is back")
             }
         }
     }
 }
 
-struct Facts<'a>(&'a Verified);
+struct PeerSummary<'a>(&'a Verified);
 
-impl Display for Facts<'_> {
+impl Display for PeerSummary<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let record = self.0.record();
         write!(f, "node id {}, {}, endpoint ", record.node_id, record.address)?;
         let announced = self.0.announced();
-        let shown = announced.shown.filter(|shown| !announced.signed.contains(shown));
-        let places: Vec<String> = announced.signed.iter().chain(&shown).map(ToString::to_string).collect();
-        f.write_str(&places.join(" or "))?;
-        match self.0.astray() {
+        let shown = announced.gossip.filter(|shown| !announced.signed.contains(shown));
+        let endpoints: Vec<String> = announced.signed.iter().chain(&shown).map(ToString::to_string).collect();
+        f.write_str(&endpoints.join(" or "))?;
+        match self.0.gossip_address_error() {
             Some(refusal) => write!(f, "; its address in gossip is not used: {refusal}"),
             None => Ok(()),
         }
@@ -109,14 +111,20 @@ impl Display for Facts<'_> {
 
 /// Reports the change of a peer called `name` from `old` to `new`. If it is no longer a peer because it was `refused`,
 /// the caller reports that.
-pub(super) fn tell(name: &str, old: Option<&Verified>, new: Option<&Verified>, refused: bool, deltas: &mut Vec<Delta>) {
+pub(super) fn push_deltas(
+    name: &str,
+    old: Option<&Verified>,
+    new: Option<&Verified>,
+    refused: bool,
+    deltas: &mut Vec<Delta>,
+) {
     match (old, new) {
-        (None, Some(new)) => deltas.push(Delta::CameIn(new.clone())),
+        (None, Some(new)) => deltas.push(Delta::Added(new.clone())),
         (Some(old), Some(new)) if old.record().node_id != new.record().node_id => {
             deltas.push(Delta::Replaced(old.record().node_id.clone(), new.clone()));
         }
         (Some(old), Some(new)) => {
-            if !old.says_as(new) {
+            if !old.announces_same(new) {
                 deltas.push(Delta::Changed(new.clone()));
             }
             match (old.status(), new.status()) {

@@ -1,15 +1,15 @@
-//! One member of gossip: what it shows, and whether that is valid.
+//! One gossip member: the data that it announces, and the validation of that data.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use super::copies::Original;
+use super::duplicate_identity::Original;
 use crate::mesh::endpoints::Announced;
-use crate::mesh::keyring::{Fingerprint, listed};
+use crate::mesh::keyring::{Fingerprint, format_fingerprints};
 use crate::mesh::peers::{PeerSpec, WgKey};
-use crate::mesh::record::{Flaw, Record, Tags};
+use crate::mesh::record::{Record, RecordError, Tags};
 use crate::mesh::{Expelled, Keyring, NodeId, Psk, Subnet, ula};
 
 /// A member as gossip shows it. Nothing in it is verified.
@@ -33,8 +33,8 @@ impl Member {
         !matches!(self.status, Status::Left | Status::Unknown)
     }
 
-    /// Whether it shows the same as `other`, apart from its status. Then the verdict is the same, too.
-    pub(super) fn shows_as(&self, other: &Member) -> bool {
+    /// Whether it has the same name, address and tags as `other`. Then [`verify`] gives the same result for both.
+    pub(super) fn has_same_data(&self, other: &Member) -> bool {
         (&self.name, self.addr, self.port, &self.tags) == (&other.name, other.addr, other.port, &other.tags)
     }
 }
@@ -56,7 +56,7 @@ pub enum Status {
 
 impl Status {
     /// Parses Serf's word for a status.
-    pub fn of(word: &str) -> Status {
+    pub fn parse(word: &str) -> Status {
         match word {
             "alive" => Status::Alive,
             "leaving" => Status::Leaving,
@@ -80,7 +80,7 @@ impl Status {
 
 /// This node, with which members are compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Local {
+pub struct LocalNode {
     /// Its own record.
     pub record: Record,
     /// The subnet of the mesh.
@@ -89,19 +89,19 @@ pub struct Local {
     pub keyring: Keyring,
     /// The identities that were expelled from the cluster.
     pub expelled: Expelled,
-    /// The identities that the cluster has left behind at a change of its key.
+    /// The identities that are not members because they only hold a superseded key.
     pub barred: BTreeMap<NodeId, WgKey>,
 }
 
-impl Local {
-    /// Why the identity of `record` is refused whatever it shows, if it is.
+impl LocalNode {
+    /// The refusal for an identity that is expelled or barred, whatever else its record says; `None` for any other.
     pub(super) fn shuts_out(&self, record: &Record) -> Option<Refusal> {
         let expelled = self.expelled.has(&record.node_id, record.key).then_some(Refusal::Expelled);
         expelled.or_else(|| self.barred.contains_key(&record.node_id).then_some(Refusal::Superseded))
     }
 
     /// Whether [`verify`] accepts the same members with `other`: compares all fields of this node that it uses.
-    pub(super) fn judges_as(&self, other: &Local) -> bool {
+    pub(super) fn verifies_like(&self, other: &LocalNode) -> bool {
         let (own, new) = (&self.record, &other.record);
         (&own.node_id, own.key, own.address, &own.keys) == (&new.node_id, new.key, new.address, &new.keys)
             && (self.subnet, &self.keyring, &self.expelled) == (other.subnet, &other.keyring, &other.expelled)
@@ -112,45 +112,45 @@ impl Local {
 /// A member with a valid record. Only [`verify`] creates one. A clone shares the verified data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    proven: Arc<Proven>,
+    data: Arc<VerifiedData>,
     status: Status,
 }
 
-/// The data that is fixed until the member shows something else.
+/// The verified data. It stays valid until the member's tags or address change.
 #[derive(Debug, PartialEq, Eq)]
-struct Proven {
+struct VerifiedData {
     record: Record,
     ula: Ipv6Addr,
     announced: Announced,
     /// Why the address from gossip is not used.
-    astray: Option<Refusal>,
+    gossip_address_error: Option<Refusal>,
     psk: Psk,
 }
 
 impl Verified {
     /// Its signed record.
     pub fn record(&self) -> &Record {
-        &self.proven.record
+        &self.data.record
     }
 
     /// Its IPv6 address in the mesh, which follows from its id.
     pub fn ula(&self) -> Ipv6Addr {
-        self.proven.ula
+        self.data.ula
     }
 
     /// The first endpoint to try.
     pub fn endpoint(&self) -> Option<SocketAddr> {
-        self.proven.announced.first()
+        self.data.announced.first()
     }
 
     /// The endpoints at which its WireGuard may be reached.
     pub fn announced(&self) -> &Announced {
-        &self.proven.announced
+        &self.data.announced
     }
 
     /// Why the address from gossip is not used; `None` if it is. The signed endpoints are valid in any case.
-    pub fn astray(&self) -> Option<&Refusal> {
-        self.proven.astray.as_ref()
+    pub fn gossip_address_error(&self) -> Option<&Refusal> {
+        self.data.gossip_address_error.as_ref()
     }
 
     /// Its status in gossip.
@@ -158,28 +158,28 @@ impl Verified {
         self.status
     }
 
-    /// Its key and the run of its host, if it is alive and announces one.
-    pub fn run(&self) -> Option<(WgKey, u32)> {
-        let run = self.proven.record.run.filter(|_| self.status == Status::Alive)?;
-        Some((self.proven.record.key, run))
+    /// Its key and the boot id of its host, if it is alive and announces one.
+    pub fn boot_id(&self) -> Option<(WgKey, u32)> {
+        let boot_id = self.data.record.boot_id.filter(|_| self.status == Status::Alive)?;
+        Some((self.data.record.key, boot_id))
     }
 
     /// The same member with another status.
-    pub(super) fn shown_as(&self, status: Status) -> Verified {
-        Verified { proven: Arc::clone(&self.proven), status }
+    pub(super) fn with_status(&self, status: Status) -> Verified {
+        Verified { data: Arc::clone(&self.data), status }
     }
 
     /// Whether both share the same verified data and have the same status.
     pub(super) fn is(&self, other: &Verified) -> bool {
-        Arc::ptr_eq(&self.proven, &other.proven) && self.status == other.status
+        Arc::ptr_eq(&self.data, &other.data) && self.status == other.status
     }
 
     /// Whether both announce the same endpoints, address and key.
-    pub(super) fn says_as(&self, other: &Verified) -> bool {
-        let (this, that) = (&*self.proven, &*other.proven);
-        Arc::ptr_eq(&self.proven, &other.proven)
+    pub(super) fn announces_same(&self, other: &Verified) -> bool {
+        let (this, that) = (&*self.data, &*other.data);
+        Arc::ptr_eq(&self.data, &other.data)
             || this.announced == that.announced
-                && this.astray == that.astray
+                && this.gossip_address_error == that.gossip_address_error
                 && this.record.address == that.record.address
                 && this.record.key == that.record.key
     }
@@ -187,11 +187,11 @@ impl Verified {
     /// The WireGuard peer for this member, with a keepalive in seconds.
     pub fn peer(&self, keepalive: u16) -> PeerSpec {
         PeerSpec {
-            key: self.proven.record.key,
+            key: self.data.record.key,
             endpoint: self.endpoint(),
-            allowed: vec![(IpAddr::V4(self.proven.record.address), 32), (IpAddr::V6(self.proven.ula), 128)],
+            allowed: vec![(IpAddr::V4(self.data.record.address), 32), (IpAddr::V6(self.data.ula), 128)],
             keepalive,
-            psk: self.proven.psk.clone(),
+            psk: self.data.psk.clone(),
         }
     }
 }
@@ -200,7 +200,7 @@ impl Verified {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Its tags are not a valid record.
-    Record(Flaw),
+    Record(RecordError),
     /// It carries a record that another node signed for its own name.
     Copied {
         /// The name that the record was signed for.
@@ -293,7 +293,7 @@ impl Display for Refusal {
                     f,
                     "it and this node have no key of the cluster in common (it names {}; 'node-agent info' shows this node's): \
                      a change of the key did not reach both; install the key that the others use on both",
-                    listed(keys)
+                    format_fingerprints(keys)
                 )
             }
             Refusal::Loop(address) => write!(f, "its endpoint {address} is inside the mesh, which cannot carry itself"),
@@ -313,8 +313,8 @@ impl Display for Refusal {
     }
 }
 
-/// Judges a member on its own, compared with this node only.
-pub fn verify(member: &Member, local: &Local) -> Result<Verified, Refusal> {
+/// Validates one member against this node. Conflicts with other members are left to the roster.
+pub fn verify(member: &Member, local: &LocalNode) -> Result<Verified, Refusal> {
     // Checked before the record: the cluster may no longer have the key with which the record was made.
     if !local.expelled.is_empty() && claimed_id(member).is_some_and(|id| local.expelled.of(&id).is_some()) {
         return Err(Refusal::Expelled);
@@ -322,7 +322,7 @@ pub fn verify(member: &Member, local: &Local) -> Result<Verified, Refusal> {
     if !local.barred.is_empty() && claimed_id(member).is_some_and(|id| local.barred.contains_key(&id)) {
         return Err(Refusal::Superseded);
     }
-    let record = Record::read(&member.name, &member.tags, &local.keyring).map_err(Refusal::Record)?;
+    let record = Record::decode(&member.name, &member.tags, &local.keyring).map_err(Refusal::Record)?;
     if let Some(refusal) = local.shuts_out(&record) {
         return Err(refusal);
     }
@@ -333,7 +333,7 @@ pub fn verify(member: &Member, local: &Local) -> Result<Verified, Refusal> {
     if !contributes(&record.key) {
         return Err(Refusal::WeakKey);
     }
-    if !local.subnet.holds(record.address) {
+    if !local.subnet.is_host_address(record.address) {
         return Err(Refusal::Outside(record.address, local.subnet));
     }
     if record.address == own.address {
@@ -341,27 +341,28 @@ pub fn verify(member: &Member, local: &Local) -> Result<Verified, Refusal> {
         let kept = own.settled || !record.settled && own.node_id < record.node_id;
         return Err(Refusal::OwnAddress { address: record.address, kept });
     }
-    let signed = record.endpoints.iter().map(|at| Ok(SocketAddr::new(place(at.ip(), local.subnet)?, at.port())));
+    let signed =
+        record.endpoints.iter().map(|at| Ok(SocketAddr::new(usable_address(at.ip(), local.subnet)?, at.port())));
     let signed: Vec<SocketAddr> = signed.collect::<Result<_, Refusal>>()?;
     // The address from gossip is not signed. If it is unusable, a node with signed endpoints is accepted all the same.
-    let (shown, astray) = match place(member.addr, local.subnet) {
+    let (gossip, gossip_address_error) = match usable_address(member.addr, local.subnet) {
         Ok(address) => (Some(SocketAddr::new(address, record.port)), None),
         Err(refusal) if signed.is_empty() => return Err(refusal),
         Err(refusal) => (None, Some(refusal)),
     };
     // Each peer needs a preshared key. If some had none, a node that derives another key could not be told from one
     // without a cluster key.
-    let Some(psk) = local.keyring.pair(own, &record) else {
+    let Some(psk) = local.keyring.preshared_key(own, &record) else {
         return Err(Refusal::NoCommonKey(record.keys));
     };
-    let announced = Announced { signed, shown };
+    let announced = Announced { signed, gossip };
     let ula = ula::address(&record.node_id, local.subnet);
-    let proven = Arc::new(Proven { record, ula, announced, astray, psk });
-    Ok(Verified { proven, status: member.status })
+    let data = Arc::new(VerifiedData { record, ula, announced, gossip_address_error, psk });
+    Ok(Verified { data, status: member.status })
 }
 
 /// `address` in its canonical form. Fails if packets cannot be sent to it, or only through the mesh itself.
-fn place(address: IpAddr, subnet: Subnet) -> Result<IpAddr, Refusal> {
+fn usable_address(address: IpAddr, subnet: Subnet) -> Result<IpAddr, Refusal> {
     let address = address.to_canonical();
     if subnet.contains(address) {
         Err(Refusal::Loop(address))
@@ -425,9 +426,9 @@ pub(crate) mod tests {
 
     use x25519_dalek::{PublicKey, StaticSecret};
 
-    use super::{LOW_ORDER, Local, Member, Refusal, Status, contributes, verify};
+    use super::{LOW_ORDER, LocalNode, Member, Refusal, Status, contributes, verify};
     use crate::mesh::address::address;
-    use crate::mesh::record::{Flaw, Record};
+    use crate::mesh::record::{Record, RecordError};
     use crate::mesh::{Expelled, Expulsion, Identity, Keyring, Subnet, WgKey};
 
     pub(crate) fn keyring() -> Keyring {
@@ -448,7 +449,7 @@ pub(crate) mod tests {
             generation: 10,
             keys: keyring().fingerprints(),
             settled: false,
-            run: None,
+            boot_id: None,
             mtu: None,
             endpoints: Vec::new(),
             first: None,
@@ -465,9 +466,9 @@ pub(crate) mod tests {
         }
     }
 
-    pub(crate) fn local() -> Local {
+    pub(crate) fn local() -> LocalNode {
         let (record, expelled) = (record(&identity(1), "node1"), Expelled::default());
-        Local { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled, barred: Default::default() }
+        LocalNode { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled, barred: Default::default() }
     }
 
     #[test]
@@ -487,13 +488,13 @@ pub(crate) mod tests {
         let other = identity(2);
         let mut impostor = member(&record(&other, "node2"), &other);
         impostor.name = "node3".to_owned();
-        assert_eq!(verify(&impostor, &local()), Err(Refusal::Record(Flaw::Forged(other.node_id().clone()))));
+        assert_eq!(verify(&impostor, &local()), Err(Refusal::Record(RecordError::Forged(other.node_id().clone()))));
     }
 
     #[test]
     fn a_record_that_its_node_did_not_sign_stays_out() {
         let (other, forger) = (identity(2), identity(3));
-        let refused = Err(Refusal::Record(Flaw::Forged(other.node_id().clone())));
+        let refused = Err(Refusal::Record(RecordError::Forged(other.node_id().clone())));
         assert_eq!(verify(&member(&record(&other, "node2"), &forger), &local()), refused);
     }
 
@@ -555,7 +556,7 @@ pub(crate) mod tests {
         for shown in ["10.42.0.1", "0.0.0.0", "::ffff:10.42.0.1"] {
             told.addr = shown.parse().unwrap();
             let announced = verify(&told, &local()).unwrap().announced().clone();
-            assert_eq!((announced.signed.len(), announced.shown), (1, None), "{shown}");
+            assert_eq!((announced.signed.len(), announced.gossip), (1, None), "{shown}");
         }
         many.endpoints = vec!["[ff02::1]:51820".parse().unwrap()];
         assert_eq!(verify(&member(&many, &other), &local()), Err(Refusal::Unreachable("ff02::1".parse().unwrap())));

@@ -1,24 +1,25 @@
 //! Decides which members of gossip become WireGuard peers.
 //!
-//! [`member::verify`] judges one member on its own, and [`Roster`] compares all of them. Only a [`Verified`] member can
+//! [`verify`] validates one member on its own, and [`Roster`] compares all of them. Only a [`Verified`] member can
 //! become a peer. [`Reconciler`] is the loop of the agent, which uses both.
+#![cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only `agent` calls some of these functions"))]
 
-pub mod census;
-pub mod contest;
-pub mod copies;
-pub mod delta;
+mod address_conflict;
+mod delta;
+mod duplicate_identity;
 pub mod k3s;
-pub mod member;
+mod key_distribution;
+pub(crate) mod member;
 pub mod membership;
-pub mod peering;
+mod peering;
 pub mod reconciler;
-pub mod roster;
-pub mod search;
+mod roster;
+pub(crate) mod search;
 
-pub use census::{Census, Count, KeyStep, Obstacle};
-pub use copies::{Copies, Original};
 pub use delta::Delta;
-pub use member::{Local, Member, Refusal, Status, Verified, verify};
+pub use duplicate_identity::{DuplicateTracker, Original};
+pub use key_distribution::{KeyCounts, KeyDistribution, KeyStep, Obstacle};
+pub use member::{LocalNode, Member, Refusal, Status, Verified, verify};
 pub use peering::{Difference, Peering};
 pub use reconciler::Reconciler;
 pub use roster::Roster;

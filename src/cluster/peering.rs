@@ -1,5 +1,5 @@
-//! Brings a WireGuard device in line with the roster: which peers may differ, which endpoints were tried, and which
-//! operations are due.
+//! Reconciles a WireGuard device with the roster: tracks which peers may differ and which endpoints were tried, and
+//! computes the operations.
 //!
 //! All peers are compared after the device was read, and when the keepalive changes. In between only the peers that
 //! gossip reported on are compared, since nothing else can have changed.
@@ -10,26 +10,26 @@ use std::net::SocketAddr;
 use super::member::Verified;
 use super::roster::Roster;
 use crate::mesh::WgKey;
-use crate::mesh::endpoints::Trials;
+use crate::mesh::endpoints::EndpointSelector;
 use crate::mesh::peers::{Observed, Operation, diff};
 
 /// Compares the roster with a device, and remembers which peers have to be compared next.
 #[derive(Clone, Debug, Default)]
 pub struct Peering {
-    trials: Trials,
+    selector: EndpointSelector,
     /// The keepalive of the last comparison of all peers; `None` if there was none since the device was read.
     compared: Option<u16>,
     /// The keys of peers that may have changed since then.
     touched: BTreeSet<WgKey>,
 }
 
-/// The operations that bring the device in line.
+/// The operations that make the device match the roster.
 #[derive(Clone, Debug)]
 pub struct Difference {
     /// The operations for the device.
     pub operations: Vec<Operation>,
-    /// The endpoints that are tried with them.
-    trials: Trials,
+    /// The state of the endpoint selection after these operations.
+    selector: EndpointSelector,
     keepalive: u16,
     /// The keys of the compared peers; `None` if all were compared.
     keys: Option<BTreeSet<WgKey>>,
@@ -38,20 +38,20 @@ pub struct Difference {
 }
 
 impl Peering {
-    /// Takes the changed peers' endpoints and the runs of their hosts from the roster. `now` is in seconds since 1970.
-    pub fn hear(&mut self, roster: &mut Roster, now: u64) {
+    /// Takes the changed peers' endpoints and boot ids from the roster. `now` is in seconds since 1970.
+    pub fn update(&mut self, roster: &mut Roster, now: u64) {
         let touched = roster.touched();
         if touched.is_empty() {
             return;
         }
-        let place = |peer: &Verified| (peer.record().key, peer.announced().clone());
-        self.trials.announce_of(&touched, roster.with(&touched).map(place));
-        self.trials.hear(roster.with(&touched).filter_map(Verified::run), now);
+        let endpoint = |peer: &Verified| (peer.record().key, peer.announced().clone());
+        self.selector.announce_subset(&touched, roster.with(&touched).map(endpoint));
+        self.selector.observe_boots(roster.with(&touched).filter_map(Verified::boot_id), now);
         self.touched.extend(touched);
     }
 
-    /// The device was read, or a full comparison is due: the next [`Peering::difference`] compares all peers.
-    pub fn widen(&mut self) {
+    /// Makes the next [`Peering::difference`] compare all peers, as is needed after the device was read.
+    pub fn compare_all_next(&mut self) {
         self.compared = None;
     }
 
@@ -60,16 +60,16 @@ impl Peering {
     /// tunnels that an earlier agent opened are not closed.
     pub fn difference(&self, known: &Observed, roster: &Roster, keepalive: u16, alone: bool, now: u64) -> Difference {
         let keys = (self.compared == Some(keepalive)).then(|| self.touched.clone());
-        let (mut trials, mut operations) = (Trials::default(), Vec::new());
+        let (mut selector, mut operations) = (EndpointSelector::default(), Vec::new());
         match &keys {
             Some(keys) if keys.is_empty() => {}
             Some(keys) => {
-                trials = self.trials.of(keys);
-                operations = diff(&known.of(keys), &roster.desired_of(keys, keepalive), &mut trials, now);
+                selector = self.selector.subset(keys);
+                operations = diff(&known.of(keys), &roster.desired_of(keys, keepalive), &mut selector, now);
             }
             None => {
-                trials = self.trials.clone();
-                operations = diff(known, &roster.desired(keepalive), &mut trials, now);
+                selector = self.selector.clone();
+                operations = diff(known, &roster.desired(keepalive), &mut selector, now);
             }
         }
         let back: BTreeSet<WgKey> = operations.iter().filter_map(added).collect();
@@ -77,32 +77,32 @@ impl Peering {
             Operation::Remove(key) => back.contains(key) || !(alone || roster.awaits(key)) || roster.shuts_out(key),
             Operation::Add(_) | Operation::Update { .. } => true,
         });
-        Difference { operations, trials, keepalive, keys, complete: !alone }
+        Difference { operations, selector, keepalive, keys, complete: !alone }
     }
 
-    /// The operations were performed. Returns the silent peers that are now to be probed at all their endpoints, with
-    /// these endpoints.
+    /// Records that the operations were performed. Returns the silent peers that are now to be probed at all their
+    /// endpoints, with these endpoints.
     pub fn done(&mut self, difference: Difference) -> Vec<(WgKey, Vec<SocketAddr>)> {
-        let Difference { mut trials, keepalive, keys, complete, .. } = difference;
-        let asked = trials.ask();
+        let Difference { mut selector, keepalive, keys, complete, .. } = difference;
+        let asked = selector.take_due_probes();
         match keys {
-            Some(keys) => self.trials.take(&keys, trials),
-            None => self.trials = trials,
+            Some(keys) => self.selector.merge_subset(&keys, selector),
+            None => self.selector = selector,
         }
         self.touched.clear();
         self.compared = complete.then_some(keepalive);
         asked
     }
 
-    /// A peer answered at this endpoint when all were probed.
-    pub fn answer(&mut self, key: WgKey, place: SocketAddr) {
-        self.trials.answer(&key, place);
+    /// Records that a peer answered a probe at this endpoint.
+    pub fn record_answer(&mut self, key: WgKey, endpoint: SocketAddr) {
+        self.selector.record_answer(&key, endpoint);
         self.touched.insert(key);
     }
 
     /// Whether another endpoint of any peer is to be tried soon.
-    pub fn tries(&self) -> bool {
-        self.trials.pending()
+    pub fn has_pending_attempts(&self) -> bool {
+        self.selector.pending()
     }
 }
 
@@ -118,9 +118,9 @@ fn added(operation: &Operation) -> Option<WgKey> {
 mod tests {
     use super::super::member::tests::{identity, local, member, record};
     use super::Peering;
-    use crate::cluster::roster::GRACE;
+    use crate::cluster::roster::GRACE_SECS;
     use crate::cluster::{Member, Roster, Status};
-    use crate::mesh::known::perform;
+    use crate::mesh::device_cache::apply_operations;
     use crate::mesh::peers::{Observed, Operation};
 
     const NOW: u64 = 1_800_000_000;
@@ -131,10 +131,10 @@ mod tests {
 
     /// Performs the due operations, and returns them.
     fn follow(peering: &mut Peering, device: &mut Observed, roster: &mut Roster, alone: bool) -> Vec<Operation> {
-        peering.hear(roster, NOW);
+        peering.update(roster, NOW);
         let difference = peering.difference(device, roster, 25, alone, NOW);
         let operations = difference.operations.clone();
-        perform(device, &operations);
+        apply_operations(device, &operations);
         peering.done(difference);
         operations
     }
@@ -156,7 +156,7 @@ mod tests {
         assert!(matches!(&operations[..], [Operation::Remove(gone), Operation::Add(spec)]
             if *gone == key(5) && spec.key == key(4) && spec.endpoint == "172.30.0.77:51820".parse().ok()));
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
-        peering.widen();
+        peering.compare_all_next();
         let operations = follow(&mut peering, &mut device, &mut roster, false);
         assert!(matches!(&operations[..], [Operation::Add(spec)] if spec.key == key(3)), "{operations:?}");
         // With another keepalive all peers are compared.
@@ -169,7 +169,7 @@ mod tests {
         roster.update(&[joined(2), joined(3), joined(4)], 0);
         follow(&mut peering, &mut device, &mut roster, false);
         let (mut roster, mut peering) = (Roster::new(local()), Peering::default());
-        roster.recall(&device);
+        roster.inherit(&device);
         roster.update(&[joined(2)], 1000);
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
         roster.update(&[joined(2), joined(3)], 1001);
@@ -179,8 +179,8 @@ mod tests {
         roster.update(&[joined(2), left.clone()], 1002);
         let gone = |seed: u8| Operation::Remove(identity(seed).wireguard_key());
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(3)]);
-        roster.update(&[joined(2), left], 1000 + GRACE);
-        peering.widen();
+        roster.update(&[joined(2), left], 1000 + GRACE_SECS);
+        peering.compare_all_next();
         assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(4)]);
     }
 

@@ -4,41 +4,41 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::contest::{self, Rival};
-use super::copies::{self, Original};
-use super::delta::{Delta, tell};
-use super::member::{Local, Member, Refusal, Status, Verified, verify};
+use super::address_conflict::{self, Rival};
+use super::delta::{Delta, push_deltas};
+use super::duplicate_identity::{self, Original};
+use super::member::{LocalNode, Member, Refusal, Status, Verified, verify};
 use crate::mesh::endpoints::Announced;
 use crate::mesh::peers::{Observed, PeerSpec, WgKey};
-use crate::mesh::record::Flaw;
+use crate::mesh::record::RecordError;
 use crate::mesh::{Keyring, NodeId, Record};
 
-/// With more remembered generations than this, those of nodes that are gone are forgotten.
-const REMEMBERED: usize = 4096;
+/// Maximum number of node ids whose newest generation is remembered. Beyond it, the nodes that are gone are forgotten.
+const MAX_GENERATIONS: usize = 4096;
 
 /// A peer that gossip no longer shows, or shows with an invalid record, is kept for this many seconds. A restarted
 /// gossip daemon knows no member at first, and a tag may arrive incomplete: neither is a reason to close a tunnel.
-pub const GRACE: u64 = 600;
+pub const GRACE_SECS: u64 = 600;
 
 /// A node is settled after this many seconds with other members if none of them disputes its address. By then it has
 /// heard of every node with a better claim.
-pub const PEACE: u64 = 10;
+pub const SETTLE_SECS: u64 = 10;
 
-/// The verdicts on all members, and the state that decides later ones.
+/// The peers and the refused members, and the history that decides conflicts between members.
 #[derive(Clone, Debug)]
 pub struct Roster {
-    local: Local,
+    local: LocalNode,
     verified: BTreeMap<String, Verified>,
     refused: BTreeMap<String, Refusal>,
     newest: HashMap<NodeId, u64>,
     /// For each node whose record in gossip is older than one that was seen: since when, in seconds.
-    dated: BTreeMap<NodeId, u64>,
+    stale_since: BTreeMap<NodeId, u64>,
     /// The members that were valid at their last check, as gossip showed them then. This cache saves the check of their
     /// signatures, which costs more than all other work.
-    judged: HashMap<String, (Member, Verified)>,
+    cached: HashMap<String, (Member, Verified)>,
     /// The addresses of peers that were on the device before this roster was created, by key. An entry is removed when
-    /// gossip shows the peer, and all are removed after [`GRACE`] seconds.
-    recalled: BTreeMap<WgKey, Ipv4Addr>,
+    /// gossip shows the peer, and all are removed after [`GRACE_SECS`] seconds.
+    inherited: BTreeMap<WgKey, Ipv4Addr>,
     /// The time of the first update with another member, in seconds.
     began: Option<u64>,
     /// The node whose identity this node has copied, while that node is up.
@@ -46,7 +46,7 @@ pub struct Roster {
     /// Other members that claim this node's address.
     rivals: Vec<Rival>,
     /// Since when other members are alive and none disputes this node's address, in seconds.
-    peace: Option<u64>,
+    undisputed_since: Option<u64>,
     /// For each peer that gossip no longer shows, or shows with an invalid record: since when, in seconds.
     missing: BTreeMap<String, u64>,
     /// The keys of peers that have changed since the last call of [`Roster::touched`].
@@ -55,19 +55,19 @@ pub struct Roster {
 
 impl Roster {
     /// Creates the empty roster of a node.
-    pub fn new(local: Local) -> Roster {
+    pub fn new(local: LocalNode) -> Roster {
         Roster {
             local,
             verified: BTreeMap::new(),
             refused: BTreeMap::new(),
             newest: HashMap::new(),
-            dated: BTreeMap::new(),
-            judged: HashMap::new(),
-            recalled: BTreeMap::new(),
+            stale_since: BTreeMap::new(),
+            cached: HashMap::new(),
+            inherited: BTreeMap::new(),
             began: None,
             original: None,
             rivals: Vec::new(),
-            peace: None,
+            undisputed_since: None,
             missing: BTreeMap::new(),
             touched: BTreeSet::new(),
         }
@@ -75,8 +75,8 @@ impl Roster {
 
     /// Remembers the peers of a device that an earlier run of the agent has set up: they keep their addresses if new
     /// nodes claim the same.
-    pub fn recall(&mut self, observed: &Observed) {
-        self.recalled = observed
+    pub fn inherit(&mut self, observed: &Observed) {
+        self.inherited = observed
             .peers
             .iter()
             .flat_map(|peer| peer.allowed.iter().map(|allowed| (peer.key, *allowed)))
@@ -87,16 +87,17 @@ impl Roster {
             .collect();
     }
 
-    /// Whether this node is to become settled now: no member has disputed its address for [`PEACE`] seconds.
+    /// Whether this node is to become settled now: no member has disputed its address for [`SETTLE_SECS`] seconds.
     pub fn settles(&self, now: u64) -> bool {
-        !self.local.record.settled && self.peace.is_some_and(|since| now.saturating_sub(since) >= PEACE)
+        !self.local.record.settled
+            && self.undisputed_since.is_some_and(|since| now.saturating_sub(since) >= SETTLE_SECS)
     }
 
-    /// Replaces this node's record and keys. If the verdicts depend on the change, the next [`Roster::update`] checks
-    /// all members again. They do not depend on this node's endpoints, nor on whether it is settled.
-    pub fn renew(&mut self, local: Local) {
-        if !self.local.judges_as(&local) {
-            self.judged.clear();
+    /// Replaces this node's record and keys. If verification depends on the change, the next [`Roster::update`] checks
+    /// all members again. It does not depend on this node's endpoints, nor on whether it is settled.
+    pub fn renew(&mut self, local: LocalNode) {
+        if !self.local.verifies_like(&local) {
+            self.cached.clear();
         }
         self.local = local;
     }
@@ -111,19 +112,19 @@ impl Roster {
     ///   decide: a key is easy to copy, and an attacker can search for a small id.
     /// - An address: the peer that had it before keeps it, otherwise the settled one, otherwise the smaller node id.
     ///
-    /// A record that is older than one that was seen is accepted after [`GRACE`] seconds: the disk may have been
+    /// A record that is older than one that was seen is accepted after [`GRACE_SECS`] seconds: the disk may have been
     /// restored, or the node's clock may have been ahead.
     pub fn update(&mut self, members: &[Member], now: u64) -> Vec<Delta> {
         // The grace period begins with the first other member: before that, gossip has not found the cluster.
         let others = members.iter().any(|member| member.name != self.local.record.name);
-        if others && now.saturating_sub(*self.began.get_or_insert(now)) >= GRACE {
-            self.recalled.clear();
+        if others && now.saturating_sub(*self.began.get_or_insert(now)) >= GRACE_SECS {
+            self.inherited.clear();
         }
-        let (mut candidates, mut refused) = self.judge(members, now);
+        let (mut candidates, mut refused) = self.verify_each(members, now);
         let contests = |name: &str| matches!(refused.get(name), Some(Refusal::OwnAddress { .. }));
         let rivals = members.iter().filter(|member| contests(&member.name));
         self.rivals = rivals
-            .filter_map(|member| Record::read(&member.name, &member.tags, &self.local.keyring).ok())
+            .filter_map(|member| Record::decode(&member.name, &member.tags, &self.local.keyring).ok())
             .map(|record| Rival { node_id: record.node_id, settled: record.settled })
             .collect();
         for kept in self.kept(members, &candidates, &refused, now) {
@@ -133,11 +134,11 @@ impl Roster {
                 None => candidates.push(kept),
             }
         }
-        self.original = copies::original(members, &refused, &self.local);
+        self.original = duplicate_identity::original(members, &refused, &self.local);
         if let Some(original) = &self.original {
             // Two machines with one key receive each other's packets. This node has no tunnels until it has its own
             // identity, not even those that an earlier run of the agent has set up.
-            self.recalled.clear();
+            self.inherited.clear();
             let copy = |peer: Verified| (peer.record().name.clone(), Refusal::Copy(original.clone()));
             refused.extend(std::mem::take(&mut candidates).into_iter().map(copy));
         }
@@ -156,23 +157,23 @@ impl Roster {
         };
         let verified = claimants.iter().filter_map(&mut peer).collect();
         for claimant in &claimants {
-            self.recalled.remove(&claimant.record().key);
+            self.inherited.remove(&claimant.record().key);
         }
         let deltas = self.deltas(&verified, &refused);
         (self.verified, self.refused) = (verified, refused);
-        self.keep_peace(now);
+        self.update_undisputed(now);
         deltas
     }
 
     /// Updates the time since which no member disputes this node's address. It restarts after a dispute, and when no
     /// peer is alive.
-    fn keep_peace(&mut self, now: u64) {
+    fn update_undisputed(&mut self, now: u64) {
         let alone = !self.verified.values().any(|peer| peer.status() == Status::Alive);
         let disputed = self
             .refused
             .values()
             .any(|refusal| matches!(refusal, Refusal::OwnAddress { .. } | Refusal::Own { settled: true }));
-        self.peace = if alone || disputed { None } else { self.peace.or(Some(now)) };
+        self.undisputed_since = if alone || disputed { None } else { self.undisputed_since.or(Some(now)) };
     }
 
     /// Returns the candidates that may keep their ids and keys, and refuses the others. Those that share an id, a key
@@ -202,11 +203,11 @@ impl Roster {
         let had = if keys.is_empty() { HashMap::new() } else { self.addresses_by_identity() };
         let holders = contested.iter().filter(|peer| had.contains_key(&identity(peer)));
         let holders: HashMap<WgKey, &Record> = holders.map(|peer| (peer.record().key, peer.record())).collect();
-        let mut dated: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut stale_since: BTreeMap<NodeId, u64> = BTreeMap::new();
         for (name, refusal) in &*refused {
             if let (Refusal::Older { .. }, Some(peer)) = (refusal, self.verified.get(name)) {
                 let id = &peer.record().node_id;
-                dated.insert(id.clone(), self.dated.get(id).copied().unwrap_or(now));
+                stale_since.insert(id.clone(), self.stale_since.get(id).copied().unwrap_or(now));
             }
         }
         let mut ids: HashMap<&NodeId, &str> = HashMap::new();
@@ -217,11 +218,11 @@ impl Roster {
             let record = candidate.record();
             let (id, name) = (&record.node_id, record.name.as_str());
             let seen = self.newest.get(id).copied().unwrap_or(0);
-            let since = self.dated.get(id).copied().unwrap_or(now);
+            let since = self.stale_since.get(id).copied().unwrap_or(now);
             let held = if let Some(by) = ids.get(id) {
                 Some(Refusal::IdHeld(String::from(*by)))
-            } else if record.generation < seen && now.saturating_sub(since) < GRACE {
-                dated.insert(id.clone(), since);
+            } else if record.generation < seen && now.saturating_sub(since) < GRACE_SECS {
+                stale_since.insert(id.clone(), since);
                 Some(Refusal::Older { carries: record.generation, seen })
             } else if let Some(holder) = holders.get(&record.key).filter(|holder| holder.node_id != *id) {
                 Some(Refusal::KeyHeld(holder.name.clone()))
@@ -241,11 +242,11 @@ impl Roster {
             }
             claimants.push(candidate.clone());
         }
-        if self.newest.len() > REMEMBERED.max(claimants.len()) {
+        if self.newest.len() > MAX_GENERATIONS.max(claimants.len()) {
             let ids: HashSet<&NodeId> = claimants.iter().map(|peer| &peer.record().node_id).collect();
             self.newest.retain(|id, _| ids.contains(id));
         }
-        self.dated = dated;
+        self.stale_since = stale_since;
         claimants
     }
 
@@ -256,7 +257,7 @@ impl Roster {
 
     /// Whether the device had a peer with this key before this roster was created, and gossip has yet to show it.
     pub fn awaits(&self, key: &WgKey) -> bool {
-        self.recalled.contains_key(key)
+        self.inherited.contains_key(key)
     }
 
     /// Whether `key` is that of an identity which is shut out. Its tunnel is closed in any case.
@@ -275,14 +276,14 @@ impl Roster {
         out.map(|(name, refusal)| (name.as_str(), refusal))
     }
 
-    /// The addresses that this node must avoid if it has lost its own: see [`contest::taken`]. `None` if it keeps its
-    /// address.
+    /// The addresses that this node must avoid if it has lost its own: see [`address_conflict::taken`]. `None` if it
+    /// keeps its address.
     pub fn lost(&self) -> Option<BTreeSet<Ipv4Addr>> {
         let lost = |refusal: &Refusal| matches!(refusal, Refusal::OwnAddress { kept: false, .. });
         self.refused.values().any(lost).then(|| {
             let (own, subnet) = (&self.local.record, self.local.subnet);
             let held = self.verified.values().map(|peer| peer.record().address);
-            contest::taken(&own.node_id, own.address, &self.rivals, held, subnet)
+            address_conflict::taken(&own.node_id, own.address, &self.rivals, held, subnet)
         })
     }
 
@@ -330,7 +331,7 @@ impl Roster {
         self.original.as_ref()
     }
 
-    /// The peers to keep although gossip no longer shows them, or shows them with an invalid record: for [`GRACE`]
+    /// The peers to keep although gossip no longer shows them, or shows them with an invalid record: for [`GRACE_SECS`]
     /// seconds. A peer that shows an outdated record is kept until that record is accepted.
     fn kept(
         &mut self,
@@ -354,11 +355,14 @@ impl Roster {
                 (doubtful && !proven.contains(name)).then_some(*status)
             }
         };
-        let dated = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
-        self.missing.retain(|name, _| lost(name).is_some() && !dated(name) && self.verified.contains_key(name));
+        let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
+        self.missing.retain(|name, _| lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
         let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, lost(name)?)));
-        let mut within = |name: &str| now.saturating_sub(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE;
-        lost.filter(|(name, ..)| dated(name) || within(name)).map(|(_, peer, status)| peer.shown_as(status)).collect()
+        let mut within =
+            |name: &str| now.saturating_sub(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE_SECS;
+        lost.filter(|(name, ..)| is_stale(name) || within(name))
+            .map(|(_, peer, status)| peer.with_status(status))
+            .collect()
     }
 
     /// The address of each peer, by its id and key.
@@ -375,7 +379,7 @@ impl Roster {
             let record = claimant.record();
             let rank = if had.get(&identity(claimant)) == Some(&record.address) {
                 0
-            } else if self.recalled.get(&record.key) == Some(&record.address) {
+            } else if self.inherited.get(&record.key) == Some(&record.address) {
                 1
             } else {
                 u8::from(!record.settled) + 2
@@ -390,24 +394,24 @@ impl Roster {
     }
 
     /// Checks each member on its own. Returns the valid ones, and the reasons against the others by name.
-    fn judge(&mut self, members: &[Member], now: u64) -> (Vec<Verified>, BTreeMap<String, Refusal>) {
+    fn verify_each(&mut self, members: &[Member], now: u64) -> (Vec<Verified>, BTreeMap<String, Refusal>) {
         let mut candidates = Vec::new();
         let mut refused = BTreeMap::new();
         let present = |member: &&Member| member.name != self.local.record.name && member.is_present();
         for member in members.iter().filter(present) {
-            if let Some((_, judged)) = self.judged.get(&member.name).filter(|(old, _)| old.shows_as(member)) {
-                candidates.push(judged.shown_as(member.status));
+            if let Some((_, cached)) = self.cached.get(&member.name).filter(|(old, _)| old.has_same_data(member)) {
+                candidates.push(cached.with_status(member.status));
                 continue;
             }
             match verify(member, &self.local) {
                 Ok(verified) => {
-                    self.judged.insert(member.name.clone(), (member.clone(), verified.clone()));
+                    self.cached.insert(member.name.clone(), (member.clone(), verified.clone()));
                     candidates.push(verified);
                 }
-                Err(Refusal::Record(Flaw::Forged(id))) => {
+                Err(Refusal::Record(RecordError::Forged(id))) => {
                     let refusal = match signed_for(member, members, &self.local.keyring) {
                         Some(signed_for) => Refusal::Copied { signed_for },
-                        None => Refusal::Record(Flaw::Forged(id)),
+                        None => Refusal::Record(RecordError::Forged(id)),
                     };
                     refused.insert(member.name.clone(), refusal);
                 }
@@ -416,9 +420,9 @@ impl Roster {
                 }
             }
         }
-        if self.judged.len() > candidates.len() {
+        if self.cached.len() > candidates.len() {
             let held: BTreeSet<&str> = candidates.iter().map(|peer| peer.record().name.as_str()).collect();
-            self.judged.retain(|name, _| held.contains(name.as_str()));
+            self.cached.retain(|name, _| held.contains(name.as_str()));
         }
         candidates.retain(|shown| {
             let outdated = self.outdated(shown, now);
@@ -430,12 +434,12 @@ impl Roster {
     }
 
     /// The refusal of a record that is older than the one by which the node became a peer. `None` if it is not older,
-    /// or has been shown for [`GRACE`] seconds.
+    /// or has been shown for [`GRACE_SECS`] seconds.
     fn outdated(&self, shown: &Verified, now: u64) -> Option<Refusal> {
         let shown = shown.record();
         let held = self.verified.get(&shown.name)?.record();
         let (carries, seen) = (shown.generation, held.generation);
-        let recent = self.dated.get(&shown.node_id).is_none_or(|since| now.saturating_sub(*since) < GRACE);
+        let recent = self.stale_since.get(&shown.node_id).is_none_or(|since| now.saturating_sub(*since) < GRACE_SECS);
         (shown.node_id == held.node_id && carries < seen && recent).then_some(Refusal::Older { carries, seen })
     }
 
@@ -449,7 +453,7 @@ impl Roster {
         for name in changed.chain(gone).collect::<BTreeSet<_>>() {
             let (old, new) = (self.verified.get(name), verified.get(name));
             self.touched.extend(old.into_iter().chain(new).map(|peer| peer.record().key));
-            tell(name, old, new, refused.contains_key(name), &mut deltas);
+            push_deltas(name, old, new, refused.contains_key(name), &mut deltas);
         }
         let copy = |refused: &BTreeMap<String, Refusal>| refused.values().find_map(Refusal::original).cloned();
         if let Some(original) = copy(refused).filter(|original| copy(&self.refused).as_ref() != Some(original)) {
@@ -460,7 +464,7 @@ impl Roster {
             if self.refused.get(name) == Some(refusal) && was_kept == is_kept {
                 continue;
             }
-            let said = if is_kept { Delta::Doubted } else { Delta::Refused };
+            let said = if is_kept { Delta::InvalidRecord } else { Delta::Refused };
             deltas.push(said(name.clone(), refusal.clone()));
         }
         deltas
@@ -485,7 +489,7 @@ fn signed_for(member: &Member, members: &[Member], keyring: &Keyring) -> Option<
     members
         .iter()
         .filter(|other| other.name != member.name && other.tags.get("sig") == Some(signature))
-        .find(|other| Record::read(&other.name, &member.tags, keyring).is_ok())
+        .find(|other| Record::decode(&other.name, &member.tags, keyring).is_ok())
         .map(|other| other.name.clone())
 }
 
@@ -496,10 +500,11 @@ mod tests {
 
     use super::super::member::tests::{identity, local, member, record};
     use super::{Delta, Roster};
-    use crate::cluster::{Local, Member, Refusal, Status, Verified};
+    use crate::cluster::{LocalNode, Member, Refusal, Status, Verified};
     use crate::mesh::endpoints::Announced;
     use crate::mesh::peers::{Observed, ObservedPeer};
     use crate::mesh::{Identity, Keyring, Psk, Record};
+    use crate::rng::{Rng, SplitMix64};
 
     fn joined(seed: u8, name: &str) -> Member {
         let identity = identity(seed);
@@ -549,20 +554,21 @@ mod tests {
         assert_eq!(roster.update(&members, 0), [Delta::Left("node2".to_owned())]);
         assert_eq!(roster.desired(25), []);
         members[0].status = Status::Alive;
-        assert!(matches!(roster.update(&members, 0)[..], [Delta::CameIn(_)]));
+        assert!(matches!(roster.update(&members, 0)[..], [Delta::Added(_)]));
     }
 
     #[test]
     fn only_the_newest_record_of_a_peer_that_answers_says_in_which_run_it_is() {
         let mut roster = Roster::new(local());
         let other = identity(2);
-        let made =
-            |generation: u64, run: Option<u32>| member(&Record { generation, run, ..record(&other, "node2") }, &other);
+        let made = |generation: u64, boot_id: Option<u32>| {
+            member(&Record { generation, boot_id, ..record(&other, "node2") }, &other)
+        };
         let mut runs = |member: Member| {
             roster.update(&[joined(1, "node1"), member], 0);
-            roster.verified().filter_map(Verified::run).collect::<Vec<_>>()
+            roster.verified().filter_map(Verified::boot_id).collect::<Vec<_>>()
         };
-        let is = |run: u32| vec![(other.wireguard_key(), run)];
+        let is = |boot_id: u32| vec![(other.wireguard_key(), boot_id)];
         assert_eq!(runs(made(10, Some(7))), is(7));
         assert_eq!(runs(Member { status: Status::Failed, ..made(10, Some(7)) }), []);
         assert_eq!(runs(made(11, Some(8))), is(8));
@@ -584,14 +590,14 @@ mod tests {
         assert_eq!((roster.desired(25).len(), roster.verified().next().unwrap().status()), (1, Status::Unknown));
         assert_eq!(roster.update(&members, 200), []);
         assert_eq!(roster.update(&members[..1], 300), []);
-        assert_eq!(roster.update(&members[..1], 300 + super::GRACE - 1), []);
-        assert_eq!(roster.update(&members[..1], 300 + super::GRACE), [Delta::Forgotten("node2".to_owned())]);
+        assert_eq!(roster.update(&members[..1], 300 + super::GRACE_SECS - 1), []);
+        assert_eq!(roster.update(&members[..1], 300 + super::GRACE_SECS), [Delta::Forgotten("node2".to_owned())]);
         assert_eq!(roster.desired(25), []);
         // A peer that failed before gossip forgot it.
         let failed = [joined(1, "node1"), Member { status: Status::Failed, ..joined(2, "node2") }];
         roster.update(&failed, 2000);
         assert_eq!(roster.update(&failed[..1], 2001), []);
-        assert_eq!(roster.update(&failed[..1], 2001 + super::GRACE), [Delta::Forgotten("node2".to_owned())]);
+        assert_eq!(roster.update(&failed[..1], 2001 + super::GRACE_SECS), [Delta::Forgotten("node2".to_owned())]);
     }
 
     #[test]
@@ -607,17 +613,17 @@ mod tests {
         // replayed.
         roster.update(&made(50_000), 0);
         let older = Refusal::Older { carries: 10, seen: 50_000 };
-        assert_eq!(roster.update(&made(10), 100), [Delta::Doubted("node2".to_owned(), older)]);
+        assert_eq!(roster.update(&made(10), 100), [Delta::InvalidRecord("node2".to_owned(), older)]);
         // A gap in gossip closes no tunnel either.
         assert_eq!(roster.update(&made(10)[..1], 200), []);
-        assert!(matches!(roster.update(&made(10), 300)[..], [Delta::Doubted(..)]));
-        assert_eq!(roster.update(&made(10), 300 + super::GRACE - 1), []);
+        assert!(matches!(roster.update(&made(10), 300)[..], [Delta::InvalidRecord(..)]));
+        assert_eq!(roster.update(&made(10), 300 + super::GRACE_SECS - 1), []);
         assert_eq!(port(&roster), 50_000);
-        assert!(matches!(roster.update(&made(10), 300 + super::GRACE)[..], [Delta::Changed(_)]));
+        assert!(matches!(roster.update(&made(10), 300 + super::GRACE_SECS)[..], [Delta::Changed(_)]));
         assert_eq!((port(&roster), roster.refused().count()), (10, 0));
-        assert_eq!(roster.update(&made(10), 301 + super::GRACE), []);
-        assert!(matches!(roster.update(&made(9), 400 + super::GRACE)[..], [Delta::Doubted(..)]));
-        assert!(matches!(roster.update(&made(11), 401 + super::GRACE)[..], [Delta::Changed(_)]));
+        assert_eq!(roster.update(&made(10), 301 + super::GRACE_SECS), []);
+        assert!(matches!(roster.update(&made(9), 400 + super::GRACE_SECS)[..], [Delta::InvalidRecord(..)]));
+        assert!(matches!(roster.update(&made(11), 401 + super::GRACE_SECS)[..], [Delta::Changed(_)]));
         assert_eq!(port(&roster), 11);
     }
 
@@ -629,8 +635,8 @@ mod tests {
         roster.update(&made(50_000), 0);
         roster.update(&[Member { status: Status::Left, ..made(50_000)[0].clone() }], 50);
         assert!(matches!(roster.update(&made(10), 100)[..], [Delta::Refused(..)]));
-        assert_eq!(roster.update(&made(10), 99 + super::GRACE), []);
-        assert!(matches!(roster.update(&made(10), 100 + super::GRACE)[..], [Delta::CameIn(_)]));
+        assert_eq!(roster.update(&made(10), 99 + super::GRACE_SECS), []);
+        assert!(matches!(roster.update(&made(10), 100 + super::GRACE_SECS)[..], [Delta::Added(_)]));
     }
 
     #[test]
@@ -640,7 +646,7 @@ mod tests {
         roster.update(&members, 0);
         let good = members[0].clone();
         Arc::make_mut(&mut members[0].tags).insert("ip".to_owned(), "10.42.9.9".to_owned());
-        assert!(matches!(roster.update(&members, 0)[..], [Delta::Doubted(..)]));
+        assert!(matches!(roster.update(&members, 0)[..], [Delta::InvalidRecord(..)]));
         members[0] = good.clone();
         roster.update(&members, 0);
         members[0].name = "node3".to_owned();
@@ -655,7 +661,7 @@ mod tests {
     fn a_signature_is_checked_once_until_this_node_judges_by_something_else() {
         let mut roster = Roster::new(local());
         let members = [joined(2, "node2")];
-        let mut checked = |local: Local| {
+        let mut checked = |local: LocalNode| {
             let before = roster.verified.get("node2").cloned();
             roster.renew(local);
             roster.update(&members, 0);
@@ -666,14 +672,14 @@ mod tests {
         assert!(!checked(local()));
         let endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
         let settled = Record { settled: true, generation: 11, endpoints, mtu: Some(1420), ..base.clone() };
-        assert!(!checked(Local { record: settled.clone(), ..local() }));
-        assert!(checked(Local {
+        assert!(!checked(LocalNode { record: settled.clone(), ..local() }));
+        assert!(checked(LocalNode {
             record: Record { address: "10.42.9.9".parse().unwrap(), ..settled.clone() },
             ..local()
         }));
-        assert!(checked(Local { record: settled, ..local() }));
+        assert!(checked(LocalNode { record: settled, ..local() }));
         let keyring = Keyring::new([&[7; 32][..], &[8; 32][..]]);
-        assert!(checked(Local { keyring, ..local() }));
+        assert!(checked(LocalNode { keyring, ..local() }));
     }
 
     #[test]
@@ -764,7 +770,7 @@ mod tests {
         let before = record(&small, "before");
         let now = Record { address: before.address, ..record(&large, "now") };
         let mut roster = Roster::new(local());
-        roster.recall(&device(&before));
+        roster.inherit(&device(&before));
         roster.update(&[member(&now, &large)], 0);
         roster.update(&[member(&before, &small), member(&now, &large)], 0);
         assert_eq!(names(&roster), ["now"]);
@@ -788,7 +794,7 @@ mod tests {
         }
         // After a restart of the agent, the device shows which node had the address.
         let mut again = Roster::new(local());
-        again.recall(&device(&other));
+        again.inherit(&device(&other));
         again.update(&[holder, thief.clone()], 0);
         assert_eq!(names(&again), ["alpha"]);
         // A peer that moves to another address gives up the old one.
@@ -824,7 +830,7 @@ mod tests {
                         settled,
                         ..record(identity, name)
                     };
-                    let mut roster = Roster::new(Local { record: claims(mine, "own", own), ..local() });
+                    let mut roster = Roster::new(LocalNode { record: claims(mine, "own", own), ..local() });
                     roster.update(&[member(&claims(theirs, "other", other), theirs)], 0);
                     let stays = match (own, other) {
                         (true, _) => true,
@@ -846,13 +852,13 @@ mod tests {
         roster.update(&[failed], 0);
         assert!(!roster.settles(1000));
         roster.update(&[joined(2, "node2")], 1000);
-        assert!(!roster.settles(1000 + super::PEACE - 1) && roster.settles(1000 + super::PEACE));
+        assert!(!roster.settles(1000 + super::SETTLE_SECS - 1) && roster.settles(1000 + super::SETTLE_SECS));
         let mut disputing = record(&identity(3), "node3");
         disputing.address = local().record.address;
         roster.update(&[joined(2, "node2"), member(&disputing, &identity(3))], 1003);
         roster.update(&[joined(2, "node2")], 1005);
-        assert!(!roster.settles(1000 + super::PEACE) && roster.settles(1005 + super::PEACE));
-        roster.renew(Local { record: Record { settled: true, ..local().record }, ..local() });
+        assert!(!roster.settles(1000 + super::SETTLE_SECS) && roster.settles(1005 + super::SETTLE_SECS));
+        roster.renew(LocalNode { record: Record { settled: true, ..local().record }, ..local() });
         assert!(!roster.settles(5000));
     }
 
@@ -865,7 +871,7 @@ mod tests {
             record.address = shared;
             record
         };
-        let at = |identity: &Identity, name: &str| Roster::new(Local { record: claims(identity, name), ..local() });
+        let at = |identity: &Identity, name: &str| Roster::new(LocalNode { record: claims(identity, name), ..local() });
         let (mut winner, mut loser) = (at(&small, "zeta"), at(&large, "alpha"));
         assert_eq!(loser.lost(), None);
         winner.update(&[member(&claims(&large, "alpha"), &large)], 0);
@@ -925,7 +931,7 @@ mod tests {
         members[0].addr = "172.30.0.77".parse().unwrap();
         assert!(matches!(roster.update(&members, 0)[..], [Delta::Changed(_)]));
         let (_, announced) = roster.announced().next().unwrap();
-        assert_eq!(announced, Announced { signed: Vec::new(), shown: "172.30.0.77:51820".parse().ok() });
+        assert_eq!(announced, Announced { signed: Vec::new(), gossip: "172.30.0.77:51820".parse().ok() });
     }
 
     #[test]
@@ -987,12 +993,12 @@ mod tests {
         assert_eq!((names(&roster), roster.refused().count()), (vec!["node2"], 0));
         assert_eq!(roster.update(std::slice::from_ref(&bad), 100), []);
         assert_eq!(roster.update(std::slice::from_ref(&good), 200), []);
-        assert!(matches!(roster.update(std::slice::from_ref(&bad), 300)[..], [Delta::Doubted(..)]));
-        assert_eq!(roster.update(std::slice::from_ref(&bad), 300 + super::GRACE - 1), []);
-        let deltas = roster.update(std::slice::from_ref(&bad), 300 + super::GRACE);
+        assert!(matches!(roster.update(std::slice::from_ref(&bad), 300)[..], [Delta::InvalidRecord(..)]));
+        assert_eq!(roster.update(std::slice::from_ref(&bad), 300 + super::GRACE_SECS - 1), []);
+        let deltas = roster.update(std::slice::from_ref(&bad), 300 + super::GRACE_SECS);
         assert!(matches!(deltas[..], [Delta::Refused(..)]), "{deltas:?}");
         assert_eq!(roster.desired(25), []);
-        assert_eq!(roster.update(&[bad], 300 + super::GRACE), []);
+        assert_eq!(roster.update(&[bad], 300 + super::GRACE_SECS), []);
         // A member that leaves is removed at once, even if its last record is invalid.
         roster.update(std::slice::from_ref(&good), 1000);
         let mut left = good;
@@ -1001,36 +1007,27 @@ mod tests {
         assert_eq!(roster.update(&[left], 1001), [Delta::Left("node2".to_owned())]);
     }
 
-    /// SplitMix64: a random number below `below`.
-    fn throw(seed: &mut u64, below: usize) -> usize {
-        *seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = *seed;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % below as u64) as usize
-    }
-
     /// Changes one thing in a membership, usually something that happens in practice.
-    fn happen(members: &mut BTreeMap<String, Member>, cast: &[Identity], seed: &mut u64) {
+    fn mutate(members: &mut BTreeMap<String, Member>, identities: &[Identity], rng: &mut SplitMix64) {
         const STATUSES: [Status; 5] = [Status::Alive, Status::Failed, Status::Leaving, Status::Left, Status::Unknown];
-        let at = throw(seed, 10);
+        let at = rng.below(10);
         let name = format!("node{at}");
-        let identity = &cast[at];
-        let generation = 10 + throw(seed, 3) as u64;
-        let made = Record { generation, settled: throw(seed, 2) == 0, ..record(identity, &name) };
-        match throw(seed, 40) {
+        let identity = &identities[at];
+        let generation = 10 + rng.below(3) as u64;
+        let made = Record { generation, settled: rng.below(2) == 0, ..record(identity, &name) };
+        match rng.below(40) {
             0..18 => drop(members.insert(name, member(&made, identity))),
             18..30 => {
-                let status = STATUSES[throw(seed, 5)];
+                let status = STATUSES[rng.below(5)];
                 members.entry(name).and_modify(|member| member.status = status);
             }
             30 => drop(members.remove(&name)),
             31 => {
                 // Another node's address, key or id, or its record under another name.
-                let other = throw(seed, 10);
-                let theirs = record(&cast[other], &name);
-                let signer = &cast[if throw(seed, 2) == 0 { other } else { at }];
-                let claims = match throw(seed, 3) {
+                let other = rng.below(10);
+                let theirs = record(&identities[other], &name);
+                let signer = &identities[if rng.below(2) == 0 { other } else { at }];
+                let claims = match rng.below(3) {
                     0 => Record { address: theirs.address, ..made },
                     1 => Record { key: theirs.key, ..made },
                     _ => theirs,
@@ -1038,15 +1035,15 @@ mod tests {
                 drop(members.insert(name, member(&claims, signer)));
             }
             32..34 => {
-                let elsewhere = format!("172.30.0.{}", 1 + throw(seed, 9)).parse().expect("an address");
+                let elsewhere = format!("172.30.0.{}", 1 + rng.below(9)).parse().expect("an address");
                 members.entry(name).and_modify(|member| member.addr = elsewhere);
             }
             _ => {
                 // Repairs all records, so that the membership is valid again.
                 for (name, shown) in members.iter_mut() {
                     let at: usize = name[4..].parse().expect("a number");
-                    let good = Record { generation: 12, ..record(&cast[at], name) };
-                    *shown = Member { status: shown.status, ..member(&good, &cast[at]) };
+                    let good = Record { generation: 12, ..record(&identities[at], name) };
+                    *shown = Member { status: shown.status, ..member(&good, &identities[at]) };
                 }
             }
         }
@@ -1054,14 +1051,14 @@ mod tests {
 
     #[test]
     fn whatever_happens_no_two_peers_share_anything_and_the_order_does_not_matter() {
-        let cast: Vec<Identity> = (0..10).map(identity).collect();
+        let identities: Vec<Identity> = (0..10).map(identity).collect();
         let (mut peers, mut refused) = (0, 0);
         for round in 0..3 {
-            let mut seed = round;
+            let mut rng = SplitMix64(round);
             let mut members = BTreeMap::new();
             let (mut roster, mut other) = (Roster::new(local()), Roster::new(local()));
             for now in (0..80).map(|turn| 20 * turn) {
-                (0..=throw(&mut seed, 3)).for_each(|_| happen(&mut members, &cast, &mut seed));
+                (0..=rng.below(3)).for_each(|_| mutate(&mut members, &identities, &mut rng));
                 let mut shown: Vec<Member> = members.values().cloned().collect();
                 let before: Vec<Verified> = roster.verified().cloned().collect();
                 let deltas = roster.update(&shown, now);

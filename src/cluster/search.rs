@@ -1,6 +1,6 @@
 //! The search for lost nodes: which addresses a node remembers, and when it tries to join each of them.
 //!
-//! Gossip forgets a failed member after a day, and each half of a divided network looks healthy by itself. So a
+//! Gossip forgets a failed member after a day, and each half of a partitioned network looks healthy by itself. So a
 //! remembered address is tried for as long as it is remembered. All nodes that see each other share this work: together
 //! they try one address every few seconds.
 
@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::text;
 
-/// Maximum number of remembered addresses: through a few of them all other nodes are found.
-pub const KEPT: usize = 16;
+/// Maximum number of remembered addresses (seeds). One that answers is enough to find all other nodes.
+pub const MAX_SEEDS: usize = 16;
 
-/// This many of them are reserved for nodes that do not answer.
-const LOST: usize = 8;
+/// Number of seeds that are reserved for nodes that do not answer.
+const RESERVED_LOST_SEEDS: usize = 8;
 
-/// All nodes that see each other try, together, one address in this many seconds.
-const PACE: u64 = 5;
+/// Interval between two join attempts of the whole cluster: each node's own interval is this times the number of nodes.
+const CLUSTER_JOIN_INTERVAL_SECS: u64 = 5;
 
-/// Up to this many nodes each try all of their lost addresses within [`ROUND`] seconds. More nodes share the work.
-const FEW: usize = 8;
-const ROUND: u64 = 50;
+/// Up to this many nodes each try all of their lost addresses within [`ROUND_SECS`] seconds. More nodes share the work.
+const SMALL_CLUSTER_NODES: usize = 8;
+const ROUND_SECS: u64 = 50;
 
 /// The addresses that the node `own` remembers: of the members that are `alive`, and of those that it has `known`
 /// before and that are lost. Members that are `gone` have left, and are forgotten.
@@ -30,8 +30,8 @@ pub fn remembered(own: &str, mut alive: Vec<String>, known: &[String], gone: &BT
     alive.sort_by_cached_key(|address| hash(own, address));
     let mut lost: Vec<String> =
         known.iter().filter(|address| !alive.contains(address) && !gone.contains(*address)).cloned().collect();
-    lost.truncate(LOST.max(KEPT.saturating_sub(alive.len())));
-    alive.truncate(KEPT - lost.len());
+    lost.truncate(RESERVED_LOST_SEEDS.max(MAX_SEEDS.saturating_sub(alive.len())));
+    alive.truncate(MAX_SEEDS - lost.len());
     alive.append(&mut lost);
     alive
 }
@@ -42,14 +42,14 @@ fn hash(own: &str, address: &str) -> u64 {
 }
 
 /// After this many refused joins in a row an address is tried less often. Fewer may mean that its node is starting.
-const PATIENCE: u32 = 3;
+const REFUSALS_BEFORE_BACKOFF: u32 = 3;
 
-/// The first pause of such an address in seconds. It doubles after each further refusal, up to the maximum.
-const FIRST_REST: u64 = 60;
-const LAST_REST: u64 = 3600;
+/// The first backoff of an address that refuses joins. It doubles after each further refusal, up to the maximum.
+const MIN_BACKOFF_SECS: u64 = 60;
+const MAX_BACKOFF_SECS: u64 = 3600;
 
-/// The maximum pause if this node is alone: its status shows the reason only for two minutes after each try.
-const REST_ALONE: u64 = 60;
+/// The maximum backoff if this node is alone: its status shows the reason only for two minutes after each try.
+const MAX_BACKOFF_ALONE_SECS: u64 = 60;
 
 /// When each lost address was tried.
 #[derive(Clone, Debug, Default)]
@@ -69,8 +69,8 @@ impl Search {
     pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: u64) -> Option<String> {
         self.asked.retain(|address, _| lost.contains(address));
         self.refused.retain(|address, _| lost.contains(address));
-        let rested = |address: &String| self.pause_end(address, LAST_REST);
-        let Some(first) = lost.iter().map(rested).min() else {
+        let ready_at = |address: &String| self.backoff_end(address, MAX_BACKOFF_SECS);
+        let Some(first) = lost.iter().map(ready_at).min() else {
             self.due = None;
             return None;
         };
@@ -78,43 +78,43 @@ impl Search {
             self.due = Some(first);
             return None;
         }
-        let lost: Vec<&String> = lost.iter().filter(|address| rested(address) <= now).collect();
-        let span = span(nodes, lost.len());
-        // All nodes lose the same ones at the same moment, so each begins after a delay of its own.
-        let due = self.due.unwrap_or_else(|| now + hash(own, "") % span).min(now + span);
+        let lost: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
+        let interval = interval(nodes, lost.len());
+        // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
+        let due = self.due.unwrap_or_else(|| now + hash(own, "") % interval).min(now + interval);
         self.due = Some(due);
         if now < due {
             return None;
         }
         let order = |address: &&String| (self.asked.get(*address).copied(), hash(own, address));
         let address = lost.into_iter().min_by_key(order)?.clone();
-        self.due = Some(now + span);
+        self.due = Some(now + interval);
         self.asked.insert(address.clone(), now);
         Some(address)
     }
 
-    /// The node at `address` answered at `now`, and refused the join.
+    /// Records that the node at `address` answered at `now`, and refused the join.
     pub fn refuse(&mut self, address: &str, now: u64) {
         let (times, last) = self.refused.entry(address.to_owned()).or_default();
         (*times, *last) = (times.saturating_add(1), now);
     }
 
-    /// The keys of this node have changed: addresses that refused it may accept it now.
+    /// Forgets all refusals. It is called when this node's keys change: addresses that refused it may accept it now.
     pub fn clear_refusals(&mut self) {
         self.refused.clear();
     }
 
     /// The addresses among `targets` that a node without any other has to try at `now`.
     pub fn alone(&self, targets: &[String], now: u64) -> Vec<String> {
-        targets.iter().filter(|address| self.pause_end(address, REST_ALONE) <= now).cloned().collect()
+        targets.iter().filter(|address| self.backoff_end(address, MAX_BACKOFF_ALONE_SECS) <= now).cloned().collect()
     }
 
-    /// The end of the pause of an address, which is at most `longest` seconds long; 0 without a pause.
-    fn pause_end(&self, address: &str, longest: u64) -> u64 {
+    /// When the backoff of an address ends; 0 if it has none. The backoff is at most `max_secs` long.
+    fn backoff_end(&self, address: &str, max_secs: u64) -> u64 {
         match self.refused.get(address) {
-            Some((times, last)) if *times >= PATIENCE => {
-                let doubled = 1_u64.checked_shl(times - PATIENCE).unwrap_or(u64::MAX);
-                last + FIRST_REST.saturating_mul(doubled).min(longest)
+            Some((times, last)) if *times >= REFUSALS_BEFORE_BACKOFF => {
+                let doubled = 1_u64.checked_shl(times - REFUSALS_BEFORE_BACKOFF).unwrap_or(u64::MAX);
+                last + MIN_BACKOFF_SECS.saturating_mul(doubled).min(max_secs)
             }
             _ => 0,
         }
@@ -126,10 +126,10 @@ impl Search {
     }
 }
 
-/// Seconds from one try of a node to its next.
-fn span(nodes: usize, lost: usize) -> u64 {
-    let shared = PACE.saturating_mul(nodes as u64);
-    if nodes <= FEW { shared.min(ROUND / lost.max(1) as u64).max(1) } else { shared }
+/// The interval in seconds between two join attempts of one node.
+fn interval(nodes: usize, lost: usize) -> u64 {
+    let shared = CLUSTER_JOIN_INTERVAL_SECS.saturating_mul(nodes as u64);
+    if nodes <= SMALL_CLUSTER_NODES { shared.min(ROUND_SECS / lost.max(1) as u64).max(1) } else { shared }
 }
 
 #[cfg(test)]
@@ -160,10 +160,10 @@ mod tests {
         for own in (0..50).map(|at| format!("node{at}")) {
             let own = own.as_str();
             let before = remembered(own, all.clone(), &addresses(200..210), &gone);
-            assert_eq!(before.len(), KEPT);
-            // The result is the same however long the network is divided.
+            assert_eq!(before.len(), MAX_SEEDS);
+            // The result is the same however long the network is partitioned.
             let after = (0..9).fold(before, |before, _| remembered(own, here.clone(), &before, &gone));
-            assert_eq!(after.len(), KEPT);
+            assert_eq!(after.len(), MAX_SEEDS);
             let there: Vec<_> =
                 after.into_iter().filter(|address| all.contains(address) && !here.contains(address)).collect();
             ignorant += usize::from(there.is_empty());

@@ -1,7 +1,7 @@
 //! Writes JSON. PID 1 only writes JSON, it never parses any, so it needs no library for it.
 
-use crate::unit::snapshot::page::{Entry, quote};
-use crate::unit::{Fate, UnitState, Wish};
+use crate::unit::snapshot::codec::{Scalar, quote};
+use crate::unit::{Operation, ReloadEffect, UnitState};
 
 /// A value that can be written as JSON.
 pub trait Json {
@@ -14,13 +14,13 @@ macro_rules! values {
     ($($type:ty)*) => {$(
         impl Json for $type {
             fn write(&self, out: &mut String) {
-                Entry::write(self, out);
+                Scalar::write(self, out);
             }
         }
     )*};
 }
 
-values! { bool i32 u32 u64 String Fate UnitState Wish }
+values! { bool i32 u32 u64 String ReloadEffect UnitState Operation }
 
 impl<T: Json> Json for Option<T> {
     fn write(&self, out: &mut String) {
@@ -40,8 +40,8 @@ impl<T: Json> Json for Vec<T> {
 /// Appends a JSON array, with the text `before` in front of each item and of the closing bracket.
 pub fn list(items: impl Iterator<Item = impl Json>, before: &str, out: &mut String) {
     out.push('[');
-    for (place, item) in items.enumerate() {
-        if place > 0 {
+    for (index, item) in items.enumerate() {
+        if index > 0 {
             out.push(',');
         }
         out.push_str(before);

@@ -5,12 +5,12 @@
 
 use serde::Deserialize;
 
-use super::change::Reload;
-use super::consumption::Usage;
 use super::json::{Json, list, name, objects};
-use super::renewal::Renewals;
+use super::reexec::ReexecCounts;
+use super::reload_report::Reload;
+use super::resource_usage::Usage;
 use crate::unit::signal;
-use crate::unit::{ExitReason, Goal, Tally, Time, Transition, UnitState, View, Wish};
+use crate::unit::{ExitReason, Goal, Operation, RequestCounts, Time, Transition, UnitState, UnitView};
 
 /// The version of the document. It is incremented when a member changes its meaning or is removed, not when one is
 /// added.
@@ -18,13 +18,13 @@ pub const VERSION: u32 = 1;
 
 /// The runtime directory of PID 1, which contains the document. If several PID 1s share `/run`, each further one uses a
 /// subdirectory of it whose name is a number.
-pub const FOLDER: &str = "/run/cluster-os";
-/// The runtime directory if [`FOLDER`] belongs to another user: this prefix, then the uid of PID 1.
-pub const OF_USER: &str = "/run/cluster-os-";
+pub const RUNTIME_DIR: &str = "/run/cluster-os";
+/// The runtime directory if [`RUNTIME_DIR`] belongs to another user: this prefix, then the uid of PID 1.
+pub const USER_RUNTIME_DIR_PREFIX: &str = "/run/cluster-os-";
 /// The directory of the notify sockets, relative to the runtime directory.
-pub const NOTIFY: &str = "notify";
+pub const NOTIFY_DIR: &str = "notify";
 /// The file on which PID 1 holds a lock as long as it runs, relative to the runtime directory.
-pub const LOCK: &str = "notify/lock";
+pub const LOCK_FILE: &str = "notify/lock";
 
 /// Parses the name of the subdirectory of a further PID 1: a number from 2 on.
 pub fn number_of(name: &str) -> Option<u32> {
@@ -41,12 +41,12 @@ pub struct Node {
     /// When PID 1 started.
     pub started: Time,
     /// Counts of the requests to PID 1.
-    pub requests: Tally,
+    pub requests: RequestCounts,
     /// The state and the result of the last reload of the unit table.
     pub table: Reload,
-    /// Counts of the program replacements of PID 1.
-    pub renewals: Renewals,
-    /// Whether it holds [`LOCK`].
+    /// Counts of the re-execs of PID 1.
+    pub renewals: ReexecCounts,
+    /// Whether it holds [`LOCK_FILE`].
     pub locks: bool,
 }
 
@@ -73,14 +73,14 @@ pub struct Status {
     pub written: u64,
     /// Counts of the requests to PID 1.
     #[serde(default)]
-    pub requests: Tally,
+    pub requests: RequestCounts,
     /// The state and the result of the last reload of the unit table.
     #[serde(default)]
     pub table: Reload,
-    /// Counts of the program replacements of PID 1, on request and after a crash.
+    /// Counts of the re-execs of PID 1, on request and after a crash.
     #[serde(default)]
-    pub renewals: Renewals,
-    /// [`LOCK`] if PID 1 holds this lock as long as it runs. Earlier versions do not lock it.
+    pub renewals: ReexecCounts,
+    /// [`LOCK_FILE`] if PID 1 holds this lock as long as it runs. Earlier versions do not lock it.
     pub lock: Option<String>,
     /// The units in the order of the table. Requests refer to a unit by its index.
     pub units: Vec<UnitStatus>,
@@ -103,7 +103,7 @@ pub struct UnitStatus {
     pub since: u64,
     /// When the state ends by itself, if it does.
     pub until: Option<u64>,
-    /// `schedule`, if it is a job that is not switched off.
+    /// `schedule`, if it is a job that is not disabled.
     pub schedule: Option<String>,
     /// `catch-up` of a job, if it is true.
     pub catch_up: Option<bool>,
@@ -113,7 +113,7 @@ pub struct UnitStatus {
     pub next_start: Option<u64>,
     /// The number of starts after the first.
     pub restarts: u32,
-    /// How its main process last ended: `exit 1`, `signal KILL`.
+    /// How its main process last exited: `exit 1`, `signal KILL`.
     pub last_exit: Option<String>,
     /// Milliseconds from the last start to ready.
     pub ready_ms: Option<u64>,
@@ -129,7 +129,7 @@ pub struct UnitStatus {
     /// Why the last request was refused, if it was.
     pub refusal: Option<String>,
     /// The request that is not completed yet.
-    pub pending: Option<Wish>,
+    pub pending: Option<Operation>,
     /// The units that it needs. A `?` at the end marks an optional one: the unit also starts if that one is skipped or
     /// off.
     #[serde(default)]
@@ -150,12 +150,12 @@ pub struct UnitStatus {
     pub usage: Option<Usage>,
     /// Its last state changes, oldest first.
     #[serde(default)]
-    pub history: Vec<Passage>,
+    pub history: Vec<HistoryEntry>,
 }
 
 /// A state change in the history of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Passage {
+pub struct HistoryEntry {
     /// When the unit entered the state.
     pub at: u64,
     /// The state that the unit entered.
@@ -169,7 +169,7 @@ pub struct Passage {
 impl Status {
     /// Creates the document. `goal`: how the node ends, if it is shutting down. `wall` is the Unix time at `now`, in
     /// milliseconds.
-    pub fn new(views: &[View<'_>], goal: Option<Goal>, now: Time, wall: u64, node: &Node) -> Status {
+    pub fn new(views: &[UnitView<'_>], goal: Option<Goal>, now: Time, wall: u64, node: &Node) -> Status {
         Status {
             version: VERSION,
             program: node.program.clone(),
@@ -183,7 +183,7 @@ impl Status {
             requests: node.requests.clone(),
             table: node.table.clone(),
             renewals: node.renewals.clone(),
-            lock: node.locks.then(|| LOCK.to_owned()),
+            lock: node.locks.then(|| LOCK_FILE.to_owned()),
             units: views.iter().map(|view| UnitStatus::new(view, node.started, now, wall)).collect(),
         }
     }
@@ -191,7 +191,7 @@ impl Status {
     /// The document as JSON, with the usage of each unit. The units are converted one at a time: as values, all of them
     /// need several times the memory of their text.
     pub fn text(
-        views: &[View<'_>],
+        views: &[UnitView<'_>],
         goal: Option<Goal>,
         now: Time,
         wall: u64,
@@ -239,7 +239,7 @@ impl Status {
 }
 
 objects! {
-    Tally { taken, refused, refusal, }
+    RequestCounts { taken, refused, refusal, }
     UnitStatus {
         name,
         description,
@@ -271,12 +271,12 @@ objects! {
         history,
     }
     // There are many of these entries, so absent members are left out.
-    Passage { at, state, pid if is_some, why if is_some, }
+    HistoryEntry { at, state, pid if is_some, why if is_some, }
 }
 
 impl UnitStatus {
     /// Converts the state of one unit to its form in the document.
-    fn new(view: &View<'_>, started: Time, now: Time, wall: u64) -> UnitStatus {
+    fn new(view: &UnitView<'_>, started: Time, now: Time, wall: u64) -> UnitStatus {
         let firsts = view.history.milestones();
         let after = |first: Option<Time>| first.map(|first| micros(first.since(started)));
         UnitStatus {
@@ -292,22 +292,22 @@ impl UnitStatus {
             last_start: view.schedule.and(view.started).map(|started| at(started, now, wall)),
             next_start: None,
             restarts: view.restarts,
-            last_exit: view.last_exit.map(ending),
+            last_exit: view.last_exit.map(exit_notation),
             ready_ms: view.ready_after.map(millis),
             failed_probes: view.failed_probes,
             status: view.status.map(str::to_owned),
             stop_failed: view.stop_failed.map(str::to_owned),
-            requests: view.asked.taken.saturating_add(view.asked.refused),
-            refusal: view.asked.refusal.clone(),
+            requests: view.requests.taken.saturating_add(view.requests.refused),
+            refusal: view.requests.refusal.clone(),
             pending: view.pending,
-            needs: view.bonds.needs().collect(),
-            binds: view.bonds.binds().map(str::to_owned).collect(),
-            wants: view.bonds.wants().map(str::to_owned).collect(),
+            needs: view.dependencies.needs().collect(),
+            binds: view.dependencies.binds().map(str::to_owned).collect(),
+            wants: view.dependencies.wants().map(str::to_owned).collect(),
             first_waiting_us: after(firsts.waiting),
             first_start_us: after(firsts.starting),
             first_ready_us: after(firsts.ready),
             usage: None,
-            history: view.history.transitions().map(|one| Passage::new(one, now, wall)).collect(),
+            history: view.history.transitions().map(|one| HistoryEntry::new(one, now, wall)).collect(),
         }
     }
 
@@ -327,25 +327,25 @@ impl UnitStatus {
         self.settled() && self.failed_probes.is_none_or(|failed| failed == 0)
     }
 
-    /// Whether it is switched off, by the table or on request.
+    /// Whether it is disabled, by the table or on request.
     pub fn off(&self) -> bool {
         self.state == UnitState::Off
     }
 }
 
-impl Passage {
-    fn new(passed: &Transition, now: Time, wall: u64) -> Passage {
-        Passage {
-            at: at(passed.at, now, wall),
-            state: passed.state,
-            pid: passed.pid.map(|pid| pid.0),
-            why: passed.why.as_deref().map(str::to_owned),
+impl HistoryEntry {
+    fn new(transition: &Transition, now: Time, wall: u64) -> HistoryEntry {
+        HistoryEntry {
+            at: at(transition.at, now, wall),
+            state: transition.state,
+            pid: transition.pid.map(|pid| pid.0),
+            why: transition.why.as_deref().map(str::to_owned),
         }
     }
 }
 
-/// How a process ended, in the notation of the document: `exit 1`, `signal KILL`, `signal SEGV, core dumped`.
-pub fn ending(how: ExitReason) -> String {
+/// How a process exited, in the notation of the document: `exit 1`, `signal KILL`, `signal SEGV, core dumped`.
+pub fn exit_notation(how: ExitReason) -> String {
     match how {
         ExitReason::Code(code) => format!("exit {code}"),
         ExitReason::Lost => "not known".to_owned(),

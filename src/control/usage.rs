@@ -4,7 +4,7 @@
 pub const USAGE: &str = "clusteros-init [options] [--] [COMMAND ARGUMENT...]";
 
 /// What the program does.
-pub const WHAT: &str = "\
+pub const DESCRIPTION: &str = "\
 PID 1 for a container or a machine. With a command it runs that command,
 forwards signals, reaps orphans, and exits with the status of the command. With
 a unit table (/etc/cluster-os/units.toml, then units.d/*.toml) it starts and
@@ -24,11 +24,11 @@ pub const OPTIONS: &[(&str, &str)] = &[
     ("-h, --help", "print this text"),
 ];
 
-/// The heading above [`WRAPPING`].
-pub const WITHOUT_TABLE: &str = "With a command and no unit table, as in tini, dumb-init and catatonit:";
+/// The heading above [`WRAP_OPTIONS`].
+pub const WRAP_HEADING: &str = "With a command and no unit table, as in tini, dumb-init and catatonit:";
 
 /// Every option that needs a command and no unit table.
-pub const WRAPPING: &[(&str, &str)] = &[
+pub const WRAP_OPTIONS: &[(&str, &str)] = &[
     ("-g", "forward signals to the command's process group (default)"),
     ("-c, --single-child", "forward signals to the command only"),
     ("-r, --rewrite FROM:TO", "forward signal FROM as TO; 0 for TO drops it"),
@@ -40,18 +40,18 @@ pub const WRAPPING: &[(&str, &str)] = &[
 ];
 
 /// The notes below all options.
-pub const REST: &str = "\
+pub const NOTES: &str = "\
 -r and -e may be repeated. Signals are names or numbers. Under the name tini,
 docker-init, dumb-init, catatonit or podman-init (a link or a copy) it behaves
 as that init.";
 
 /// The text of `--help`.
 pub fn help() -> String {
-    let mut page = format!("usage: {USAGE}\n\n{WHAT}\n\n");
+    let mut page = format!("usage: {USAGE}\n\n{DESCRIPTION}\n\n");
     rows(&mut page, OPTIONS);
-    page.push_str(&format!("\n{WITHOUT_TABLE}\n\n"));
-    rows(&mut page, WRAPPING);
-    page.push_str(&format!("\n{REST}\n"));
+    page.push_str(&format!("\n{WRAP_HEADING}\n\n"));
+    rows(&mut page, WRAP_OPTIONS);
+    page.push_str(&format!("\n{NOTES}\n"));
     page
 }
 

@@ -6,49 +6,48 @@ use std::path::{Path, PathBuf};
 
 use log::warn;
 
-use super::code::{CONFIGURATION, Unable};
-use super::display::doubt::doubts;
-use super::document::bytes;
-use super::{environment, print, reload, shown, systemd_unit};
-use crate::cli::columns::plain;
-use crate::say::{reason, unreadable};
-use crate::text;
-use crate::unit::part::{self, Part};
-use crate::unit::{Mistake, Table, UnitId, foreign, read};
+use super::display::lint::lint;
+use super::exit_code::{CONFIGURATION, Error};
+use super::status_document::read_bytes;
+use super::{env_file_check, print, print_ok, reload, unit_file_import};
+use crate::logging::{reason, unreadable};
+use crate::text::{self, printable};
+use crate::unit::drop_in::{self, DropIn};
+use crate::unit::{Diagnostic, Table, UnitId, foreign_formats, parse_table};
 
 /// Checks `files` as one unit table, or without files the table of the node under `root`. If all `files` belong to the
-/// node's own table, the whole table is checked: a part of it may refer to units in the others.
-pub(super) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Unable> {
-    let own = own(root);
+/// node's own table, the whole table is checked: one file may refer to units in the others.
+pub(super) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
+    let own = node_table_paths(root);
     let real = |path: &PathBuf| fs::canonicalize(path).ok();
     let known: Vec<PathBuf> = own.iter().flatten().filter_map(real).collect();
     let all_own = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
     let paths = if all_own { own } else { Ok(files.to_vec()) };
-    let unable = |text| Unable::new(CONFIGURATION, text);
-    let texts = paths.and_then(|paths| texts(&paths));
+    let unable = |text| Error::new(CONFIGURATION, text);
+    let texts = paths.and_then(|paths| read_files(&paths));
     let texts = texts.map_err(|cause| unable(format!("unable to read {cause}; nothing was checked")))?;
-    match read(&texts) {
+    match parse_table(&texts) {
         Ok(table) => {
-            for doubt in doubts(&texts) {
-                warn!("{}", plain(&doubt.to_string()));
+            for warning in lint(&texts) {
+                warn!("{}", printable(&warning.to_string()));
             }
             if table.units.is_empty() {
                 warn!(
                     "unable to find a unit in this table; write a [unit.NAME], \"initctl help units\" lists its keys"
                 );
             }
-            let are_good = environment::check(root, &table);
-            let shown = shown(&good(&table));
-            if are_good { shown } else { Ok(CONFIGURATION) }
+            let are_valid = env_file_check::check(root, &table);
+            let printed = print_ok(&summary(&table));
+            if are_valid { printed } else { Ok(CONFIGURATION) }
         }
         Err(mistakes) => {
-            let theirs = texts.iter().filter(|(_, text)| foreign::is_service_of_systemd(text));
-            let tables: Vec<String> = theirs.map(|(name, text)| systemd_unit::translated(name, text)).collect();
+            let theirs = texts.iter().filter(|(_, text)| foreign_formats::is_service_of_systemd(text));
+            let tables: Vec<String> = theirs.map(|(name, text)| unit_file_import::translate(name, text)).collect();
             let next = match tables[..] {
                 [] => "PID 1 would refuse it whole",
                 _ => "standard output has it as a unit table: write that into a file that ends in .toml",
             };
-            let refused = unusable(&mistakes, next);
+            let refused = report_mistakes(&mistakes, next);
             // The exit code says that the table is wrong, whether or not its translation is read.
             drop(print(tables.join("\n")));
             Err(refused)
@@ -57,25 +56,25 @@ pub(super) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Unable> {
 }
 
 /// Prints the `mistakes` of a table. Returns the error that the table cannot be used, with the consequence `next`.
-pub(super) fn unusable(mistakes: &[Mistake], next: &str) -> Unable {
+pub(super) fn report_mistakes(mistakes: &[Diagnostic], next: &str) -> Error {
     let lines: String = mistakes.iter().map(|mistake| format!("{mistake}\n")).collect();
-    let lines: String = lines.lines().map(|line| format!("{}\n", plain(line))).collect();
+    let lines: String = lines.lines().map(|line| format!("{}\n", printable(line))).collect();
     drop(io::stderr().write_all(lines.as_bytes()));
-    let count = reload::mistakes(mistakes.len() as u64);
-    Unable::new(CONFIGURATION, format!("unable to use this table: {count}; {next}"))
+    let count = reload::mistake_count(mistakes.len() as u64);
+    Error::new(CONFIGURATION, format!("unable to use this table: {count}; {next}"))
 }
 
 /// The paths of the node's own unit table, in the order in which PID 1 reads them.
-pub(super) fn own(root: &Path) -> Result<Vec<PathBuf>, String> {
-    let folder = root.join("etc/cluster-os");
-    let parts = folder.join("units.d");
+pub(super) fn node_table_paths(root: &Path) -> Result<Vec<PathBuf>, String> {
+    let directory = root.join("etc/cluster-os");
+    let parts = directory.join("units.d");
     let mut more: Vec<PathBuf> = match fs::read_dir(&parts) {
-        Ok(entries) => entries.flatten().map(|entry| entry.path()).filter(|path| is_part(&parts, path)).collect(),
+        Ok(entries) => entries.flatten().map(|entry| entry.path()).filter(|path| is_table_file(&parts, path)).collect(),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(cause) => return Err(format!("{}: {}", parts.display(), reason(&cause))),
     };
     more.sort();
-    let first = folder.join("units.toml");
+    let first = directory.join("units.toml");
     // `symlink_metadata` also finds a dangling link: reading it then fails, instead of ignoring the file.
     if fs::symlink_metadata(&first).is_ok() || more.is_empty() {
         more.insert(0, first);
@@ -83,29 +82,29 @@ pub(super) fn own(root: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(more)
 }
 
-/// Whether this file of `folder` is a part of the table. Warns if its name is probably a mistake for that of a part.
-fn is_part(folder: &Path, path: &Path) -> bool {
+/// Whether this file in `directory` is a drop-in of the table. Warns if the file is probably a misnamed drop-in.
+fn is_table_file(directory: &Path, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let part = Part::of_table(&name);
-    if let Part::Misnamed(right) = &part {
-        warn!("{}", part::misnamed(&folder.display().to_string(), &name, right));
+    let part = DropIn::of_table(&name);
+    if let DropIn::Misnamed(right) = &part {
+        warn!("{}", drop_in::misnamed(&directory.display().to_string(), &name, right));
     }
-    part == Part::Read
+    part == DropIn::Read
 }
 
 /// Reads each file; returns names and texts, or the first error. Files from the command line may be pipes.
-pub(super) fn texts(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
-    paths.iter().map(|path| text(path, fs::read(path))).collect()
+pub(super) fn read_files(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
+    paths.iter().map(|path| decode(path, fs::read(path))).collect()
 }
 
-/// Like [`texts`], for the files of a node. In a container these may be pipes: they are refused, since reading would
-/// block.
-pub(super) fn texts_of_node(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
-    paths.iter().map(|path| text(path, bytes(path, 0))).collect()
+/// Like [`read_files`], for the files of a node. In a container these may be pipes: they are refused, since reading
+/// would block.
+pub(super) fn read_node_files(paths: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
+    paths.iter().map(|path| decode(path, read_bytes(path, 0))).collect()
 }
 
 /// Decodes the `bytes` of the file at `path`; returns its name and text.
-fn text(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<(String, String), String> {
+fn decode(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<(String, String), String> {
     let name = path.display().to_string();
     let bytes = bytes.map_err(|cause| format!("{name}: {}", unreadable(path, &cause)))?;
     match text::decode(&bytes) {
@@ -114,8 +113,8 @@ fn text(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<(String, String), Str
     }
 }
 
-/// The result for a table without mistakes: the number of units, and their start order.
-fn good(table: &Table) -> String {
+/// The output for a valid table: the number of units, and their start order.
+fn summary(table: &Table) -> String {
     let name = |id: UnitId| table.units.get(id.index()).map(|unit| unit.name.as_str());
     let order: Vec<&str> = table.order().into_iter().filter_map(name).collect();
     match order.len() {

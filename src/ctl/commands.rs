@@ -1,30 +1,30 @@
 //! The commands of `initctl`, with their options, help texts and exit codes.
 
-use super::code::{ABSENT, CODES, CONFIGURATION, DOWN, NO, OK, USAGE};
+use super::exit_code::{CODES, CONFIGURATION, FAILURE, OK, UNAVAILABLE, UNIT_DOWN, USAGE};
 use super::man::PAGES;
 use crate::cli::completions::SHELLS;
-use crate::cli::{Command, Flag, Kind, Operands, PLAIN, Program, Value};
+use crate::cli::{Command, EMPTY_COMMAND, Flag, Operands, Program, Value, ValueKind};
 
 const PID: Flag = Flag::with(
     &["--pid"],
     "PID",
-    Kind::Process,
+    ValueKind::Pid,
     "the node whose PID 1 is process PID on this host, such as a container",
 );
 const ROOT: Flag = Flag::with(
     &["--root"],
     "DIR",
-    Kind::Folder,
+    ValueKind::Directory,
     "use DIR as the root of the node; without --pid no PID 1 is contacted",
 );
-const ROOT_OF: Flag = Flag { text: "use DIR as the root of the node; needs --pid", ..ROOT };
+const ROOT_WITH_PID: Flag = Flag { text: "use DIR as the root of the node; needs --pid", ..ROOT };
 
 /// The command line of `initctl`.
 pub(super) const PROGRAM: Program = Program {
     name: "initctl",
-    what: "Shows and controls the units of PID 1, and checks unit tables.",
+    about: "Shows and controls the units of PID 1, and checks unit tables.",
     commands: COMMANDS,
-    usual: "",
+    default_command: "",
     options: &[],
     codes: CODES,
 };
@@ -45,12 +45,12 @@ Lines fit the terminal. In a pipe or a file they are whole. States are coloured 
             PID,
             ROOT,
         ],
-        operands: Operands::Units { needed: false },
+        operands: Operands::Units { required: false },
         codes: &[
             (OK, "every wanted unit is up, done or skipped; with UNIT: each of these"),
-            (NO, "one is not, or the document cannot be read"),
-            (DOWN, "with UNIT: one of them is not"),
-            (ABSENT, "there is no status"),
+            (FAILURE, "one is not, or the document cannot be read"),
+            (UNIT_DOWN, "with UNIT: one of them is not"),
+            (UNAVAILABLE, "there is no status"),
         ],
     },
     Command {
@@ -62,18 +62,18 @@ Returns when PID 1 has accepted or refused the requests. If a UNIT does not exis
         options: &[
             Flag {
                 names: &["--wait"],
-                value: Value::May("SECONDS"),
+                value: Value::Optional("SECONDS"),
                 text: "wait until the units are up, done or off; at most SECONDS (60)",
             },
             PID,
-            ROOT_OF,
+            ROOT_WITH_PID,
         ],
-        operands: Operands::Units { needed: true },
+        operands: Operands::Units { required: true },
         codes: &[
             (OK, "done; without --wait: accepted"),
-            (NO, "refused, failed, or not done in time"),
+            (FAILURE, "refused, failed, or not done in time"),
             (USAGE, "there is no such unit"),
-            (ABSENT, "PID 1 does not answer, or is another program"),
+            (UNAVAILABLE, "PID 1 does not answer, or is another program"),
         ],
     },
     Command {
@@ -89,19 +89,19 @@ With UNIT: sends it its reload-signal.",
             Flag::new(&["--plan"], "only show what a reload of the table would change"),
             Flag {
                 names: &["--wait"],
-                value: Value::May("SECONDS"),
+                value: Value::Optional("SECONDS"),
                 text: "with UNIT: wait until the units are up; at most SECONDS (60)",
             },
             PID,
-            ROOT_OF,
+            ROOT_WITH_PID,
         ],
-        operands: Operands::Units { needed: false },
+        operands: Operands::Units { required: false },
         codes: &[
             (OK, "done, or nothing to do; with --plan: the table is right; with UNIT: accepted"),
-            (NO, "not permitted, or refused"),
+            (FAILURE, "not permitted, or refused"),
             (USAGE, "there is no such unit"),
             (CONFIGURATION, "there are mistakes in the table"),
-            (ABSENT, "PID 1 does not answer, or is another program"),
+            (UNAVAILABLE, "PID 1 does not answer, or is another program"),
         ],
     },
     Command {
@@ -114,18 +114,18 @@ changes. Returns when the upgrade is done or refused.",
         options: &[
             Flag {
                 names: &["--wait"],
-                value: Value::May("SECONDS"),
+                value: Value::Optional("SECONDS"),
                 text: "wait for the result at most SECONDS (15)",
             },
             PID,
-            ROOT_OF,
+            ROOT_WITH_PID,
         ],
         codes: &[
             (OK, "PID 1 is upgraded"),
-            (NO, "PID 1 continues as before, or the request is not permitted"),
-            (ABSENT, "PID 1 does not answer, or is another program"),
+            (FAILURE, "PID 1 continues as before, or the request is not permitted"),
+            (UNAVAILABLE, "PID 1 does not answer, or is another program"),
         ],
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["shutdown", "poweroff", "reboot", "halt"],
@@ -134,9 +134,9 @@ changes. Returns when the upgrade is done or refused.",
 Requests an orderly shutdown from PID 1, by RTMIN+4 (shutdown, poweroff), RTMIN+5 (reboot) or RTMIN+3 (halt), and does not \
 wait for it. In a container each of them ends the container. After a second request no timeout is longer than a second. A \
 third one kills all units.",
-        options: &[PID, ROOT_OF],
-        codes: &[(OK, "requested"), (NO, "not permitted"), (ABSENT, "PID 1 does not answer, or is another program")],
-        ..PLAIN
+        options: &[PID, ROOT_WITH_PID],
+        codes: &[(OK, "requested"), (FAILURE, "not permitted"), (UNAVAILABLE, "PID 1 does not answer, or is another program")],
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["logs"],
@@ -146,14 +146,14 @@ Shows the last lines of each UNIT, or without UNIT of all units and of PID 1 its
 from before a restart. With several units each line begins with the name of its unit.",
         options: &[
             Flag::new(&["-f", "--follow"], "also show new lines, until interrupted"),
-            Flag::with(&["-n", "--lines", "--tail"], "N", Kind::Text, "the number of lines, or \"all\"; default: 100, with --since all"),
-            Flag::with(&["--since"], "TIME", Kind::Text, "only lines since TIME: 10m, 1h, today, 12:30, \"2026-01-31 12:30\" (UTC)"),
+            Flag::with(&["-n", "--lines", "--tail"], "N", ValueKind::Text, "the number of lines, or \"all\"; default: 100, with --since all"),
+            Flag::with(&["--since"], "TIME", ValueKind::Text, "only lines since TIME: 10m, 1h, today, 12:30, \"2026-01-31 12:30\" (UTC)"),
             Flag::new(&["--previous"], "only lines of the previous process of each UNIT"),
             PID,
             ROOT,
         ],
-        operands: Operands::Units { needed: false },
-        codes: &[(OK, "shown"), (NO, "nothing can be shown")],
+        operands: Operands::Units { required: false },
+        codes: &[(OK, "shown"), (FAILURE, "nothing can be shown")],
     },
     Command {
         names: &["graph"],
@@ -168,7 +168,7 @@ a unit to each one that it needs, wants or is bound to.",
             ROOT,
         ],
         operands: Operands::Files,
-        codes: &[(OK, "drawn"), (NO, "the status cannot be read"), (CONFIGURATION, "the table is wrong"), (ABSENT, "there is no status")],
+        codes: &[(OK, "drawn"), (FAILURE, "the status cannot be read"), (CONFIGURATION, "the table is wrong"), (UNAVAILABLE, "there is no status")],
     },
     Command {
         names: &["boot-chart"],
@@ -181,8 +181,8 @@ the start of PID 1.",
             PID,
             ROOT,
         ],
-        codes: &[(OK, "drawn"), (NO, "the status cannot be read"), (ABSENT, "there is no status")],
-        ..PLAIN
+        codes: &[(OK, "drawn"), (FAILURE, "the status cannot be read"), (UNAVAILABLE, "there is no status")],
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["metrics"],
@@ -191,8 +191,8 @@ the start of PID 1.",
 Prints the metrics of PID 1 and of each unit in Prometheus's text format, for the textfile collector of node_exporter or for a \
 probe: initctl metrics >node.new && mv node.new /var/lib/node_exporter/node.prom",
         options: &[PID, ROOT],
-        codes: &[(OK, "shown"), (NO, "the status cannot be read"), (ABSENT, "there is no status, or PID 1 does not answer")],
-        ..PLAIN
+        codes: &[(OK, "shown"), (FAILURE, "the status cannot be read"), (UNAVAILABLE, "there is no status, or PID 1 does not answer")],
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["check"],
@@ -211,7 +211,7 @@ Reads each FILE in turn as one unit table, or without FILE the table of the node
 Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its own runs \
 this one. To change it, write it to /etc/cluster-os/units.toml first: without that file, those of /etc/cluster-os/units.d \
 are the whole table.",
-        ..PLAIN
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["list"],
@@ -219,8 +219,8 @@ are the whole table.",
         text: "\
 Prints the names in the last status document, one a line, in the order of the table. This is for scripts and completions.",
         options: &[PID, ROOT],
-        codes: &[(OK, "shown"), (NO, "the document cannot be read"), (ABSENT, "there is no status")],
-        ..PLAIN
+        codes: &[(OK, "shown"), (FAILURE, "the document cannot be read"), (UNAVAILABLE, "there is no status")],
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["jobd"],
@@ -228,8 +228,8 @@ Prints the names in the last status document, one a line, in the order of the ta
         text: "\
 PID 1 runs this as the unit jobd if a unit of the table has a schedule. It sends the requests of `initctl start`. Times are \
 those of the time zone in TZ or /etc/localtime.",
-        codes: &[(NO, "it cannot wait for the next time"), (ABSENT, "there is no status, or the node has ended")],
-        ..PLAIN
+        codes: &[(FAILURE, "it cannot wait for the next time"), (UNAVAILABLE, "there is no status, or the node has ended")],
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["completions"],
@@ -238,8 +238,8 @@ those of the time zone in TZ or /etc/localtime.",
 For the running shell: source <(initctl completions bash), or in fish: initctl completions fish | source. To install it, \
 write it to /usr/share/bash-completion/completions/initctl, to _initctl in a folder of zsh's fpath, or to \
 ~/.config/fish/completions/initctl.fish.",
-        operands: Operands::Word { words: SHELLS, needed: true, then: "" },
-        ..PLAIN
+        operands: Operands::Word { words: SHELLS, required: true, second: "" },
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["man"],
@@ -247,14 +247,14 @@ write it to /usr/share/bash-completion/completions/initctl, to _initctl in a fol
         text: "\
 Prints the page of a program or of the unit table in roff; the default is that of initctl. To read it: initctl man units | \
 man -l -",
-        operands: Operands::Word { words: PAGES, needed: false, then: "" },
-        ..PLAIN
+        operands: Operands::Word { words: PAGES, required: false, second: "" },
+        ..EMPTY_COMMAND
     },
     Command {
         names: &["help"],
         brief: "show this page, that of a command, or the keys of the unit table",
         text: "The same as COMMAND --help. The page `units` has the keys of the unit table.",
-        operands: Operands::Page(&["units"]),
-        ..PLAIN
+        operands: Operands::HelpTopic(&["units"]),
+        ..EMPTY_COMMAND
     },
 ];

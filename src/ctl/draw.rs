@@ -2,41 +2,42 @@
 
 use std::path::PathBuf;
 
-use super::call::Target;
-use super::code::{CONFIGURATION, Unable};
-use super::document::Document;
-use super::look::Look;
-use super::picture::chart::Chart;
+use super::dispatch::Target;
+use super::exit_code::{CONFIGURATION, Error};
+use super::picture::boot_chart::Chart;
 use super::picture::graph::Graph;
-use super::{check, reload, shown};
-use crate::unit::read;
+use super::status_document::Document;
+use super::terminal::Terminal;
+use super::{check, print_ok, reload};
+use crate::unit::parse_table;
 
-/// Prints the graph of the table in `files`, or without files of the node `of`, as SVG or in Graphviz's language.
-pub(super) fn graph(svg: bool, files: &[PathBuf], of: &Target) -> Result<u8, Unable> {
+/// Prints the graph of the table in `files`, or without files of the node `target`, as SVG or in Graphviz's language.
+pub(super) fn graph(svg: bool, files: &[PathBuf], target: &Target) -> Result<u8, Error> {
     let (graph, title) = if files.is_empty() {
-        let status = Document::latest(of)?.1.status;
+        let status = Document::latest(target)?.1.status;
         (Graph::of_status(&status), status.summary())
     } else {
-        of_files(files)?
+        graph_of_files(files)?
     };
-    shown(&if svg { graph.svg(&title) } else { graph.dot() })
+    print_ok(&if svg { graph.svg(&title) } else { graph.dot() })
 }
 
 /// Reads the table in `files`. Returns its graph and a title.
-fn of_files(files: &[PathBuf]) -> Result<(Graph, String), Unable> {
-    let unable = |text| Unable::new(CONFIGURATION, text);
-    let texts = check::texts(files).map_err(|cause| unable(format!("unable to read {cause}; nothing is drawn")))?;
+fn graph_of_files(files: &[PathBuf]) -> Result<(Graph, String), Error> {
+    let unable = |text| Error::new(CONFIGURATION, text);
+    let texts =
+        check::read_files(files).map_err(|cause| unable(format!("unable to read {cause}; nothing is drawn")))?;
     let names: Vec<&str> = texts.iter().map(|(name, _)| name.as_str()).collect();
-    let table = read(&texts).map_err(|mistakes| {
-        let count = reload::mistakes(mistakes.len() as u64);
+    let table = parse_table(&texts).map_err(|mistakes| {
+        let count = reload::mistake_count(mistakes.len() as u64);
         unable(format!("unable to draw this table: it has {count}; \"initctl check\" says which"))
     })?;
     Ok((Graph::of_table(&table), names.join(", ")))
 }
 
-/// Prints the boot chart of the node `of`, as text or as SVG.
-pub(super) fn boot_chart(text: bool, of: &Target) -> Result<u8, Unable> {
-    let status = Document::latest(of)?.1.status;
+/// Prints the boot chart of the node `target`, as text or as SVG.
+pub(super) fn boot_chart(text: bool, target: &Target) -> Result<u8, Error> {
+    let status = Document::latest(target)?.1.status;
     let chart = Chart::new(&status);
-    shown(&if text { chart.text(Look::found().width) } else { chart.svg() })
+    print_ok(&if text { chart.text(Terminal::detect().width) } else { chart.svg() })
 }

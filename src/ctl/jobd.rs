@@ -11,68 +11,72 @@ use log::{info, warn};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
-use super::call::{Target, UnitRequest};
-use super::code::{ABSENT, NO, Unable};
-use super::document::Document;
+use super::dispatch::{Target, UnitRequest};
+use super::exit_code::{Error, FAILURE, UNAVAILABLE};
+use super::status_document::Document;
 use super::{reason, request};
 use crate::control::Status;
-use crate::jobs::{Jobs, Known, times};
+use crate::jobs::{JobSpec, Jobs, next_run};
 use crate::sys::clock;
-use crate::unit::{UnitState, Wish};
+use crate::unit::{Operation, UnitState};
 
-/// How far the jobs with `catch-up` are handled: a line for each, with its name and a Unix time.
-const KEPT: &str = "/var/lib/cluster-os/jobs";
+/// The state file. It has a line for each job with `catch-up`: its name, and the Unix time up to which its runs were
+/// handled.
+const STATE_PATH: &str = "/var/lib/cluster-os/jobs";
 
-/// The time zone may change at any time, and is read again after this one.
-const LOOK: Duration = Duration::from_secs(60);
+/// The interval at which the time zone is read again, since it may change at any time.
+const TIME_ZONE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Before this time the clock is not set yet, as after the start of a host without a hardware clock. No job is late
-/// then.
-const FIRST: i64 = clock::EARLIEST.cast_signed();
+/// An earlier time means that the clock is not set yet, as after the boot of a host without an RTC. No job is due until
+/// it is set.
+const MIN_UNIX_SECONDS: i64 = clock::MIN_UNIX_SECONDS.cast_signed();
 
-/// Starts the jobs, until the node ends. Returns only an error.
-pub(super) fn run() -> Result<u8, Unable> {
-    let of = Target::default();
-    let (document, mut reading) = Document::latest(&of)?;
+/// Starts the jobs at their times, until PID 1 exits. Returns only with an error.
+pub(super) fn run() -> Result<u8, Error> {
+    let target = Target::default();
+    let (document, mut parsed) = Document::latest(&target)?;
     let mut jobs = Jobs::default();
-    let mut kept = read_kept();
+    let mut stored = load_state();
     let mut warned = false;
     loop {
-        let status = reading.status;
-        clock::find_zone();
+        let status = parsed.status;
+        clock::load_time_zone();
         let now = now();
-        let is_set = now >= FIRST;
+        let is_set = now >= MIN_UNIX_SECONDS;
         if is_set {
-            jobs.follow(known(&status), now, now - age(&status), &kept);
+            jobs.follow(known_jobs(&status), now, now - uptime_secs(&status), &stored);
             for job in jobs.due(now, &offset) {
-                start(&job, &status, &of);
+                start(&job, &status, &target);
             }
         }
         let handled = jobs.kept();
-        if is_set && handled != kept {
-            if let Err(error) = keep(&handled)
+        if is_set && handled != stored {
+            if let Err(error) = store_state(&handled)
                 && !std::mem::replace(&mut warned, true)
             {
                 let why = reason(&error);
-                warn!("unable to write {KEPT}: {why}; a run that is missed while the node is off is not made up for");
+                warn!(
+                    "unable to write {STATE_PATH}: {why}; a run that is missed while the node is off is not made up for"
+                );
             }
-            kept = handled;
+            stored = handled;
         }
-        let unable = |why: &str| Unable::new(NO, format!("unable to wait for the next job: {why}"));
-        let next = if is_set { jobs.next(&offset) } else { Some(FIRST) };
+        let unable = |why: &str| Error::new(FAILURE, format!("unable to wait for the next job: {why}"));
+        let next = if is_set { jobs.next(&offset) } else { Some(MIN_UNIX_SECONDS) };
         let timer = timer(next).map_err(|errno| unable(&reason(&errno.into())))?;
-        // Both a change of the status and the timer end the wait. The timer is reported as a pipe without a reader.
-        match document.changed_before(Some(LOOK), Some(timer.as_fd().as_raw_fd())) {
+        // A status change or the timer ends the wait. The timerfd takes the slot of the output pipe, so its expiry is
+        // reported as `BrokenPipe`.
+        match document.wait_for_change_or_hangup(Some(TIME_ZONE_INTERVAL), Some(timer.as_fd().as_raw_fd())) {
             Ok(_) => {}
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {}
-            Err(error) => return Err(Unable::new(ABSENT, format!("unable to start jobs: {}", reason(&error)))),
+            Err(error) => return Err(Error::new(UNAVAILABLE, format!("unable to start jobs: {}", reason(&error)))),
         }
-        reading = document.read()?;
+        parsed = document.read()?;
     }
 }
 
 /// Requests the start of `job`, unless it still runs.
-fn start(job: &str, status: &Status, of: &Target) {
+fn start(job: &str, status: &Status, target: &Target) {
     use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
     match status.units.iter().find(|unit| unit.name == job).map(|unit| unit.state) {
         Some(Off | Done | Failed) => {}
@@ -82,36 +86,42 @@ fn start(job: &str, status: &Status, of: &Target) {
         }
         Some(Skipped) | None => return,
     }
-    let demand =
-        UnitRequest { wish: Wish::Start, units: vec![job.to_owned()], wait: None, quiet: true, of: of.clone() };
-    // The unit table may be replaced between reading its generation and the request: then the first one is refused.
+    let start_request = UnitRequest {
+        operation: Operation::Start,
+        units: vec![job.to_owned()],
+        wait: None,
+        quiet: true,
+        target: target.clone(),
+    };
+    // The unit table may be replaced between reading its generation and sending the request. PID 1 then refuses the
+    // request, so it is retried once.
     for _ in 0..2 {
-        match request::ask(&demand) {
-            Ok(NO) => {}
+        match request::run(&start_request) {
+            Ok(FAILURE) => {}
             Ok(_) => return,
-            Err(unable) => return warn!("{unable}"),
+            Err(error) => return warn!("{error}"),
         }
     }
 }
 
-/// The seconds since the start of the node. Unlike the difference of two times, they are right if the clock was set.
-fn age(status: &Status) -> i64 {
+/// The seconds since PID 1 started. They are measured with CLOCK_BOOTTIME, so setting the clock does not affect them.
+fn uptime_secs(status: &Status) -> i64 {
     let started = status.booted_ms.unwrap_or(0);
     seconds((clock::boottime() / 1_000_000).saturating_sub(started))
 }
 
 /// The jobs in `status`.
-fn known(status: &Status) -> Vec<Known> {
+fn known_jobs(status: &Status) -> Vec<JobSpec> {
     let jobs = status.units.iter().filter_map(|unit| {
         let (name, schedule, catch_up) = (unit.name.clone(), unit.schedule.clone()?, unit.catch_up == Some(true));
-        Some(Known { name, schedule, catch_up, started: unit.last_start.map(seconds), since: seconds(unit.since) })
+        Some(JobSpec { name, schedule, catch_up, started: unit.last_start.map(seconds), since: seconds(unit.since) })
     });
     jobs.collect()
 }
 
 /// Sets when each job of `status` starts next.
 pub(super) fn add_next(status: &mut Status) {
-    clock::find_zone();
+    clock::load_time_zone();
     let now = now();
     for unit in &mut status.units {
         let schedule = unit.schedule.as_deref().and_then(|text| crate::jobs::Schedule::parse(text).ok());
@@ -120,10 +130,10 @@ pub(super) fn add_next(status: &mut Status) {
     }
 }
 
-/// A timer that ends at `next`, and when the clock is set.
+/// Creates a timerfd that fires at `next`, and when the clock is set.
 fn timer(next: Option<i64>) -> nix::Result<TimerFd> {
     let timer = TimerFd::new(ClockId::CLOCK_REALTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
-    // Without a job there is still a table that may get one.
+    // Without a job the timer stays disarmed; a reload may still add one.
     if let Some(next) = next {
         let end = Expiration::OneShot(TimeSpec::new(next, 0));
         timer.set(end, TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET)?;
@@ -133,10 +143,10 @@ fn timer(next: Option<i64>) -> nix::Result<TimerFd> {
 
 /// The difference between local time and UTC at the time `at`.
 fn offset(at: i64) -> i64 {
-    times::offset(at, clock::local(at))
+    next_run::offset(at, clock::local(at))
 }
 
-/// The present time in seconds.
+/// The current Unix time in seconds.
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
@@ -147,16 +157,16 @@ fn seconds(millis: u64) -> i64 {
     i64::try_from(millis / 1000).unwrap_or(i64::MAX)
 }
 
-/// Reads [`KEPT`]. Nothing is known if it cannot be read.
-fn read_kept() -> BTreeMap<String, i64> {
-    let text = fs::read_to_string(KEPT).unwrap_or_default();
+/// Reads [`STATE_PATH`]. Returns an empty map if the file cannot be read.
+fn load_state() -> BTreeMap<String, i64> {
+    let text = fs::read_to_string(STATE_PATH).unwrap_or_default();
     let line = |line: &str| line.split_once(' ').and_then(|(name, time)| Some((name.to_owned(), time.parse().ok()?)));
     text.lines().filter_map(line).collect()
 }
 
-/// Replaces [`KEPT`].
-fn keep(handled: &BTreeMap<String, i64>) -> std::io::Result<()> {
-    let path = Path::new(KEPT);
+/// Replaces [`STATE_PATH`] atomically.
+fn store_state(handled: &BTreeMap<String, i64>) -> std::io::Result<()> {
+    let path = Path::new(STATE_PATH);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     let new = path.with_extension("new");
     fs::write(&new, handled.iter().map(|(name, time)| format!("{name} {time}\n")).collect::<String>())?;

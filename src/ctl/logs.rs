@@ -11,32 +11,32 @@ use log::warn;
 use nix::sys::inotify::AddWatchFlags;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::call::Target;
-use super::code::{NO, OK, Unable};
-use super::document::{Document, hint, regular};
-use super::log_reader::{Entry, Files, LogReader, names};
-use super::look::Look;
-use super::previous;
-use super::watch::Watch;
-use super::{piped, print, reason};
-use crate::cli::Typed;
-use crate::cli::columns::plain;
-use crate::ctl::display::calendar::{self, HOW};
-use crate::ctl::display::systemd::bare;
+use super::directory_watch::Watch;
+use super::dispatch::Target;
+use super::exit_code::{Error, FAILURE, OK};
+use super::log_reader::{Entry, LogFiles, LogReader, names};
+use super::previous_logs;
+use super::status_document::{Document, hint, read_text};
+use super::terminal::Terminal;
+use super::{print, reason, stdout_pipe};
+use crate::cli::Args;
+use crate::ctl::display::calendar::{self, TIME_FORMATS};
+use crate::ctl::display::systemd::strip_service_suffix;
 use crate::logs::line::{escape, escape_keeping_colours, stamp, text_after_time};
-use crate::logs::starts;
+use crate::logs::start_index;
 use crate::sys::Errno;
 use crate::sys::pidfd::Pidfd;
 use crate::sys::poll::Wait;
 use crate::sys::process;
+use crate::text::printable;
 use crate::unit::suggest;
 
-/// The size in bytes at which the output buffer is written.
-const PAGE: usize = 64 * 1024;
+/// The size at which the output buffer is flushed.
+const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
 
 /// The options of `logs`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct LogOptions {
     /// The units; empty for all.
     pub names: Vec<String>,
     pub follow: bool,
@@ -44,56 +44,56 @@ pub(super) struct Wanted {
     pub previous: bool,
     /// The number of last lines to print; `u64::MAX` for all.
     pub count: u64,
-    pub range: Range,
+    pub range: TimeRange,
     /// The options of `journalctl`, if it was called by that name.
-    pub journal: Option<Journal>,
-    pub of: Target,
+    pub journal: Option<JournalOptions>,
+    pub target: Target,
 }
 
 /// The time range of the printed lines, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Range {
+pub(super) struct TimeRange {
     pub since: Option<u64>,
     pub until: Option<u64>,
 }
 
 /// The options that only `journalctl` has. Under that name, a unit without lines is not an error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Journal {
+pub(super) struct JournalOptions {
     /// Prints only the text, without time and name.
     pub cat: bool,
     /// Does not print that there are no entries.
     pub quiet: bool,
 }
 
-impl Wanted {
+impl LogOptions {
     /// Parses the options. The error says what is wrong with them.
-    pub fn read(typed: &Typed) -> Result<Wanted, String> {
-        let since = typed.value("--since").map(|text| since(&text.to_string_lossy())).transpose()?;
-        let count = typed.value("-n").map_or(Ok(if since.is_some() { u64::MAX } else { 100 }), count)?;
-        let (names, follow, previous) = (typed.units()?, typed.has("-f"), typed.has("--previous"));
+    pub fn from_args(args: &Args) -> Result<LogOptions, String> {
+        let since = args.value("--since").map(|text| parse_since(&text.to_string_lossy())).transpose()?;
+        let count = args.value("-n").map_or(Ok(if since.is_some() { u64::MAX } else { 100 }), parse_count)?;
+        let (names, follow, previous) = (args.units()?, args.has("-f"), args.has("--previous"));
         match (previous, follow, names.is_empty()) {
             (true, true, _) => Err("logs takes either --previous or --follow".to_owned()),
             (true, ..) if since.is_some() => Err("logs takes either --previous or --since".to_owned()),
             (true, _, true) => Err("--previous needs the name of a unit".to_owned()),
             _ => {
-                let (range, journal, of) = (Range { since, until: None }, None, Target::read(typed)?);
-                Ok(Wanted { names, follow, previous, count, range, journal, of })
+                let (range, journal, target) = (TimeRange { since, until: None }, None, Target::from_args(args)?);
+                Ok(LogOptions { names, follow, previous, count, range, journal, target })
             }
         }
     }
 }
 
 /// Parses the value of `--since`: a time, or a duration before now.
-fn since(text: &str) -> Result<u64, String> {
+fn parse_since(text: &str) -> Result<u64, String> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     let moment = calendar::parse(text, now).or_else(|| calendar::parse(&format!("-{text}"), now));
-    moment.ok_or_else(|| format!("{text:?} is not a time (it is \"10m\", {HOW})"))
+    moment.ok_or_else(|| format!("{text:?} is not a time (it is \"10m\", {TIME_FORMATS})"))
 }
 
 /// Parses the value of `-n`.
-pub(super) fn count(value: &OsStr) -> Result<u64, String> {
+pub(super) fn parse_count(value: &OsStr) -> Result<u64, String> {
     match value.to_str() {
         Some("all") => Some(u64::MAX),
         Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => digits.parse().ok(),
@@ -102,170 +102,171 @@ pub(super) fn count(value: &OsStr) -> Result<u64, String> {
     .ok_or_else(|| "-n needs a number of lines, or \"all\"".to_owned())
 }
 
-/// Prints the lines that `wanted` selects. Returns the exit code.
-pub(super) fn run(wanted: Wanted) -> Result<u8, Unable> {
-    // All log files of all units stay open at the same time: raise the limit of descriptors to the hard limit.
+/// Prints the lines that `options` selects. Returns the exit code.
+pub(super) fn run(options: LogOptions) -> Result<u8, Error> {
+    // All log files of all units stay open at the same time: raise RLIMIT_NOFILE to the hard limit.
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
-    let mut show = Show::open(wanted)?;
-    if show.wanted.previous { show.previous() } else { show.run() }.map(|()| OK)
+    let mut printer = Printer::open(options)?;
+    if printer.options.previous { printer.previous() } else { printer.run() }.map(|()| OK)
 }
 
 /// A running `logs` command: its options, its open files and its output buffer.
-struct Show {
-    wanted: Wanted,
-    files: Files,
+struct Printer {
+    options: LogOptions,
+    files: LogFiles,
     watch: Option<Watch>,
-    /// The log folder was removed and does not exist again yet.
-    gone: bool,
-    /// The process of `--pid`, until it has ended. Only with `--follow`.
-    life: Option<Pidfd>,
+    /// The log directory was removed and does not exist again yet.
+    directory_missing: bool,
+    /// With `--follow`: a pidfd of the process of `--pid`, until that process exits.
+    pidfd: Option<Pidfd>,
     log_readers: Vec<LogReader>,
     /// The output is a terminal, so control characters are escaped.
-    tame: bool,
+    escape_controls: bool,
     /// The colours of the lines are kept.
     coloured: bool,
     /// At least one line was printed.
-    begun: bool,
+    has_printed: bool,
     /// The output buffer.
-    page: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Show {
+impl Printer {
     /// Opens the log files of the selected units. Fails or warns if a unit has no lines.
-    fn open(wanted: Wanted) -> Result<Show, Unable> {
-        let files = files(&wanted.of);
-        let (tame, coloured) = (io::stdout().is_terminal(), Look::found().colours);
-        let mut show = Show {
-            wanted,
+    fn open(options: LogOptions) -> Result<Printer, Error> {
+        let files = files(&options.target);
+        let (escape_controls, coloured) = (io::stdout().is_terminal(), Terminal::detect().colours);
+        let mut printer = Printer {
+            options,
             files,
             watch: None,
-            gone: false,
-            life: None,
+            directory_missing: false,
+            pidfd: None,
             log_readers: Vec::new(),
-            tame,
+            escape_controls,
             coloured,
-            begun: false,
-            page: Vec::new(),
+            has_printed: false,
+            buffer: Vec::new(),
         };
-        if show.wanted.follow {
+        if printer.options.follow {
             // Start the watch before any file is read, so that no later line is missed.
-            show.watch = Some(show.watch().map_err(|errno| show.unable(&errno.into()))?);
-            show.life = show.wanted.of.pid.and_then(|pid| Pidfd::of(pid).ok());
+            printer.watch = Some(printer.watch().map_err(|errno| printer.unable(&errno.into()))?);
+            printer.pidfd = printer.options.target.pid.and_then(|pid| Pidfd::of(pid).ok());
         }
-        let known = names(&show.files).map_err(|cause| show.unable(&cause))?;
-        for name in &mut show.wanted.names {
-            *name = called(name, &known, &show.wanted.of).unwrap_or_else(|| name.clone());
+        let known = names(&printer.files).map_err(|cause| printer.unable(&cause))?;
+        for name in &mut printer.options.names {
+            *name = resolve_name(name, &known, &printer.options.target).unwrap_or_else(|| name.clone());
         }
-        let all = if show.wanted.names.is_empty() { &known } else { &show.wanted.names };
+        let all = if printer.options.names.is_empty() { &known } else { &printer.options.names };
         for name in all {
-            let mut log_reader = LogReader::open(&show.files, name).map_err(|cause| show.unable(&cause))?;
-            if log_reader.is_empty() && show.wanted.names.is_empty() {
-                // The file in the folder is not a log.
+            let mut log_reader = LogReader::open(&printer.files, name).map_err(|cause| printer.unable(&cause))?;
+            if log_reader.is_empty() && printer.options.names.is_empty() {
+                // The file in the directory is not a log.
                 continue;
             }
-            if !show.wanted.follow {
-                log_reader.end_here().map_err(|cause| show.unable(&cause))?;
+            if !printer.options.follow {
+                log_reader.stop_at_current_end().map_err(|cause| printer.unable(&cause))?;
             }
-            if log_reader.is_empty() && show.wanted.journal.is_none() {
-                let status = Document::open(&show.wanted.of).and_then(|document| document.read());
+            if log_reader.is_empty() && printer.options.journal.is_none() {
+                let status = Document::open(&printer.options.target).and_then(|document| document.read());
                 let silent = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
-                let (folder, next) = (show.files.folder.display(), advice(name, &known));
-                match (silent, show.wanted.follow) {
+                let (directory, next) = (printer.files.directory.display(), advice(name, &known));
+                match (silent, printer.options.follow) {
                     (true, true) => {}
                     (true, false) => warn!("{name} has written nothing yet"),
                     (false, true) => {
                         warn!(
-                            "unable to show the lines of {name} yet: none are kept in {folder}; waiting for them; {next}"
+                            "unable to show the lines of {name} yet: none are kept in {directory}; waiting for them; {next}"
                         );
                     }
                     (false, false) => {
-                        let text = format!("unable to show the lines of {name}: none are kept in {folder}; {next}");
-                        return Err(Unable::new(NO, text));
+                        let text = format!("unable to show the lines of {name}: none are kept in {directory}; {next}");
+                        return Err(Error::new(FAILURE, text));
                     }
                 }
             }
-            show.log_readers.push(log_reader);
+            printer.log_readers.push(log_reader);
         }
-        Ok(show)
+        Ok(printer)
     }
 
-    /// Watches the log folder for changes of its files, and for its own removal.
+    /// Watches the log directory for changes of its files, and for its own removal.
     fn watch(&self) -> Result<Watch, Errno> {
         let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
-        Watch::new(&self.files.folder, flags).map(|watch| watch.with_removal(&self.files.folder))
+        Watch::new(&self.files.directory, flags).map(|watch| watch.with_removal(&self.files.directory))
     }
 
-    /// Prints the last lines; with `--follow` also new ones, until the node or the reader of the output ends.
-    fn run(&mut self) -> Result<(), Unable> {
+    /// Prints the last lines; with `--follow` also new ones, until PID 1 exits or the output pipe is closed.
+    fn run(&mut self) -> Result<(), Error> {
         let mut skip = 0;
-        if self.wanted.range == Range::default() {
+        if self.options.range == TimeRange::default() {
             let mut left = 0;
             for index in 0..self.log_readers.len() {
-                let count = self.wanted.count;
-                left += self.with(index, |log_reader| log_reader.keep_last(count))?;
+                let count = self.options.count;
+                left += self.with_reader(index, |log_reader| log_reader.keep_last(count))?;
             }
-            skip = left.saturating_sub(self.wanted.count);
+            skip = left.saturating_sub(self.options.count);
         } else {
-            self.within()?;
+            self.print_range()?;
         }
         loop {
             self.drain(&mut skip)?;
             if !self.wait()? {
                 break;
             }
-            self.renew()?;
+            self.refresh()?;
         }
-        // An incomplete last line is printed as it is: this process ends before the rest is written.
-        let range = self.wanted.range;
+        // An incomplete last line is printed as it is: this process exits before the rest is written.
+        let range = self.options.range;
         let ends: Vec<(usize, Entry)> = self
             .log_readers
             .iter_mut()
             .enumerate()
-            .filter_map(|(index, log_reader)| Some((index, log_reader.entry()?)))
+            .filter_map(|(index, log_reader)| Some((index, log_reader.take_partial()?)))
             .collect();
-        for (index, entry) in ends.into_iter().filter(|(_, entry)| range.has(&entry.time)) {
-            self.line(index, &entry)?;
+        for (index, entry) in ends.into_iter().filter(|(_, entry)| range.contains(&entry.time)) {
+            self.print_line(index, &entry)?;
         }
-        if !self.begun && !self.wanted.follow && self.wanted.journal.is_some_and(|journal| !journal.quiet) {
-            self.page.extend_from_slice(b"-- No entries --\n");
+        if !self.has_printed && !self.options.follow && self.options.journal.is_some_and(|journal| !journal.quiet) {
+            self.buffer.extend_from_slice(b"-- No entries --\n");
         }
         self.flush()
     }
 
     /// Prints the last lines within the time range.
-    fn within(&mut self) -> Result<(), Unable> {
-        let range = self.wanted.range;
-        let most = usize::try_from(self.wanted.count).unwrap_or(usize::MAX);
+    fn print_range(&mut self) -> Result<(), Error> {
+        let range = self.options.range;
+        let max_lines = usize::try_from(self.options.count).unwrap_or(usize::MAX);
         let mut lines = VecDeque::new();
         while let Some((index, entry)) = self.next()? {
-            if !range.has(&entry.time) {
+            if !range.contains(&entry.time) {
                 continue;
             }
-            if most == usize::MAX {
-                self.line(index, &entry)?;
+            if max_lines == usize::MAX {
+                self.print_line(index, &entry)?;
                 continue;
             }
             lines.push_back((index, entry));
-            if lines.len() > most {
+            if lines.len() > max_lines {
                 lines.pop_front();
             }
         }
         for (index, entry) in &lines {
-            self.line(*index, entry)?;
+            self.print_line(*index, entry)?;
         }
         self.flush()
     }
 
     /// Prints the lines of the previous process of each unit.
-    fn previous(&mut self) -> Result<(), Unable> {
-        let count = self.wanted.count;
-        let starts = previous::starts(&self.wanted.of, &self.wanted.names)?;
+    fn previous(&mut self) -> Result<(), Error> {
+        let count = self.options.count;
+        let starts = previous_logs::starts(&self.options.target, &self.options.names)?;
         let (path, watch) = (self.files.index(), self.watch().map_err(|errno| self.unable(&errno.into()))?);
         let mut all = Vec::new();
         for (index, last) in starts.iter().enumerate() {
-            let own = self.with(index, |log_reader| previous::lines(log_reader, &path, last, &watch, count))?;
+            let own =
+                self.with_reader(index, |log_reader| previous_logs::lines(log_reader, &path, last, &watch, count))?;
             all.extend(own.into_iter().map(|entry| (index, entry)));
         }
         if starts.len() > 1 {
@@ -273,28 +274,28 @@ impl Show {
         }
         let skip = all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX));
         for (index, entry) in all.iter().skip(skip) {
-            self.line(*index, entry)?;
+            self.print_line(*index, entry)?;
         }
         self.flush()
     }
 
     /// Prints all complete lines in order of time, without the first `skip`.
-    fn drain(&mut self, skip: &mut u64) -> Result<(), Unable> {
+    fn drain(&mut self, skip: &mut u64) -> Result<(), Error> {
         while let Some((index, entry)) = self.next()? {
             if *skip > 0 {
                 *skip -= 1;
                 continue;
             }
-            self.line(index, &entry)?;
+            self.print_line(index, &entry)?;
         }
         self.flush()
     }
 
     /// Takes the next complete line in order of time. Returns it with the index of its reader.
-    fn next(&mut self) -> Result<Option<(usize, Entry)>, Unable> {
+    fn next(&mut self) -> Result<Option<(usize, Entry)>, Error> {
         let mut first: Option<(Vec<u8>, usize)> = None;
         for index in 0..self.log_readers.len() {
-            let time = self.with(index, |log_reader| Ok(log_reader.head()?.map(|entry| entry.time.clone())))?;
+            let time = self.with_reader(index, |log_reader| Ok(log_reader.peek()?.map(|entry| entry.time.clone())))?;
             if let Some(time) = time
                 && first.as_ref().is_none_or(|(earliest, _)| time < *earliest)
             {
@@ -305,61 +306,61 @@ impl Show {
     }
 
     /// Appends a line of the reader `index` to the output buffer, and writes the buffer if it is full.
-    fn line(&mut self, index: usize, entry: &Entry) -> Result<(), Unable> {
-        self.begun = true;
-        let cat = self.wanted.journal.is_some_and(|journal| journal.cat);
-        if self.wanted.names.len() != 1 && !cat {
+    fn print_line(&mut self, index: usize, entry: &Entry) -> Result<(), Error> {
+        self.has_printed = true;
+        let cat = self.options.journal.is_some_and(|journal| journal.cat);
+        if self.options.names.len() != 1 && !cat {
             let width = self.log_readers.iter().map(|log_reader| log_reader.name.len()).max().unwrap_or(0);
             let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
-            let name = if self.tame { plain(name) } else { name.to_owned() };
-            self.page.extend_from_slice(format!("{name:width$} | ").as_bytes());
+            let name = if self.escape_controls { printable(name) } else { name.to_owned() };
+            self.buffer.extend_from_slice(format!("{name:width$} | ").as_bytes());
         }
         let text = entry.text.strip_suffix(b"\n").unwrap_or(&entry.text);
         let text = if cat { text_after_time(text, &entry.time) } else { text };
-        if self.tame {
+        if self.escape_controls {
             let write = if self.coloured { escape_keeping_colours } else { escape };
-            write(text.strip_suffix(b"\r").unwrap_or(text), &mut self.page);
+            write(text.strip_suffix(b"\r").unwrap_or(text), &mut self.buffer);
         } else {
-            self.page.extend_from_slice(text);
+            self.buffer.extend_from_slice(text);
         }
-        self.page.push(b'\n');
-        if self.page.len() >= PAGE { self.flush() } else { Ok(()) }
+        self.buffer.push(b'\n');
+        if self.buffer.len() >= OUTPUT_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
 
-    fn flush(&mut self) -> Result<(), Unable> {
-        print(std::mem::take(&mut self.page))
+    fn flush(&mut self) -> Result<(), Error> {
+        print(std::mem::take(&mut self.buffer))
     }
 
-    /// Waits until a log file changes or the node ends. Returns whether there may be more lines.
-    fn wait(&mut self) -> Result<bool, Unable> {
+    /// Waits until a log file changes or PID 1 exits. Returns whether there may be more lines.
+    fn wait(&mut self) -> Result<bool, Error> {
         let Some(watch) = &self.watch else { return Ok(false) };
-        let (mut wait, reader) = (Wait::default(), piped());
-        watch.descriptor().into_iter().for_each(|told| wait.add(told));
-        let life = self.life.as_ref().map(|life| life.as_fd().as_raw_fd());
-        life.into_iter().chain(reader).for_each(|other| wait.add(other));
-        wait.sleep(watch.pause()).map_err(|errno| self.unable(&errno.into()))?;
+        let (mut wait, reader) = (Wait::default(), stdout_pipe());
+        watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
+        let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
+        pidfd.into_iter().chain(reader).for_each(|other| wait.add(other));
+        wait.sleep(watch.poll_interval()).map_err(|errno| self.unable(&errno.into()))?;
         if reader.is_some_and(|out| wait.ready(out)) {
             return Ok(false);
         }
-        if life.is_some_and(|life| wait.ready(life)) {
+        if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {
             // Return true once more: the last lines are not printed yet.
-            (self.life, self.watch) = (None, None);
+            (self.pidfd, self.watch) = (None, None);
             return Ok(true);
         }
         watch.has_changed("").map_err(|errno| self.unable(&errno.into()))?;
-        if watch.is_removed() || self.gone {
+        if watch.is_removed() || self.directory_missing {
             let watch = self.watch();
-            self.gone = watch.as_ref().is_err_and(|errno| *errno == Errno::ENOENT);
-            let watch = if self.gone { Ok(Watch::polling()) } else { watch };
+            self.directory_missing = watch.as_ref().is_err_and(|errno| *errno == Errno::ENOENT);
+            let watch = if self.directory_missing { Ok(Watch::polling()) } else { watch };
             self.watch = Some(watch.map_err(|errno| self.unable(&errno.into()))?);
         }
         Ok(true)
     }
 
     /// Opens new log files and, if no unit was named, those of new units.
-    fn renew(&mut self) -> Result<(), Unable> {
+    fn refresh(&mut self) -> Result<(), Error> {
         for index in 0..self.log_readers.len() {
-            if self.with(index, LogReader::renew)? {
+            if self.with_reader(index, LogReader::refresh)? {
                 let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
                 warn!(
                     "unable to show some lines of {name}: their files were deleted before they were read; continuing \
@@ -367,9 +368,9 @@ impl Show {
                 );
             }
         }
-        if self.wanted.names.is_empty() {
+        if self.options.names.is_empty() {
             let names = match names(&self.files) {
-                // The folder was removed. It is created again when there is a line to write.
+                // The directory was removed. It is created again when there is a line to write.
                 Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
                 names => names.map_err(|cause| self.unable(&cause))?,
             };
@@ -384,49 +385,51 @@ impl Show {
     }
 
     /// Calls `act` with the reader `index`, and converts its error.
-    fn with<T>(&mut self, index: usize, act: impl FnOnce(&mut LogReader) -> io::Result<T>) -> Result<T, Unable> {
-        let Some(log_reader) = self.log_readers.get_mut(index) else { return Err(Unable::new(NO, String::new())) };
+    fn with_reader<T>(&mut self, index: usize, act: impl FnOnce(&mut LogReader) -> io::Result<T>) -> Result<T, Error> {
+        let Some(log_reader) = self.log_readers.get_mut(index) else { return Err(Error::new(FAILURE, String::new())) };
         act(log_reader).map_err(|cause| self.unable(&cause))
     }
 
-    /// The error that the log folder cannot be read.
-    fn unable(&self, cause: &io::Error) -> Unable {
-        let next = hint(cause, &self.wanted.of);
-        Unable::new(NO, format!("unable to read {}: {}; {next}", self.files.folder.display(), reason(cause)))
+    /// The error that the log directory cannot be read.
+    fn unable(&self, cause: &io::Error) -> Error {
+        let next = hint(cause, &self.options.target);
+        Error::new(FAILURE, format!("unable to read {}: {}; {next}", self.files.directory.display(), reason(cause)))
     }
 }
 
-impl Range {
+impl TimeRange {
     /// Whether `time`, in the format of the log files, is within the range.
-    pub fn has(self, time: &[u8]) -> bool {
+    pub fn contains(self, time: &[u8]) -> bool {
         let within =
             |limit: Option<u64>, past: Ordering| limit.is_none_or(|limit| time.cmp(stamp(limit).as_bytes()) != past);
         within(self.since, Ordering::Less) && within(self.until, Ordering::Greater)
     }
 }
 
-/// The name of the unit that was `typed`, with or without `.service`: one of `known`, the units with log files,
-/// otherwise one in the status document.
-pub(super) fn called(typed: &str, known: &[String], of: &Target) -> Option<String> {
-    let plain = if typed == "init.scope" { "init" } else { bare(typed) };
-    let kept = [typed, plain].into_iter().find(|name| known.iter().any(|known| known == name));
+/// Resolves `typed`, a unit name with or without `.service`. Searches `known`, the units with log files, and then the
+/// status document.
+pub(super) fn resolve_name(typed: &str, known: &[String], target: &Target) -> Option<String> {
+    let name_only = if typed == "init.scope" { "init" } else { strip_service_suffix(typed) };
+    let kept = [typed, name_only].into_iter().find(|name| known.iter().any(|known| known == name));
     kept.map(str::to_owned).or_else(|| {
-        let reading = Document::open(of).and_then(|document| document.read()).ok()?;
-        reading.status.called(typed).map(|unit| unit.name.clone())
+        let parsed = Document::open(target).and_then(|document| document.read()).ok()?;
+        parsed.status.find_unit(typed).map(|unit| unit.name.clone())
     })
 }
 
-/// The log files of a node. If several PID 1s write into its folder, these are the files whose index names this PID 1.
-pub(super) fn files(of: &Target) -> Files {
-    let files = |number| Files { folder: of.root().join("var/log/cluster-os"), suffix: starts::suffix(number) };
-    if !files(2).index().exists() || (of.root.is_some() && of.pid.is_none()) {
+/// The log files of a node. If several PID 1s write into its directory, these are the files whose index names this PID
+/// 1.
+pub(super) fn files(target: &Target) -> LogFiles {
+    let files =
+        |number| LogFiles { directory: target.root().join("var/log/cluster-os"), suffix: start_index::suffix(number) };
+    if !files(2).index().exists() || (target.root.is_some() && target.pid.is_none()) {
         return files(1);
     }
-    let Ok(namespace) = process::namespace(of.pid) else { return files(1) };
-    let pid = Document::open(of).and_then(|document| document.read()).map_or(1, |reading| reading.status.pid);
+    let Ok(namespace) = process::namespace(target.pid) else { return files(1) };
+    let pid = Document::open(target).and_then(|document| document.read()).map_or(1, |parsed| parsed.status.pid);
     let owner = format!("{namespace} {pid}");
-    let there = (1..).map(files).map_while(|files| Some((regular(&files.index(), libc::O_NOFOLLOW).ok()?, files)));
-    let mut ours = there.filter(|(index, _)| starts::owner(index.as_bytes()) == Some(&owner));
+    let there = (1..).map(files).map_while(|files| Some((read_text(&files.index(), libc::O_NOFOLLOW).ok()?, files)));
+    let mut ours = there.filter(|(index, _)| start_index::owner(index.as_bytes()) == Some(&owner));
     ours.next().map_or_else(|| files(1), |(_, files)| files)
 }
 
@@ -442,40 +445,40 @@ pub(super) fn advice(name: &str, known: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::commands::PROGRAM;
-    use super::{Range, Target, Wanted};
-    use crate::cli::Line;
+    use super::{LogOptions, Target, TimeRange};
+    use crate::cli::Invocation;
 
-    fn words(text: &str) -> Result<Wanted, String> {
-        match PROGRAM.read(format!("logs {text}").split_whitespace().map(Into::into))? {
-            Line::Command(_, typed) => Wanted::read(&typed),
+    fn parse(text: &str) -> Result<LogOptions, String> {
+        match PROGRAM.parse(format!("logs {text}").split_whitespace().map(Into::into))? {
+            Invocation::Command(_, args) => LogOptions::from_args(&args),
             other => Err(format!("{other:?}")),
         }
     }
 
     #[test]
-    fn calls() {
-        let range = Range::default();
-        let none = Wanted {
+    fn options_are_parsed() {
+        let range = TimeRange::default();
+        let none = LogOptions {
             names: vec![],
             follow: false,
             previous: false,
             count: 100,
             range,
             journal: None,
-            of: Target::default(),
+            target: Target::default(),
         };
-        assert_eq!(words(""), Ok(none));
-        let all = Wanted {
+        assert_eq!(parse(""), Ok(none));
+        let all = LogOptions {
             names: vec!["web".to_owned(), "db".to_owned()],
             follow: true,
             previous: false,
             count: u64::MAX,
             range,
             journal: None,
-            of: Target { pid: Some(7), root: Some("/r".into()) },
+            target: Target { pid: Some(7), root: Some("/r".into()) },
         };
-        assert_eq!(words("-f web --lines=all db --pid 7 --root /r web"), Ok(all));
-        assert_eq!(words("web -n 5").map(|wanted| wanted.count), Ok(5));
+        assert_eq!(parse("-f web --lines=all db --pid 7 --root /r web"), Ok(all));
+        assert_eq!(parse("web -n 5").map(|options| options.count), Ok(5));
     }
 
     #[test]
@@ -488,9 +491,9 @@ mod tests {
             ("-n", "-n needs N"),
             ("-n -1", "-n needs a number of lines, or \"all\""),
             ("--lines=", "-n needs a number of lines, or \"all\""),
-            ("--pid 0", "--pid needs the number of a process"),
+            ("--pid 0", "--pid needs a pid"),
         ] {
-            assert_eq!(words(text), Err(mistake.to_owned()), "{text}");
+            assert_eq!(parse(text), Err(mistake.to_owned()), "{text}");
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Generates the man pages from the tables that the programs use.
 
-use super::code::CODES;
 use super::commands::PROGRAM;
-use super::systemd_compat::missing::{self, Missing};
+use super::exit_code::CODES;
 use super::systemd_compat::systemctl;
-use super::systemd_compat::{journalctl, page as systemd_compat};
-use crate::cli::roff::{Roff, plain};
-use crate::control::signal::{MEANINGS, Meaning};
+use super::systemd_compat::unsupported::{self, Unsupported};
+use super::systemd_compat::{help, journalctl};
+use crate::cli::roff::{Roff, escape};
+use crate::control::signal::{SIGNAL_ACTIONS, SignalAction};
 use crate::control::usage as init;
 use crate::ctl::display::systemd::{self, property};
 use crate::logs::usage as logd;
-use crate::unit::duration::HOW;
+use crate::unit::duration::SYNTAX_HINT;
 use crate::unit::keys::KEYS;
 use crate::unit::{Goal, Signal, signal as names};
 
@@ -20,12 +20,12 @@ pub(super) const PAGES: &[&str] = &["initctl", "clusteros-init", "logd", "units"
 /// The page `name` in roff; for other names that of initctl.
 pub(super) fn page(name: &str) -> String {
     match name {
-        "clusteros-init" => of_init(),
-        "logd" => of_logd(),
-        "units" => of_units(),
-        "systemctl" => of_systemctl(),
-        "journalctl" => of_journalctl(),
-        _ => of_initctl(),
+        "clusteros-init" => init_page(),
+        "logd" => logd_page(),
+        "units" => units_page(),
+        "systemctl" => systemctl_page(),
+        "journalctl" => journalctl_page(),
+        _ => initctl_page(),
     }
 }
 
@@ -39,17 +39,17 @@ fn section(name: &str) -> u8 {
 }
 
 /// Begins the page `name`, in its section of the manual.
-fn begun(name: &str, what: &str) -> Roff {
-    Roff::new(name, section(name), what)
+fn begin_page(name: &str, about: &str) -> Roff {
+    Roff::new(name, section(name), about)
 }
 
 /// Appends the references to all other pages. Returns the text of `page`.
-fn ended(roff: Roff, page: &str) -> String {
+fn finish_page(roff: Roff, page: &str) -> String {
     roff.see_also(PAGES.iter().filter(|name| **name != page).map(|name| (*name, section(name))))
 }
 
-fn of_initctl() -> String {
-    let mut roff = begun("initctl", "show and control the units of PID 1");
+fn initctl_page() -> String {
+    let mut roff = begin_page("initctl", "show and control the units of PID 1");
     roff.synopsis(&PROGRAM);
     roff.heading("DESCRIPTION");
     roff.paragraph(
@@ -70,28 +70,28 @@ fn of_initctl() -> String {
     roff.tagged("/etc/cluster-os/units.toml, /etc/cluster-os/units.d/*.toml", "The unit table.");
     roff.heading("EXAMPLES");
     roff.example("initctl status\ninitctl restart web --wait\ninitctl logs -f web\ninitctl graph --svg >units.svg");
-    ended(roff, "initctl")
+    finish_page(roff, "initctl")
 }
 
-fn of_init() -> String {
-    let mut roff = begun("clusteros-init", "PID 1 for containers and machines");
+fn init_page() -> String {
+    let mut roff = begin_page("clusteros-init", "PID 1 for containers and machines");
     roff.heading("SYNOPSIS");
-    roff.line(&plain(init::USAGE));
+    roff.line(&escape(init::USAGE));
     roff.heading("DESCRIPTION");
-    roff.paragraph(init::WHAT);
+    roff.paragraph(init::DESCRIPTION);
     roff.heading("OPTIONS");
     for (names, text) in init::OPTIONS {
         roff.tagged(names, text);
     }
-    roff.paragraph(init::WITHOUT_TABLE);
-    for (names, text) in init::WRAPPING {
+    roff.paragraph(init::WRAP_HEADING);
+    for (names, text) in init::WRAP_OPTIONS {
         roff.tagged(names, text);
     }
-    roff.paragraph(init::REST);
+    roff.paragraph(init::NOTES);
     roff.heading("SIGNALS");
     roff.paragraph("These apply with a unit table. All other signals are forwarded to the main command, and to units with `forward`. With a command and no unit table, every signal goes to the command.");
-    for row in MEANINGS {
-        let (container, machine) = (described(row.container), described(row.appliance));
+    for row in SIGNAL_ACTIONS {
+        let (container, machine) = (describe(row.container), describe(row.appliance));
         let text = if container == machine {
             container
         } else {
@@ -118,34 +118,34 @@ fn of_init() -> String {
     roff.tagged("/run/cluster-os/status.json", "The status document.");
     roff.heading("EXAMPLES");
     roff.example("ENTRYPOINT [\"/clusteros-init\", \"--\"]\nCMD [\"my-service\"]");
-    ended(roff, "clusteros-init")
+    finish_page(roff, "clusteros-init")
 }
 
 /// Describes what PID 1 does about a signal.
-fn described(meaning: Meaning) -> String {
+fn describe(meaning: SignalAction) -> String {
     let text = match meaning {
-        Meaning::Shutdown(Goal::Exit) => "orderly shutdown",
-        Meaning::Shutdown(Goal::PowerOff) => "orderly shutdown, then power off",
-        Meaning::Shutdown(Goal::Reboot) => "orderly shutdown, then reboot",
-        Meaning::Shutdown(Goal::Halt) => "orderly shutdown, then halt",
-        Meaning::Status => "write the status document and print the status table",
-        Meaning::Reload => {
+        SignalAction::Shutdown(Goal::Exit) => "orderly shutdown",
+        SignalAction::Shutdown(Goal::PowerOff) => "orderly shutdown, then power off",
+        SignalAction::Shutdown(Goal::Reboot) => "orderly shutdown, then reboot",
+        SignalAction::Shutdown(Goal::Halt) => "orderly shutdown, then halt",
+        SignalAction::Status => "write the status document and print the status table",
+        SignalAction::Reload => {
             "read the unit table again, and apply the differences; or, if a unit has the signal in its forward, \
              forward it to that unit"
         }
-        Meaning::Renew => "upgrade in place: execute the program that is now at the same path",
-        Meaning::Request => "perform the request to a unit that is queued with the signal",
-        Meaning::Child => "reap a child that has ended",
-        Meaning::Forward => "pass it on",
-        Meaning::Ignore(why) => return format!("nothing: {why}"),
+        SignalAction::Renew => "upgrade in place: execute the program that is now at the same path",
+        SignalAction::Request => "perform the request to a unit that is queued with the signal",
+        SignalAction::Child => "reap a child that has ended",
+        SignalAction::Forward => "pass it on",
+        SignalAction::Ignore(why) => return format!("nothing: {why}"),
     };
     text.to_owned()
 }
 
-fn of_logd() -> String {
-    let mut roff = begun("logd", "lines of units to standard output and to files");
+fn logd_page() -> String {
+    let mut roff = begin_page("logd", "lines of units to standard output and to files");
     roff.heading("SYNOPSIS");
-    roff.line(&plain(logd::USAGE));
+    roff.line(&escape(logd::USAGE));
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "`clusteros-init` starts logd before all units, and ends it after them. logd reads the pipes of the units, and appends each line, \
@@ -162,18 +162,18 @@ fn of_logd() -> String {
     roff.tagged("75", "It lacked a resource; PID 1 starts it again.");
     roff.heading("FILES");
     roff.tagged("/var/log/cluster-os/UNIT.log", "The output of a unit; `initctl logs` shows it.");
-    ended(roff, "logd")
+    finish_page(roff, "logd")
 }
 
-fn of_units() -> String {
-    let mut roff = begun("units", "the unit table of clusteros-init");
+fn units_page() -> String {
+    let mut roff = begin_page("units", "the unit table of clusteros-init");
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "The table consists of `/etc/cluster-os/units.toml` and `/etc/cluster-os/units.d/*.toml`, in the order of their names, in TOML. If a \
          later file names a unit again, it changes only the keys that it contains; `enabled = false` switches a unit off. A table \
          with a mistake is refused as a whole; `initctl check` prints every mistake.",
     );
-    roff.paragraph(&format!("A unit is a table [unit.NAME]. A duration is {HOW}."));
+    roff.paragraph(&format!("A unit is a table [unit.NAME]. A duration is {SYNTAX_HINT}."));
     roff.heading("KEYS");
     for key in KEYS {
         roff.tagged(key.name, key.what);
@@ -182,15 +182,15 @@ fn of_units() -> String {
     }
     roff.heading("EXAMPLES");
     roff.example("[unit.database]\nexec  = [\"postgres\", \"-D\", \"/data\"]\nready = \"notify\"\n\n[unit.web]\nexec  = [\"web-server\"]\nneeds = [\"database\"]");
-    ended(roff, "units")
+    finish_page(roff, "units")
 }
 
-fn of_systemctl() -> String {
-    let mut roff = begun("systemctl", "initctl in systemd's words");
+fn systemctl_page() -> String {
+    let mut roff = begin_page("systemctl", "initctl in systemd's words");
     roff.heading("SYNOPSIS");
     roff.line("\\fBsystemctl\\fR [OPTION...] COMMAND [UNIT...]");
     roff.heading("DESCRIPTION");
-    roff.paragraph(systemd_compat::SYSTEMCTL);
+    roff.paragraph(help::SYSTEMCTL);
     roff.heading("COMMANDS");
     for command in systemctl::PROGRAM.commands {
         roff.tagged(&command.usage().join(" "), command.brief);
@@ -203,29 +203,29 @@ fn of_systemctl() -> String {
     roff.paragraph(&format!("Of a unit: {}.", of_unit.join(", ")));
     roff.paragraph(&format!("Of the node: {}.", of_node.join(", ")));
     roff.heading("MISSING");
-    absent(&mut roff, &[missing::COMMANDS, missing::OPTIONS]);
+    append_unsupported(&mut roff, &[unsupported::COMMANDS, unsupported::OPTIONS]);
     roff.heading("EXIT STATUS");
     roff.codes(systemd::CODES);
-    ended(roff, "systemctl")
+    finish_page(roff, "systemctl")
 }
 
-fn of_journalctl() -> String {
-    let mut roff = begun("journalctl", "initctl logs in systemd's words");
+fn journalctl_page() -> String {
+    let mut roff = begin_page("journalctl", "initctl logs in systemd's words");
     roff.heading("SYNOPSIS");
     roff.line("\\fBjournalctl\\fR [OPTION...]");
     roff.heading("DESCRIPTION");
-    roff.paragraph(systemd_compat::JOURNALCTL);
+    roff.paragraph(help::JOURNALCTL);
     roff.heading("OPTIONS");
     roff.options(journalctl::OPTIONS);
     roff.heading("MISSING");
-    absent(&mut roff, &[missing::LOG_OPTIONS]);
+    append_unsupported(&mut roff, &[unsupported::JOURNALCTL_OPTIONS]);
     roff.heading("EXIT STATUS");
     roff.codes(journalctl::CODES);
-    ended(roff, "journalctl")
+    finish_page(roff, "journalctl")
 }
 
 /// Appends the commands or options of systemd that are not implemented, each with its replacement.
-fn absent(roff: &mut Roff, tables: &[Missing]) {
+fn append_unsupported(roff: &mut Roff, tables: &[Unsupported]) {
     for (names, instead) in tables.iter().copied().flatten() {
         roff.tagged(&names.join(", "), instead);
     }

@@ -1,29 +1,29 @@
-//! Shell: `initctl`, the command line tool of the user. It reads files and sends signals to PID 1; `control` and `unit`
-//! define the formats.
+//! `initctl`, the command line tool that controls PID 1. It reads files and sends signals to PID 1; `control` and
+//! `unit` define the formats.
 
-mod call;
 mod check;
-mod code;
 mod commands;
+mod directory_watch;
+mod dispatch;
 pub mod display;
-mod document;
 mod draw;
-mod environment;
-mod instance;
+mod env_file_check;
+mod exit_code;
 mod jobd;
 mod log_reader;
 mod logs;
-mod look;
 mod man;
 mod picture;
-mod previous;
+mod previous_logs;
+mod reexec;
 mod reload;
-mod renew;
 mod request;
+mod runtime_directory;
 mod status;
+mod status_document;
 mod systemd_compat;
-mod systemd_unit;
-mod watch;
+mod terminal;
+mod unit_file_import;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -33,45 +33,48 @@ use env_logger::Target;
 use log::LevelFilter;
 use nix::sys::stat::{SFlag, fstat};
 
-use crate::say::reason;
+use crate::logging::reason;
 use crate::sys::{descriptor, signal};
-use code::{NO, OK, Unable, ended};
 use commands::PROGRAM;
+use exit_code::{Error, FAILURE, OK, report};
 
 /// Runs `initctl` with these arguments. If the first one, the name of the program, is `systemctl` or `journalctl`, acts
-/// as that program, with its exit codes. Otherwise the exit codes are those of `code.rs`.
+/// as that program, with its exit codes. Otherwise the exit codes are those of `exit_code.rs`.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     descriptor::fill_stdio();
     signal::ignore_broken_pipes();
     let mut arguments = arguments;
-    let called = arguments.next().unwrap_or_default();
-    systemd_compat::run(&called, &mut arguments).unwrap_or_else(|| own(arguments))
+    let program = arguments.next().unwrap_or_default();
+    systemd_compat::run(&program, &mut arguments).unwrap_or_else(|| run_initctl(arguments))
 }
 
 /// Runs `initctl` under its own name.
-fn own(arguments: impl Iterator<Item = OsString>) -> u8 {
-    crate::say::start("initctl", Target::Stderr, LevelFilter::Info);
-    ended(PROGRAM.read(arguments).map_err(Unable::from).and_then(call::run))
+fn run_initctl(arguments: impl Iterator<Item = OsString>) -> u8 {
+    crate::logging::init("initctl", Target::Stderr, LevelFilter::Info);
+    report(PROGRAM.parse(arguments).map_err(Error::from).and_then(dispatch::run))
 }
 
-/// Standard output, if it is a pipe. A command that waits for events also polls it, and ends when the pipe has no
-/// reader.
-fn piped() -> Option<RawFd> {
+/// The descriptor of standard output, if it is a pipe. A command that waits for events also polls it, and exits when
+/// the pipe has no reader.
+fn stdout_pipe() -> Option<RawFd> {
     let out = io::stdout();
-    let pipe = fstat(&out).is_ok_and(|known| known.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFIFO.bits());
+    let pipe = fstat(&out).is_ok_and(|stat| stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFIFO.bits());
     pipe.then(|| out.as_raw_fd())
 }
 
-/// Prints `text`. Returns the exit code.
-fn shown(text: &str) -> Result<u8, Unable> {
+/// Prints `text`, and returns the exit code for success.
+fn print_ok(text: &str) -> Result<u8, Error> {
     print(text).map(|()| OK)
 }
 
 /// Writes `text` to standard output. If the reader has closed the pipe, ends the command with exit code 0.
-fn print(text: impl AsRef<[u8]>) -> Result<(), Unable> {
+fn print(text: impl AsRef<[u8]>) -> Result<(), Error> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(|cause| match cause.kind() {
-        io::ErrorKind::BrokenPipe => Unable::new(OK, String::new()),
-        _ => Unable::new(NO, format!("unable to write to standard output: {}; the rest is not shown", reason(&cause))),
+        io::ErrorKind::BrokenPipe => Error::new(OK, String::new()),
+        _ => Error::new(
+            FAILURE,
+            format!("unable to write to standard output: {}; the rest is not shown", reason(&cause)),
+        ),
     })
 }

@@ -6,54 +6,55 @@ use std::time::{Duration, Instant};
 
 use log::{error, warn};
 
-use super::call::{Target, UnitRequest};
-use super::code::{ABSENT, NO, OK, USAGE, Unable};
-use super::document::{ANSWER, Document, bears_our_name, pid_handles_signal, text};
+use super::dispatch::{Target, UnitRequest};
+use super::exit_code::{Error, FAILURE, OK, UNAVAILABLE, USAGE};
+use super::status_document::{Document, RESPONSE_TIMEOUT, errno_text, is_clusteros_init, pid_handles_signal};
 use super::{print, reason};
-use crate::cli::columns::plain;
 use crate::control::Status;
 use crate::control::request::{SIGNAL, number};
-use crate::ctl::display::outcome::{Outcome, outcome};
-use crate::ctl::display::systemd::bare;
+use crate::ctl::display::request_outcome::{Outcome, outcome};
+use crate::ctl::display::systemd::strip_service_suffix;
 use crate::sys::{Errno, process, signal};
+use crate::text::printable;
 use crate::unit::duration::short;
 use crate::unit::signal::RTMIN;
-use crate::unit::{Request, UnitId, UnitState, Wish, suggest};
+use crate::unit::{Operation, Request, UnitId, UnitState, suggest};
 
-/// How long to wait for room in a full signal queue. PID 1 takes thousands of requests a second: if the queue stays
-/// full for this long, PID 1 does not read it.
-const ROOM: Duration = Duration::from_secs(5);
-/// The longest pause before the next attempt on a full queue. A new status document ends it early.
-const AGAIN: Duration = Duration::from_millis(20);
+/// How long to wait for free space in a full signal queue. PID 1 takes thousands of requests a second: if the queue
+/// stays full for this long, PID 1 does not read it.
+const QUEUE_FULL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between attempts on a full queue. A new status document triggers the next attempt early.
+const QUEUE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Sends the requests of `demand`, and waits for their outcome. Returns the exit code.
-pub(super) fn ask(demand: &UnitRequest) -> Result<u8, Unable> {
-    Asking::begin(demand)?.follow()
+/// Sends a request for each unit in `options`, and waits for their outcome. Returns the exit code.
+pub(super) fn run(options: &UnitRequest) -> Result<u8, Error> {
+    PendingRequests::send(options)?.wait()
 }
 
 /// Requests the shutdown `name`: `reboot`, `halt`, or any other name for `poweroff`. Returns the exit code.
-pub(super) fn shut_down(name: &str, of: &Target) -> Result<u8, Unable> {
-    let document = Document::open(of);
-    let pid = document.as_ref().ok().and_then(Document::process).or(of.pid).unwrap_or(1);
+pub(super) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
+    let document = Document::open(target);
+    let pid = document.as_ref().ok().and_then(Document::pid).or(target.pid).unwrap_or(1);
     let unable = |code, cause: &str| {
-        Unable::new(code, format!("unable to ask process {pid} for a shutdown: {cause}; nothing was changed"))
+        Error::new(code, format!("unable to ask process {pid} for a shutdown: {cause}; nothing was changed"))
     };
-    let answers = document.as_ref().is_ok_and(|document| document.renew().is_ok());
+    let answers = document.as_ref().is_ok_and(|document| document.refresh().is_ok());
     // A PID 1 that could not write a document, for example without /run, is recognised by its name.
-    let ours = answers || bears_our_name(pid).unwrap_or(false);
+    let ours = answers || is_clusteros_init(pid).unwrap_or(false);
     let is_machine = pid == 1 && process::is_in_initial_namespace("1").unwrap_or(false);
     // In a container, a PID 1 that runs a single command writes no document and passes signals on to the command. TERM
     // makes the command exit; the other signals would kill it.
     let signal = if answers || is_machine { shutdown_signal(name) } else { libc::SIGTERM };
-    let expected = pid_handles_signal(pid, signal).map_err(|error| unable(ABSENT, &reason(&error)))?;
+    let expected = pid_handles_signal(pid, signal).map_err(|error| unable(UNAVAILABLE, &reason(&error)))?;
     if !ours || !expected {
-        return Err(unable(ABSENT, "it is not clusteros-init, or does not answer"));
+        return Err(unable(UNAVAILABLE, "it is not clusteros-init, or does not answer"));
     }
     signal::send(pid, signal).map(|()| OK).map_err(|errno| match errno {
-        Errno::EPERM => {
-            Unable::new(NO, format!("unable to ask process {pid} for a shutdown: {}; try as root", text(errno)))
-        }
-        _ => unable(ABSENT, &text(errno)),
+        Errno::EPERM => Error::new(
+            FAILURE,
+            format!("unable to ask process {pid} for a shutdown: {}; try as root", errno_text(errno)),
+        ),
+        _ => unable(UNAVAILABLE, &errno_text(errno)),
     })
 }
 
@@ -67,71 +68,72 @@ fn shutdown_signal(name: &str) -> i32 {
 }
 
 /// Requests that were sent, and their state.
-struct Asking<'a> {
-    demand: &'a UnitRequest,
+struct PendingRequests<'a> {
+    options: &'a UnitRequest,
     document: Document,
     before: Status,
-    /// The units whose requests have no outcome yet, each with its number of requests before.
+    /// The units whose requests have no outcome yet, each with its request count before this one.
     open: Vec<(String, u64)>,
     since: Instant,
     code: u8,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> PendingRequests<'a> {
     /// Sends a request for each unit, or none if a name is unknown.
-    fn begin(demand: &'a UnitRequest) -> Result<Asking<'a>, Unable> {
-        let document = Document::open(&demand.of)?;
-        let before = document.current().map_err(|unable| unable.and("nothing was asked"))?.status;
+    fn send(options: &'a UnitRequest) -> Result<PendingRequests<'a>, Error> {
+        let document = Document::open(&options.target)?;
+        let before = document.current().map_err(|error| error.with_hint("nothing was asked"))?.status;
         let mut numbers = Vec::new();
-        let units = named(&demand.units, &before)?;
+        let units = resolve_names(&options.units, &before)?;
         for name in &units {
-            let place = before.units.iter().position(|unit| unit.name == *name);
-            let place = place.and_then(|place| u16::try_from(place).ok()).ok_or_else(|| unknown(name, &before))?;
-            numbers.push(number(Request { unit: UnitId(place), wish: demand.wish }, before.generation));
+            let index = before.units.iter().position(|unit| unit.name == *name);
+            let index = index.and_then(|index| u16::try_from(index).ok()).ok_or_else(|| unknown_unit(name, &before))?;
+            numbers.push(number(Request { unit: UnitId(index), wish: options.operation }, before.generation));
         }
-        let pid = document.request_pid(SIGNAL, "for anything").map_err(|unable| unable.and("nothing was asked"))?;
+        let pid = document.request_pid(SIGNAL, "for anything").map_err(|error| error.with_hint("nothing was asked"))?;
         for number in numbers {
-            send(&document, pid, number)?;
+            queue_request(&document, pid, number)?;
         }
         let count = |name: &str| before.units.iter().find(|unit| unit.name == name).map_or(0, |unit| unit.requests);
         let open = units.into_iter().map(|name| (count(&name), name)).map(|(count, name)| (name, count)).collect();
-        Ok(Asking { demand, document, before, open, since: Instant::now(), code: OK })
+        Ok(PendingRequests { options, document, before, open, since: Instant::now(), code: OK })
     }
 
-    /// Waits until PID 1 has taken every request, or completed it if `demand` says to wait. Returns the exit code.
-    fn follow(&mut self) -> Result<u8, Unable> {
+    /// Waits until PID 1 has accepted every request, or completed it if `options` says to wait. Returns the exit code.
+    fn wait(&mut self) -> Result<u8, Error> {
         loop {
             let status = self.document.read()?.status;
-            self.settle(&status)?;
+            self.report_outcomes(&status)?;
             if self.open.is_empty() {
                 return Ok(self.code);
             }
-            let limit = if self.unread(&status) { ANSWER } else { self.demand.wait.unwrap_or(ANSWER) };
-            let Some(left) = limit.checked_sub(self.since.elapsed()).filter(|left| !left.is_zero()) else {
-                self.out_of_time(&status, limit);
+            let timeout =
+                if self.has_unread(&status) { RESPONSE_TIMEOUT } else { self.options.wait.unwrap_or(RESPONSE_TIMEOUT) };
+            let Some(left) = timeout.checked_sub(self.since.elapsed()).filter(|left| !left.is_zero()) else {
+                self.report_timeout(&status, timeout);
                 return Ok(self.code);
             };
-            self.document.changed(Some(left)).map_err(|error| no_wait(&error))?;
+            self.document.wait_for_change(Some(left)).map_err(|error| watch_error(&error))?;
         }
     }
 
     /// Reports the requests that have an outcome, and removes them from `open`.
-    fn settle(&mut self, status: &Status) -> Result<(), Unable> {
-        let wish = self.demand.wish;
+    fn report_outcomes(&mut self, status: &Status) -> Result<(), Error> {
+        let operation = self.options.operation;
         let mut done = String::new();
         let replaced = status.generation != self.before.generation;
         let refused = status.requests.refused > self.before.requests.refused;
         let mut code = OK;
-        self.open.retain(|(unit, before)| match outcome(wish, unit, *before, status) {
+        self.open.retain(|(unit, before)| match outcome(operation, unit, *before, status) {
             Outcome::Sent if replaced && refused => {
-                error!("unable to {} {unit}: the unit table was replaced meanwhile; ask again", wish.word());
-                code = NO;
+                error!("unable to {} {unit}: the unit table was replaced meanwhile; ask again", operation.word());
+                code = FAILURE;
                 false
             }
             Outcome::Sent => true,
-            Outcome::Taken => self.demand.wait.is_some(),
-            Outcome::Done(_) if stayed_done(wish, unit, &self.before, status) => {
-                if !self.demand.quiet {
+            Outcome::Accepted => self.options.wait.is_some(),
+            Outcome::Done(_) if stayed_done(operation, unit, &self.before, status) => {
+                if !self.options.quiet {
                     done.push_str(&format!(
                         "{unit} is done already; `initctl restart {unit}` undoes it and runs it again\n"
                     ));
@@ -139,16 +141,16 @@ impl<'a> Asking<'a> {
                 false
             }
             Outcome::Done(state) => {
-                if self.demand.wait.is_some() && !self.demand.quiet {
-                    done.push_str(&format!("{unit} is {}\n", plain(&state)));
+                if self.options.wait.is_some() && !self.options.quiet {
+                    done.push_str(&format!("{unit} is {}\n", printable(&state)));
                 }
                 false
             }
-            // Without `--wait` a failure is not reported: it is chance that it is known this early.
-            Outcome::Failed(_) if self.demand.wait.is_none() && tried(wish, status, unit) => false,
+            // Without `--wait` a failure is not reported: whether it is known this early is a race.
+            Outcome::Failed(_) if self.options.wait.is_none() && failed_after_accept(operation, status, unit) => false,
             Outcome::Failed(cause) => {
-                error!("unable to {} {unit}: {}", wish.word(), plain(&cause));
-                code = NO;
+                error!("unable to {} {unit}: {}", operation.word(), printable(&cause));
+                code = FAILURE;
                 false
             }
         });
@@ -158,19 +160,19 @@ impl<'a> Asking<'a> {
         }
         match print(&done) {
             // The reader has closed the pipe: continue, since the outcome of the other requests still counts.
-            Err(unable) if unable.code != OK => Err(unable.and("it was done")),
+            Err(error) if error.code != OK => Err(error.with_hint("it was done")),
             _ => Ok(()),
         }
     }
 
     /// Whether PID 1 has not yet read all requests.
-    fn unread(&self, status: &Status) -> bool {
-        self.open.iter().any(|(unit, before)| outcome(self.demand.wish, unit, *before, status) == Outcome::Sent)
+    fn has_unread(&self, status: &Status) -> bool {
+        self.open.iter().any(|(unit, before)| outcome(self.options.operation, unit, *before, status) == Outcome::Sent)
     }
 
-    /// Reports every request that has no outcome after `limit`.
-    fn out_of_time(&mut self, status: &Status, limit: Duration) {
-        let word = self.demand.wish.word();
+    /// Reports every request that has no outcome after `timeout`.
+    fn report_timeout(&mut self, status: &Status, timeout: Duration) {
+        let word = self.options.operation.word();
         for (name, before) in &self.open {
             let unit = status.units.iter().find(|unit| unit.name == *name);
             let state = unit.map_or_else(String::new, |unit| match &unit.why {
@@ -178,68 +180,78 @@ impl<'a> Asking<'a> {
                 Some(why) => why.clone(),
                 None => unit.state.to_string(),
             });
-            let unread = outcome(self.demand.wish, name, *before, status) == Outcome::Sent;
-            if unread {
-                error!("unable to {word} {name}: no answer within {}; PID 1 may still do it", short(limit));
-                self.code = self.code.max(ABSENT);
+            let has_unread = outcome(self.options.operation, name, *before, status) == Outcome::Sent;
+            if has_unread {
+                error!("unable to {word} {name}: no answer within {}; PID 1 may still do it", short(timeout));
+                self.code = self.code.max(UNAVAILABLE);
             } else {
-                error!("unable to {word} {name} within {}: it is {}; the request stands", short(limit), plain(&state));
-                self.code = self.code.max(NO);
+                error!(
+                    "unable to {word} {name} within {}: it is {}; the request stands",
+                    short(timeout),
+                    printable(&state)
+                );
+                self.code = self.code.max(FAILURE);
             }
         }
     }
 }
 
 /// Whether a start had no effect, because `unit` was done before and still is.
-fn stayed_done(wish: Wish, unit: &str, before: &Status, now: &Status) -> bool {
+fn stayed_done(operation: Operation, unit: &str, before: &Status, now: &Status) -> bool {
     let found = |status: &Status| {
         let unit = status.units.iter().find(|known| known.name == unit && known.state == UnitState::Done)?;
         Some(unit.restarts)
     };
-    wish == Wish::Start && found(before).is_some_and(|restarts| found(now) == Some(restarts))
+    operation == Operation::Start && found(before).is_some_and(|restarts| found(now) == Some(restarts))
 }
 
-/// Whether PID 1 has taken the request for `unit`, and the start or the `stop` command has failed.
-fn tried(wish: Wish, status: &Status, unit: &str) -> bool {
+/// Whether PID 1 has accepted the request for `unit`, and the start or the `stop` command has failed.
+fn failed_after_accept(operation: Operation, status: &Status, unit: &str) -> bool {
     let known = status.units.iter().find(|known| known.name == unit);
     known.filter(|unit| unit.refusal.is_none()).is_some_and(|unit| match unit.state {
         UnitState::Backoff | UnitState::Failed => true,
-        _ => wish == Wish::Stop && unit.off() && unit.stop_failed.is_some(),
+        _ => operation == Operation::Stop && unit.off() && unit.stop_failed.is_some(),
     })
 }
 
-/// Queues one request. If the queue is full, tries again for up to [`ROOM`].
-fn send(document: &Document, pid: i32, number: i32) -> Result<(), Unable> {
-    let unable = |code, cause: &str| Unable::new(code, format!("unable to send a request to process {pid}: {cause}"));
-    let end = Instant::now() + ROOM;
+/// Queues one request. If the queue is full, tries again for up to [`QUEUE_FULL_TIMEOUT`].
+fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error> {
+    let unable = |code, cause: &str| Error::new(code, format!("unable to send a request to process {pid}: {cause}"));
+    let end = Instant::now() + QUEUE_FULL_TIMEOUT;
     let mut warned = false;
     loop {
         match signal::queue(pid, SIGNAL, number) {
             Ok(()) => return Ok(()),
             Err(Errno::EAGAIN) if Instant::now() < end => {
                 if !warned {
-                    warn!("the signal queue of process {pid} is full; waiting for room for {}", short(ROOM));
+                    warn!(
+                        "the signal queue of process {pid} is full; waiting for room for {}",
+                        short(QUEUE_FULL_TIMEOUT)
+                    );
                     warned = true;
                 }
-                document.changed(Some(AGAIN)).map_err(|error| no_wait(&error))?;
+                document.wait_for_change(Some(QUEUE_RETRY_INTERVAL)).map_err(|error| watch_error(&error))?;
             }
             Err(Errno::EAGAIN) => {
-                return Err(unable(ABSENT, &format!("its signal queue stayed full for {}; ask again", short(ROOM))));
+                return Err(unable(
+                    UNAVAILABLE,
+                    &format!("its signal queue stayed full for {}; ask again", short(QUEUE_FULL_TIMEOUT)),
+                ));
             }
-            Err(Errno::EPERM) => return Err(unable(NO, &format!("{}; try as root", text(Errno::EPERM)))),
-            Err(errno) => return Err(unable(ABSENT, &format!("{}; is the node gone?", text(errno)))),
+            Err(Errno::EPERM) => return Err(unable(FAILURE, &format!("{}; try as root", errno_text(Errno::EPERM)))),
+            Err(errno) => return Err(unable(UNAVAILABLE, &format!("{}; is the node gone?", errno_text(errno)))),
         }
     }
 }
 
-/// The names of the units that were typed, with or without `.service`, without duplicates.
+/// Resolves the unit names that the user typed, with or without `.service`, without duplicates.
 ///
 /// # Errors
 /// If there is no such unit.
-pub(super) fn named(typed: &[String], status: &Status) -> Result<Vec<String>, Unable> {
+pub(super) fn resolve_names(typed: &[String], status: &Status) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for word in typed {
-        let name = status.called(word).map(|unit| unit.name.clone()).ok_or_else(|| unknown(word, status))?;
+        let name = status.find_unit(word).map(|unit| unit.name.clone()).ok_or_else(|| unknown_unit(word, status))?;
         if !names.contains(&name) {
             names.push(name);
         }
@@ -248,19 +260,19 @@ pub(super) fn named(typed: &[String], status: &Status) -> Result<Vec<String>, Un
 }
 
 /// The error that the table has no unit `name`, with the nearest name as a suggestion.
-pub(super) fn unknown(name: &str, status: &Status) -> Unable {
+pub(super) fn unknown_unit(name: &str, status: &Status) -> Error {
     let names = status.units.iter().map(|unit| unit.name.as_str());
-    let next = match suggest::nearest(bare(name), names) {
+    let next = match suggest::nearest(strip_service_suffix(name), names) {
         Some(near) => format!("did you mean {near:?}?"),
         None => "\"initctl status\" lists what there is".to_owned(),
     };
-    Unable::new(USAGE, format!("unable to find a unit called {name:?}: the table has none; {next}"))
+    Error::new(USAGE, format!("unable to find a unit called {name:?}: the table has none; {next}"))
 }
 
 /// The error that changes of the status document cannot be watched.
-fn no_wait(error: &io::Error) -> Unable {
-    Unable::new(
-        NO,
+fn watch_error(error: &io::Error) -> Error {
+    Error::new(
+        FAILURE,
         format!("unable to wait for a change: {}; \"initctl status\" shows the present state", reason(error)),
     )
 }
@@ -268,14 +280,14 @@ fn no_wait(error: &io::Error) -> Unable {
 #[cfg(test)]
 mod tests {
     use super::shutdown_signal;
-    use crate::control::{Meaning, Mode, meaning};
+    use crate::control::{Mode, SignalAction, meaning};
     use crate::unit::Goal;
 
     #[test]
     fn each_shutdown_has_its_signal() {
         for (name, goal) in [("poweroff", Goal::PowerOff), ("reboot", Goal::Reboot), ("halt", Goal::Halt)] {
-            assert_eq!(meaning(shutdown_signal(name), Mode::Appliance), Meaning::Shutdown(goal), "{name}");
-            assert_eq!(meaning(shutdown_signal(name), Mode::Container), Meaning::Shutdown(Goal::Exit), "{name}");
+            assert_eq!(meaning(shutdown_signal(name), Mode::Appliance), SignalAction::Shutdown(goal), "{name}");
+            assert_eq!(meaning(shutdown_signal(name), Mode::Container), SignalAction::Shutdown(Goal::Exit), "{name}");
         }
     }
 }

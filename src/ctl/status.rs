@@ -2,119 +2,119 @@
 
 use std::io;
 
-use super::call::{StatusOptions, Target};
-use super::code::{ABSENT, DOWN, NO, OK, Unable};
-use super::document::{Document, Reading};
+use super::dispatch::{StatusOptions, Target};
+use super::exit_code::{Error, FAILURE, OK, UNAVAILABLE, UNIT_DOWN};
 use super::log_reader;
-use super::look::Look;
-use super::request::named;
-use super::{jobd, piped, print, reason, shown};
-use crate::cli::columns::shortened;
+use super::request::resolve_names;
+use super::status_document::{Document, ParsedStatus};
+use super::terminal::Terminal;
+use super::{jobd, print, print_ok, reason, stdout_pipe};
+use crate::cli::columns::truncated;
 use crate::control::Status;
-use crate::unit::nameable;
+use crate::unit::is_valid_name;
 
 /// The number of log lines in the details of a unit.
-const LINES: u64 = 10;
-/// Clears the terminal, so that the table stays in the same place.
-const CLEAR: &str = "\x1b[H\x1b[2J";
+const DETAIL_LOG_LINES: u64 = 10;
+/// Clears the terminal, so that the table is redrawn at the same position.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 /// Prints the names of the units, without a request to PID 1. Returns the exit code.
-pub(super) fn names(of: &Target) -> Result<u8, Unable> {
-    let status = Document::open(of)?.read()?.status;
+pub(super) fn names(target: &Target) -> Result<u8, Error> {
+    let status = Document::open(target)?.read()?.status;
     // The names go to the completion of a shell, and the document may come from a container: skip invalid names.
-    let names = status.units.iter().map(|unit| &unit.name).filter(|name| nameable(name));
-    shown(&names.map(|name| format!("{name}\n")).collect::<String>())
+    let names = status.units.iter().map(|unit| &unit.name).filter(|name| is_valid_name(name));
+    print_ok(&names.map(|name| format!("{name}\n")).collect::<String>())
 }
 
 /// Prints the status as metrics. Returns the exit code. Nothing is printed if PID 1 does not answer: old values would
-/// look like present ones.
-pub(super) fn metrics(of: &Target) -> Result<u8, Unable> {
-    let (_, reading) = Document::latest(of)?;
-    if reading.stale { Ok(ABSENT) } else { shown(&reading.status.metrics()) }
+/// look like current ones.
+pub(super) fn metrics(target: &Target) -> Result<u8, Error> {
+    let (_, parsed) = Document::latest(target)?;
+    if parsed.stale { Ok(UNAVAILABLE) } else { print_ok(&parsed.status.metrics()) }
 }
 
 /// Prints the status that `options` select. The exit code is that of the last status that was printed.
-pub(super) fn run(options: &StatusOptions) -> Result<u8, Unable> {
-    let (document, mut reading) = Document::latest(&options.of)?;
-    let options = &StatusOptions { units: named(&options.units, &reading.status)?, ..options.clone() };
+pub(super) fn run(options: &StatusOptions) -> Result<u8, Error> {
+    let (document, mut parsed) = Document::latest(&options.target)?;
+    let options = &StatusOptions { units: resolve_names(&options.units, &parsed.status)?, ..options.clone() };
     loop {
-        let code = show(&reading, options)?;
-        // A stale document shows an earlier state. A healthcheck must not take it for the present one.
-        let code = if reading.stale { ABSENT } else { code };
+        let code = show(&parsed, options)?;
+        // A stale document shows an earlier state. A healthcheck must not take it for the current one.
+        let code = if parsed.stale { UNAVAILABLE } else { code };
         if !options.watch {
             return Ok(code);
         }
         loop {
-            match document.changed_before(None, piped()) {
+            match document.wait_for_change_or_hangup(None, stdout_pipe()) {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(cause) if cause.kind() == io::ErrorKind::BrokenPipe => return Ok(code),
                 Err(cause) => {
                     let text = format!("unable to wait for a change: {}; nothing more is shown", reason(&cause));
-                    return Err(Unable::new(NO, text));
+                    return Err(Error::new(FAILURE, text));
                 }
             }
         }
-        reading = document.read()?;
+        parsed = document.read()?;
     }
 }
 
 /// Prints one document. Returns the exit code for it.
-fn show(reading: &Reading, options: &StatusOptions) -> Result<u8, Unable> {
-    let look = options.look();
+fn show(parsed: &ParsedStatus, options: &StatusOptions) -> Result<u8, Error> {
+    let terminal = options.terminal();
     let with_jobs;
-    let reading = if reading.status.units.iter().any(|unit| unit.schedule.is_some()) {
-        let mut status = reading.status.clone();
+    let parsed = if parsed.status.units.iter().any(|unit| unit.schedule.is_some()) {
+        let mut status = parsed.status.clone();
         jobd::add_next(&mut status);
-        with_jobs = Reading { text: status.to_json(), status, stale: reading.stale };
+        with_jobs = ParsedStatus { text: status.to_json(), status, stale: parsed.stale };
         &with_jobs
     } else {
-        reading
+        parsed
     };
     let mut text = match (options.json, options.units.is_empty()) {
-        (true, true) => reading.text.clone(),
-        (true, false) => of_units(&reading.status, &options.units).to_json(),
+        (true, true) => parsed.text.clone(),
+        (true, false) => only_units(&parsed.status, &options.units).to_json(),
         // Cut the table to the height of the terminal, so that it does not scroll.
         (false, true) if options.watch => {
-            reading.status.within(look.width, look.height.saturating_sub(1), look.colours)
+            parsed.status.fitted_to_height(terminal.width, terminal.height.saturating_sub(1), terminal.colours)
         }
-        (false, true) => reading.status.fitted(look.width, look.colours),
-        (false, false) => details(&reading.status, options, &look),
+        (false, true) => parsed.status.fitted(terminal.width, terminal.colours),
+        (false, false) => details(&parsed.status, options, &terminal),
     };
     if options.watch && !options.json {
-        text = if look.terminal { format!("{CLEAR}{text}") } else { format!("{text}\n") };
+        text = if terminal.is_tty { format!("{CLEAR_SCREEN}{text}") } else { format!("{text}\n") };
     }
     print(&text)?;
-    let units = &reading.status.units;
+    let units = &parsed.status.units;
     let well = units.iter().all(|unit| unit.off() || unit.well());
     let named = options.units.iter().all(|name| units.iter().any(|unit| unit.name == *name && unit.well()));
     Ok(match (options.units.as_slice(), well, named) {
         ([], true, _) | ([_, ..], _, true) => OK,
-        ([], false, _) => NO,
-        ([_, ..], _, false) => DOWN,
+        ([], false, _) => FAILURE,
+        ([_, ..], _, false) => UNIT_DOWN,
     })
 }
 
 impl StatusOptions {
-    /// The size and the colours of the terminal. With `--wide`, or without a terminal, no line is shortened.
-    fn look(&self) -> Look {
-        let look = Look::found();
-        if self.wide || !look.terminal { Look { width: usize::MAX, ..look } } else { look }
+    /// The size and the colours of the terminal. With `--wide`, or without a terminal, no line is truncated.
+    fn terminal(&self) -> Terminal {
+        let terminal = Terminal::detect();
+        if self.wide || !terminal.is_tty { Terminal { width: usize::MAX, ..terminal } } else { terminal }
     }
 }
 
 /// The details of the selected units, each with its last log lines.
-fn details(status: &Status, options: &StatusOptions, look: &Look) -> String {
+fn details(status: &Status, options: &StatusOptions, terminal: &Terminal) -> String {
     let units = options.units.iter().filter_map(|name| status.units.iter().find(|unit| unit.name == *name));
     let pages: Vec<String> = units
         .map(|unit| {
-            let mut page = status.detail(unit, look.width, look.colours);
-            let lines = log_reader::tail(&options.of, &unit.name, LINES, status.started);
+            let mut page = status.detail(unit, terminal.width, terminal.colours);
+            let lines = log_reader::tail(&options.target, &unit.name, DETAIL_LOG_LINES, status.started);
             if !lines.is_empty() {
                 page.push_str("  log\n");
             }
-            let width = look.width.saturating_sub(4);
-            lines.iter().for_each(|line| page.push_str(&format!("    {}\n", shortened(line, width))));
+            let width = terminal.width.saturating_sub(4);
+            lines.iter().for_each(|line| page.push_str(&format!("    {}\n", truncated(line, width))));
             page
         })
         .collect();
@@ -122,7 +122,7 @@ fn details(status: &Status, options: &StatusOptions, look: &Look) -> String {
 }
 
 /// The status with only the units `names`; with all units if there are no names.
-fn of_units(status: &Status, names: &[String]) -> Status {
+fn only_units(status: &Status, names: &[String]) -> Status {
     let mut status = status.clone();
     status.units.retain(|unit| names.is_empty() || names.contains(&unit.name));
     status

@@ -22,7 +22,7 @@ impl Level {
     const ALL: [Level; 5] = [Level::Trace, Level::Debug, Level::Info, Level::Warn, Level::Err];
 
     /// The name of the level in a log line, without the brackets.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Level::Trace => "TRACE",
             Level::Debug => "DEBUG",
@@ -33,14 +33,14 @@ impl Level {
     }
 
     /// Parses the name of a level, ignoring case.
-    pub fn of(word: &str) -> Option<Level> {
-        Level::ALL.into_iter().find(|level| level.word().eq_ignore_ascii_case(word))
+    pub fn parse(word: &str) -> Option<Level> {
+        Level::ALL.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(word))
     }
 }
 
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -58,10 +58,10 @@ mod tests {
     use super::Level;
 
     #[test]
-    fn a_word_names_a_level_in_any_case() {
-        assert_eq!(Level::of("warn"), Some(Level::Warn));
-        assert_eq!(Level::of("ERR"), Some(Level::Err));
-        assert_eq!(Level::of("error"), None);
+    fn a_level_is_parsed_in_any_case() {
+        assert_eq!(Level::parse("warn"), Some(Level::Warn));
+        assert_eq!(Level::parse("ERR"), Some(Level::Err));
+        assert_eq!(Level::parse("error"), None);
         assert!(Level::Trace < Level::Debug && Level::Warn < Level::Err);
     }
 }

@@ -7,13 +7,13 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 
 use crate::gossip::node::{self, Network};
-use crate::say::reason;
+use crate::logging::reason;
 use crate::sys::address::{addresses, source};
 
 /// Serf's default port.
-pub const PORT: u16 = 7946;
+pub const DEFAULT_PORT: u16 = 7946;
 
-/// Parses `ADDRESS`, `ADDRESS:PORT`, `[ADDRESS]:PORT` or `:PORT`.
+/// Parses `ADDRESS`, `ADDRESS:DEFAULT_PORT`, `[ADDRESS]:DEFAULT_PORT` or `:DEFAULT_PORT`.
 fn parse(text: &str, port: u16) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
@@ -28,8 +28,8 @@ fn parse(text: &str, port: u16) -> Option<SocketAddr> {
 
 /// Why [`find`] returned no address.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unknown {
-    /// It is neither an address nor a host name.
+pub enum LookupError {
+    /// The text is neither an address nor a host name.
     Form,
     /// The host was not found.
     Host(String),
@@ -37,69 +37,69 @@ pub enum Unknown {
 
 /// Parses an address, as [`parse`] does, or looks up a host name. If the host has an IPv4 address, that is used, as in
 /// Go.
-pub fn find(text: &str, port: u16) -> Result<SocketAddr, Unknown> {
+pub fn find(text: &str, port: u16) -> Result<SocketAddr, LookupError> {
     if let Some(address) = parse(text, port) {
         return Ok(address);
     }
-    let (host, port) = node::host(text, port).ok_or(Unknown::Form)?;
-    let found = (host.as_str(), port).to_socket_addrs().map_err(|error| Unknown::Host(reason(&error)))?;
+    let (host, port) = node::host(text, port).ok_or(LookupError::Form)?;
+    let found = (host.as_str(), port).to_socket_addrs().map_err(|error| LookupError::Host(reason(&error)))?;
     let all: Vec<_> = found.collect();
     let first = all.iter().find(|address| address.is_ipv4()).or(all.first());
-    first.copied().ok_or_else(|| Unknown::Host("it has no address".to_owned()))
+    first.copied().ok_or_else(|| LookupError::Host("it has no address".to_owned()))
 }
 
-/// The address that other members use for this node: the configured one, otherwise the bound one, otherwise the source
-/// address of outgoing packets. If the last is public, a private address of this host takes precedence, as in Serf.
+/// The address to advertise: the configured one, otherwise the bound one, otherwise the source address of the default
+/// route. If the last is public, a private address of this host takes precedence, as in Serf.
 pub fn advertised(bind: SocketAddr, advertise: Option<SocketAddr>) -> Option<SocketAddr> {
-    let told = advertise.filter(|address| !address.ip().is_unspecified());
+    let configured = advertise.filter(|address| !address.ip().is_unspecified());
     let port = advertise.map_or(bind.port(), |address| address.port());
-    told.or_else(|| Some(bind).filter(|bind| !bind.ip().is_unspecified())).or_else(|| {
-        let found = outward(bind.is_ipv6()).or_else(|| first(bind.is_ipv6()))?;
+    configured.or_else(|| Some(bind).filter(|bind| !bind.ip().is_unspecified())).or_else(|| {
+        let found = default_source(bind.is_ipv6()).or_else(|| first(bind.is_ipv6()))?;
         Some(SocketAddr::new(private(found).unwrap_or(found), port))
     })
 }
 
-/// For a public IPv4 address, a private one of this host, on the same link if possible. Tunnels and the networks of
-/// containers and virtual machines are excluded, since other hosts cannot reach this one there. Serf includes them.
+/// For a public IPv4 address, a private one of this host, on the same interface if possible. Tunnels and the networks
+/// of containers and virtual machines are excluded, since other hosts cannot reach this one there. Serf includes them.
 fn private(public: IpAddr) -> Option<IpAddr> {
     if !public.is_ipv4() || is_private(&public) {
         return None;
     }
-    let link = addresses().into_iter().find(|(_, ip)| *ip == public).map(|(link, _)| link);
+    let interface = addresses().into_iter().find(|(_, ip)| *ip == public).map(|(interface, _)| interface);
     let all: Vec<_> = getifaddrs()
         .into_iter()
         .flatten()
-        .filter(|found| !found.flags.contains(InterfaceFlags::IFF_NOARP) && !is_inner(&found.interface_name))
+        .filter(|found| !found.flags.contains(InterfaceFlags::IFF_NOARP) && !is_bridge_or_vxlan(&found.interface_name))
         .filter_map(|found| Some((network(&found, false)?.own, found.interface_name)))
         .filter(|(ip, _)| is_private(ip))
         .collect();
-    let near = all.iter().find(|(_, name)| Some(name) == link.as_ref());
+    let near = all.iter().find(|(_, name)| Some(name) == interface.as_ref());
     near.or(all.first()).map(|(ip, _)| *ip)
 }
 
-/// Whether an IPv4 address is reserved for private networks (RFC 1918), for the networks of providers (RFC 6598), or
-/// for benchmarks (RFC 2544).
+/// Whether an IPv4 address is private (RFC 1918), or reserved for carrier-grade NAT (RFC 6598) or benchmarks (RFC
+/// 2544).
 fn is_private(ip: &IpAddr) -> bool {
     let IpAddr::V4(ip) = ip else { return false };
     let [first, second, ..] = ip.octets();
     ip.is_private() || (first == 100 && second & 0xc0 == 64) || (first == 198 && second & 0xfe == 18)
 }
 
-/// Whether the link is a bridge or a VXLAN: these connect containers and virtual machines of this host.
-fn is_inner(link: &str) -> bool {
-    let kind = fs::read_to_string(format!("/sys/class/net/{link}/uevent")).unwrap_or_default();
+/// Whether the interface is a bridge or a VXLAN: these connect containers and virtual machines of this host.
+fn is_bridge_or_vxlan(interface: &str) -> bool {
+    let kind = fs::read_to_string(format!("/sys/class/net/{interface}/uevent")).unwrap_or_default();
     kind.lines().any(|line| matches!(line, "DEVTYPE=bridge" | "DEVTYPE=vxlan"))
 }
 
 /// The source address that the kernel picks for outgoing packets. No packet is sent. The destinations are reserved for
 /// documentation (RFC 5737, RFC 3849).
-fn outward(v6: bool) -> Option<IpAddr> {
+fn default_source(v6: bool) -> Option<IpAddr> {
     let far: [IpAddr; 2] =
         [Ipv4Addr::new(203, 0, 113, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    far.into_iter().take(if v6 { 2 } else { 1 }).find_map(|to| source(SocketAddr::new(to, PORT)))
+    far.into_iter().take(if v6 { 2 } else { 1 }).find_map(|to| source(SocketAddr::new(to, DEFAULT_PORT)))
 }
 
-/// The first address of a link other than the loopback.
+/// The first address of an interface other than the loopback.
 fn first(v6: bool) -> Option<IpAddr> {
     let usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
@@ -108,9 +108,10 @@ fn first(v6: bool) -> Option<IpAddr> {
     addresses().into_iter().find_map(|(_, ip)| Some(ip).filter(usable))
 }
 
-/// The addresses of this link. The first one is the best to bind: if possible not link-local, and then IPv4.
-pub fn of_link(name: &str) -> Vec<IpAddr> {
-    let mut all: Vec<_> = addresses().into_iter().filter(|(link, _)| link == name).map(|(_, ip)| ip).collect();
+/// The addresses of this interface. The first one is the best to bind: if possible not link-local, and then IPv4.
+pub fn of_interface(name: &str) -> Vec<IpAddr> {
+    let mut all: Vec<_> =
+        addresses().into_iter().filter(|(interface, _)| interface == name).map(|(_, ip)| ip).collect();
     let best = all.iter().enumerate().min_by_key(|(_, ip)| (is_link_local(ip), ip.is_ipv6()));
     if let Some(at) = best.map(|(at, _)| at) {
         all.swap(0, at);
@@ -125,11 +126,11 @@ fn is_link_local(ip: &IpAddr) -> bool {
     }
 }
 
-/// The networks in which one datagram from this socket reaches all hosts, each once.
+/// The networks in which this socket can broadcast or multicast to all hosts, each once.
 pub fn networks(socket: &UdpSocket) -> Vec<Network> {
     let mut found: Vec<Network> = Vec::new();
     let Ok(bound) = socket.local_addr().map(|bound| bound.ip()) else { return found };
-    for network in getifaddrs().into_iter().flatten().filter_map(|link| network(&link, bound.is_ipv6())) {
+    for network in getifaddrs().into_iter().flatten().filter_map(|interface| network(&interface, bound.is_ipv6())) {
         let reached = bound.is_unspecified() || bound.to_canonical() == network.own;
         if reached && !found.iter().any(|other| other.all == network.all) {
             found.push(network);
@@ -138,33 +139,33 @@ pub fn networks(socket: &UdpSocket) -> Vec<Network> {
     found
 }
 
-/// The network of one address of a link. `None` if the link has no broadcast (IPv4) or multicast (IPv6).
-fn network(link: &InterfaceAddress, v6: bool) -> Option<Network> {
+/// The network of one address of an interface. `None` if the interface has no broadcast (IPv4) or multicast (IPv6).
+fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
     let single = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT;
-    if !link.flags.contains(InterfaceFlags::IFF_UP) || link.flags.intersects(single) {
+    if !interface.flags.contains(InterfaceFlags::IFF_UP) || interface.flags.intersects(single) {
         return None;
     }
-    let (address, mask) = (link.address?, link.netmask?);
+    let (address, mask) = (interface.address?, interface.netmask?);
     if let (Some(own), Some(mask)) = (address.as_sockaddr_in(), mask.as_sockaddr_in()) {
         let (own, mask) = (own.ip(), u32::from(mask.ip()));
         let length = mask.leading_ones() as u8;
-        // The kernel accepts this broadcast address even if the link is configured with another one. Only networks up
-        // to /30 have one.
+        // The kernel accepts this broadcast address even if the interface is configured with another one. Only networks
+        // up to /30 have one.
         let all = Ipv4Addr::from(u32::from(own) | !mask);
-        let fits = link.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
+        let fits = interface.flags.contains(InterfaceFlags::IFF_BROADCAST) && length <= 30;
         return fits.then(|| Network { own: own.into(), length, all: (all, 0).into() });
     }
     let (own, mask) = (address.as_sockaddr_in6()?.ip(), mask.as_sockaddr_in6()?.ip());
-    // Link-local addresses are excluded: they are valid only together with the link, which gossip does not transmit.
-    let fits = v6 && link.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
-    let scope = if_nametoindex(link.interface_name.as_str()).ok().filter(|_| fits)?;
+    // Link-local addresses are excluded: they need a scope id, which gossip does not transmit.
+    let fits = v6 && interface.flags.contains(InterfaceFlags::IFF_MULTICAST) && !own.is_unicast_link_local();
+    let scope = if_nametoindex(interface.interface_name.as_str()).ok().filter(|_| fits)?;
     let all = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, scope);
     Some(Network { own: own.into(), length: u128::from(mask).leading_ones() as u8, all: all.into() })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Unknown, advertised, find, of_link, parse};
+    use super::{LookupError, advertised, find, of_interface, parse};
 
     #[test]
     fn addresses_are_read_with_and_without_a_port() {
@@ -179,15 +180,15 @@ mod tests {
             assert_eq!(parse(text, 7946).unwrap().to_string(), address);
         }
         assert_eq!(find("localhost:1", 2), Ok("127.0.0.1:1".parse().unwrap()));
-        assert_eq!(find("a:b", 1), Err(Unknown::Form));
+        assert_eq!(find("a:b", 1), Err(LookupError::Form));
     }
 
     #[test]
-    fn what_is_said_goes_before_what_is_bound() {
+    fn the_configured_address_precedes_the_bound_one() {
         let at = |text: &str| parse(text, 7946).unwrap();
         assert_eq!(advertised(at("0.0.0.0"), Some(at("10.0.0.1:1"))), Some(at("10.0.0.1:1")));
         assert_eq!(advertised(at("10.0.0.2"), None), Some(at("10.0.0.2")));
-        assert_eq!(of_link("lo").first(), Some(&"127.0.0.1".parse().unwrap()));
-        assert!(of_link("no-such-link").is_empty());
+        assert_eq!(of_interface("lo").first(), Some(&"127.0.0.1".parse().unwrap()));
+        assert!(of_interface("no-such-link").is_empty());
     }
 }

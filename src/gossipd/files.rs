@@ -10,12 +10,12 @@ use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 use crate::gossip::Name;
-use crate::gossip::serf::Record;
+use crate::gossip::serf::SnapshotWrite;
 use crate::gossip::wire::tags::Tags;
 use crate::text;
 
 /// Size limit of a file. The state of 10,000 members takes 3 MB.
-const LONGEST: u64 = 64 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// Reads a file; `None` if it does not exist.
 pub fn read(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
@@ -25,23 +25,24 @@ pub fn read(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
         Err(error) => return Err(error),
     };
     let mut bytes = Zeroizing::new(Vec::new());
-    file.take(LONGEST + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > LONGEST { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(Some(bytes)) }
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(Some(bytes)) }
 }
 
-/// Replaces a file atomically, and syncs it to the disk. The new content first goes to a file with the suffix `beside`.
-pub fn replace(path: &Path, bytes: &[u8], mode: u32, beside: &str) -> io::Result<()> {
+/// Replaces a file atomically, and syncs it to the disk. The content first goes to a temporary file whose name ends in
+/// `temp_suffix`.
+pub fn replace(path: &Path, bytes: &[u8], mode: u32, temp_suffix: &str) -> io::Result<()> {
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
-    name.push(beside);
+    name.push(temp_suffix);
     let new = path.with_file_name(name);
-    // A file that an earlier, failed call has left may have other permissions.
+    // A temporary file from an earlier, failed call may have other permissions.
     drop(fs::remove_file(&new));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Formats keys as a JSON array with one key a line, as in Serf's keyring files.
@@ -60,11 +61,11 @@ pub fn keyring(keys: &[Zeroizing<String>]) -> Zeroizing<String> {
 /// Parses a keyring file. The primary key comes first. The error does not quote the text, which may be a key.
 pub fn keys(text: &[u8]) -> Result<Vec<Zeroizing<String>>, String> {
     let text = Zeroizing::new(text::decode(text).map_err(|foreign| foreign.to_string())?.into_owned());
-    let place = |error: serde_json::Error| {
+    let describe = |error: serde_json::Error| {
         let advice = text::advice(&text, error.line());
         format!("line {}, column {}: not a list of keys in base64{advice}", error.line(), error.column())
     };
-    serde_json::from_str(&text).map_err(place)
+    serde_json::from_str(&text).map_err(describe)
 }
 
 /// Parses a tags file.
@@ -120,15 +121,15 @@ impl Snapshot {
     }
 
     /// Applies a change to the file.
-    pub fn keep(&mut self, record: &Record) -> io::Result<()> {
+    pub fn apply(&mut self, record: &SnapshotWrite) -> io::Result<()> {
         match record {
-            Record::Append(bytes) => self.file()?.write_all(bytes),
-            Record::Sync(bytes) => {
+            SnapshotWrite::Append(bytes) => self.file()?.write_all(bytes),
+            SnapshotWrite::Sync(bytes) => {
                 let file = self.file()?;
                 file.write_all(bytes)?;
                 file.sync_data()
             }
-            Record::Rewrite(bytes) => {
+            SnapshotWrite::Rewrite(bytes) => {
                 replace(&self.path, bytes, 0o644, ".compact")?;
                 self.file = None;
                 self.file().map(drop)
@@ -143,44 +144,44 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::{Snapshot, keyring, keys, read, replace};
-    use crate::gossip::serf::Record;
+    use crate::gossip::serf::SnapshotWrite;
     use zeroize::Zeroizing;
 
-    fn folder(name: &str) -> std::path::PathBuf {
-        let folder = std::env::temp_dir().join(format!("gossipd-{name}-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        folder
+    fn directory(name: &str) -> std::path::PathBuf {
+        let directory = std::env::temp_dir().join(format!("gossipd-{name}-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        directory
     }
 
     #[test]
     fn a_keyring_has_the_format_of_serf_and_is_private() {
-        let folder = folder("keyring");
-        let path = folder.join("keyring");
+        let directory = directory("keyring");
+        let path = directory.join("keyring");
         let ring = ["AAAA", "BBBB"].map(|key| Zeroizing::new(key.to_owned()));
         let text = keyring(&ring);
         assert_eq!(text.as_str(), "[\n  \"AAAA\",\n  \"BBBB\"\n]");
         replace(&path, text.as_bytes(), 0o600, ".new").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(keys(&read(&path).unwrap().unwrap()).unwrap(), ring);
-        assert_eq!(read(&folder.join("none")).unwrap(), None);
+        assert_eq!(read(&directory.join("none")).unwrap(), None);
         let said = keys(b"\"AAAA\"").unwrap_err();
         assert_eq!(said, "line 1, column 6: not a list of keys in base64");
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(directory).unwrap();
     }
 
     #[test]
-    fn a_snapshot_grows_and_is_written_anew() {
-        let folder = folder("snapshot");
-        let path = folder.join("snapshot");
+    fn a_snapshot_is_appended_to_and_rewritten() {
+        let directory = directory("snapshot");
+        let path = directory.join("snapshot");
         fs::write(&path, "clock: 1\nclo").unwrap();
         let (mut snapshot, text) = Snapshot::open(&path).unwrap();
         assert_eq!(text, b"clock: 1\n");
-        snapshot.keep(&Record::Append(b"clock: 2\n".to_vec())).unwrap();
-        snapshot.keep(&Record::Sync(b"leave\n".to_vec())).unwrap();
+        snapshot.apply(&SnapshotWrite::Append(b"clock: 2\n".to_vec())).unwrap();
+        snapshot.apply(&SnapshotWrite::Sync(b"leave\n".to_vec())).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"clock: 1\nclock: 2\nleave\n");
-        snapshot.keep(&Record::Rewrite(b"clock: 3\n".to_vec())).unwrap();
-        snapshot.keep(&Record::Append(b"clock: 4\n".to_vec())).unwrap();
+        snapshot.apply(&SnapshotWrite::Rewrite(b"clock: 3\n".to_vec())).unwrap();
+        snapshot.apply(&SnapshotWrite::Append(b"clock: 4\n".to_vec())).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"clock: 3\nclock: 4\n");
-        fs::remove_dir_all(folder).unwrap();
+        fs::remove_dir_all(directory).unwrap();
     }
 }

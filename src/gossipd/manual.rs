@@ -1,12 +1,12 @@
 //! The texts of `-help` and of the man page, built from the table of settings.
 
-use super::settings::{KEYS, Key, Takes};
+use super::settings::{SETTINGS, Setting, ValueKind};
 use crate::cli::roff::Roff;
 
 /// Options that are not in the table of settings, and a special value of `-retry-join`.
-const OTHERS: [(&str, &str); 3] = [
-    ("-config-file=PATH", "a file in Serf's format, or a folder; may be repeated"),
-    ("-config-dir=PATH", "the same: reads every .json file of a folder"),
+const EXTRA_OPTIONS: [(&str, &str); 3] = [
+    ("-config-file=PATH", "a JSON file, or a directory; may be repeated"),
+    ("-config-dir=PATH", "the same: reads every .json file of a directory"),
     ("-retry-join=255.255.255.255", "find the nodes of this host's networks by the key"),
 ];
 
@@ -18,8 +18,8 @@ const SIGNALS: [(&str, &str); 4] = [
     ("SIGUSR1", "prints the counters to standard error"),
 ];
 
-/// The exit codes.
-const CODES: [(u8, &str); 5] = [
+/// The exit statuses.
+const EXIT_CODES: [(u8, &str); 5] = [
     (0, "it has left the cluster"),
     (1, "it ended without a leave, lost its name to another node, or lacked a resource"),
     (64, "the command line is wrong"),
@@ -28,22 +28,22 @@ const CODES: [(u8, &str); 5] = [
 ];
 
 /// Splits the help of a setting into the form of its value and its description.
-fn parts(key: &Key) -> (&'static str, &'static str) {
+fn parts(key: &Setting) -> (&'static str, &'static str) {
     match key.help.split_once("  ") {
-        Some(parts) if key.takes != Takes::Switch => parts,
+        Some(parts) if key.kind != ValueKind::Switch => parts,
         _ => ("", key.help),
     }
 }
 
 /// An option with the form of its value.
-fn flag(key: &Key) -> String {
+fn flag(key: &Setting) -> String {
     let (value, _) = parts(key);
     if value.is_empty() { format!("-{}", key.flag) } else { format!("-{}={value}", key.flag) }
 }
 
 /// The options that have an effect.
-fn flags() -> impl Iterator<Item = &'static Key> {
-    KEYS.iter().filter(|key| key.has_effect && !key.flag.is_empty())
+fn flags() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS.iter().filter(|key| key.has_effect && !key.flag.is_empty())
 }
 
 /// The text of `-help`.
@@ -56,7 +56,7 @@ pub fn help() -> String {
         let gap = if flag.len() > 24 { format!("\n{:26}", "") } else { String::new() };
         text += &format!("  {flag:<24}{gap} {what}\n");
     };
-    OTHERS.iter().for_each(|(flag, what)| row(flag, what));
+    EXTRA_OPTIONS.iter().for_each(|(flag, what)| row(flag, what));
     flags().for_each(|key| row(&flag(key), parts(key).1));
     row("-man", "print the man page, with the keys of files");
     row("-version", "print the version");
@@ -85,9 +85,9 @@ pub fn page() -> String {
     );
     roff.paragraph("A TIME has the format of Go: 30s, 500ms, 1m30s. Options have one or two dashes, and a space or an equals sign before the value.");
     roff.heading("OPTIONS");
-    OTHERS.iter().for_each(|(flag, what)| roff.tagged(flag, what));
+    EXTRA_OPTIONS.iter().for_each(|(flag, what)| roff.tagged(flag, what));
     for key in flags() {
-        roff.tagged(&flag(key), &key_too(key));
+        roff.tagged(&flag(key), &description_with_key(key));
     }
     roff.tagged("-man, -version, -help", "Print this page, the version, or the options, and end.");
     roff.heading("CONFIGURATION");
@@ -95,13 +95,13 @@ pub fn page() -> String {
         "A file contains a JSON object. Its keys are listed with the options above. Options with several values are lists, and `tags` is an \
          object. Options take precedence over keys; lists are joined. An unknown key is an error. These keys have no option:",
     );
-    for key in KEYS.iter().filter(|key| key.has_effect && key.flag.is_empty()) {
+    for key in SETTINGS.iter().filter(|key| key.has_effect && key.flag.is_empty()) {
         let (value, what) = parts(key);
         roff.tagged(format!("{} {value}", key.key).trim_end(), what);
     }
     roff.heading("SETTINGS WITHOUT EFFECT");
     roff.paragraph("These settings of Serf are accepted, and cause a warning in the log:");
-    for key in KEYS.iter().filter(|key| !key.has_effect) {
+    for key in SETTINGS.iter().filter(|key| !key.has_effect) {
         let names: Vec<String> =
             [if key.flag.is_empty() { String::new() } else { format!("-{}", key.flag) }, key.key.to_owned()]
                 .into_iter()
@@ -114,7 +114,7 @@ pub fn page() -> String {
     roff.heading("ENVIRONMENT");
     roff.tagged("NOTIFY_SOCKET", "The socket for the message of sd_notify that gossip listens.");
     roff.heading("EXIT STATUS");
-    roff.codes(&CODES);
+    roff.codes(&EXIT_CODES);
     roff.heading("FILES");
     roff.tagged(
         "/run/cluster-os/serf.json",
@@ -130,7 +130,7 @@ pub fn page() -> String {
 }
 
 /// The description of a setting, with its key if that differs from the option.
-fn key_too(key: &Key) -> String {
+fn description_with_key(key: &Setting) -> String {
     let (_, what) = parts(key);
     if key.key.is_empty() || key.key == key.flag { what.to_owned() } else { format!("{what} (`{}`)", key.key) }
 }
@@ -139,7 +139,7 @@ fn key_too(key: &Key) -> String {
 mod tests {
     use super::{help, page};
     use crate::golden::assert_golden;
-    use crate::gossipd::settings::KEYS;
+    use crate::gossipd::settings::SETTINGS;
 
     #[test]
     fn help_is_as_it_was() {
@@ -152,7 +152,7 @@ mod tests {
     fn the_page_has_every_flag_and_key() {
         let page = page();
         assert_golden("man/gossipd.roff", &page);
-        for key in KEYS {
+        for key in SETTINGS {
             assert!(!key.help.is_empty(), "{}{}", key.flag, key.key);
             for name in [key.flag, key.key] {
                 assert!(page.contains(&name.replace('-', "\\-")), "{name}");

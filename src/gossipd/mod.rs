@@ -1,21 +1,21 @@
 //! The program `gossipd`, which tracks the membership of a cluster by Serf's protocol.
 //!
 //! [`gossip::node`](crate::gossip::node) makes the decisions. This module has the sockets, files, signals and scripts,
-//! and the event loop ([`turn`]).
+//! and the event loop ([`event_loop`]).
 
-mod acts;
+mod actions;
 mod address;
-mod dice;
+mod event_handlers;
+mod event_loop;
 mod files;
-mod journal;
+mod kernel_rng;
+mod logger;
 mod manual;
 mod options;
 mod resolver;
-mod scripts;
 mod settings;
 mod signals;
 mod sockets;
-mod turn;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -24,68 +24,70 @@ use std::process::ExitCode;
 
 use zeroize::Zeroizing;
 
-use self::address::Unknown;
-use self::dice::Kernel;
+use self::address::LookupError;
+use self::event_handlers::{LocalNode, Script, Scripts};
+use self::event_loop::{EventLoop, Reloaded, Resources};
 use self::files::Snapshot;
-use self::journal::Journal;
-use self::options::{Call, Mistake};
+use self::kernel_rng::KernelRng;
+use self::logger::Logger;
+use self::options::{Invocation, OptionsError};
 use self::resolver::Resolver;
-use self::scripts::{Own, Script, Scripts};
 use self::settings::Settings;
 use self::signals::Signals;
-use self::sockets::Clients;
-use self::turn::{Reloaded, Resources, Turn};
+use self::sockets::RpcListener;
 use crate::gossip::Name;
-use crate::gossip::node::{self, Event, Node, Setup};
+use crate::gossip::node::{self, Event, Node, NodeConfig};
 use crate::gossip::rpc::{Level, Secret};
-use crate::gossip::serf::{Config, Past};
+use crate::gossip::serf::{Config, SnapshotState};
 use crate::gossip::wire::crypt::{Key, Keyring};
 use crate::gossip::wire::message::Addr;
 use crate::gossip::wire::tags::Tags;
-use crate::say::reason;
-use crate::sys::{clock, notification, seccomp};
+use crate::logging::reason;
+use crate::sys::{clock, sd_notify, seccomp};
 
-/// Why the program could not start, and its exit code.
+/// A startup error and its exit status.
 struct Failure {
     code: u8,
     text: String,
 }
 
 /// An error in the command line.
-fn typed(text: String) -> Failure {
+fn usage_error(text: String) -> Failure {
     Failure { code: 64, text }
 }
 
 /// An error in the configuration: a retry would not help.
-fn configured(text: String) -> Failure {
+fn config_error(text: String) -> Failure {
     Failure { code: 78, text }
 }
 
-/// An error of the system: a retry may help.
-fn wanting(text: String) -> Failure {
+/// A system error: a retry may help.
+fn system_error(text: String) -> Failure {
     Failure { code: 1, text }
 }
 
-/// Runs gossip with these arguments, without the program's name, until a signal ends it or the node has left the
+/// Runs `gossipd` with these arguments, without the program's name, until a signal stops it or the node has left the
 /// cluster.
 ///
-/// The exit code is 0 after a leave, 1 after a signal without a leave or after an error of the system, 64 for a wrong
+/// The exit status is 0 after a leave, 1 after a signal without a leave or after an error of the system, 64 for a wrong
 /// command line, and 78 for a wrong configuration.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
-    seccomp::do_without_clone3();
-    clock::find_zone();
+    seccomp::force_clone_fallback();
+    clock::load_time_zone();
     let arguments: Vec<_> = arguments.collect();
-    let started = match options::call(arguments.iter().cloned()) {
-        Ok(Call::Say(text)) => {
-            options::say(&text);
+    let started = match options::parse(arguments.iter().cloned()) {
+        Ok(Invocation::Print(text)) => {
+            options::print(&text);
             return ExitCode::SUCCESS;
         }
-        Ok(Call::Run(settings)) => start(*settings, arguments),
-        Err(Mistake::Typed(text)) => Err(typed(format!("unable to start: {text}; 'gossipd --help' shows the options"))),
-        Err(Mistake::Configured(text)) => Err(configured(format!("unable to start: {text}; correct it"))),
+        Ok(Invocation::Run(settings)) => start(*settings, arguments),
+        Err(OptionsError::Usage(text)) => {
+            Err(usage_error(format!("unable to start: {text}; 'gossipd --help' shows the options")))
+        }
+        Err(OptionsError::Config(text)) => Err(config_error(format!("unable to start: {text}; correct it"))),
     };
     match started {
-        Ok(mut turn) => turn.run(),
+        Ok(mut event_loop) => event_loop.run(),
         Err(Failure { code, text }) => {
             drop(writeln!(io::stderr(), "gossipd: error: {text}"));
             ExitCode::from(code)
@@ -94,83 +96,84 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Opens the sockets and files, and creates the node and its event loop.
-fn start(settings: Settings, arguments: Vec<OsString>) -> Result<Turn, Failure> {
-    let mut journal = Journal::new(settings.log_level);
+fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Failure> {
+    let mut logger = Logger::new(settings.log_level);
     for what in &settings.warnings {
-        journal.write(Level::Warn, &format!("agent: {what}"));
+        logger.write(Level::Warn, &format!("agent: {what}"));
     }
-    // Signals are caught before any action that they could interrupt halfway.
-    let signals = Signals::catch().map_err(|error| wanting(format!("unable to catch signals: {}", reason(&error))))?;
+    // The signal handlers are installed first, so that no signal interrupts a later step halfway.
+    let signals =
+        Signals::catch().map_err(|error| system_error(format!("unable to catch signals: {}", reason(&error))))?;
     let (bind, advertise) = addresses(&settings)?;
-    let unable = |what: &str, error: &io::Error| wanting(format!("unable to listen on {what}: {}", reason(error)));
+    let unable = |what: &str, error: &io::Error| system_error(format!("unable to listen on {what}: {}", reason(error)));
     let (udp, tcp) = sockets::gossip(bind).map_err(|error| unable(&format!("{bind}, UDP and TCP"), &error))?;
     let bound = udp.local_addr().map_err(|error| unable(&bind.to_string(), &error))?;
     let advertised = address::advertised(bound, advertise).ok_or_else(|| {
-        wanting("unable to find an address of this host: it has none; give one with -advertise".to_owned())
+        system_error("unable to find an address of this host: it has none; give one with -advertise".to_owned())
     })?;
     let mut clients = Vec::new();
     if !settings.rpc_addr.is_empty() {
         let address = address("-rpc-addr", &settings.rpc_addr, 7373)?;
-        clients.push(Clients::tcp(address).map_err(|error| unable(&format!("{address} for the RPC"), &error))?);
+        clients.push(RpcListener::tcp(address).map_err(|error| unable(&format!("{address} for the RPC"), &error))?);
     }
     if let Some(path) = &settings.rpc_socket {
-        clients.push(Clients::unix(path).map_err(|error| unable(&path.display().to_string(), &error))?);
+        clients.push(RpcListener::unix(path).map_err(|error| unable(&path.display().to_string(), &error))?);
     }
-    let keyring = keyring(&settings).map_err(configured)?;
-    let searches = settings.retry_join.iter().any(|target| node::all(target).is_some());
+    let keyring = keyring(&settings).map_err(config_error)?;
+    let searches = settings.retry_join.iter().any(|target| node::discovery_port(target).is_some());
     if searches && keyring.is_none() {
-        return Err(configured(
+        return Err(config_error(
             "unable to look for nodes on the networks of this host: without a key strangers would join; give one with -encrypt or \
              -keyring-file, or name nodes with -retry-join"
                 .to_owned(),
         ));
     }
-    let broadcast = if searches { broadcast(&udp, &mut journal) } else { None };
-    let tags = tags(&settings).map_err(configured)?;
-    let scripts = scripts(&settings).map_err(configured)?;
+    let broadcast = if searches { broadcast(&udp, &mut logger) } else { None };
+    let tags = tags(&settings).map_err(config_error)?;
+    let scripts = scripts(&settings).map_err(config_error)?;
     let (snapshot, past) = match &settings.snapshot {
         Some(path) => {
             let (snapshot, text) = Snapshot::open(path)
-                .map_err(|error| wanting(format!("unable to open {}: {}", path.display(), reason(&error))))?;
-            (Some(snapshot), Past::read(&text, settings.serf.rejoin))
+                .map_err(|error| system_error(format!("unable to open {}: {}", path.display(), reason(&error))))?;
+            (Some(snapshot), SnapshotState::read(&text, settings.serf.rejoin))
         }
-        None => (None, Past::default()),
+        None => (None, SnapshotState::default()),
     };
     let name = match settings.node.as_str() {
         "" => nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()),
         name => Ok(name.to_owned()),
     };
-    let name =
-        name.map_err(|errno| wanting(format!("unable to read the name of this host: {errno}; give one with -node")))?;
+    let name = name
+        .map_err(|errno| system_error(format!("unable to read the name of this host: {errno}; give one with -node")))?;
     if settings.name_validation && !Name::from(name.as_str()).is_host_name() {
-        return Err(configured(format!(
+        return Err(config_error(format!(
             "unable to start: the name {name} has other characters than letters, digits, '-' and '.', or more than \
              128; give another one with -node"
         )));
     }
-    let own = Own { name: Name::from(name.as_str()), tags };
+    let own = LocalNode { name: Name::from(name.as_str()), tags };
     let setup = setup(&settings, &own, bound.port(), advertised, keyring, &scripts);
-    let mut dice = Kernel::new();
-    let mut node = Node::new(setup, past, turn::now(), &mut dice)
-        .map_err(|refusal| configured(format!("unable to start: {refusal}")))?;
-    let resolver = Resolver::new().map_err(|error| wanting(format!("unable to start: {}", reason(&error))))?;
+    let mut rng = KernelRng::new();
+    let mut node = Node::new(setup, past, event_loop::now(), &mut rng)
+        .map_err(|refusal| config_error(format!("unable to start: {refusal}")))?;
+    let resolver = Resolver::new().map_err(|error| system_error(format!("unable to start: {}", reason(&error))))?;
     let mut lines = vec![
-        journal.write(Level::Info, "agent: Serf agent starting"),
-        journal.write(Level::Info, &format!("agent: {name} {advertised}, RPC {}", settings.rpc_addr)),
+        logger.write(Level::Info, "agent: Serf agent starting"),
+        logger.write(Level::Info, &format!("agent: {name} {advertised}, RPC {}", settings.rpc_addr)),
     ];
-    if let Err(error) = notification::notify(&format!("READY=1\nSTATUS=member {name} at {advertised}")) {
-        lines.push(journal.write(Level::Warn, &format!("agent: unable to notify the supervisor: {}", reason(&error))));
+    if let Err(error) = sd_notify::notify(&format!("READY=1\nSTATUS=member {name} at {advertised}")) {
+        lines.push(logger.write(Level::Warn, &format!("agent: unable to notify the supervisor: {}", reason(&error))));
     }
     for line in lines {
-        node.handle(turn::now(), Event::Said(line), &mut dice);
+        node.handle(event_loop::now(), Event::Logged(line), &mut rng);
     }
     let mut running = Scripts::default();
     running.set(scripts);
-    let (filed, leaves) = (settings.tags_file.is_some(), leaves(&settings));
-    Ok(Turn::new(Resources {
+    let (has_tags_file, leaves) = (settings.tags_file.is_some(), leaves(&settings));
+    Ok(EventLoop::new(Resources {
         node,
-        dice,
-        journal,
+        rng,
+        logger,
         scripts: running,
         own,
         udp,
@@ -183,11 +186,11 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<Turn, Failure> 
         keyring_file: settings.keyring_file,
         tags_file: settings.tags_file,
         leaves,
-        reload: Box::new(move || reloaded(&arguments, filed)),
+        reload: Box::new(move || reloaded(&arguments, has_tags_file)),
     }))
 }
 
-/// Whether SIGINT and SIGTERM leave the cluster.
+/// Whether SIGINT and SIGTERM, respectively, cause a graceful leave.
 fn leaves(settings: &Settings) -> (bool, bool) {
     (!settings.skip_leave_on_interrupt, settings.leave_on_terminate)
 }
@@ -195,39 +198,41 @@ fn leaves(settings: &Settings) -> (bool, bool) {
 /// Parses the address in an option, or looks up its host.
 fn address(flag: &str, text: &str, port: u16) -> Result<SocketAddr, Failure> {
     address::find(text, port).map_err(|unknown| match unknown {
-        Unknown::Form => configured(format!("{flag}: {text} is not an address")),
-        Unknown::Host(cause) => wanting(format!("{flag}: unable to look up {text}: {cause}")),
+        LookupError::Form => config_error(format!("{flag}: {text} is not an address")),
+        LookupError::Host(cause) => system_error(format!("{flag}: unable to look up {text}: {cause}")),
     })
 }
 
-/// The address to bind, and the configured address for other members.
+/// The address to bind, and the configured address to advertise.
 fn addresses(settings: &Settings) -> Result<(SocketAddr, Option<SocketAddr>), Failure> {
-    let mut bind = address("-bind", &settings.bind, address::PORT)?;
-    if let Some(link) = &settings.interface {
-        let all = address::of_link(link);
-        let first =
-            *all.first().ok_or_else(|| configured(format!("-iface: {link} is not a link, or has no address")))?;
+    let mut bind = address("-bind", &settings.bind, address::DEFAULT_PORT)?;
+    if let Some(interface) = &settings.interface {
+        let all = address::of_interface(interface);
+        let first = *all
+            .first()
+            .ok_or_else(|| config_error(format!("-iface: {interface} is not a link, or has no address")))?;
         if bind.ip().is_unspecified() {
             bind.set_ip(first);
         } else if !all.contains(&bind.ip()) {
-            let text = format!("-iface: {link} has the address {first}, and -bind says {}", bind.ip());
-            return Err(configured(text));
+            let text = format!("-iface: {interface} has the address {first}, and -bind says {}", bind.ip());
+            return Err(config_error(text));
         }
     }
-    let advertise = settings.advertise.as_ref().map(|text| address("-advertise", text, address::PORT)).transpose()?;
+    let advertise =
+        settings.advertise.as_ref().map(|text| address("-advertise", text, address::DEFAULT_PORT)).transpose()?;
     Ok((bind, advertise))
 }
 
 /// Opens a socket for datagrams to the network's broadcast address. `None` if `udp` is bound to all addresses: then it
 /// receives them.
-fn broadcast(udp: &UdpSocket, journal: &mut Journal) -> Option<UdpSocket> {
+fn broadcast(udp: &UdpSocket, logger: &mut Logger) -> Option<UdpSocket> {
     let bound = udp.local_addr().ok().filter(|bound| !bound.ip().is_unspecified())?;
     let mut all = address::networks(udp).first()?.all;
     all.set_port(bound.port());
     sockets::broadcast(all)
         .inspect_err(|error| {
             let line = format!("agent: unable to receive the searches of other nodes at {all}: {}", reason(error));
-            journal.write(Level::Warn, &line);
+            logger.write(Level::Warn, &line);
         })
         .ok()
 }
@@ -283,12 +288,12 @@ fn scripts(settings: &Settings) -> Result<Vec<Script>, String> {
 /// Builds the configuration of the node.
 fn setup(
     settings: &Settings,
-    own: &Own,
+    own: &LocalNode,
     port: u16,
     advertised: SocketAddr,
     keyring: Option<Keyring>,
     scripts: &[Script],
-) -> Setup {
+) -> NodeConfig {
     let profile = settings.profile;
     let serf = Config {
         name: own.name.clone(),
@@ -302,7 +307,7 @@ fn setup(
         ..settings.serf.clone()
     };
     let handler = |script: &Script| (Name::from(script.events.as_str()), Name::from(script.command.as_str()));
-    Setup {
+    NodeConfig {
         serf,
         profile,
         keyring,
@@ -322,7 +327,7 @@ fn setup(
     }
 }
 
-/// Facts about the program and its system, with Go's names.
+/// The section `runtime` of `serf info`, with Go's names.
 fn runtime() -> Vec<(&'static str, String)> {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -340,13 +345,13 @@ fn runtime() -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Reads the arguments and files again for a reload. If a tags file is in use (`filed`), the tags stay.
-fn reloaded(arguments: &[OsString], filed: bool) -> Result<Reloaded, String> {
-    let settings = match options::call(arguments.iter().cloned()) {
-        Ok(Call::Run(settings)) => settings,
-        Ok(Call::Say(_)) => return Err("there is nothing to run".to_owned()),
-        Err(Mistake::Typed(cause) | Mistake::Configured(cause)) => return Err(cause),
+/// Parses the arguments and files again for a reload. With a tags file, the tags stay unchanged.
+fn reloaded(arguments: &[OsString], has_tags_file: bool) -> Result<Reloaded, String> {
+    let settings = match options::parse(arguments.iter().cloned()) {
+        Ok(Invocation::Run(settings)) => settings,
+        Ok(Invocation::Print(_)) => return Err("there is nothing to run".to_owned()),
+        Err(OptionsError::Usage(cause) | OptionsError::Config(cause)) => return Err(cause),
     };
-    let tags = if filed { None } else { Some(tags(&settings)?) };
+    let tags = if has_tags_file { None } else { Some(tags(&settings)?) };
     Ok(Reloaded { level: settings.log_level, leaves: leaves(&settings), tags, scripts: scripts(&settings)? })
 }

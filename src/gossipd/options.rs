@@ -11,40 +11,40 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::settings::{KEYS, Key, Settings, Takes};
+use super::settings::{SETTINGS, Setting, Settings, ValueKind};
 use super::{files, manual};
-use crate::say::reason;
-use crate::unit::part::{self, Part};
+use crate::logging::reason;
+use crate::unit::drop_in::{self, DropIn};
 
 /// Size limit of a configuration file.
-const LONGEST: u64 = 1 << 20;
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 /// The action that the arguments request.
 #[derive(Debug)]
-pub enum Call {
+pub enum Invocation {
     /// Run with these settings.
     Run(Box<Settings>),
     /// Print this text, and exit.
-    Say(String),
+    Print(String),
 }
 
 /// An error in the arguments or files.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub enum OptionsError {
     /// In the command line.
-    Typed(String),
+    Usage(String),
     /// In a configuration file.
-    Configured(String),
+    Config(String),
 }
 
 /// An option with its value.
 struct Given {
-    key: &'static Key,
+    key: &'static Setting,
     text: Zeroizing<String>,
 }
 
 /// Parses the arguments, without the program's name, and the files that they name.
-pub fn call(arguments: impl Iterator<Item = OsString>) -> Result<Call, Mistake> {
+pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, OptionsError> {
     let mut arguments = arguments.map(|argument| argument.to_string_lossy().into_owned()).peekable();
     let mut given = Vec::new();
     let mut chosen = Vec::new();
@@ -55,31 +55,33 @@ pub fn call(arguments: impl Iterator<Item = OsString>) -> Result<Call, Mistake> 
     }
     while let Some(argument) = arguments.next() {
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
-            return Err(Mistake::Typed(format!("{argument} is not an option")));
+            return Err(OptionsError::Usage(format!("{argument} is not an option")));
         };
         let (name, value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
         match name {
-            "help" | "h" => return Ok(Call::Say(manual::help())),
-            "man" => return Ok(Call::Say(manual::page())),
-            "version" => return Ok(Call::Say(manual::version())),
+            "help" | "h" => return Ok(Invocation::Print(manual::help())),
+            "man" => return Ok(Invocation::Print(manual::page())),
+            "version" => return Ok(Invocation::Print(manual::version())),
             _ => {}
         }
-        let key = KEYS.iter().find(|key| !key.flag.is_empty() && key.flag == name);
-        let takes_next = key.is_none_or(|key| key.takes != Takes::Switch);
+        let key = SETTINGS.iter().find(|key| !key.flag.is_empty() && key.flag == name);
+        let takes_next = key.is_none_or(|key| key.kind != ValueKind::Switch);
         let known = key.is_some() || matches!(name, "config-file" | "config-dir");
         if !known {
-            return Err(Mistake::Typed(format!("there is no option -{name}")));
+            return Err(OptionsError::Usage(format!("there is no option -{name}")));
         }
         let value = match value {
             Some(value) => value,
-            None if takes_next => arguments.next().ok_or_else(|| Mistake::Typed(format!("-{name} needs a value")))?,
+            None if takes_next => {
+                arguments.next().ok_or_else(|| OptionsError::Usage(format!("-{name} needs a value")))?
+            }
             None => "true".to_owned(),
         };
         match key {
             Some(key) => given.push(Given { key, text: Zeroizing::new(value) }),
-            // As in Serf, both options take a file or a folder.
+            // As in Serf, both options take a file or a directory.
             None if fs::metadata(&value).is_ok_and(|found| found.is_dir()) => {
-                chosen.extend(folder(Path::new(&value), &mut unread)?);
+                chosen.extend(config_directory(Path::new(&value), &mut unread)?);
             }
             None => chosen.push(PathBuf::from(value)),
         }
@@ -90,23 +92,24 @@ pub fn call(arguments: impl Iterator<Item = OsString>) -> Result<Call, Mistake> 
     }
     // The values of a list are added to those from the files, as in Serf.
     for Given { key, text } in given.iter().filter(|given| is_set(given.key, &given.text)) {
-        (key.set)(&mut settings, text).map_err(|cause| Mistake::Typed(format!("-{}: {cause}", key.flag)))?;
+        (key.set)(&mut settings, text).map_err(|cause| OptionsError::Usage(format!("-{}: {cause}", key.flag)))?;
     }
-    Ok(Call::Run(Box::new(settings)))
+    Ok(Invocation::Run(Box::new(settings)))
 }
 
-/// The files in a folder whose names end in `.json`, sorted. Warnings about likely misnamed ones are added to `unread`.
-fn folder(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf>, Mistake> {
+/// The files in a directory whose names end in `.json`, sorted. Warnings about likely misnamed ones are added to
+/// `unread`.
+fn config_directory(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf>, OptionsError> {
     let unable =
-        |error: std::io::Error| Mistake::Configured(format!("unable to read {}: {}", path.display(), reason(&error)));
+        |error: std::io::Error| OptionsError::Config(format!("unable to read {}: {}", path.display(), reason(&error)));
     let mut files = Vec::new();
     for entry in fs::read_dir(path).map_err(unable)? {
         let entry = entry.map_err(unable)?.path();
         let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        match Part::of(&name, ".json") {
-            Part::Read => files.push(entry),
-            Part::Other => {}
-            Part::Misnamed(right) => unread.push(part::misnamed(&path.display().to_string(), &name, &right)),
+        match DropIn::of(&name, ".json") {
+            DropIn::Read => files.push(entry),
+            DropIn::Other => {}
+            DropIn::Misnamed(right) => unread.push(drop_in::misnamed(&path.display().to_string(), &name, &right)),
         }
     }
     files.sort();
@@ -114,15 +117,15 @@ fn folder(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf>, Mistake
 }
 
 /// Applies a configuration file.
-fn file(path: &Path, settings: &mut Settings) -> Result<(), Mistake> {
-    let unable = |cause: &str| Mistake::Configured(format!("unable to read {}: {cause}", path.display()));
+fn file(path: &Path, settings: &mut Settings) -> Result<(), OptionsError> {
+    let unable = |cause: &str| OptionsError::Config(format!("unable to read {}: {cause}", path.display()));
     let length = fs::metadata(path).map_err(|error| unable(&reason(&error)))?.len();
-    if length > LONGEST {
+    if length > MAX_CONFIG_BYTES {
         return Err(unable("it is too long"));
     }
     let bytes = Zeroizing::new(fs::read(path).map_err(|error| unable(&reason(&error)))?);
     let value: Value = files::json(&bytes).map_err(|cause| unable(&cause))?;
-    keys(&value, settings).map_err(|cause| Mistake::Configured(format!("{}: {cause}", path.display())))
+    keys(&value, settings).map_err(|cause| OptionsError::Config(format!("{}: {cause}", path.display())))
 }
 
 /// Applies the keys of a configuration file.
@@ -130,9 +133,9 @@ fn keys(value: &Value, settings: &mut Settings) -> Result<(), String> {
     let Value::Object(pairs) = value else { return Err("it is not a JSON object".to_owned()) };
     for (name, value) in pairs {
         // Go ignores the case of keys.
-        let key = KEYS.iter().find(|key| !key.key.is_empty() && key.key.eq_ignore_ascii_case(name));
+        let key = SETTINGS.iter().find(|key| !key.key.is_empty() && key.key.eq_ignore_ascii_case(name));
         let key = key.ok_or_else(|| format!("there is no key {name}"))?;
-        let texts = texts(value, key.takes).ok_or_else(|| format!("{name}: it has the wrong type"))?;
+        let texts = texts(value, key.kind).ok_or_else(|| format!("{name}: it has the wrong type"))?;
         for text in texts.iter().filter(|text| is_set(key, text)) {
             (key.set)(settings, text).map_err(|cause| format!("{name}: {cause}"))?;
         }
@@ -142,41 +145,41 @@ fn keys(value: &Value, settings: &mut Settings) -> Result<(), String> {
 
 /// Whether a setting is given. As in Serf, an empty text stands for the default, except for the address of the RPC:
 /// there it turns the RPC off.
-fn is_set(key: &Key, text: &str) -> bool {
-    !text.is_empty() || key.takes != Takes::Text || key.key == "rpc_addr"
+fn is_set(key: &Setting, text: &str) -> bool {
+    !text.is_empty() || key.kind != ValueKind::Text || key.key == "rpc_addr"
 }
 
 /// Converts a JSON value to the values of the matching option.
-fn texts(value: &Value, takes: Takes) -> Option<Vec<Zeroizing<String>>> {
+fn texts(value: &Value, kind: ValueKind) -> Option<Vec<Zeroizing<String>>> {
     let one = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
         _ => None,
     };
-    let texts = match (takes, value) {
+    let texts = match (kind, value) {
         (_, Value::Null) => Vec::new(),
-        (Takes::Switch, Value::Bool(on)) => vec![on.to_string()],
-        (Takes::Many, Value::Array(items)) => items.iter().map(one).collect::<Option<_>>()?,
-        (Takes::Section, Value::Object(pairs)) => {
+        (ValueKind::Switch, Value::Bool(on)) => vec![on.to_string()],
+        (ValueKind::Many, Value::Array(items)) => items.iter().map(one).collect::<Option<_>>()?,
+        (ValueKind::Section, Value::Object(pairs)) => {
             let pair = |(key, value): (&String, &Value)| match value {
                 Value::Bool(on) => Some(format!("{key}={on}")),
                 value => one(value).map(|value| format!("{key}={value}")),
             };
             pairs.iter().map(pair).collect::<Option<_>>()?
         }
-        (Takes::Many, Value::Object(pairs)) => {
+        (ValueKind::Many, Value::Object(pairs)) => {
             let pair = |(key, value): (&String, &Value)| one(value).map(|value| format!("{key}={value}"));
             pairs.iter().map(pair).collect::<Option<_>>()?
         }
-        (Takes::Text, Value::Object(_) | Value::Bool(_)) => return None,
-        (Takes::Text, value) => vec![one(value)?],
+        (ValueKind::Text, Value::Object(_) | Value::Bool(_)) => return None,
+        (ValueKind::Text, value) => vec![one(value)?],
         _ => return None,
     };
     Some(texts.into_iter().map(Zeroizing::new).collect())
 }
 
 /// Prints `text`, and ignores errors.
-pub fn say(text: &str) {
+pub fn print(text: &str) {
     drop(std::io::stdout().lock().write_all(text.as_bytes()));
 }
 
@@ -184,21 +187,21 @@ pub fn say(text: &str) {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{Call, Mistake, call, keys};
+    use super::{Invocation, OptionsError, keys, parse};
     use crate::gossip::rpc::Level;
     use crate::gossip::swim;
     use crate::gossipd::settings::Settings;
 
-    fn typed(text: &str) -> Result<Settings, Mistake> {
-        match call(text.split_whitespace().map(OsString::from))? {
-            Call::Run(settings) => Ok(*settings),
-            Call::Say(text) => panic!("{text}"),
+    fn parse_line(text: &str) -> Result<Settings, OptionsError> {
+        match parse(text.split_whitespace().map(OsString::from))? {
+            Invocation::Run(settings) => Ok(*settings),
+            Invocation::Print(text) => panic!("{text}"),
         }
     }
 
     #[test]
     fn flags_are_those_of_serf() {
-        let settings = typed(
+        let settings = parse_line(
             "agent -node=a -bind 127.0.0.1:7946 --rpc-addr=127.0.0.1:7373 -tag role=web -tag dc=a=b -join x -join y \
              -profile=wan -replay -rejoin=false -retry-interval=2s -log-level=debug -event-handler=user:deploy=./a -protocol 4",
         )
@@ -216,7 +219,7 @@ mod tests {
             ("-tag=x", "-tag: it is not KEY=VALUE"),
             ("-profile=moon", "-profile: it is neither lan, wan nor local"),
         ] {
-            assert_eq!(typed(text).unwrap_err(), Mistake::Typed(cause.to_owned()));
+            assert_eq!(parse_line(text).unwrap_err(), OptionsError::Usage(cause.to_owned()));
         }
     }
 
@@ -241,8 +244,8 @@ mod tests {
     }
 
     #[test]
-    fn what_nothing_heeds_is_said_once_each() {
-        let settings = typed("-discover=here -syslog -syslog=true").unwrap();
+    fn each_setting_without_effect_warns_once() {
+        let settings = parse_line("-discover=here -syslog -syslog=true").unwrap();
         assert_eq!(
             settings.warnings,
             [
@@ -250,7 +253,7 @@ mod tests {
                 "unable to log to syslog: gossipd does not; its lines are on standard output",
             ]
         );
-        assert!(typed("-syslog=false").unwrap().warnings.is_empty());
+        assert!(parse_line("-syslog=false").unwrap().warnings.is_empty());
         let mut settings = Settings::default();
         let text = r#"{"statsd_addr": "10.0.0.1:8125", "statsite_addr": "10.0.0.1:8125", "enable_syslog": false}"#;
         keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();

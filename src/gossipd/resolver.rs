@@ -1,4 +1,4 @@
-//! Resolves host names. The functions of the standard library for this block, so each lookup runs in its own thread.
+//! Resolves host names. `getaddrinfo` blocks, so each lookup runs in its own thread.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -9,11 +9,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 /// Maximum number of lookups, and so of threads, at once.
-const THREADS: usize = 4;
+const MAX_THREADS: usize = 4;
 /// Maximum number of queued names.
-const WAITING: usize = 1024;
+const MAX_QUEUED_LOOKUPS: usize = 1024;
 /// Stack size of a thread: a lookup needs little.
-const STACK: usize = 128 << 10;
+const STACK_BYTES: usize = 128 << 10;
 
 /// The id of a lookup and its result.
 pub type Answer = (u64, Result<Vec<SocketAddr>, String>);
@@ -50,7 +50,7 @@ impl Resolver {
         if let Ok(ip) = host.parse() {
             return Some((id, Ok(vec![SocketAddr::new(ip, port)])));
         }
-        if self.waiting.len() >= WAITING {
+        if self.waiting.len() >= MAX_QUEUED_LOOKUPS {
             return Some((id, Err("too many names to look up".to_owned())));
         }
         self.waiting.push_back((id, host.to_owned(), port));
@@ -59,7 +59,7 @@ impl Resolver {
 
     /// Starts threads for queued lookups. Returns the error of a lookup that could not be started.
     fn start_lookups(&mut self) -> Option<Answer> {
-        while self.running < THREADS {
+        while self.running < MAX_THREADS {
             let (id, host, port) = self.waiting.pop_front()?;
             let sender = self.sender.clone();
             let Ok(waker) = self.waker.try_clone() else {
@@ -71,11 +71,11 @@ impl Resolver {
                     let text = error.to_string();
                     format!("lookup {host}: {}", text.rsplit(": ").next().unwrap_or(&text))
                 });
-                // The receiver is gone if the program is ending.
+                // The receiver is gone if the program is exiting.
                 drop(sender.send((id, found)));
                 drop((&waker).write(&[1]));
             };
-            match thread::Builder::new().stack_size(STACK).spawn(look) {
+            match thread::Builder::new().stack_size(STACK_BYTES).spawn(look) {
                 Ok(_) => self.running += 1,
                 Err(error) => return Some((id, Err(error.to_string()))),
             }

@@ -20,7 +20,7 @@ pub struct Settings {
     pub node: String,
     /// `ADDRESS[:PORT]` to listen on.
     pub bind: String,
-    /// The link whose address is bound.
+    /// The interface whose address is bound.
     pub interface: Option<String>,
     /// `ADDRESS[:PORT]` that other members use.
     pub advertise: Option<String>,
@@ -30,13 +30,13 @@ pub struct Settings {
     pub keyring_file: Option<PathBuf>,
     /// `[TYPE[:NAME]=]COMMAND`
     pub event_handlers: Vec<String>,
-    /// Targets to join at the start. If none can be joined, the node ends.
+    /// Targets to join at startup. If none can be joined, the node exits.
     pub join: Vec<String>,
     /// Targets to join through, with retries.
     pub retry_join: Vec<String>,
-    /// The longest pause after a failed join.
+    /// The maximum delay after a failed join.
     pub retry_interval: Duration,
-    /// Maximum number of tries through `retry_join`; 0: no limit.
+    /// Maximum number of attempts through `retry_join`; 0: no limit.
     pub retry_max: usize,
     /// Whether joins through `retry_join` continue after a success.
     pub keep_joining: bool,
@@ -58,15 +58,15 @@ pub struct Settings {
     pub rpc_socket: Option<PathBuf>,
     /// The file for the members and clocks.
     pub snapshot: Option<PathBuf>,
-    /// Whether SIGTERM leaves the cluster.
+    /// Whether SIGTERM causes a graceful leave.
     pub leave_on_terminate: bool,
-    /// Whether SIGINT ends the program without a leave.
+    /// Whether SIGINT exits without a leave.
     pub skip_leave_on_interrupt: bool,
     /// Whether packets are compressed.
     pub compression: bool,
     /// Whether nodes whose names are not host names are refused.
     pub name_validation: bool,
-    /// Warnings to log at the start: settings without effect, and files that are not read.
+    /// Warnings to log at startup: settings without effect, and files that are not read.
     pub warnings: Vec<String>,
 }
 
@@ -107,7 +107,7 @@ impl Default for Settings {
 
 /// The kind of value that a setting takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum ValueKind {
     /// Text, a number or a duration: `-flag=TEXT`; in a file text or a number.
     Text,
     /// Several texts: `-flag=A -flag=B`; in a file a list, or a map for tags.
@@ -119,20 +119,20 @@ pub enum Takes {
 }
 
 /// One setting.
-pub struct Key {
+pub struct Setting {
     /// The name of the option; empty if there is none.
     pub flag: &'static str,
     /// The name in a configuration file; empty if there is none.
     pub key: &'static str,
     /// The kind of its value.
-    pub takes: Takes,
+    pub kind: ValueKind,
     /// The text for `-help` and the man page. For a setting that takes a value: its form, two spaces, and the
     /// description.
     pub help: &'static str,
     /// Whether the setting has an effect. Some of Serf's have none here.
     pub has_effect: bool,
-    /// Sets the value. The error describes what is wrong with the text. For [`Takes::Text`] the text is never empty,
-    /// except for the address of the RPC.
+    /// Sets the value. The error describes what is wrong with the text. For [`ValueKind::Text`] the text is never
+    /// empty, except for the address of the RPC.
     pub set: fn(&mut Settings, &str) -> Result<(), String>,
 }
 
@@ -140,71 +140,71 @@ pub struct Key {
 const fn key(
     flag: &'static str,
     key: &'static str,
-    takes: Takes,
+    kind: ValueKind,
     help: &'static str,
     set: fn(&mut Settings, &str) -> Result<(), String>,
-) -> Key {
-    Key { flag, key, takes, help, has_effect: true, set }
+) -> Setting {
+    Setting { flag, key, kind, help, has_effect: true, set }
 }
 
-impl Key {
+impl Setting {
     /// Marks one of Serf's settings that has no effect here.
-    const fn serfs(self) -> Key {
-        Key { has_effect: false, ..self }
+    const fn without_effect(self) -> Setting {
+        Setting { has_effect: false, ..self }
     }
 }
 
 /// The table of settings.
 #[rustfmt::skip]
-pub const KEYS: &[Key] = &[
-    key("node", "node_name", Takes::Text, "NAME  a name that is unique in the cluster; the host's name", |to, text| put(&mut to.node, text.to_owned())),
-    key("bind", "bind", Takes::Text, "ADDRESS[:PORT]  where to listen, UDP and TCP; 0.0.0.0:7946", |to, text| put(&mut to.bind, text.to_owned())),
-    key("iface", "interface", Takes::Text, "LINK  listen on the address of this interface", |to, text| put(&mut to.interface, Some(text.to_owned()))),
-    key("advertise", "advertise", Takes::Text, "ADDRESS[:PORT]  the address for other members", |to, text| put(&mut to.advertise, Some(text.to_owned()))),
-    key("encrypt", "encrypt_key", Takes::Text, "KEY  16, 24 or 32 bytes in base64", |to, text| put(&mut to.encrypt, Zeroizing::new(text.to_owned()))),
-    key("keyring-file", "keyring_file", Takes::Text, "FILE  stores the keys", |to, text| put(&mut to.keyring_file, Some(text.into()))),
-    key("join", "start_join", Takes::Many, "HOST[:PORT]  join through it, or end; may be repeated", |to, text| push(&mut to.join, text)),
-    key("retry-join", "retry_join", Takes::Many, "HOST[:PORT]  join through it, with retries; may be repeated", |to, text| push(&mut to.retry_join, text)),
-    key("retry-interval", "retry_interval", Takes::Text, "TIME  the pause between two joins; 30s", |to, text| time(&mut to.retry_interval, text)),
-    key("retry-max", "retry_max_attempts", Takes::Text, "COUNT  the maximum number of joins; 0: no limit", |to, text| number(text).map(|number| to.retry_max = number)),
-    key("keep-joining", "keep_joining", Takes::Switch, "continue with -retry-join after it has succeeded", |to, text| switch(text).map(|on| to.keep_joining = on)),
-    key("replay", "replay_on_join", Takes::Switch, "deliver events from before a join", |to, text| switch(text).map(|on| to.replay = on)),
-    key("rejoin", "rejoin_after_leave", Takes::Switch, "return after a leave, by the snapshot", |to, text| switch(text).map(|on| to.serf.rejoin = on)),
-    key("tag", "tags", Takes::Many, "KEY=VALUE  a tag of this node; may be repeated", tag),
-    key("tags-file", "tags_file", Takes::Text, "FILE  stores the tags", |to, text| put(&mut to.tags_file, Some(text.into()))),
-    key("role", "role", Takes::Text, "ROLE  the same as -tag role=ROLE", |to, text| { to.tags.insert("role".to_owned(), text.to_owned()); Ok(()) }),
-    key("profile", "profile", Takes::Text, "lan|wan|local  the timing for such a network", profile),
-    key("protocol", "protocol", Takes::Text, "2..5  Serf's protocol; 5", protocol),
-    key("rpc-addr", "rpc_addr", Takes::Text, "ADDRESS:PORT  of the RPC; 127.0.0.1:7373, none if empty", |to, text| put(&mut to.rpc_addr, text.to_owned())),
-    key("rpc-auth", "rpc_auth", Takes::Text, "SECRET  the password for clients of the RPC", |to, text| put(&mut to.rpc_auth, Zeroizing::new(text.to_owned()))),
-    key("rpc-socket", "rpc_socket", Takes::Text, "PATH  the RPC on a Unix socket, too", |to, text| put(&mut to.rpc_socket, Some(text.into()))),
-    key("snapshot", "snapshot_path", Takes::Text, "FILE  stores the members and clocks", |to, text| put(&mut to.snapshot, Some(text.into()))),
-    key("event-handler", "event_handlers", Takes::Many, "[TYPE[:NAME]=]COMMAND  run at events; may be repeated", |to, text| push(&mut to.event_handlers, text)),
-    key("log-level", "log_level", Takes::Text, "trace|debug|info|warn|err  the least level to log", |to, text| Level::of(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".to_owned())),
-    key("broadcast-timeout", "broadcast_timeout", Takes::Text, "TIME  the limit for sending a message; 5s", |to, text| pause(&mut to.serf.broadcast_timeout, text)),
-    key("disable-compression", "disable_compression", Takes::Switch, "do not compress", |to, text| switch(text).map(|on| to.compression = !on)),
-    key("", "enable_compression", Takes::Switch, "the opposite of `disable_compression`", |to, text| switch(text).map(|on| to.compression = on)),
-    key("", "disable_coordinates", Takes::Switch, "use no network coordinates", |to, text| switch(text).map(|on| to.serf.coordinates = !on)),
-    key("", "disable_name_resolution", Takes::Switch, "do not decide which of two nodes with the same name is right", |to, text| switch(text).map(|on| to.serf.resolve_conflicts = !on)),
-    key("", "validate_node_names", Takes::Switch, "refuse names with other characters than letters, digits, `-` and `.`, or more than 128", |to, text| switch(text).map(|on| to.name_validation = on)),
-    key("", "leave_on_terminate", Takes::Switch, "leave the cluster at SIGTERM", |to, text| switch(text).map(|on| to.leave_on_terminate = on)),
-    key("", "skip_leave_on_interrupt", Takes::Switch, "do not leave it at SIGINT", |to, text| switch(text).map(|on| to.skip_leave_on_interrupt = on)),
-    key("", "reconnect_interval", Takes::Text, "TIME  the pause between two tries to reach failed members; 30s", |to, text| pause(&mut to.serf.reconnect_interval, text)),
-    key("", "reconnect_timeout", Takes::Text, "TIME  after which a failed member is forgotten; 24h", |to, text| time(&mut to.serf.reconnect_timeout, text)),
-    key("", "tombstone_timeout", Takes::Text, "TIME  after which a member that left is forgotten; 24h", |to, text| time(&mut to.serf.tombstone_timeout, text)),
-    key("", "user_event_size_limit", Takes::Text, "COUNT  the maximum size of a user event, in bytes; 512", |to, text| size(&mut to.serf.event_size, text)),
-    key("", "query_size_limit", Takes::Text, "COUNT  the maximum size of a query, in bytes; 1024", |to, text| size(&mut to.serf.query_size, text)),
-    key("", "query_response_size_limit", Takes::Text, "COUNT  the maximum size of a response, in bytes; 1024", |to, text| size(&mut to.serf.response_size, text)),
+pub const SETTINGS: &[Setting] = &[
+    key("node", "node_name", ValueKind::Text, "NAME  a name that is unique in the cluster; the host's name", |to, text| put(&mut to.node, text.to_owned())),
+    key("bind", "bind", ValueKind::Text, "ADDRESS[:PORT]  where to listen, UDP and TCP; 0.0.0.0:7946", |to, text| put(&mut to.bind, text.to_owned())),
+    key("iface", "interface", ValueKind::Text, "LINK  listen on the address of this interface", |to, text| put(&mut to.interface, Some(text.to_owned()))),
+    key("advertise", "advertise", ValueKind::Text, "ADDRESS[:PORT]  the address for other members", |to, text| put(&mut to.advertise, Some(text.to_owned()))),
+    key("encrypt", "encrypt_key", ValueKind::Text, "KEY  16, 24 or 32 bytes in base64", |to, text| put(&mut to.encrypt, Zeroizing::new(text.to_owned()))),
+    key("keyring-file", "keyring_file", ValueKind::Text, "FILE  stores the keys", |to, text| put(&mut to.keyring_file, Some(text.into()))),
+    key("join", "start_join", ValueKind::Many, "HOST[:PORT]  join through it, or end; may be repeated", |to, text| push(&mut to.join, text)),
+    key("retry-join", "retry_join", ValueKind::Many, "HOST[:PORT]  join through it, with retries; may be repeated", |to, text| push(&mut to.retry_join, text)),
+    key("retry-interval", "retry_interval", ValueKind::Text, "TIME  the pause between two joins; 30s", |to, text| time(&mut to.retry_interval, text)),
+    key("retry-max", "retry_max_attempts", ValueKind::Text, "COUNT  the maximum number of joins; 0: no limit", |to, text| number(text).map(|number| to.retry_max = number)),
+    key("keep-joining", "keep_joining", ValueKind::Switch, "continue with -retry-join after it has succeeded", |to, text| switch(text).map(|on| to.keep_joining = on)),
+    key("replay", "replay_on_join", ValueKind::Switch, "deliver events from before a join", |to, text| switch(text).map(|on| to.replay = on)),
+    key("rejoin", "rejoin_after_leave", ValueKind::Switch, "return after a leave, by the snapshot", |to, text| switch(text).map(|on| to.serf.rejoin = on)),
+    key("tag", "tags", ValueKind::Many, "KEY=VALUE  a tag of this node; may be repeated", tag),
+    key("tags-file", "tags_file", ValueKind::Text, "FILE  stores the tags", |to, text| put(&mut to.tags_file, Some(text.into()))),
+    key("role", "role", ValueKind::Text, "ROLE  the same as -tag role=ROLE", |to, text| { to.tags.insert("role".to_owned(), text.to_owned()); Ok(()) }),
+    key("profile", "profile", ValueKind::Text, "lan|wan|local  the timing for such a network", profile),
+    key("protocol", "protocol", ValueKind::Text, "2..5  Serf's protocol; 5", protocol),
+    key("rpc-addr", "rpc_addr", ValueKind::Text, "ADDRESS:PORT  of the RPC; 127.0.0.1:7373, none if empty", |to, text| put(&mut to.rpc_addr, text.to_owned())),
+    key("rpc-auth", "rpc_auth", ValueKind::Text, "SECRET  the password for clients of the RPC", |to, text| put(&mut to.rpc_auth, Zeroizing::new(text.to_owned()))),
+    key("rpc-socket", "rpc_socket", ValueKind::Text, "PATH  the RPC on a Unix socket, too", |to, text| put(&mut to.rpc_socket, Some(text.into()))),
+    key("snapshot", "snapshot_path", ValueKind::Text, "FILE  stores the members and clocks", |to, text| put(&mut to.snapshot, Some(text.into()))),
+    key("event-handler", "event_handlers", ValueKind::Many, "[TYPE[:NAME]=]COMMAND  run at events; may be repeated", |to, text| push(&mut to.event_handlers, text)),
+    key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  the least level to log", |to, text| Level::parse(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".to_owned())),
+    key("broadcast-timeout", "broadcast_timeout", ValueKind::Text, "TIME  the limit for sending a message; 5s", |to, text| pause(&mut to.serf.broadcast_timeout, text)),
+    key("disable-compression", "disable_compression", ValueKind::Switch, "do not compress", |to, text| switch(text).map(|on| to.compression = !on)),
+    key("", "enable_compression", ValueKind::Switch, "the opposite of `disable_compression`", |to, text| switch(text).map(|on| to.compression = on)),
+    key("", "disable_coordinates", ValueKind::Switch, "use no network coordinates", |to, text| switch(text).map(|on| to.serf.coordinates = !on)),
+    key("", "disable_name_resolution", ValueKind::Switch, "do not decide which of two nodes with the same name is right", |to, text| switch(text).map(|on| to.serf.resolve_conflicts = !on)),
+    key("", "validate_node_names", ValueKind::Switch, "refuse names with other characters than letters, digits, `-` and `.`, or more than 128", |to, text| switch(text).map(|on| to.name_validation = on)),
+    key("", "leave_on_terminate", ValueKind::Switch, "leave the cluster at SIGTERM", |to, text| switch(text).map(|on| to.leave_on_terminate = on)),
+    key("", "skip_leave_on_interrupt", ValueKind::Switch, "do not leave it at SIGINT", |to, text| switch(text).map(|on| to.skip_leave_on_interrupt = on)),
+    key("", "reconnect_interval", ValueKind::Text, "TIME  the pause between two tries to reach failed members; 30s", |to, text| pause(&mut to.serf.reconnect_interval, text)),
+    key("", "reconnect_timeout", ValueKind::Text, "TIME  after which a failed member is forgotten; 24h", |to, text| time(&mut to.serf.reconnect_timeout, text)),
+    key("", "tombstone_timeout", ValueKind::Text, "TIME  after which a member that left is forgotten; 24h", |to, text| time(&mut to.serf.tombstone_timeout, text)),
+    key("", "user_event_size_limit", ValueKind::Text, "COUNT  the maximum size of a user event, in bytes; 512", |to, text| size(&mut to.serf.event_size, text)),
+    key("", "query_size_limit", ValueKind::Text, "COUNT  the maximum size of a query, in bytes; 1024", |to, text| size(&mut to.serf.query_size, text)),
+    key("", "query_response_size_limit", ValueKind::Text, "COUNT  the maximum size of a response, in bytes; 1024", |to, text| size(&mut to.serf.response_size, text)),
     // Serf's settings that have no effect here.
-    key("discover", "discover", Takes::Text, "CLUSTER  find members by mDNS", |to, _| warn_without_effect(to, MDNS)).serfs(),
-    key("mdns-iface", "", Takes::Text, "LINK  use mDNS on this link", |to, _| warn_without_effect(to, MDNS)).serfs(),
-    key("mdns-disable-ipv4", "", Takes::Switch, "no mDNS over IPv4", without_mdns).serfs(),
-    key("mdns-disable-ipv6", "", Takes::Switch, "no mDNS over IPv6", without_mdns).serfs(),
-    key("", "mdns", Takes::Section, "SETTINGS  the same as an object: `interface`, `disable_ipv4`, `disable_ipv6`", mdns).serfs(),
-    key("syslog", "enable_syslog", Takes::Switch, "log to syslog", |to, text| switch(text).and_then(|on| if on { warn_without_effect(to, SYSLOG) } else { Ok(()) })).serfs(),
-    key("", "syslog_facility", Takes::Text, "NAME  syslog's facility", |to, _| warn_without_effect(to, SYSLOG)).serfs(),
-    key("", "statsite_addr", Takes::Text, "ADDRESS  send metrics to a statsite", |to, _| warn_without_effect(to, METRICS)).serfs(),
-    key("", "statsd_addr", Takes::Text, "ADDRESS  send metrics to a statsd", |to, _| warn_without_effect(to, METRICS)).serfs(),
+    key("discover", "discover", ValueKind::Text, "CLUSTER  find members by mDNS", |to, _| warn_without_effect(to, MDNS)).without_effect(),
+    key("mdns-iface", "", ValueKind::Text, "LINK  use mDNS on this link", |to, _| warn_without_effect(to, MDNS)).without_effect(),
+    key("mdns-disable-ipv4", "", ValueKind::Switch, "no mDNS over IPv4", without_mdns).without_effect(),
+    key("mdns-disable-ipv6", "", ValueKind::Switch, "no mDNS over IPv6", without_mdns).without_effect(),
+    key("", "mdns", ValueKind::Section, "SETTINGS  the same as an object: `interface`, `disable_ipv4`, `disable_ipv6`", mdns).without_effect(),
+    key("syslog", "enable_syslog", ValueKind::Switch, "log to syslog", |to, text| switch(text).and_then(|on| if on { warn_without_effect(to, SYSLOG) } else { Ok(()) })).without_effect(),
+    key("", "syslog_facility", ValueKind::Text, "NAME  syslog's facility", |to, _| warn_without_effect(to, SYSLOG)).without_effect(),
+    key("", "statsite_addr", ValueKind::Text, "ADDRESS  send metrics to a statsite", |to, _| warn_without_effect(to, METRICS)).without_effect(),
+    key("", "statsd_addr", ValueKind::Text, "ADDRESS  send metrics to a statsd", |to, _| warn_without_effect(to, METRICS)).without_effect(),
 ];
 
 fn put<T>(to: &mut T, value: T) -> Result<(), String> {
@@ -271,11 +271,11 @@ fn protocol(to: &mut Settings, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Sets a duration. As in Serf, zero stands for the default, so that no action is repeated without a pause.
+/// Sets a duration. As in Serf, zero stands for the default, so that no action repeats in a busy loop.
 fn time(to: &mut Duration, text: &str) -> Result<(), String> {
-    span(text).map(|span| {
-        if !span.is_zero() {
-            *to = span
+    parse_duration(text).map(|duration| {
+        if !duration.is_zero() {
+            *to = duration
         }
     })
 }
@@ -307,7 +307,7 @@ fn switch(text: &str) -> Result<bool, String> {
 }
 
 /// Parses a duration in Go's format: `1m30s`, `500ms`, `1.5h`, `0`.
-fn span(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let wrong = || "it is not a time such as 30s, 500ms or 1m30s".to_owned();
     if text == "0" {
         return Ok(Duration::ZERO);
@@ -339,15 +339,15 @@ fn span(text: &str) -> Result<Duration, String> {
 mod tests {
     use std::time::Duration;
 
-    use super::span;
+    use super::parse_duration;
 
     #[test]
-    fn spans_are_written_as_in_go() {
+    fn durations_have_go_syntax() {
         for (text, millis) in [("2s", 2000), ("1m30s", 90_000), ("500ms", 500), ("1.5h", 5_400_000), ("0", 0)] {
-            assert_eq!(span(text), Ok(Duration::from_millis(millis)), "{text}");
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
         for text in ["", "s", "5", "-5s", "5 s", "5x", "1e9s"] {
-            assert!(span(text).is_err(), "{text}");
+            assert!(parse_duration(text).is_err(), "{text}");
         }
     }
 }

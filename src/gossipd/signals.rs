@@ -1,4 +1,4 @@
-//! Catches signals. When one arrives, a descriptor becomes readable, which wakes the loop.
+//! Catches signals with a self-pipe, which wakes the event loop.
 
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, RawFd};
@@ -42,8 +42,8 @@ impl Signals {
             signal_hook::flag::register(number, Arc::clone(flag))?;
             signal_hook::low_level::pipe::register(number, waker.try_clone()?)?;
         }
-        // By default these signals end a process, but not a program in Go, such as `serf agent`. They are caught
-        // instead of ignored: the event handlers would inherit an ignored signal.
+        // By default these signals terminate a process, but not a Go program such as `serf agent`. They are caught
+        // instead of ignored, since the event handlers would inherit `SIG_IGN`.
         for number in [SIGUSR2, SIGALRM, SIGIO] {
             signal_hook::flag::register(number, Arc::default())?;
         }

@@ -15,22 +15,22 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 
-/// The size of the receive buffer, if the kernel allows it; memberlist's number.
-const RECEIVE: usize = 2 << 20;
-/// Number of tries to find a free port. It must be free for both UDP and TCP.
-const TRIES: usize = 32;
+/// The size of the UDP receive buffer, if the kernel allows it; memberlist's value.
+const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
+/// Number of attempts to find a free port. It must be free for both UDP and TCP.
+const MAX_BIND_ATTEMPTS: usize = 32;
 
 /// Binds a UDP socket and a TCP listener to the same port.
 pub fn gossip(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
-    let mut tries = if address.port() == 0 { TRIES } else { 1 };
+    let mut tries = if address.port() == 0 { MAX_BIND_ATTEMPTS } else { 1 };
     loop {
         tries -= 1;
         let listener = TcpListener::bind(address)?;
         match UdpSocket::bind(listener.local_addr()?) {
             Ok(socket) => {
                 // The kernel may limit the size; a smaller buffer works, too.
-                setsockopt(&socket, sockopt::RcvBuf, &RECEIVE).unwrap_or_default();
-                // Reports refused datagrams. Otherwise a host that refuses them looks like a silent one.
+                setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES).unwrap_or_default();
+                // Queues ICMP errors on the socket. Otherwise a host that refuses datagrams looks like a silent one.
                 setsockopt(&socket, sockopt::Ipv4RecvErr, &true).unwrap_or_default();
                 setsockopt(&socket, sockopt::Ipv6RecvErr, &true).unwrap_or_default();
                 socket.set_broadcast(true).unwrap_or_default();
@@ -52,8 +52,8 @@ pub fn broadcast(all: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Takes the next error report from `socket`. Returns the destination of the datagram if that host has refused it,
-/// since no socket listens there, and `None` for any other error. Fails with `EAGAIN` if there is no report.
+/// Reads the next entry of the socket's error queue. Returns the destination of the datagram for ICMP port unreachable,
+/// and `None` for any other error. Fails with `EAGAIN` if the queue is empty.
 pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
     let mut bytes = [0; 1];
     let mut parts = [IoSliceMut::new(&mut bytes)];
@@ -74,46 +74,46 @@ pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
 
 /// A listener for clients of the RPC interface.
 #[derive(Debug)]
-pub enum Clients {
+pub enum RpcListener {
     /// On a TCP address.
     Tcp(TcpListener),
     /// On a Unix socket.
     Unix(UnixListener),
 }
 
-impl Clients {
+impl RpcListener {
     /// Listens on a TCP address.
-    pub fn tcp(address: SocketAddr) -> io::Result<Clients> {
+    pub fn tcp(address: SocketAddr) -> io::Result<RpcListener> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        Ok(Clients::Tcp(listener))
+        Ok(RpcListener::Tcp(listener))
     }
 
     /// Listens on a Unix socket that only this user can connect to. An existing socket was left by an earlier run, and
     /// is replaced.
-    pub fn unix(path: &Path) -> io::Result<Clients> {
+    pub fn unix(path: &Path) -> io::Result<RpcListener> {
         if fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket()) {
             fs::remove_file(path)?;
         }
         let listener = UnixListener::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        Ok(Clients::Unix(listener))
+        Ok(RpcListener::Unix(listener))
     }
 
     /// The descriptor to poll.
     pub fn fd(&self) -> RawFd {
         match self {
-            Clients::Tcp(listener) => listener.as_raw_fd(),
-            Clients::Unix(listener) => listener.as_raw_fd(),
+            RpcListener::Tcp(listener) => listener.as_raw_fd(),
+            RpcListener::Unix(listener) => listener.as_raw_fd(),
         }
     }
 
     /// Accepts the next client.
     pub fn accept(&self) -> io::Result<Stream> {
         match self {
-            Clients::Tcp(listener) => listener.accept().and_then(|(stream, _)| Stream::tcp(stream)),
-            Clients::Unix(listener) => {
+            RpcListener::Tcp(listener) => listener.accept().and_then(|(stream, _)| Stream::tcp(stream)),
+            RpcListener::Unix(listener) => {
                 let (stream, _) = listener.accept()?;
                 stream.set_nonblocking(true)?;
                 Ok(Stream::Unix(stream))
@@ -166,7 +166,7 @@ impl Stream {
         }
     }
 
-    /// Reads available bytes, and returns their number. 0 means that the connection was closed.
+    /// Reads available bytes, and returns their number; 0 means EOF.
     pub fn read(&self, into: &mut [u8]) -> io::Result<usize> {
         match self {
             Stream::Tcp(stream) => (&mut &*stream).read(into),
@@ -192,14 +192,14 @@ mod tests {
     use super::{gossip, next_unreachable};
 
     #[test]
-    fn a_host_that_has_nothing_there_says_so() {
+    fn port_unreachable_is_read_from_the_error_queue() {
         let mapped = Ipv4Addr::LOCALHOST.to_ipv6_mapped();
         for (own, other, to) in [
             (SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), None),
             (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), Some(mapped)),
         ] {
             let Ok((udp, _listener)) = gossip(own) else {
-                eprintln!("skipped: a_host_that_has_nothing_there_says_so: no {own} here");
+                crate::skip::skip("port_unreachable_is_read_from_the_error_queue", format!("no {own} here"));
                 continue;
             };
             let free =

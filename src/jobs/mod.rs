@@ -1,13 +1,13 @@
-//! Jobs: units that run at times. Reads a `schedule`, computes its next time, and decides which jobs are due. Pure: the
-//! caller passes the time and the time zone.
+//! Jobs: units that run on a schedule. Reads a `schedule`, computes its next time, and decides which jobs are due.
+//! Pure: the caller passes the time and the time zone.
 //!
-//! PID 1 only checks the notation of a `schedule`. `initctl jobd`, a unit of its own, computes the times and requests
+//! PID 1 only validates the syntax of a `schedule`. `initctl jobd`, a unit of its own, computes the times and requests
 //! the starts.
 
-pub mod due;
+pub(crate) mod next_run;
 pub mod schedule;
-pub mod times;
+mod scheduler;
 
-pub use due::{Job, Jobs, Known};
+pub use next_run::Offset;
 pub use schedule::Schedule;
-pub use times::Offset;
+pub use scheduler::{Job, JobSpec, Jobs};

@@ -1,4 +1,4 @@
-//! The notation of `schedule`: the five fields of a crontab, its names for common times, and `every` with a duration.
+//! Parses a `schedule`: the five fields of a crontab, its names for common times, and `every` with a duration.
 
 use crate::unit::duration;
 
@@ -7,7 +7,7 @@ use crate::unit::duration;
 pub enum Schedule {
     /// At these minutes of the local time.
     At(Times),
-    /// Each time that Unix time is a multiple of so many seconds.
+    /// Each time that Unix time is a multiple of this many seconds.
     Every(i64),
 }
 
@@ -27,18 +27,19 @@ pub struct Times {
     /// Neither the field of the days nor that of the weekdays begins with `*`: then one of them is enough.
     pub either: bool,
     /// The field of the minutes or of the hours begins with `*`: the job follows the clock through a change to or from
-    /// summer time. Other jobs run once for each of their times.
+    /// daylight saving time. Other jobs run once for each of their times.
     pub follows_clock: bool,
 }
 
-/// A mistake in a schedule: its cause, and what to do.
-pub type Mistake = (String, String);
+/// An error in a schedule: its cause, and what to do.
+pub type ParseError = (String, String);
 
 /// What can be written, for the end of a message.
-pub const HOW: &str = "write \"MINUTE HOUR DAY MONTH WEEKDAY\" such as \"0 3 * * *\", \"@daily\" or \"every 15m\"";
+pub const SYNTAX_HINT: &str =
+    "write \"MINUTE HOUR DAY MONTH WEEKDAY\" such as \"0 3 * * *\", \"@daily\" or \"every 15m\"";
 
 /// The names of common times.
-const NAMED: [(&str, &str); 7] = [
+const NICKNAMES: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
     ("@monthly", "0 0 1 * *"),
@@ -50,34 +51,34 @@ const NAMED: [(&str, &str); 7] = [
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-/// The longest month of each number.
-const LENGTHS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+/// The maximum number of days of each month.
+const MAX_MONTH_DAYS: [u32; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 /// One of the five fields.
 struct Field {
-    /// With its article.
+    /// The name for messages, with its article.
     name: &'static str,
-    least: u32,
-    most: u32,
-    /// The names of its values, from `least` on.
+    min: u32,
+    max: u32,
+    /// The names of its values, from `min` on.
     names: &'static [&'static str],
 }
 
 const FIELDS: [Field; 5] = [
-    Field { name: "a minute", least: 0, most: 59, names: &[] },
-    Field { name: "an hour", least: 0, most: 23, names: &[] },
-    Field { name: "a day of the month", least: 1, most: 31, names: &[] },
-    Field { name: "a month", least: 1, most: 12, names: &MONTHS },
+    Field { name: "a minute", min: 0, max: 59, names: &[] },
+    Field { name: "an hour", min: 0, max: 23, names: &[] },
+    Field { name: "a day of the month", min: 1, max: 31, names: &[] },
+    Field { name: "a month", min: 1, max: 12, names: &MONTHS },
     // 7 is Sunday, too.
-    Field { name: "a weekday", least: 0, most: 7, names: &WEEKDAYS },
+    Field { name: "a weekday", min: 0, max: 7, names: &WEEKDAYS },
 ];
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses a schedule.
     ///
     /// # Errors
-    /// The mistake in it.
-    pub fn parse(text: &str) -> Result<Schedule, Mistake> {
+    /// The error in it.
+    pub fn parse(text: &str) -> Result<Schedule, ParseError> {
         let text = text.trim().to_ascii_lowercase();
         if let Some(span) = text.strip_prefix("every ") {
             let span = duration::parse(span.trim()).filter(|span| span.subsec_nanos() == 0 && !span.is_zero());
@@ -88,14 +89,14 @@ impl Schedule {
         if text == "@reboot" {
             return Err(("@reboot is not a time".to_owned(), "remove it: a oneshot runs at each start".to_owned()));
         }
-        let text = NAMED.iter().find(|(name, _)| *name == text).map_or(text.as_str(), |(_, fields)| fields);
+        let text = NICKNAMES.iter().find(|(name, _)| *name == text).map_or(text.as_str(), |(_, fields)| fields);
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         let [minute, hour, day, month, weekday] = words.as_slice() else {
             let cause = match words.len() {
                 0 | 1 => format!("{text:?} is not a time"),
                 count => format!("it has {count} fields, not five"),
             };
-            return Err((cause, HOW.to_owned()));
+            return Err((cause, SYNTAX_HINT.to_owned()));
         };
         let [minutes, hours, days, months, weekdays] = &FIELDS;
         let is_open = |word: &str| word.starts_with('*');
@@ -110,7 +111,7 @@ impl Schedule {
             follows_clock: is_open(minute) || is_open(hour),
         };
         let first = times.days.trailing_zeros();
-        let comes = (1..).zip(LENGTHS).any(|(month, length)| times.months >> month & 1 == 1 && first <= length);
+        let comes = (1..).zip(MAX_MONTH_DAYS).any(|(month, length)| times.months >> month & 1 == 1 && first <= length);
         if !comes && !times.either {
             return Err((format!("no such month has a day {first}"), "write another day or month".to_owned()));
         }
@@ -119,24 +120,24 @@ impl Schedule {
 }
 
 impl Field {
-    /// Reads a field: a list of values, ranges and steps.
-    fn read(&self, text: &str) -> Result<u64, Mistake> {
+    /// Parses a field: a list of values, ranges and steps.
+    fn read(&self, text: &str) -> Result<u64, ParseError> {
         text.split(',').try_fold(0, |set, part| Ok(set | self.part(part)?))
     }
 
-    /// Reads one part of the list: `*`, `5`, `1-5`, each with or without a step `/2`.
-    fn part(&self, part: &str) -> Result<u64, Mistake> {
+    /// Parses one part of the list: `*`, `5`, `1-5`, each with or without a step `/2`.
+    fn part(&self, part: &str) -> Result<u64, ParseError> {
         let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
         let (first, last) = match range.split_once('-') {
-            _ if range == "*" => (self.least, if self.most == 7 { 6 } else { self.most }),
+            _ if range == "*" => (self.min, if self.max == 7 { 6 } else { self.max }),
             Some((first, last)) => (self.value(first)?, self.value(last)?),
-            None if step.is_some() => (self.value(range)?, self.most),
+            None if step.is_some() => (self.value(range)?, self.max),
             None => (self.value(range)?, self.value(range)?),
         };
         // Sunday ends a week as well as it begins one.
-        let last = if self.most == 7 && last == 0 && first > 0 { 7 } else { last };
+        let last = if self.max == 7 && last == 0 && first > 0 { 7 } else { last };
         if first > last {
-            let next = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.most, self.least);
+            let next = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.max, self.min);
             return Err((format!("{range:?} ends before it begins"), next));
         }
         let step = match step.map(str::parse::<usize>) {
@@ -147,16 +148,16 @@ impl Field {
         Ok((first..=last).step_by(step).fold(0, |set, value| set | 1 << value))
     }
 
-    /// Reads a number, or the name of a month or weekday.
-    fn value(&self, word: &str) -> Result<u32, Mistake> {
-        let named = (self.least..).zip(self.names).find(|(_, name)| **name == word).map(|(value, _)| value);
+    /// Parses a number, or the name of a month or weekday.
+    fn value(&self, word: &str) -> Result<u32, ParseError> {
+        let named = (self.min..).zip(self.names).find(|(_, name)| **name == word).map(|(value, _)| value);
         let digits = word.bytes().all(|byte| byte.is_ascii_digit()).then(|| word.parse().ok()).flatten();
-        named.or(digits).filter(|value| (self.least..=self.most).contains(value)).ok_or_else(|| {
+        named.or(digits).filter(|value| (self.min..=self.max).contains(value)).ok_or_else(|| {
             let names = match self.names {
                 [first, .., last] => format!(", or {first} to {last}"),
                 _ => String::new(),
             };
-            let next = format!("write a number from {} to {}{names}", self.least, self.most);
+            let next = format!("write a number from {} to {}{names}", self.min, self.max);
             (format!("{word:?} is not {}", self.name), next)
         })
     }

@@ -1,6 +1,6 @@
-//! Chooses the log files that belong to this PID 1. If several PID 1s share a folder, as replicas with one volume do,
-//! the first writes `web.log` and the others `web.log-2`, `web.log-3`, ... Each set of files has an index, which its
-//! owner locks. A set whose index is not locked is taken over and continued.
+//! Chooses the log files that belong to this PID 1. If several PID 1s share a directory, as replicas with one volume
+//! do, the first writes `web.log` and the others `web.log-2`, `web.log-3`, ... Each set of files has an index, which
+//! its owner locks. A set whose index is not locked is taken over and continued.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -9,13 +9,13 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::logs::starts::{self, INDEX, KNOWN, LINE, Start};
-use crate::sys::{folder, process};
+use crate::logs::start_index::{self, INDEX_FILE, LINE_BYTES, STARTS_PER_UNIT, Start};
+use crate::sys::{process, safe_directory};
 
 /// How long a check that the files are still ours is valid.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log folder, and the set of files in it that belongs to this PID 1.
+/// The log directory, and the set of files in it that belongs to this PID 1.
 #[derive(Debug)]
 pub struct Claim {
     path: PathBuf,
@@ -26,18 +26,18 @@ pub struct Claim {
     /// `None` if no set is ours yet, or if its index could not be created.
     index: Option<Index>,
     /// The time of the next check.
-    again: Option<Instant>,
+    next_check: Option<Instant>,
 }
 
 impl Claim {
-    /// A claim on files in the folder `path`. The set is chosen when the first line is to be written.
+    /// A claim on files in the directory `path`. The set is chosen when the first line is to be written.
     pub fn new(path: &Path) -> Claim {
         let owner =
             process::namespace(None).map_or_else(|_| String::new(), |name| format!("{name} {}", process::parent()));
-        Claim { path: path.to_owned(), suffix: String::new(), owner, index: None, again: None }
+        Claim { path: path.to_owned(), suffix: String::new(), owner, index: None, next_check: None }
     }
 
-    /// The path of the log folder.
+    /// The path of the log directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -50,13 +50,13 @@ impl Claim {
     /// Claims a set of files if none is ours, or if the index of ours was deleted. Returns whether the set has changed,
     /// and whether that is to be logged: not if this logd continues the set of its predecessor.
     pub fn hold(&mut self, now: Instant) -> (bool, bool) {
-        if self.again.is_some_and(|again| now < again) {
+        if self.next_check.is_some_and(|next_check| now < next_check) {
             return (false, false);
         }
-        self.again = Some(now + PAUSE);
+        self.next_check = Some(now + CHECK_INTERVAL);
         let path = self.index_of(&self.suffix);
-        if let Some(index) = self.index.as_mut().filter(|index| is_at(&index.file, &path)) {
-            index.sign(&self.owner);
+        if let Some(index) = self.index.as_mut().filter(|index| is_same_file(&index.file, &path)) {
+            index.write_owner(&self.owner);
             return (false, false);
         }
         self.index = None;
@@ -70,14 +70,14 @@ impl Claim {
 
     /// The path of the index for the set of files with this suffix.
     fn index_of(&self, suffix: &str) -> PathBuf {
-        self.path.join(format!("{INDEX}{suffix}"))
+        self.path.join(format!("{INDEX_FILE}{suffix}"))
     }
 
     /// The set whose index names our PID 1. A logd that was killed may still hold its lock for a moment.
     fn known(&self) -> Option<(String, Option<Index>)> {
         let there =
-            (1..).map(starts::suffix).map_while(|suffix| Some((fs::read(self.index_of(&suffix)).ok()?, suffix)));
-        let ours = |(index, _): &(Vec<u8>, String)| starts::owner(index).is_some_and(|owner| owner == self.owner);
+            (1..).map(start_index::suffix).map_while(|suffix| Some((fs::read(self.index_of(&suffix)).ok()?, suffix)));
+        let ours = |(index, _): &(Vec<u8>, String)| start_index::owner(index).is_some_and(|owner| owner == self.owner);
         let (_, suffix) = there.into_iter().find(ours)?;
         let index = Index::take(&self.index_of(&suffix), &self.owner).unwrap_or_default();
         Some((suffix, index))
@@ -85,7 +85,7 @@ impl Claim {
 
     /// Claims the first set that no other PID 1 has locked.
     fn find(&self) -> (String, Option<Index>) {
-        for suffix in (1..).map(starts::suffix) {
+        for suffix in (1..).map(start_index::suffix) {
             let path = self.index_of(&suffix);
             match Index::take(&path, &self.owner) {
                 Ok(Some(index)) => return (suffix, Some(index)),
@@ -104,8 +104,8 @@ impl Claim {
     ///
     /// # Errors
     /// The index cannot be read or written.
-    pub fn began(&mut self, name: &str, starts: &[Start], repeated: bool) -> io::Result<()> {
-        self.index.as_mut().map_or(Ok(()), |index| index.began(name, starts, repeated))
+    pub fn record_starts(&mut self, name: &str, starts: &[Start], repeated: bool) -> io::Result<()> {
+        self.index.as_mut().map_or(Ok(()), |index| index.record_starts(name, starts, repeated))
     }
 }
 
@@ -113,18 +113,18 @@ impl Claim {
 #[derive(Debug)]
 struct Index {
     file: File,
-    /// The number of the line of each unit.
+    /// For each unit, the line of the index file that has its starts.
     lines: BTreeMap<String, usize>,
-    /// The number of the next line.
+    /// The first unused line of the index file.
     next: usize,
     /// The file names our PID 1.
-    signed: bool,
+    has_owner: bool,
 }
 
 impl Index {
     /// Opens the index `path` and locks it for `owner`; `None` if another PID 1 has locked it.
     fn take(path: &Path, owner: &str) -> io::Result<Option<Index>> {
-        path.parent().map_or(Ok(()), make)?;
+        path.parent().map_or(Ok(()), create_directory)?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).read(true).write(true).mode(0o640);
         let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
@@ -135,36 +135,37 @@ impl Index {
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Ok(None);
         }
-        if !is_at(&file, path) {
+        if !is_same_file(&file, path) {
             return Err(io::Error::other("it was deleted"));
         }
         let mut text = vec![0; usize::try_from(file.metadata()?.len()).unwrap_or(0)];
         file.read_exact_at(&mut text, 0)?;
-        let lines = starts::units(&text).map(|(number, name, _)| (name.to_owned(), number)).collect();
-        let signed = starts::owner(&text) == Some(owner);
-        let mut index = Index { file, lines, next: text.len().div_ceil(LINE).max(1), signed };
-        index.sign(owner);
+        let lines = start_index::units(&text).map(|(number, name, _)| (name.to_owned(), number)).collect();
+        let has_owner = start_index::owner(&text) == Some(owner);
+        let mut index = Index { file, lines, next: text.len().div_ceil(LINE_BYTES).max(1), has_owner };
+        index.write_owner(owner);
         Ok(Some(index))
     }
 
-    /// Writes the line of the owner, unless it is there. The lock is valid without it: a full disk may have room later.
-    fn sign(&mut self, owner: &str) {
-        self.signed = self.signed || self.file.write_all_at(&starts::owner_line(owner), 0).is_ok();
+    /// Writes the line of the owner, unless it is there. The lock is valid without it: a full disk may have space
+    /// later.
+    fn write_owner(&mut self, owner: &str) {
+        self.has_owner = self.has_owner || self.file.write_all_at(&start_index::owner_line(owner), 0).is_ok();
     }
 
-    /// Adds `starts` to the line of the unit `name`, and keeps the last [`KNOWN`] of them.
-    fn began(&mut self, name: &str, starts: &[Start], repeated: bool) -> io::Result<()> {
+    /// Adds `starts` to the line of the unit `name`, and keeps the last [`STARTS_PER_UNIT`] of them.
+    fn record_starts(&mut self, name: &str, starts: &[Start], repeated: bool) -> io::Result<()> {
         let (mut known, number) = match self.lines.get(name) {
             Some(number) => (self.starts(*number)?, *number),
             None => (Vec::new(), self.next),
         };
-        let place = |start: &Start| (start.millis, start.inode, start.at);
-        if repeated && known.last().map(place) == starts.last().map(place) {
+        let position = |start: &Start| (start.millis, start.inode, start.at);
+        if repeated && known.last().map(position) == starts.last().map(position) {
             return Ok(());
         }
         known.extend_from_slice(starts);
-        let last = known.get(known.len().saturating_sub(KNOWN)..).unwrap_or_default();
-        self.file.write_all_at(&starts::unit_line(name, last), place_of(number))?;
+        let last = known.get(known.len().saturating_sub(STARTS_PER_UNIT)..).unwrap_or_default();
+        self.file.write_all_at(&start_index::unit_line(name, last), offset_of(number))?;
         if number == self.next {
             self.lines.insert(name.to_owned(), number);
             self.next += 1;
@@ -174,29 +175,29 @@ impl Index {
 
     /// Reads the starts in this line of the index.
     fn starts(&self, number: usize) -> io::Result<Vec<Start>> {
-        let mut text = vec![0; 2 * LINE];
+        let mut text = vec![0; 2 * LINE_BYTES];
         // `units` skips the first line, which is that of the owner, so the line is put after an empty one.
-        self.file.read_exact_at(text.get_mut(LINE..).unwrap_or_default(), place_of(number))?;
-        Ok(starts::units(&text).next().map(|(_, _, starts)| starts).unwrap_or_default())
+        self.file.read_exact_at(text.get_mut(LINE_BYTES..).unwrap_or_default(), offset_of(number))?;
+        Ok(start_index::units(&text).next().map(|(_, _, starts)| starts).unwrap_or_default())
     }
 }
 
 /// The offset of a line in an index.
-fn place_of(number: usize) -> u64 {
-    (number * LINE) as u64
+fn offset_of(number: usize) -> u64 {
+    (number * LINE_BYTES) as u64
 }
 
-/// Creates the folder `path` if it does not exist, and protects its name from other users.
+/// Creates the directory `path` if it does not exist, and protects its name from other users.
 ///
 /// # Errors
-/// The folder cannot be created, or its parent cannot be changed.
-pub(super) fn make(path: &Path) -> io::Result<()> {
+/// The directory cannot be created, or its parent cannot be changed.
+pub(super) fn create_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
-    path.parent().map_or(Ok(()), folder::keep_names)
+    path.parent().map_or(Ok(()), safe_directory::set_sticky_if_world_writable)
 }
 
 /// Whether `path` is still the name of `file`, which may have been deleted or renamed.
-pub(super) fn is_at(file: &File, path: &Path) -> bool {
+pub(super) fn is_same_file(file: &File, path: &Path) -> bool {
     let which = |known: fs::Metadata| (known.dev(), known.ino());
     let open = file.metadata().map(which);
     fs::symlink_metadata(path).map(which).is_ok_and(|there| open.is_ok_and(|open| open == there))

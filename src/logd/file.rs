@@ -6,134 +6,139 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::claim::{is_at, make};
-use crate::logs::starts::{self, HEAD, Start};
+use super::claim::{create_directory, is_same_file};
+use crate::logs::start_index::{self, HEAD_BYTES, Start};
 use crate::unit::Log;
 
 /// How long logd waits before it tries to write a file again.
-const PAUSE: Duration = Duration::from_secs(1);
-/// More than the highest number of an older file that a table can configure.
-const NUMBERS: u16 = 100;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// An upper bound for the number of rotated files that a unit table can configure.
+const MAX_ROTATED_FILES: u16 = 100;
 
 /// How much of a log is kept. A file exceeds its size only if it cannot be rotated, or if a single write is larger: up
 /// to 64 KiB of text, and 25 bytes for each line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
+pub struct Retention {
     /// The size that a file is not to exceed, in bytes.
     pub size: u64,
-    /// The number of older files.
+    /// The number of rotated files.
     pub keep: u16,
 }
 
-impl Default for Bounds {
-    fn default() -> Bounds {
+impl Default for Retention {
+    fn default() -> Retention {
         match Log::default() {
-            Log::File { size, keep, bare: _ } => Bounds { size, keep },
-            Log::Inherit | Log::Null => Bounds { size: 1, keep: 0 },
+            Log::File { size, keep, bare: _ } => Retention { size, keep },
+            Log::Inherit | Log::Null => Retention { size: 1, keep: 0 },
         }
     }
 }
 
 /// The state of a file before text was appended to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct FileState {
     /// The inode of the file.
     pub inode: u64,
     /// Its size in bytes.
     pub size: u64,
 }
 
-/// The log file of a unit, DIR/NAME.log, with the older files DIR/NAME.log.1 (the newest) to DIR/NAME.log.KEEP. If
+/// The log file of a unit, DIR/NAME.log, with the rotated files DIR/NAME.log.1 (the newest) to DIR/NAME.log.KEEP. If
 /// several PID 1s write into DIR, all but the first add a suffix: DIR/NAME.log-2 and so on.
 #[derive(Debug)]
 pub struct LogFile {
     /// The path without that suffix.
     base: PathBuf,
     path: PathBuf,
-    bounds: Bounds,
+    retention: Retention,
     open: Option<File>,
-    trouble: Option<Trouble>,
-    full: Option<Full>,
+    write_failure: Option<WriteFailure>,
+    rotation_failure: Option<RotationFailure>,
 }
 
 /// A file that cannot be rotated, and grows.
 #[derive(Debug)]
-struct Full {
-    again: Instant,
+struct RotationFailure {
+    retry_at: Instant,
     /// The cause, until it is reported.
     cause: Option<io::Error>,
 }
 
 /// A file that cannot be written: how many lines are missing, and when the next attempt is made.
 #[derive(Debug)]
-struct Trouble {
+struct WriteFailure {
     lost: u64,
-    again: Instant,
+    retry_at: Instant,
 }
 
 /// What [`LogFile::append`] reports, once for each problem.
 #[derive(Debug)]
-pub enum News {
+pub enum FileEvent {
     /// The file cannot be written any more.
-    Broken(PathBuf, io::Error),
+    Unwritable(PathBuf, io::Error),
     /// The file is full and cannot be rotated, so it grows up to twice its size.
-    Grows(PathBuf, io::Error),
+    Unrotatable(PathBuf, io::Error),
     /// The file can be written again; this many lines are missing in it.
-    Mended(PathBuf, u64),
+    Recovered(PathBuf, u64),
 }
 
 impl LogFile {
     /// The log file of the unit `name` in `dir`. It is opened at the first write.
-    pub fn new(dir: &Path, name: &str, bounds: Bounds) -> LogFile {
+    pub fn new(dir: &Path, name: &str, retention: Retention) -> LogFile {
         let path = dir.join(format!("{name}.log"));
-        LogFile { base: path.clone(), path, bounds, open: None, trouble: None, full: None }
+        LogFile { base: path.clone(), path, retention, open: None, write_failure: None, rotation_failure: None }
     }
 
     /// Sets the suffix of the file name.
     pub fn rename(&mut self, suffix: &str) {
         let (base, path) = (self.base.clone(), with(&self.base, suffix));
-        *self = LogFile { base, path, bounds: self.bounds, open: None, trouble: None, full: None };
+        *self =
+            LogFile { base, path, retention: self.retention, open: None, write_failure: None, rotation_failure: None };
     }
 
     /// Appends `text`, which has `lines` whole lines, in one write. Calls `mark` with the state of the file before
     /// the write.
-    pub fn append(&mut self, text: &[u8], lines: u64, now: Instant, mark: impl FnOnce(Mark)) -> Option<News> {
-        if let Some(trouble) = self.trouble.as_mut().filter(|trouble| now < trouble.again) {
-            trouble.lost += lines;
+    pub fn append(&mut self, text: &[u8], lines: u64, now: Instant, mark: impl FnOnce(FileState)) -> Option<FileEvent> {
+        if let Some(write_failure) = self.write_failure.as_mut().filter(|write_failure| now < write_failure.retry_at) {
+            write_failure.lost += lines;
             return None;
         }
-        match (self.write(text, now, mark), self.trouble.take()) {
+        match (self.write(text, now, mark), self.write_failure.take()) {
             (Ok(()), None) => {
-                let cause = self.full.as_mut()?.cause.take()?;
-                Some(News::Grows(crate::sys::folder::shown(&self.path), cause))
+                let cause = self.rotation_failure.as_mut()?.cause.take()?;
+                Some(FileEvent::Unrotatable(crate::sys::safe_directory::display_path(&self.path), cause))
             }
-            (Ok(()), Some(trouble)) => Some(News::Mended(crate::sys::folder::shown(&self.path), trouble.lost)),
+            (Ok(()), Some(write_failure)) => {
+                Some(FileEvent::Recovered(crate::sys::safe_directory::display_path(&self.path), write_failure.lost))
+            }
             (Err((error, kept)), before) => {
                 self.open = None;
-                let lost = before.as_ref().map_or(0, |trouble| trouble.lost) + lines.saturating_sub(kept);
-                self.trouble = Some(Trouble { lost, again: now + PAUSE });
-                before.is_none().then(|| News::Broken(crate::sys::folder::shown(&self.path), error))
+                let lost = before.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
+                self.write_failure = Some(WriteFailure { lost, retry_at: now + RETRY_DELAY });
+                before
+                    .is_none()
+                    .then(|| FileEvent::Unwritable(crate::sys::safe_directory::display_path(&self.path), error))
             }
         }
     }
 
-    /// The place `after` bytes before the end of the file. It is the end itself if the last text could not be written.
-    pub fn place(&self, after: usize) -> Start {
+    /// The position `after` bytes before the end of the file, or the end itself if the last write failed.
+    pub fn position(&self, after: usize) -> Start {
         let options =
             || OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&self.path);
         let file = self.open.as_ref().map_or_else(options, File::try_clone);
-        let (Ok(file), after) = (file, if self.trouble.is_some() { 0 } else { after as u64 }) else {
+        let (Ok(file), after) = (file, if self.write_failure.is_some() { 0 } else { after as u64 }) else {
             return Start::default();
         };
         let Ok(known) = file.metadata() else { return Start::default() };
-        let mut first = [0; HEAD];
+        let mut first = [0; HEAD_BYTES];
         let length = file.read_at(&mut first, 0).unwrap_or(0);
-        let head = starts::head(first.get(..length).unwrap_or_default());
+        let head = start_index::head(first.get(..length).unwrap_or_default());
         Start { inode: known.ino(), head, at: known.len().saturating_sub(after), ..Start::default() }
     }
 
     /// How many bytes of `text` a killed logd has appended to a file that was in the state `mark` before.
-    pub fn bytes_written(&self, mark: Mark, text: &[u8]) -> usize {
+    pub fn bytes_written(&self, mark: FileState, text: &[u8]) -> usize {
         let known = fs::symlink_metadata(&self.path).ok().filter(|known| known.is_file() && known.ino() == mark.inode);
         let more = known.map_or(0, |known| known.len().saturating_sub(mark.size));
         usize::try_from(more).unwrap_or(text.len()).min(text.len())
@@ -145,21 +150,21 @@ impl LogFile {
     }
 
     /// Writes `text`. An error comes with the number of lines that were written nevertheless.
-    fn write(&mut self, text: &[u8], now: Instant, mark: impl FnOnce(Mark)) -> Result<(), (io::Error, u64)> {
+    fn write(&mut self, text: &[u8], now: Instant, mark: impl FnOnce(FileState)) -> Result<(), (io::Error, u64)> {
         let none = |error| (error, 0);
         let mut file = match self.open.take() {
-            Some(file) if is_at(&file, &self.path) => file,
-            Some(_) | None => self.open_whole().map_err(none)?,
+            Some(file) if is_same_file(&file, &self.path) => file,
+            Some(_) | None => self.open_at_line_start().map_err(none)?,
         };
         let mut known = file.metadata().map_err(none)?;
         let size = known.len() + text.len() as u64;
-        if known.len() > 0 && size > self.bounds.size && self.try_rotate(size, now).map_err(none)? {
-            file = self.open_whole().map_err(none)?;
+        if known.len() > 0 && size > self.retention.size && self.try_rotate(size, now).map_err(none)? {
+            file = self.open_at_line_start().map_err(none)?;
             known = file.metadata().map_err(none)?;
         }
-        mark(Mark { inode: known.ino(), size: known.len() });
+        mark(FileState { inode: known.ino(), size: known.len() });
         if let Err(error) = file.write_all(text) {
-            return Err((error, untear(&file, known.len(), text)));
+            return Err((error, truncate_partial_line(&file, known.len(), text)));
         }
         self.open = Some(file);
         Ok(())
@@ -169,27 +174,27 @@ impl LogFile {
     /// Returns false if that failed and the text still fits, since the file may grow to twice its size. Returns the
     /// error if the text does not fit.
     fn try_rotate(&mut self, size: u64, now: Instant) -> io::Result<bool> {
-        let fits = size <= self.bounds.size.saturating_mul(2);
-        if fits && self.full.as_ref().is_some_and(|full| now < full.again) {
+        let fits = size <= self.retention.size.saturating_mul(2);
+        if fits && self.rotation_failure.as_ref().is_some_and(|rotation_failure| now < rotation_failure.retry_at) {
             return Ok(false);
         }
         let Err(cause) = self.rotate() else {
-            self.full = None;
+            self.rotation_failure = None;
             return Ok(true);
         };
         if !fits {
             return Err(cause);
         }
-        let again = now + PAUSE;
-        match &mut self.full {
-            Some(full) => full.again = again,
-            None => self.full = Some(Full { again, cause: Some(cause) }),
+        let retry_at = now + RETRY_DELAY;
+        match &mut self.rotation_failure {
+            Some(rotation_failure) => rotation_failure.retry_at = retry_at,
+            None => self.rotation_failure = Some(RotationFailure { retry_at, cause: Some(cause) }),
         }
         Ok(false)
     }
 
     /// Opens the file. If its last line has no newline, because power was lost, ends that line first.
-    fn open_whole(&self) -> io::Result<File> {
+    fn open_at_line_start(&self) -> io::Result<File> {
         let mut file = self.open()?;
         let mut last = [b'\n'];
         if let Some(end) = file.metadata()?.len().checked_sub(1) {
@@ -203,7 +208,7 @@ impl LogFile {
 
     /// Opens the file, and creates it if it does not exist.
     fn open(&self) -> io::Result<File> {
-        self.path.parent().map_or(Ok(()), make)?;
+        self.path.parent().map_or(Ok(()), create_directory)?;
         let mut options = OpenOptions::new();
         // The lines may contain secrets, so only root and its group can read them. O_NONBLOCK: a FIFO of this name must
         // not block logd.
@@ -215,8 +220,8 @@ impl LogFile {
     /// Renames every file to the next number. If logd is killed during this, one number is free, and the next rotation
     /// renames files only up to it. So no file is deleted but the oldest.
     fn rotate(&self) -> io::Result<()> {
-        let Bounds { keep, .. } = self.bounds;
-        for number in keep + 1..NUMBERS {
+        let Retention { keep, .. } = self.retention;
+        for number in keep + 1..MAX_ROTATED_FILES {
             // An earlier table may have kept more files.
             drop(fs::remove_file(self.older(number)));
         }
@@ -230,7 +235,7 @@ impl LogFile {
         fs::rename(&self.path, self.older(1))
     }
 
-    /// The path of the older file with this number.
+    /// The path of the rotated file with this number.
     fn older(&self, number: u16) -> PathBuf {
         with(&self.path, &format!(".{number}"))
     }
@@ -245,7 +250,7 @@ fn with(path: &Path, end: &str) -> PathBuf {
 
 /// Removes an incomplete line from the end of the file, as a full disk leaves it. The file had `size` bytes before
 /// `text` was written. Returns how many whole lines of `text` it has.
-fn untear(file: &File, size: u64, text: &[u8]) -> u64 {
+fn truncate_partial_line(file: &File, size: u64, text: &[u8]) -> u64 {
     let written = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(size));
     let written = text.get(..usize::try_from(written).unwrap_or(usize::MAX)).unwrap_or(text);
     let whole = written.iter().rposition(|&byte| byte == b'\n').map_or(0, |end| end + 1);
@@ -261,28 +266,28 @@ mod tests {
     use std::path::PathBuf;
     use std::time::{Duration, Instant};
 
-    use super::{Bounds, LogFile, News};
+    use super::{FileEvent, LogFile, Retention};
 
-    const WIDE: Bounds = Bounds { size: 4 << 20, keep: 1 };
+    const WIDE: Retention = Retention { size: 4 << 20, keep: 1 };
 
-    struct Folder(PathBuf);
+    struct TempDirectory(PathBuf);
 
-    impl Folder {
-        fn new(name: &str) -> Folder {
+    impl TempDirectory {
+        fn new(name: &str) -> TempDirectory {
             let path = std::env::temp_dir().join(format!("logd-file-{name}-{}", std::process::id()));
-            fs::create_dir_all(&path).expect("a folder");
-            Folder(path)
+            fs::create_dir_all(&path).expect("a directory");
+            TempDirectory(path)
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for TempDirectory {
         fn drop(&mut self) {
             drop(fs::remove_dir_all(&self.0));
         }
     }
 
-    fn files(folder: &Folder) -> Vec<(String, String)> {
-        let mut files: Vec<_> = fs::read_dir(&folder.0)
+    fn files(directory: &TempDirectory) -> Vec<(String, String)> {
+        let mut files: Vec<_> = fs::read_dir(&directory.0)
             .expect("listed")
             .map(|entry| {
                 let entry = entry.expect("known");
@@ -300,36 +305,39 @@ mod tests {
 
     #[test]
     fn appends_and_keeps_what_was_there() {
-        let folder = Folder::new("appends");
+        let directory = TempDirectory::new("appends");
         let now = Instant::now();
-        assert!(LogFile::new(&folder.0, "a", WIDE).append(b"one\n", 1, now, |_| {}).is_none());
-        assert!(LogFile::new(&folder.0, "a", WIDE).append(b"two\n", 1, now, |_| {}).is_none());
-        assert_eq!(fs::read(folder.0.join("a.log")).expect("written"), b"one\ntwo\n");
+        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"one\n", 1, now, |_| {}).is_none());
+        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"two\n", 1, now, |_| {}).is_none());
+        assert_eq!(fs::read(directory.0.join("a.log")).expect("written"), b"one\ntwo\n");
     }
 
     #[test]
     fn nothing_is_glued_to_a_torn_line() {
-        let folder = Folder::new("glued");
-        fs::write(folder.0.join("a.log"), "the power went aw").expect("written");
-        assert!(LogFile::new(&folder.0, "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        assert_eq!(files(&folder), named(&[("a.log", "the power went aw\none\n")]));
+        let directory = TempDirectory::new("glued");
+        fs::write(directory.0.join("a.log"), "the power went aw").expect("written");
+        assert!(LogFile::new(&directory.0, "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}).is_none());
+        assert_eq!(files(&directory), named(&[("a.log", "the power went aw\none\n")]));
     }
 
     #[test]
-    fn files_take_turns_and_the_oldest_goes() {
-        let folder = Folder::new("turns");
-        let mut file = LogFile::new(&folder.0, "a", Bounds { size: 4, keep: 2 });
+    fn files_are_rotated_and_the_oldest_is_deleted() {
+        let directory = TempDirectory::new("turns");
+        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 2 });
         for text in [&b"1\n"[..], b"2\n", b"3\n", b"four, too large\n", b"5\n", b"6\n"] {
             assert!(file.append(text, 1, Instant::now(), |_| {}).is_none());
         }
-        assert_eq!(files(&folder), named(&[("a.log", "5\n6\n"), ("a.log.1", "four, too large\n"), ("a.log.2", "3\n")]));
+        assert_eq!(
+            files(&directory),
+            named(&[("a.log", "5\n6\n"), ("a.log.1", "four, too large\n"), ("a.log.2", "3\n")])
+        );
         // The table keeps fewer files now.
-        let mut file = LogFile::new(&folder.0, "a", Bounds { size: 4, keep: 1 });
+        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 1 });
         assert!(file.append(b"7\n", 1, Instant::now(), |_| {}).is_none());
-        assert_eq!(files(&folder), named(&[("a.log", "7\n"), ("a.log.1", "5\n6\n")]));
-        let mut file = LogFile::new(&folder.0, "a", Bounds { size: 4, keep: 0 });
+        assert_eq!(files(&directory), named(&[("a.log", "7\n"), ("a.log.1", "5\n6\n")]));
+        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 0 });
         assert!(file.append(b"eight\n", 1, Instant::now(), |_| {}).is_none());
-        assert_eq!(files(&folder), named(&[("a.log", "eight\n")]));
+        assert_eq!(files(&directory), named(&[("a.log", "eight\n")]));
     }
 
     #[test]
@@ -337,91 +345,91 @@ mod tests {
         // The renames of a rotation with three older files, of which only the first `made` happened.
         let renames = [("a.log.2", "a.log.3"), ("a.log.1", "a.log.2"), ("a.log", "a.log.1")];
         for made in 0..=renames.len() {
-            let folder = Folder::new(&format!("cut-{made}"));
+            let directory = TempDirectory::new(&format!("cut-{made}"));
             for (name, text) in [("a.log", "4\n"), ("a.log.1", "3\n"), ("a.log.2", "2\n"), ("a.log.3", "1\n")] {
-                fs::write(folder.0.join(name), text).expect("written");
+                fs::write(directory.0.join(name), text).expect("written");
             }
             for (from, to) in renames.iter().take(made) {
-                fs::rename(folder.0.join(from), folder.0.join(to)).expect("renamed");
+                fs::rename(directory.0.join(from), directory.0.join(to)).expect("renamed");
             }
-            let mut file = LogFile::new(&folder.0, "a", Bounds { size: 2, keep: 3 });
+            let mut file = LogFile::new(&directory.0, "a", Retention { size: 2, keep: 3 });
             assert!(file.append(b"5\n", 1, Instant::now(), |_| {}).is_none());
             let whole = [("a.log", "5\n"), ("a.log.1", "4\n"), ("a.log.2", "3\n"), ("a.log.3", "2\n")];
-            assert_eq!(files(&folder), named(&whole), "after {made} renames");
+            assert_eq!(files(&directory), named(&whole), "after {made} renames");
         }
     }
 
     #[test]
     fn a_file_that_was_deleted_is_made_anew() {
-        let folder = Folder::new("deleted");
-        let mut file = LogFile::new(&folder.0, "a", WIDE);
+        let directory = TempDirectory::new("deleted");
+        let mut file = LogFile::new(&directory.0, "a", WIDE);
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        fs::remove_file(folder.0.join("a.log")).expect("deleted");
+        fs::remove_file(directory.0.join("a.log")).expect("deleted");
         assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
-        assert_eq!(files(&folder), named(&[("a.log", "two\n")]));
+        assert_eq!(files(&directory), named(&[("a.log", "two\n")]));
     }
 
     #[test]
     fn a_file_that_was_renamed_is_made_anew() {
-        let folder = Folder::new("renamed");
-        let mut file = LogFile::new(&folder.0, "a", WIDE);
+        let directory = TempDirectory::new("renamed");
+        let mut file = LogFile::new(&directory.0, "a", WIDE);
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        fs::rename(folder.0.join("a.log"), folder.0.join("a.log.old")).expect("renamed");
+        fs::rename(directory.0.join("a.log"), directory.0.join("a.log.old")).expect("renamed");
         assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
-        assert_eq!(files(&folder), named(&[("a.log", "two\n"), ("a.log.old", "one\n")]));
+        assert_eq!(files(&directory), named(&[("a.log", "two\n"), ("a.log.old", "one\n")]));
     }
 
     #[test]
     fn a_file_that_cannot_be_rotated_grows_up_to_twice_its_size() {
-        let folder = Folder::new("grows");
-        let older = folder.0.join("a.log.1");
+        let directory = TempDirectory::new("grows");
+        let older = directory.0.join("a.log.1");
         fs::create_dir(&older).expect("in the way");
-        let mut file = LogFile::new(&folder.0, "a", Bounds { size: 4, keep: 1 });
+        let mut file = LogFile::new(&directory.0, "a", Retention { size: 4, keep: 1 });
         let start = Instant::now();
         assert!(file.append(b"1\n2\n", 2, start, |_| {}).is_none());
-        assert!(matches!(file.append(b"3\n", 1, start, |_| {}), Some(News::Grows(..))));
+        assert!(matches!(file.append(b"3\n", 1, start, |_| {}), Some(FileEvent::Unrotatable(..))));
         // Reported once, and not tried again for every line.
         assert!(file.append(b"4\n", 1, start, |_| {}).is_none());
-        assert_eq!(fs::read(folder.0.join("a.log")).expect("read"), b"1\n2\n3\n4\n");
-        assert!(matches!(file.append(b"5\n", 1, start, |_| {}), Some(News::Broken(..))));
+        assert_eq!(fs::read(directory.0.join("a.log")).expect("read"), b"1\n2\n3\n4\n");
+        assert!(matches!(file.append(b"5\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
         fs::remove_dir(&older).expect("out of the way");
         let later = start + Duration::from_secs(2);
-        assert!(matches!(file.append(b"6\n", 1, later, |_| {}), Some(News::Mended(_, 1))));
-        assert_eq!(files(&folder), named(&[("a.log", "6\n"), ("a.log.1", "1\n2\n3\n4\n")]));
+        assert!(matches!(file.append(b"6\n", 1, later, |_| {}), Some(FileEvent::Recovered(_, 1))));
+        assert_eq!(files(&directory), named(&[("a.log", "6\n"), ("a.log.1", "1\n2\n3\n4\n")]));
     }
 
     #[test]
     fn what_a_killed_one_wrote_is_known() {
-        let folder = Folder::new("known");
-        let mut file = LogFile::new(&folder.0, "a", WIDE);
+        let directory = TempDirectory::new("known");
+        let mut file = LogFile::new(&directory.0, "a", WIDE);
         let mut marked = None;
         assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
         assert!(file.append(b"tw", 1, Instant::now(), |mark| marked = Some(mark)).is_none());
         let mark = marked.expect("marked");
         assert_eq!(mark.size, 4);
-        let mut next = LogFile::new(&folder.0, "a", WIDE);
+        let mut next = LogFile::new(&directory.0, "a", WIDE);
         assert_eq!(next.bytes_written(mark, b"two\n"), 2);
         next.append_rest(b"o\n").expect("written");
         assert_eq!(next.bytes_written(mark, b"two\n"), 4);
-        assert_eq!(files(&folder), named(&[("a.log", "one\ntwo\n")]));
-        fs::rename(folder.0.join("a.log"), folder.0.join("a.log.1")).expect("renamed");
+        assert_eq!(files(&directory), named(&[("a.log", "one\ntwo\n")]));
+        fs::rename(directory.0.join("a.log"), directory.0.join("a.log.1")).expect("renamed");
         assert_eq!(next.bytes_written(mark, b"two\n"), 0);
     }
 
     #[test]
-    fn trouble_is_said_once_and_so_is_its_end() {
-        let folder = Folder::new("trouble");
-        let dir = folder.0.join("logs");
+    fn a_write_failure_and_its_recovery_are_reported_once() {
+        let directory = TempDirectory::new("trouble");
+        let dir = directory.0.join("logs");
         fs::write(&dir, "in the way").expect("written");
         let mut file = LogFile::new(&dir, "a", WIDE);
         let start = Instant::now();
-        assert!(matches!(file.append(b"x\n", 1, start, |_| {}), Some(News::Broken(..))));
+        assert!(matches!(file.append(b"x\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
         assert!(file.append(b"x\n", 1, start, |_| {}).is_none());
         assert!(file.append(b"x\ny\n", 2, start + Duration::from_secs(2), |_| {}).is_none());
         fs::remove_file(&dir).expect("removed");
         assert!(file.append(b"x\n", 1, start + Duration::from_secs(2), |_| {}).is_none(), "left alone for a while");
         match file.append(b"back\n", 1, start + Duration::from_secs(4), |_| {}) {
-            Some(News::Mended(_, lost)) => assert_eq!(lost, 5),
+            Some(FileEvent::Recovered(_, lost)) => assert_eq!(lost, 5),
             other => panic!("{other:?}"),
         }
         assert_eq!(fs::read(dir.join("a.log")).expect("written"), b"back\n");

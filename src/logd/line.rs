@@ -1,15 +1,15 @@
 //! Splits the bytes of a pipe into lines, and cuts a line that is too long into pieces.
 
-use crate::logs::line::{Line, SEAM};
+use crate::logs::line::{Line, PROCESS_MARKER};
 
-/// The longest line that is kept in one piece, in bytes. It is the size of a pipe, so one read makes at most
-/// two pieces.
-pub const LONGEST: usize = 64 * 1024;
+/// The maximum length of a line, in bytes; a longer one is split. This is the capacity of a pipe, so one read makes at
+/// most two pieces.
+pub const MAX_LINE_BYTES: usize = 64 * 1024;
 
-/// [`SEAM`] without its newline.
-const MARK: &[u8] = match SEAM {
+/// [`PROCESS_MARKER`] without its newline.
+const SEPARATOR_TEXT: &[u8] = match PROCESS_MARKER {
     [mark @ .., b'\n'] => mark,
-    _ => SEAM,
+    _ => PROCESS_MARKER,
 };
 
 /// What the bytes of a pipe contain.
@@ -21,25 +21,25 @@ pub enum Item<'a> {
     Start,
 }
 
-/// Splits the bytes of one pipe. Holds at most [`LONGEST`] bytes.
+/// Splits the bytes of one pipe. Holds at most [`MAX_LINE_BYTES`] bytes.
 #[derive(Debug, Default)]
-pub struct Lines {
+pub struct LineSplitter {
     rest: Vec<u8>,
 }
 
-impl Lines {
+impl LineSplitter {
     /// Calls `each` for every line that `bytes` completes and for every start of a process, in order. Keeps the rest.
     pub fn take(&mut self, mut bytes: &[u8], mut each: impl FnMut(Item<'_>)) {
         while let Some(end) = bytes.iter().position(|&byte| byte == b'\n') {
             let (line, after) = bytes.split_at(end);
-            let whole = line.strip_suffix(MARK);
+            let whole = line.strip_suffix(SEPARATOR_TEXT);
             self.add(whole.unwrap_or(line), &mut each);
-            // A seam may be split between two reads.
-            let halved = line.len() < MARK.len() && self.rest.ends_with(MARK);
-            if halved {
-                self.rest.truncate(self.rest.len() - MARK.len());
+            // A separator may be split between two reads.
+            let is_split = line.len() < SEPARATOR_TEXT.len() && self.rest.ends_with(SEPARATOR_TEXT);
+            if is_split {
+                self.rest.truncate(self.rest.len() - SEPARATOR_TEXT.len());
             }
-            let start = whole.is_some() || halved;
+            let start = whole.is_some() || is_split;
             if !(start && self.rest.is_empty()) {
                 each(Item::Line(Line { text: &self.rest, goes_on: false }));
             }
@@ -47,22 +47,22 @@ impl Lines {
                 each(Item::Start);
             }
             self.rest.clear();
-            bytes = &after[1..];
+            bytes = after.get(1..).unwrap_or_default();
         }
         self.add(bytes, &mut each);
     }
 
     /// Continues a line that begins with `rest`.
-    pub fn going_on(rest: Vec<u8>) -> Lines {
-        Lines { rest }
+    pub fn with_partial_line(rest: Vec<u8>) -> LineSplitter {
+        LineSplitter { rest }
     }
 
-    /// The beginning of a line that has no newline yet.
+    /// The partial line that has no newline yet.
     pub fn rest(&self) -> &[u8] {
         &self.rest
     }
 
-    /// To be called at the end of the pipe: passes the beginning of a line, if there is one, to `each`.
+    /// To be called at EOF: passes the partial line, if there is one, to `each`.
     pub fn finish(&mut self, each: impl FnOnce(Item<'_>)) {
         if !self.rest.is_empty() {
             each(Item::Line(Line { text: &self.rest, goes_on: false }));
@@ -72,12 +72,12 @@ impl Lines {
 
     /// Appends `bytes` to the current line. Passes a piece to `each` whenever the line becomes too long.
     fn add(&mut self, mut bytes: &[u8], each: &mut impl FnMut(Item<'_>)) {
-        while self.rest.len() + bytes.len() > LONGEST {
-            let (fits, after) = bytes.split_at(LONGEST - self.rest.len());
+        while self.rest.len() + bytes.len() > MAX_LINE_BYTES {
+            let (fits, after) = bytes.split_at(MAX_LINE_BYTES - self.rest.len());
             self.rest.extend_from_slice(fits);
-            // If `after` may begin a seam, the line may end here, and its last piece must not be marked as continued.
-            // So a byte is held back for one more piece.
-            let cut = LONGEST - usize::from(MARK.starts_with(after));
+            // If `after` may begin a separator, the line may end here, and its last piece must not be marked as
+            // continued. So a byte is held back for one more piece.
+            let cut = MAX_LINE_BYTES - usize::from(SEPARATOR_TEXT.starts_with(after));
             let piece = self.rest.get(..cut).unwrap_or_default();
             each(Item::Line(Line { text: piece, goes_on: true }));
             self.rest.drain(..cut);
@@ -89,11 +89,11 @@ impl Lines {
 
 #[cfg(test)]
 mod tests {
-    use super::{Item, LONGEST, Lines, SEAM};
+    use super::{Item, LineSplitter, MAX_LINE_BYTES, PROCESS_MARKER};
 
     fn lines(chunks: &[&[u8]]) -> Vec<(Vec<u8>, bool)> {
         let mut out = Vec::new();
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         let mut each = |item: Item<'_>| {
             if let Item::Line(line) = item {
                 out.push((line.text.to_vec(), line.goes_on));
@@ -117,7 +117,7 @@ mod tests {
 
     /// Each line by its text, and each start of a process as `START`.
     fn said(chunks: &[&[u8]]) -> Vec<String> {
-        let (mut out, mut lines) = (Vec::new(), Lines::default());
+        let (mut out, mut lines) = (Vec::new(), LineSplitter::default());
         let mut each = |item: Item<'_>| {
             out.push(match item {
                 Item::Line(line) => {
@@ -132,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn a_seam_ends_a_line_and_is_none() {
-        let seam = std::str::from_utf8(SEAM).unwrap();
+    fn a_separator_ends_a_line_and_is_not_logged() {
+        let seam = std::str::from_utf8(PROCESS_MARKER).unwrap();
         let text = format!("{seam}one\n{seam}two{seam}{seam}\nthree");
         let expected = ["START", "one", "START", "two", "START", "START", "", "three"];
         assert_eq!(said(&[text.as_bytes()]), expected);
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn last_words_as_long_as_a_piece_do_not_go_on_in_the_next_process() {
         for pieces in 1..3 {
-            let words = vec![b'x'; pieces * LONGEST];
-            let text = [&words, SEAM, b"next\n"].concat();
-            // Read at once, and with the seam split between two reads.
-            for cut in (words.len() - 1..=words.len() + SEAM.len()).chain([0]) {
+            let words = vec![b'x'; pieces * MAX_LINE_BYTES];
+            let text = [&words, PROCESS_MARKER, b"next\n"].concat();
+            // Read at once, and with the separator split between two reads.
+            for cut in (words.len() - 1..=words.len() + PROCESS_MARKER.len()).chain([0]) {
                 let (first, second) = text.split_at(cut);
                 let said = said(&[first, second]);
                 let [.., last, start, next] = said.as_slice() else { panic!("{cut}: {} items", said.len()) };
@@ -172,20 +172,20 @@ mod tests {
 
     #[test]
     fn a_line_that_never_ends_is_cut_and_its_memory_is_bounded() {
-        let long = vec![b'x'; LONGEST * 2 + 5];
+        let long = vec![b'x'; MAX_LINE_BYTES * 2 + 5];
         let mut ended = long.clone();
         ended.push(b'\n');
         let sizes: Vec<_> = lines(&[&ended]).iter().map(|(text, goes_on)| (text.len(), *goes_on)).collect();
-        assert_eq!(sizes, [(LONGEST, true), (LONGEST, true), (5, false)]);
+        assert_eq!(sizes, [(MAX_LINE_BYTES, true), (MAX_LINE_BYTES, true), (5, false)]);
         let pieces = lines(&long.chunks(1000).collect::<Vec<_>>());
         assert_eq!(pieces.len(), 3);
         // Exactly the limit is one line, not two.
-        assert_eq!(lines(&[&vec![b'x'; LONGEST], b"\n"]).len(), 1);
+        assert_eq!(lines(&[&vec![b'x'; MAX_LINE_BYTES], b"\n"]).len(), 1);
 
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         for chunk in long.chunks(777) {
             lines.take(chunk, |_| ());
-            assert!(lines.rest.len() <= LONGEST);
+            assert!(lines.rest.len() <= MAX_LINE_BYTES);
         }
     }
 }

@@ -1,19 +1,19 @@
 //! `logd` reads the log pipes of the units, shows their lines on standard output and writes them to files.
 //!
-//! Signals that end other programs do not end logd, because they are meant for the node. It exits when every pipe has
-//! ended. PID 1 has both ends of all pipes, and closes them as the last step of a shutdown.
+//! logd does not exit on the usual termination signals, because they are meant for the node. It exits when every pipe
+//! is at EOF. PID 1 has both ends of all pipes, and closes them as the last step of a shutdown.
 //!
 //! A killed logd loses no line. What it had not read is still in the pipes. What it had read is in [`stage`], memory
 //! that PID 1 keeps open. The next logd continues from there. If PID 1 replaces a running logd, it sends
 //! [`HAND_OVER`] first.
 
 mod claim;
+mod event_loop;
 pub mod file;
 pub mod line;
-pub mod outlet;
-pub mod stage;
+mod stage;
+mod stdout_writer;
 mod syslog;
-pub mod turn;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -26,61 +26,61 @@ use std::sync::atomic::AtomicBool;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
+use crate::logging::reason;
 use crate::logs::usage::{USAGE, help};
-use crate::say::reason;
-use crate::sys::{folder, inherited, seccomp};
-use file::Bounds;
-use outlet::Outlet;
+use crate::sys::{inherited, safe_directory, seccomp};
+use event_loop::Logd;
+use file::Retention;
 use stage::Stage;
-use turn::Logd;
+use stdout_writer::StdoutWriter;
 
 /// The parsed command line.
 #[derive(Debug, PartialEq, Eq)]
-struct Call {
+struct Options {
     dir: PathBuf,
     stdout: bool,
     stage: Option<RawFd>,
     pipes: Vec<Pipe>,
 }
 
-/// A pipe to read: its descriptor, the name of its unit, and how much to keep.
+/// A pipe to read: its descriptor, the name of its unit, and the retention of its log.
 #[derive(Debug, PartialEq, Eq)]
 struct Pipe {
     number: RawFd,
     name: String,
-    bounds: Bounds,
+    retention: Retention,
     /// Its lines are shown without the name.
     bare: bool,
 }
 
-/// Runs logd with these arguments (without the name of the program) until every pipe has ended or another logd takes
+/// Runs logd with these arguments (without the name of the program) until every pipe is at EOF or another logd takes
 /// over. Exits with 0, with 64 for a wrong command line, or with 75 if no thread could be created: nothing was read
 /// then, and a later start may succeed.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.collect();
-    if let Some(text) = told(&arguments) {
+    if let Some(text) = help_or_version(&arguments) {
         return if io::stdout().write_all(text.as_bytes()).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    let call = match parse(arguments.into_iter()) {
-        Ok(call) => call,
-        Err(mistake) => {
-            drop(writeln!(io::stderr(), "logd: error: unable to start: {mistake}; usage: {USAGE}"));
+    let options = match parse(arguments.into_iter()) {
+        Ok(options) => options,
+        Err(error) => {
+            drop(writeln!(io::stderr(), "logd: error: unable to start: {error}; usage: {USAGE}"));
             return ExitCode::from(64);
         }
     };
-    seccomp::do_without_clone3();
+    seccomp::force_clone_fallback();
     // Caught, not ignored, because an ignored signal is inherited. Calls of poll and write continue after it.
     let caught = Arc::new(AtomicBool::new(false));
-    let mut sayings = Vec::new();
+    let mut messages = Vec::new();
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGXFSZ] {
         if let Err(error) = signal_hook::flag::register(signal, Arc::clone(&caught)) {
-            sayings.push(format!("warning: unable to catch signal {signal}: {}; it would end logd", reason(&error)));
+            messages.push(format!("warning: unable to catch signal {signal}: {}; it would end logd", reason(&error)));
         }
     }
-    let asked = match handing_over() {
-        Ok(asked) => Some(asked),
+    let hand_over = match hand_over_socket() {
+        Ok(hand_over) => Some(hand_over),
         Err(error) => {
-            sayings.push(format!(
+            messages.push(format!(
                 "warning: unable to catch signal {HAND_OVER}: {}; the next logd misses what is not shown yet",
                 reason(&error)
             ));
@@ -88,37 +88,38 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
     };
     let (mut pipes, mut shown_bare) = (Vec::new(), Vec::new());
-    for Pipe { number, name, bounds, bare } in call.pipes {
+    for Pipe { number, name, retention, bare } in options.pipes {
         match inherited::take(number).and_then(nonblocking) {
             Ok(pipe) => {
                 shown_bare.extend(bare.then_some(pipes.len()));
-                pipes.push((pipe, name, bounds));
+                pipes.push((pipe, name, retention));
             }
-            Err(error) => sayings.push(format!(
+            Err(error) => messages.push(format!(
                 "error: unable to read descriptor {number}: {}; the lines of {name} are lost",
                 reason(&error)
             )),
         }
     }
-    // A unit of this name is a log service of its own.
-    if call.stdout
+    // A unit named `syslog` is a log service that binds `/dev/log` itself.
+    if options.stdout
         && pipes.iter().all(|(_, name, _)| name != syslog::NAME)
         && let Some(socket) = syslog::open()
     {
-        pipes.push((socket, syslog::NAME.to_owned(), Bounds::default()));
+        pipes.push((socket, syslog::NAME.to_owned(), Retention::default()));
     }
     let names = pipes.iter().map(|(_, name, _)| name.clone()).chain(["logd".to_owned()]).collect();
-    let outlet = if call.stdout {
-        match stdout().and_then(|target| Outlet::open(target, names, shown_bare)) {
-            Ok(outlet) => Some(outlet),
-            // Without the thread nothing would be shown before logd ends. The pipes keep their lines for the next logd.
+    let writer = if options.stdout {
+        match stdout().and_then(|target| StdoutWriter::open(target, names, shown_bare)) {
+            Ok(writer) => Some(writer),
+            // Without the thread nothing would be shown before logd exits. The pipes keep their lines for the next
+            // logd.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOMEM)) => {
                 let text = "unable to show lines: no pid or no memory is left for a thread; the next logd tries again";
                 drop(writeln!(io::stderr(), "logd: error: {text}"));
                 return ExitCode::from(75);
             }
             Err(error) => {
-                sayings
+                messages
                     .push(format!("error: unable to use standard output: {}; lines go to files alone", reason(&error)));
                 None
             }
@@ -126,22 +127,22 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     } else {
         None
     };
-    let given = call.stage.map(|number| inherited::take(number).and_then(Stage::open));
+    let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
     if let Some(Err(error)) = &given {
-        sayings.push(format!(
-            "warning: unable to use the memory for what is read: {}; it is lost if logd is killed",
+        messages.push(format!(
+            "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
             reason(error)
         ));
     }
     let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
     // If this fails, the first write to a file reports the cause.
-    let dir = folder::hold(&call.dir).unwrap_or(call.dir);
-    let mut turn = Logd::new(pipes, &dir, outlet, stage);
-    turn.hands_over_when(asked);
-    for text in sayings {
-        turn.say(&text);
+    let dir = safe_directory::pin(&options.dir).unwrap_or(options.dir);
+    let mut logd = Logd::new(pipes, &dir, writer, stage);
+    logd.set_hand_over_socket(hand_over);
+    for text in messages {
+        logd.log(&text);
     }
-    turn.run();
+    logd.run();
     ExitCode::SUCCESS
 }
 
@@ -149,10 +150,10 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 pub const HAND_OVER: i32 = libc::SIGUSR1;
 
 /// Returns a socket that becomes readable when [`HAND_OVER`] arrives.
-fn handing_over() -> io::Result<UnixStream> {
-    let (asked, told) = UnixStream::pair()?;
-    signal_hook::low_level::pipe::register(HAND_OVER, told)?;
-    Ok(asked)
+fn hand_over_socket() -> io::Result<UnixStream> {
+    let (hand_over, notifier) = UnixStream::pair()?;
+    signal_hook::low_level::pipe::register(HAND_OVER, notifier)?;
+    Ok(hand_over)
 }
 
 fn stdout() -> io::Result<OwnedFd> {
@@ -168,7 +169,7 @@ fn nonblocking(pipe: OwnedFd) -> io::Result<OwnedFd> {
 }
 
 /// The output of `--help` or `--version`; `None` if neither is among the arguments.
-fn told(arguments: &[OsString]) -> Option<String> {
+fn help_or_version(arguments: &[OsString]) -> Option<String> {
     arguments.iter().find_map(|argument| match argument.to_str()? {
         "-h" | "--help" => Some(help()),
         "-V" | "--version" => Some(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (logd)\n").to_owned()),
@@ -177,44 +178,44 @@ fn told(arguments: &[OsString]) -> Option<String> {
 }
 
 /// Parses the command line.
-fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Call, String> {
-    let mut call = Call { dir: PathBuf::new(), stdout: false, stage: None, pipes: Vec::new() };
+fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
+    let mut options = Options { dir: PathBuf::new(), stdout: false, stage: None, pipes: Vec::new() };
     let mut arguments = arguments;
     while let Some(argument) = arguments.next() {
         let text = argument.to_string_lossy();
         match text.as_ref() {
-            "--stdout" => call.stdout = true,
-            "--dir" => call.dir = arguments.next().ok_or("--dir needs a folder")?.into(),
+            "--stdout" => options.stdout = true,
+            "--dir" => options.dir = arguments.next().ok_or("--dir needs a directory")?.into(),
             stage if stage.starts_with("--stage=") => {
                 let number = stage.strip_prefix("--stage=").and_then(descriptor);
-                call.stage = Some(number.ok_or("--stage needs a descriptor")?);
+                options.stage = Some(number.ok_or("--stage needs a descriptor")?);
             }
             option if option.starts_with('-') => return Err(format!("there is no option {option}")),
-            pipe => call.pipes.push(pipe_of(pipe)?),
+            pipe => options.pipes.push(parse_pipe(pipe)?),
         }
     }
-    if call.dir.as_os_str().is_empty() {
+    if options.dir.as_os_str().is_empty() {
         return Err("--dir is missing".into());
     }
-    if call.pipes.is_empty() {
+    if options.pipes.is_empty() {
         return Err("there is no pipe to read".into());
     }
-    Ok(call)
+    Ok(options)
 }
 
 /// Parses `FD=NAME`, `FD=NAME:SIZE:KEEP` or `FD=NAME:SIZE:KEEP:bare`.
-fn pipe_of(text: &str) -> Result<Pipe, String> {
+fn parse_pipe(text: &str) -> Result<Pipe, String> {
     let wrong = || format!("{text} is not FD=NAME or FD=NAME:SIZE:KEEP");
     let (number, name) = text.split_once('=').ok_or_else(wrong)?;
     let number = descriptor(number).ok_or_else(wrong)?;
     let (name, bare) = name.strip_suffix(":bare").map_or((name, false), |name| (name, true));
-    let (name, bounds) = match name.split_once(':') {
-        None => (name, Bounds::default()),
-        Some((name, bounds)) => {
-            let (size, keep) = bounds.split_once(':').ok_or_else(wrong)?;
+    let (name, retention) = match name.split_once(':') {
+        None => (name, Retention::default()),
+        Some((name, retention)) => {
+            let (size, keep) = retention.split_once(':').ok_or_else(wrong)?;
             let size = count(size).filter(|size| *size > 0).ok_or_else(wrong)?;
             let keep = count(keep).and_then(|keep| keep.try_into().ok()).ok_or_else(wrong)?;
-            (name, Bounds { size, keep })
+            (name, Retention { size, keep })
         }
     };
     // The name becomes part of a path.
@@ -222,7 +223,7 @@ fn pipe_of(text: &str) -> Result<Pipe, String> {
     if name.is_empty() || name.len() > 64 || name.starts_with('.') || !name.chars().all(fits) {
         return Err(wrong());
     }
-    Ok(Pipe { number, name: name.to_owned(), bounds, bare })
+    Ok(Pipe { number, name: name.to_owned(), retention, bare })
 }
 
 /// Parses a number that has only digits.
@@ -239,31 +240,33 @@ fn descriptor(text: &str) -> Option<RawFd> {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{Bounds, Call, Pipe, parse};
+    use super::{Options, Pipe, Retention, parse};
 
-    fn words(text: &str) -> Result<Call, String> {
+    fn words(text: &str) -> Result<Options, String> {
         parse(text.split_whitespace().map(OsString::from))
     }
 
     #[test]
     fn a_call_is_taken() {
-        let call = words("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
-            .expect("fine");
-        let pipe = |number, name: &str, bounds| Pipe { number, name: name.to_owned(), bounds, bare: name == "web" };
-        let bounds = Bounds { size: 65_536, keep: 2 };
+        let options =
+            words("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
+                .expect("fine");
+        let pipe =
+            |number, name: &str, retention| Pipe { number, name: name.to_owned(), retention, bare: name == "web" };
+        let retention = Retention { size: 65_536, keep: 2 };
         assert_eq!(
-            call.pipes,
-            [pipe(5, "init", Bounds::default()), pipe(7, "node-agent", bounds), pipe(8, "web", bounds)]
+            options.pipes,
+            [pipe(5, "init", Retention::default()), pipe(7, "node-agent", retention), pipe(8, "web", retention)]
         );
-        assert!(call.stdout && call.stage == Some(9));
+        assert!(options.stdout && options.stage == Some(9));
         assert!(!words("--dir /x 5=init").expect("fine").stdout);
     }
 
     #[test]
     fn a_wrong_call_is_refused() {
-        for (text, mistake) in [
+        for (text, error) in [
             ("", "--dir is missing"),
-            ("--dir", "--dir needs a folder"),
+            ("--dir", "--dir needs a directory"),
             ("--dir /x", "there is no pipe to read"),
             ("--dir /x --loud", "there is no option --loud"),
             ("--dir /x init", "init is not FD=NAME or FD=NAME:SIZE:KEEP"),
@@ -277,7 +280,7 @@ mod tests {
             ("--dir /x +5=a", "+5=a is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=", "5= is not FD=NAME or FD=NAME:SIZE:KEEP"),
         ] {
-            assert_eq!(words(text), Err(mistake.to_owned()), "{text}");
+            assert_eq!(words(text), Err(error.to_owned()), "{text}");
         }
     }
 }

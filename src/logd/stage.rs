@@ -1,6 +1,6 @@
-//! Keeps the bytes that were read from a pipe until they are written to a log file. They are in memory that PID 1
-//! holds open. So a logd that is killed at any moment neither loses nor repeats a byte of a file: the next logd
-//! completes its turn.
+//! The stage: a memfd that buffers the bytes read from a pipe until they are written to a log file. PID 1 holds it
+//! open. So a logd that is killed at any moment neither loses nor repeats a byte of a file: the next logd completes its
+//! turn.
 //!
 //! A turn of a pipe is `begin`, `fill` (moves the bytes), `mark` (records the state of the log file), the write to the
 //! file, and `commit`. The text to write, with its time, depends only on what is stored here. So a logd that repeats
@@ -12,27 +12,27 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use super::file::Mark;
-use super::line::LONGEST;
+use super::file::FileState;
+use super::line::MAX_LINE_BYTES;
 use crate::sys::{Errno, memory};
 
 /// The number of slots. Lines of pipes without a slot may be lost if logd is killed.
-const SLOTS: u64 = 1024;
+const SLOT_COUNT: u64 = 1024;
 /// The size of the head, which describes the current turn.
-const HEAD: u64 = 4096;
-/// The size of a slot, which has the name of its pipe and two buffers for the beginning of a line. A page takes memory
-/// only once it is written to.
-const SLOT: u64 = 4096 + 2 * LONGEST as u64;
+const HEADER_BYTES: u64 = 4096;
+/// The size of a slot, which has the name of its pipe and two buffers for the partial line. A page takes memory only
+/// once it is written to.
+const SLOT_BYTES: u64 = 4096 + 2 * MAX_LINE_BYTES as u64;
 /// The offset of the bytes of the turn. If the file ends here, no turn is in progress.
-const BASE: u64 = HEAD + SLOTS * SLOT;
+const DATA_OFFSET: u64 = HEADER_BYTES + SLOT_COUNT * SLOT_BYTES;
 /// The first bytes of the file, by which it is recognized.
 const MAGIC: &[u8; 8] = b"logd\0\0\0\x01";
 /// The offset and the size of the name in a slot.
-const NAME: (u64, usize) = (64, 64);
+const NAME_FIELD: (u64, usize) = (64, 64);
 /// The offset of the two buffers in a slot.
-const RESTS: u64 = 4096;
+const BUFFERS_OFFSET: u64 = 4096;
 
-/// The memory in which logd keeps its current turn.
+/// The memfd in which logd stores its current turn.
 #[derive(Debug)]
 pub struct Stage {
     file: File,
@@ -61,12 +61,12 @@ impl SlotTable<'_> {
         if let Some(known) = self.known.get_mut(name) {
             return Ok(known.take());
         }
-        if self.next == SLOTS {
+        if self.next == SLOT_COUNT {
             return Ok(None);
         }
         let slot = Slot(self.next);
         self.next += 1;
-        self.give(slot, name)
+        self.assign(slot, name)
     }
 
     /// Assigns the slot of a pipe that no longer exists to the pipe `name`, for which [`SlotTable::take`] found none.
@@ -83,14 +83,14 @@ impl SlotTable<'_> {
         self.known.remove(&gone);
         // First clears its buffers, which belong to the former pipe.
         self.stage.set(slot.at(), &[0, 0, 0])?;
-        self.give(slot, name)
+        self.assign(slot, name)
     }
 
     /// Writes `name` into `slot`, and assigns it.
-    fn give(&mut self, slot: Slot, name: &str) -> io::Result<Option<Slot>> {
-        let mut bytes = [0; NAME.1];
+    fn assign(&mut self, slot: Slot, name: &str) -> io::Result<Option<Slot>> {
+        let mut bytes = [0; NAME_FIELD.1];
         bytes.iter_mut().zip(name.bytes()).for_each(|(to, byte)| *to = byte);
-        self.stage.file.write_all_at(&bytes, slot.at() + NAME.0)?;
+        self.stage.file.write_all_at(&bytes, slot.at() + NAME_FIELD.0)?;
         self.known.insert(name.to_owned(), None);
         Ok(Some(slot))
     }
@@ -103,14 +103,14 @@ pub struct UnfinishedTurn {
     pub slot: Slot,
     /// The name of the pipe.
     pub name: String,
-    /// The time of its lines, in milliseconds since 1970.
+    /// The time of its lines, in milliseconds since the Unix epoch.
     pub millis: u64,
-    /// The beginning of a line that was read before this turn.
+    /// The partial line that was read before this turn.
     pub rest: Vec<u8>,
     /// The bytes that were read in this turn.
     pub bytes: Vec<u8>,
     /// The state of the log file before this turn wrote to it; `None` if the turn did not get that far.
-    pub mark: Option<Mark>,
+    pub mark: Option<FileState>,
 }
 
 impl Stage {
@@ -120,20 +120,20 @@ impl Stage {
     /// The file cannot be read or written, or was not made by logd.
     pub fn open(file: OwnedFd) -> io::Result<Stage> {
         let stage = Stage { file: File::from(file) };
-        if stage.file.metadata()?.len() < BASE {
-            stage.file.set_len(BASE)?;
+        if stage.file.metadata()?.len() < DATA_OFFSET {
+            stage.file.set_len(DATA_OFFSET)?;
         }
         let mut magic = [0; MAGIC.len()];
         stage.file.read_exact_at(&mut magic, 0)?;
         // New, or the logd that created it was killed before it wrote the first bytes.
-        if magic == [0; MAGIC.len()] && stage.file.metadata()?.len() == BASE {
+        if magic == [0; MAGIC.len()] && stage.file.metadata()?.len() == DATA_OFFSET {
             stage.file.write_all_at(MAGIC, 0)?;
             return Ok(stage);
         }
         if magic == *MAGIC { Ok(stage) } else { Err(io::ErrorKind::InvalidData.into()) }
     }
 
-    /// Creates memory that only this logd holds open, so that it ends with logd.
+    /// Creates a stage that only this logd holds open. Its content is lost if logd is killed.
     pub fn own() -> io::Result<Stage> {
         Stage::open(memory::file(c"logd")?)
     }
@@ -142,90 +142,94 @@ impl Stage {
     ///
     /// # Errors
     /// The memory cannot be read.
-    pub fn places(&self) -> io::Result<SlotTable<'_>> {
-        let mut places = SlotTable { stage: self, known: BTreeMap::new(), next: 0 };
-        while places.next < SLOTS {
-            let slot = Slot(places.next);
+    pub fn slots(&self) -> io::Result<SlotTable<'_>> {
+        let mut slots = SlotTable { stage: self, known: BTreeMap::new(), next: 0 };
+        while slots.next < SLOT_COUNT {
+            let slot = Slot(slots.next);
             let name = self.name(slot)?;
             // Slots are used in order, so all others are free.
             if name.is_empty() {
                 break;
             }
-            places.known.entry(name).or_insert(Some(slot));
-            places.next += 1;
+            slots.known.entry(name).or_insert(Some(slot));
+            slots.next += 1;
         }
-        Ok(places)
+        Ok(slots)
     }
 
     /// The name of the pipe that has `slot`; empty if the slot was never used.
     fn name(&self, slot: Slot) -> io::Result<String> {
-        let mut bytes = [0; NAME.1];
-        self.file.read_exact_at(&mut bytes, slot.at() + NAME.0)?;
+        let mut bytes = [0; NAME_FIELD.1];
+        self.file.read_exact_at(&mut bytes, slot.at() + NAME_FIELD.0)?;
         let name: Vec<u8> = bytes.into_iter().take_while(|&byte| byte != 0).collect();
         Ok(String::from_utf8_lossy(&name).into_owned())
     }
 
-    /// The beginning of a line of this pipe, as the last turn left it.
+    /// The partial line of this pipe, as the last turn left it.
     pub fn rest(&self, slot: Slot) -> io::Result<Vec<u8>> {
         let [which, first, second] = self.numbers(slot.at())?;
         self.read(slot.rest(which), if which == 0 { first } else { second })
     }
 
     /// The turn that is in progress, if there is one.
-    pub fn left(&self) -> io::Result<Option<UnfinishedTurn>> {
-        let length = self.file.metadata()?.len().saturating_sub(BASE);
+    pub fn unfinished_turn(&self) -> io::Result<Option<UnfinishedTurn>> {
+        let length = self.file.metadata()?.len().saturating_sub(DATA_OFFSET);
         if length == 0 {
             return Ok(None);
         }
-        let [slot, which, rest, millis, marked, inode, size] = self.numbers(INTENT)?;
+        let [slot, which, rest, millis, marked, inode, size] = self.numbers(TURN_OFFSET)?;
         let slot = Slot(slot);
         Ok(Some(UnfinishedTurn {
             slot,
             name: self.name(slot)?,
             millis,
             rest: self.read(slot.rest(which), rest)?,
-            bytes: self.read(BASE, length)?,
-            mark: (marked != 0).then_some(Mark { inode, size }),
+            bytes: self.read(DATA_OFFSET, length)?,
+            mark: (marked != 0).then_some(FileState { inode, size }),
         }))
     }
 
     /// Records that a turn of this pipe begins.
     pub fn begin(&self, slot: Slot, millis: u64) -> io::Result<()> {
         let [which, first, second] = self.numbers(slot.at())?;
-        self.set(INTENT, &[slot.0, which, if which == 0 { first } else { second }, millis, 0])
+        self.set(TURN_OFFSET, &[slot.0, which, if which == 0 { first } else { second }, millis, 0])
     }
 
     /// Moves bytes from `pipe` to this memory, and copies them to `buffer`: as many as it can hold. Returns how many
-    /// there are; 0 at the end of the pipe.
+    /// there are; 0 at EOF.
     pub fn fill(&self, pipe: &impl AsRawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
-        let moved = memory::move_in(pipe, &self.file, BASE, buffer.len())?;
+        let moved = memory::splice_to_file(pipe, &self.file, DATA_OFFSET, buffer.len())?;
         let Some(bytes) = buffer.get_mut(..moved) else { return Err(Errno::EOVERFLOW) };
-        self.file.read_exact_at(bytes, BASE).map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
+        self.file
+            .read_exact_at(bytes, DATA_OFFSET)
+            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
         Ok(moved)
     }
 
     /// Stores a newline here and in `buffer`, as if it had been read. Returns its length.
     pub fn end(&self, buffer: &mut [u8]) -> Result<usize, Errno> {
-        self.file.write_all_at(b"\n", BASE).map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
+        self.file
+            .write_all_at(b"\n", DATA_OFFSET)
+            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
         newline(buffer)
     }
 
     /// Records the state of the log file before the turn writes to it.
-    pub fn mark(&self, mark: Mark) -> io::Result<()> {
-        self.set(INTENT + MARKED, &[1, mark.inode, mark.size])
+    pub fn mark(&self, mark: FileState) -> io::Result<()> {
+        self.set(TURN_OFFSET + FILE_STATE_OFFSET, &[1, mark.inode, mark.size])
     }
 
-    /// Ends the turn. `rest` is the beginning of a line that is left of it.
+    /// Completes the turn. `rest` is the partial line that remains.
     pub fn commit(&self, slot: Slot, rest: &[u8]) -> io::Result<()> {
         // `rest` goes into the other buffer, because a logd that repeats the turn needs what the first one has.
-        let [_, which, before] = self.numbers(INTENT)?;
+        let [_, which, before] = self.numbers(TURN_OFFSET)?;
         if before > 0 || !rest.is_empty() {
             let other = 1 - which.min(1);
             self.file.write_all_at(rest, slot.rest(other))?;
             self.set(slot.at() + 8 * (1 + other), &[rest.len() as u64])?;
             self.set(slot.at(), &[other])?;
         }
-        self.file.set_len(BASE)
+        self.file.set_len(DATA_OFFSET)
     }
 
     /// Empties the memory, so that the next logd finds nothing.
@@ -250,9 +254,9 @@ impl Stage {
         self.file.write_all_at(&bytes, at)
     }
 
-    /// Reads `length` bytes at this offset, at most [`LONGEST`].
+    /// Reads `length` bytes at this offset, at most [`MAX_LINE_BYTES`].
     fn read(&self, at: u64, length: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; usize::try_from(length).unwrap_or(0).min(LONGEST)];
+        let mut bytes = vec![0; usize::try_from(length).unwrap_or(0).min(MAX_LINE_BYTES)];
         self.file.read_exact_at(&mut bytes, at)?;
         Ok(bytes)
     }
@@ -265,21 +269,21 @@ pub(super) fn newline(buffer: &mut [u8]) -> Result<usize, Errno> {
     Ok(1)
 }
 
-/// The offset of the turn in the head. It has the slot, the number of the valid buffer, the length of the text there,
-/// the time, whether there is a mark, and the mark.
-const INTENT: u64 = 64;
+/// The offset of the turn's record in the header. The record has the slot, the index of the valid buffer, the length of
+/// the text in that buffer, the time, a flag whether the [`FileState`] is set, and that state.
+const TURN_OFFSET: u64 = 64;
 /// The offset of the mark in the turn.
-const MARKED: u64 = 32;
+const FILE_STATE_OFFSET: u64 = 32;
 
 impl Slot {
     /// The offset of the slot in the file.
     fn at(self) -> u64 {
-        HEAD + self.0.min(SLOTS - 1) * SLOT
+        HEADER_BYTES + self.0.min(SLOT_COUNT - 1) * SLOT_BYTES
     }
 
     /// The offset of one of its two buffers in the file.
     fn rest(self, which: u64) -> u64 {
-        self.at() + RESTS + which.min(1) * LONGEST as u64
+        self.at() + BUFFERS_OFFSET + which.min(1) * MAX_LINE_BYTES as u64
     }
 }
 
@@ -288,7 +292,7 @@ mod tests {
     use std::io::{Write, pipe};
 
     use super::*;
-    use crate::unit::read::MOST;
+    use crate::unit::parser::MAX_UNITS;
 
     fn twice() -> (Stage, Stage) {
         let file = memory::file(c"test").expect("memory");
@@ -296,23 +300,23 @@ mod tests {
         (Stage::open(file).expect("a stage"), Stage::open(again).expect("the same"))
     }
 
-    fn place(stage: &Stage, name: &str) -> Option<Slot> {
-        stage.places().expect("read").take(name).expect("written")
+    fn slot_of(stage: &Stage, name: &str) -> Option<Slot> {
+        stage.slots().expect("read").take(name).expect("written")
     }
 
     #[test]
     fn a_turn_that_was_not_ended_is_there_for_the_next() {
         let (first, next) = twice();
         let (reader, mut writer) = pipe().expect("a pipe");
-        let slot = place(&first, "b").expect("a place");
-        assert_eq!(first.left().expect("read"), None);
+        let slot = slot_of(&first, "b").expect("a slot");
+        assert_eq!(first.unfinished_turn().expect("read"), None);
         writer.write_all(b"one\ntw").expect("written");
-        let mut buffer = vec![0; LONGEST];
+        let mut buffer = vec![0; MAX_LINE_BYTES];
         first.begin(slot, 5).expect("written");
         assert_eq!(first.fill(&reader, &mut buffer), Ok(6));
         first.commit(slot, b"tw").expect("written");
         assert_eq!(next.rest(slot).expect("read"), b"tw");
-        assert_eq!(next.left().expect("read"), None);
+        assert_eq!(next.unfinished_turn().expect("read"), None);
 
         writer.write_all(b"o\nthr").expect("written");
         first.begin(slot, 7).expect("written");
@@ -325,8 +329,8 @@ mod tests {
             bytes: b"o\nthr".into(),
             mark: None,
         };
-        assert_eq!(next.left().expect("read"), Some(left));
-        let mark = Mark { inode: 9, size: 100 };
+        assert_eq!(next.unfinished_turn().expect("read"), Some(left));
+        let mark = FileState { inode: 9, size: 100 };
         first.mark(mark).expect("written");
         // Killed during the commit: the new text is in the other buffer, but the old buffer is still the valid one.
         first.file.write_all_at(b"thr", slot.rest(0)).expect("written");
@@ -339,53 +343,56 @@ mod tests {
             bytes: b"o\nthr".into(),
             mark: Some(mark),
         };
-        assert_eq!(next.left().expect("read"), Some(left));
+        assert_eq!(next.unfinished_turn().expect("read"), Some(left));
         next.commit(slot, b"thr").expect("written");
         assert_eq!(next.rest(slot).expect("read"), b"thr");
-        assert_eq!(next.left().expect("read"), None);
+        assert_eq!(next.unfinished_turn().expect("read"), None);
     }
 
     #[test]
-    fn places_are_found_by_name() {
+    fn slots_are_found_by_name() {
         let (first, next) = twice();
-        let mut places = first.places().expect("read");
-        let found: Vec<_> = ["a", "b", "a"].iter().map(|name| places.take(name).expect("written")).collect();
+        let mut slots = first.slots().expect("read");
+        let found: Vec<_> = ["a", "b", "a"].iter().map(|name| slots.take(name).expect("written")).collect();
         assert_eq!(found, [Some(Slot(0)), Some(Slot(1)), None], "two pipes of one name");
-        assert_eq!([place(&next, "b"), place(&next, "c"), place(&first, "a")], [1, 2, 0].map(|at| Some(Slot(at))));
+        assert_eq!(
+            [slot_of(&next, "b"), slot_of(&next, "c"), slot_of(&first, "a")],
+            [1, 2, 0].map(|at| Some(Slot(at)))
+        );
     }
 
     #[test]
-    fn there_are_places_for_the_pipes_of_the_largest_table() {
+    fn there_are_slots_for_the_pipes_of_the_largest_table() {
         let (first, next) = twice();
-        let mut places = first.places().expect("read");
-        let found = (0..=MOST).map(|at| places.take(&at.to_string()).expect("written"));
-        assert!(found.eq((0..=MOST as u64).map(|at| Some(Slot(at)))));
-        assert_eq!(place(&next, "700"), Some(Slot(700)));
+        let mut slots = first.slots().expect("read");
+        let found = (0..=MAX_UNITS).map(|at| slots.take(&at.to_string()).expect("written"));
+        assert!(found.eq((0..=MAX_UNITS as u64).map(|at| Some(Slot(at)))));
+        assert_eq!(slot_of(&next, "700"), Some(Slot(700)));
     }
 
     #[test]
-    fn the_place_of_a_pipe_that_is_gone_is_taken_over_when_all_are_taken() {
+    fn the_slot_of_a_removed_pipe_is_reused_when_all_are_taken() {
         let (first, next) = twice();
-        let mut places = first.places().expect("read");
+        let mut slots = first.slots().expect("read");
         let longest = "l".repeat(64);
-        assert_eq!(places.take(&longest).expect("written"), Some(Slot(0)));
-        assert!((1..SLOTS).all(|at| places.take(&at.to_string()).expect("written") == Some(Slot(at))));
+        assert_eq!(slots.take(&longest).expect("written"), Some(Slot(0)));
+        assert!((1..SLOT_COUNT).all(|at| slots.take(&at.to_string()).expect("written") == Some(Slot(at))));
         first.begin(Slot(0), 1).expect("written");
         first.commit(Slot(0), b"half a li").expect("written");
 
-        let mut places = next.places().expect("read");
-        assert!((1..SLOTS).all(|at| places.take(&at.to_string()).expect("read") == Some(Slot(at))));
-        assert_eq!(places.take("new").expect("read"), None);
-        let mut over = |name| places.take_over(name).expect("written");
+        let mut slots = next.slots().expect("read");
+        assert!((1..SLOT_COUNT).all(|at| slots.take(&at.to_string()).expect("read") == Some(Slot(at))));
+        assert_eq!(slots.take("new").expect("read"), None);
+        let mut over = |name| slots.take_over(name).expect("written");
         assert_eq!([over("7"), over("new"), over("newer")], [None, Some(Slot(0)), None]);
         assert_eq!(first.rest(Slot(0)).expect("read"), b"");
-        assert_eq!([place(&first, "new"), place(&first, &longest)], [Some(Slot(0)), None]);
+        assert_eq!([slot_of(&first, "new"), slot_of(&first, &longest)], [Some(Slot(0)), None]);
     }
 
     #[test]
     fn memory_of_something_else_is_refused() {
         let file = File::from(memory::file(c"test").expect("memory"));
-        file.set_len(BASE).expect("grown");
+        file.set_len(DATA_OFFSET).expect("grown");
         assert!(Stage::open(file.try_clone().expect("a copy").into()).is_ok(), "half ready is as good as new");
         file.write_all_at(b"not ours", 0).expect("written");
         assert!(Stage::open(file.into()).is_err());

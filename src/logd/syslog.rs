@@ -17,16 +17,16 @@ use crate::sys::process;
 pub const NAME: &str = "syslog";
 /// The socket to which `syslog(3)` sends.
 const PATH: &str = "/dev/log";
-/// The longest message that is read whole. The rest of a longer one is lost.
-const LONGEST: usize = 8192;
-/// The most messages of one read, so that a flood does not delay the units.
-const MOST: usize = 256;
+/// The maximum length of a message. A longer one is truncated.
+const MAX_MESSAGE_BYTES: usize = 8192;
+/// The maximum number of messages read in one turn, so that a flood does not delay the units.
+const MAX_MESSAGES_PER_READ: usize = 256;
 
 /// Creates the socket, to which every user can send. `None` if another program has it or may want it, or if `/dev`
 /// cannot be written.
 pub fn open() -> Option<OwnedFd> {
-    // A PID 1 that is no PID 1 may run beside the log service of a host.
-    if process::parent() != 1 || is_of_host() || !is_free() {
+    // If `clusteros-init` does not run as PID 1, it may run beside the log service of a host.
+    if process::parent() != 1 || has_host_dev() || !is_free() {
         return None;
     }
     let new = format!("{PATH}.new");
@@ -52,13 +52,13 @@ fn is_free() -> bool {
             let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(PATH));
             connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
         }
-        // A link is the work of another log service, which may start later.
+        // A symlink was created by another log service, which may start later.
         Ok(_) => false,
     }
 }
 
 /// Whether this is a container with the `/dev` of its host.
-fn is_of_host() -> bool {
+fn has_host_dev() -> bool {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let last = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/dev"));
     last.is_some_and(|line| line.contains(" - devtmpfs ")) && !process::is_in_initial_namespace("self").unwrap_or(false)
@@ -69,9 +69,9 @@ fn is_of_host() -> bool {
 /// # Errors
 /// `EAGAIN` if there are none.
 pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
-    let (mut message, mut lines) = ([0; LONGEST], Vec::new());
-    for _ in 0..MOST {
-        if lines.len() + 2 * LONGEST > buffer.len() {
+    let (mut message, mut lines) = ([0; MAX_MESSAGE_BYTES], Vec::new());
+    for _ in 0..MAX_MESSAGES_PER_READ {
+        if lines.len() + 2 * MAX_MESSAGE_BYTES > buffer.len() {
             break;
         }
         match recv(socket.as_raw_fd(), &mut message, MsgFlags::MSG_DONTWAIT) {
@@ -82,7 +82,9 @@ pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
             Err(_) => break,
         }
     }
-    let Some(room) = buffer.get_mut(..lines.len()).filter(|room| !room.is_empty()) else { return Err(Errno::EAGAIN) };
-    room.copy_from_slice(&lines);
+    let Some(target) = buffer.get_mut(..lines.len()).filter(|target| !target.is_empty()) else {
+        return Err(Errno::EAGAIN);
+    };
+    target.copy_from_slice(&lines);
     Ok(lines.len())
 }

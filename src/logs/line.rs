@@ -1,11 +1,11 @@
 //! Formats the log lines of units, for a terminal and for a log file.
 
-/// The bytes that the time and the space after it take in a log file.
-pub const STAMPED: usize = 25;
+/// The length of the timestamp and the space after it in a log file.
+pub const TIMESTAMP_PREFIX_BYTES: usize = 25;
 
 /// Marks in a log pipe where the lines of another process begin. The main process of a unit writes this before its
 /// exec. `logd` does not treat it as a line, but ends a line before it that has no newline.
-pub const SEAM: &[u8] = b"\x1e\x04\n";
+pub const PROCESS_MARKER: &[u8] = b"\x1e\x04\n";
 
 /// A line without its newline, or a piece of a line that is too long to be kept whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +139,10 @@ pub fn text_after_time<'a>(line: &'a [u8], time: &[u8]) -> &'a [u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::{Line, STAMPED, escape_keeping_colours, format_for_file, format_for_terminal, stamp, text_after_time};
+    use super::{
+        Line, TIMESTAMP_PREFIX_BYTES, escape_keeping_colours, format_for_file, format_for_terminal, stamp,
+        text_after_time,
+    };
 
     fn line(text: &[u8]) -> Line<'_> {
         Line { text, goes_on: false }
@@ -198,7 +201,7 @@ mod tests {
 
     #[test]
     fn stamps() {
-        assert_eq!(stamp(0).len() + 1, STAMPED);
+        assert_eq!(stamp(0).len() + 1, TIMESTAMP_PREFIX_BYTES);
         assert_eq!(stamp(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(stamp(951_782_400_000), "2000-02-29T00:00:00.000Z");
         assert_eq!(stamp(1_709_251_199_999), "2024-02-29T23:59:59.999Z");

@@ -2,6 +2,6 @@
 //! them, `initctl` reads them. Pure: no clock, file, socket, thread, randomness or `unsafe`.
 
 pub mod line;
-pub mod starts;
-pub mod syslog;
-pub mod usage;
+pub(crate) mod start_index;
+pub(crate) mod syslog;
+pub(crate) mod usage;

@@ -1,4 +1,4 @@
-//! The messages of `syslog(3)`, in the formats of RFC 3164 and RFC 5424 and without one.
+//! Converts `syslog(3)` messages to log lines: RFC 3164, RFC 5424 and plain text.
 
 /// Appends the line for `message` to `out`: its tag and its text, without priority, time and host, which the log has
 /// already. A message without text adds nothing.

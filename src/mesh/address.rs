@@ -40,7 +40,7 @@ impl Subnet {
     }
 
     /// Whether a node may have `address`: inside, and neither the network's own address nor its broadcast address.
-    pub fn holds(self, address: Ipv4Addr) -> bool {
+    pub fn is_host_address(self, address: Ipv4Addr) -> bool {
         let host = address.to_bits() & !self.mask();
         self.contains(IpAddr::V4(address)) && host != 0 && host != !self.mask()
     }
@@ -98,13 +98,13 @@ pub fn address(id: &NodeId, subnet: Subnet, attempt: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(subnet.network + first % hosts + 1)
 }
 
-/// After this many addresses that belong to other nodes, a move fails: the subnet is full.
-pub const ATTEMPTS: usize = 1000;
+/// Maximum number of addresses that a node tries after a conflict. If all are taken, the subnet counts as full.
+pub const MAX_ATTEMPTS: usize = 1000;
 
 /// The next attempt of `id` whose address is not in `taken`, after the address of `attempt` was lost to another node.
 /// `None` if the subnet is full.
 pub fn next(id: &NodeId, subnet: Subnet, attempt: u32, taken: &BTreeSet<Ipv4Addr>) -> Option<(u32, Ipv4Addr)> {
-    let later = (attempt.saturating_add(1)..).take(ATTEMPTS);
+    let later = (attempt.saturating_add(1)..).take(MAX_ATTEMPTS);
     later.map(|attempt| (attempt, address(id, subnet, attempt))).find(|(_, address)| !taken.contains(address))
 }
 
@@ -131,9 +131,9 @@ mod tests {
             subnet.contains("10.42.255.255".parse().unwrap()) && subnet.contains("::ffff:10.42.0.1".parse().unwrap())
         );
         assert!(!subnet.contains("10.43.0.1".parse().unwrap()) && !subnet.contains("fd00::1".parse().unwrap()));
-        assert!(subnet.holds("10.42.0.1".parse().unwrap()));
+        assert!(subnet.is_host_address("10.42.0.1".parse().unwrap()));
         for text in ["10.42.0.0", "10.42.255.255", "10.41.0.1"] {
-            assert!(!subnet.holds(text.parse().unwrap()), "{text}");
+            assert!(!subnet.is_host_address(text.parse().unwrap()), "{text}");
         }
     }
 
@@ -143,8 +143,8 @@ mod tests {
         for seed in 0..50 {
             let identity = Identity::from_seed(&[seed; 32]);
             for attempt in 0..20 {
-                assert!(small.holds(address(identity.node_id(), small, attempt)));
-                assert!(Subnet::DEFAULT.holds(address(identity.node_id(), Subnet::DEFAULT, attempt)));
+                assert!(small.is_host_address(address(identity.node_id(), small, attempt)));
+                assert!(Subnet::DEFAULT.is_host_address(address(identity.node_id(), Subnet::DEFAULT, attempt)));
             }
             let first = address(identity.node_id(), Subnet::DEFAULT, 0);
             assert_ne!(first, address(identity.node_id(), Subnet::DEFAULT, 1));

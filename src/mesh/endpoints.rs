@@ -1,28 +1,30 @@
-//! The endpoints at which a peer may be reached, and the choice of the one that its tunnel tries now.
+//! Selects the endpoint that WireGuard uses for a peer, among those at which the peer may be reached.
 //!
-//! A device has one endpoint for each peer. During a live session it is the address from which WireGuard last received
-//! an authenticated packet, and no announcement changes it. If the peer no longer announces that address, it is probed
-//! at the new ones, because neither host hears the other if both have moved. Without a live session, this node probes
-//! all endpoints at once, outside the device, and moves the peer to the one that answers. It also sets each endpoint in
-//! the device in turn, for peers that do not answer a probe but begin a handshake themselves.
+//! A WireGuard device has one endpoint for each peer. During a live session that is the source of the last
+//! authenticated packet, and no announcement changes it. If the peer no longer announces that address, this node probes
+//! the new ones, because no packet arrives in either direction if both hosts have moved. Without a live session, this
+//! node probes all endpoints at once from a socket of its own, and moves the peer to the one that answers. It also sets
+//! each endpoint in the device for a while (an *attempt*), for peers that ignore probes but initiate a handshake
+//! themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use super::boot_id::BootTracker;
 use super::peers::{ObservedPeer, WgKey};
-use super::runs::Runs;
 
 /// A session is dead this many seconds after its last handshake (WireGuard's Reject-After-Time).
-pub const STALE: u64 = 180;
+pub const SESSION_TIMEOUT_SECS: u64 = 180;
 
-/// An endpoint is tried for this many seconds, which is two handshakes: WireGuard sends one every five seconds.
-pub const TURN: u64 = 10;
+/// Duration of one attempt at an endpoint. It covers two handshakes: WireGuard sends one every five seconds.
+pub const ATTEMPT_SECS: u64 = 10;
 
-/// After this many turns each takes [`LONG_TURN`]: a peer that is gone for hours must not wake this node often.
-const TURNS: u32 = 30;
+/// After this many attempts each one lasts [`SLOW_ATTEMPT_SECS`]: a peer that is gone for hours must not wake this node
+/// often.
+const MAX_FAST_ATTEMPTS: u32 = 30;
 
-/// The interval in seconds at which a device is read without any event.
-const LONG_TURN: u64 = 60;
+/// Duration of a slow attempt. It equals the interval at which an idle agent reads the device.
+const SLOW_ATTEMPT_SECS: u64 = 60;
 
 /// The announced endpoints of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,51 +32,52 @@ pub struct Announced {
     /// Endpoints from the peer's signed record.
     pub signed: Vec<SocketAddr>,
     /// The address from gossip. Any node with the cluster's key can change it. `None` if packets cannot be sent to it.
-    pub shown: Option<SocketAddr>,
+    pub gossip: Option<SocketAddr>,
 }
 
 impl Announced {
     /// The first endpoint to try.
     pub fn first(&self) -> Option<SocketAddr> {
-        self.signed.first().copied().or(self.shown)
+        self.signed.first().copied().or(self.gossip)
     }
 
-    /// All endpoints in the order of trying, without duplicates. `heard` is where WireGuard last received a packet from
-    /// the peer.
-    fn places(&self, heard: Option<SocketAddr>) -> Vec<SocketAddr> {
-        let mut places = Vec::new();
-        for place in self.signed.iter().copied().chain(heard).chain(self.shown) {
-            if !places.contains(&place) {
-                places.push(place);
+    /// All endpoints in the order of trying, without duplicates. `last_source` is where WireGuard last received a
+    /// packet from the peer.
+    fn endpoints(&self, last_source: Option<SocketAddr>) -> Vec<SocketAddr> {
+        let mut endpoints = Vec::new();
+        for endpoint in self.signed.iter().copied().chain(last_source).chain(self.gossip) {
+            if !endpoints.contains(&endpoint) {
+                endpoints.push(endpoint);
             }
         }
-        places
+        endpoints
     }
 }
 
-/// The tried endpoints of each peer. They are not saved: after a restart the trials begin again.
+/// The state of the endpoint selection for all peers. It is not stored: a restarted agent begins with the first
+/// endpoints.
 #[derive(Clone, Debug, Default)]
-pub struct Trials(BTreeMap<WgKey, Trial>);
+pub struct EndpointSelector(BTreeMap<WgKey, PeerState>);
 
 #[derive(Clone, Debug, Default)]
-struct Trial {
+struct PeerState {
     announced: Announced,
     /// The peer's endpoint during its last live session.
-    heard: Option<SocketAddr>,
-    /// The time since which the device's endpoint is tried, in seconds since 1970; `None` during a live session.
+    last_source: Option<SocketAddr>,
+    /// When the current attempt began, in seconds since 1970; `None` during a live session.
     since: Option<u64>,
-    turns: u32,
-    /// Whether a new turn has begun, so that all endpoints are to be probed.
-    asks: bool,
+    attempts: u32,
+    /// Whether a new attempt has begun, so that all endpoints are to be probed.
+    probe_due: bool,
     /// The endpoint that answered a probe.
     answered: Option<SocketAddr>,
     /// The endpoint of the live session, if the peer has announced it before but no longer does.
-    left: Option<SocketAddr>,
-    /// The runs of the peer's host.
-    runs: Runs,
+    abandoned: Option<SocketAddr>,
+    /// Detects reboots of the peer's host.
+    boots: BootTracker,
 }
 
-impl Trials {
+impl EndpointSelector {
     /// Replaces the announced endpoints of all peers. Peers that are missing are forgotten.
     pub fn announce(&mut self, announced: impl IntoIterator<Item = (WgKey, Announced)>) {
         let mut before = std::mem::take(&mut self.0);
@@ -85,156 +88,158 @@ impl Trials {
     }
 
     /// Replaces the announced endpoints of the peers with these keys. Those of them that are missing are forgotten.
-    pub fn announce_of(&mut self, keys: &BTreeSet<WgKey>, announced: impl IntoIterator<Item = (WgKey, Announced)>) {
-        let mut part = self.of(keys);
+    pub fn announce_subset(&mut self, keys: &BTreeSet<WgKey>, announced: impl IntoIterator<Item = (WgKey, Announced)>) {
+        let mut part = self.subset(keys);
         part.announce(announced);
-        self.take(keys, part);
+        self.merge_subset(keys, part);
     }
 
-    /// The trials of the peers with these keys.
-    pub fn of(&self, keys: &BTreeSet<WgKey>) -> Trials {
-        Trials(keys.iter().filter_map(|key| Some((*key, self.0.get(key)?.clone()))).collect())
+    /// Returns a copy of the state of the peers with these keys.
+    pub fn subset(&self, keys: &BTreeSet<WgKey>) -> EndpointSelector {
+        EndpointSelector(keys.iter().filter_map(|key| Some((*key, self.0.get(key)?.clone()))).collect())
     }
 
-    /// Puts back the trials that [`Trials::of`] returned for these keys, after a change.
-    pub fn take(&mut self, keys: &BTreeSet<WgKey>, part: Trials) {
+    /// Writes back the state that [`EndpointSelector::subset`] returned for these keys.
+    pub fn merge_subset(&mut self, keys: &BTreeSet<WgKey>, part: EndpointSelector) {
         keys.iter().for_each(|key| drop(self.0.remove(key)));
         self.0.extend(part.0);
     }
 
-    /// Takes the runs from the peers' signed records; `now` is in seconds since 1970. Unknown peers are ignored.
-    pub fn hear(&mut self, runs: impl IntoIterator<Item = (WgKey, u32)>, now: u64) {
-        for (key, run) in runs {
-            if let Some(trial) = self.0.get_mut(&key) {
-                trial.runs.hear(run, now);
+    /// Records the boot ids from the peers' signed records; `now` is in seconds since 1970. Unknown peers are ignored.
+    pub fn observe_boots(&mut self, boots: impl IntoIterator<Item = (WgKey, u32)>, now: u64) {
+        for (key, boot_id) in boots {
+            if let Some(state) = self.0.get_mut(&key) {
+                state.boots.observe(boot_id, now);
             }
         }
     }
 
     /// The silent peers that have several endpoints and are to be probed now, with these endpoints. Each is returned
-    /// once a turn.
-    pub fn ask(&mut self) -> Vec<(WgKey, Vec<SocketAddr>)> {
-        let places = |(key, trial): (&WgKey, &mut Trial)| {
-            std::mem::take(&mut trial.asks).then(|| (*key, trial.announced.places(trial.heard)))
+    /// once per attempt.
+    pub fn take_due_probes(&mut self) -> Vec<(WgKey, Vec<SocketAddr>)> {
+        let endpoints = |(key, state): (&WgKey, &mut PeerState)| {
+            std::mem::take(&mut state.probe_due).then(|| (*key, state.announced.endpoints(state.last_source)))
         };
-        self.0.iter_mut().filter_map(places).collect()
+        self.0.iter_mut().filter_map(endpoints).collect()
     }
 
-    /// The peer answered a probe at this endpoint.
-    pub fn answer(&mut self, key: &WgKey, place: SocketAddr) {
-        if let Some(trial) = self.0.get_mut(key) {
-            trial.answered = Some(place);
+    /// Records that the peer answered a probe at this endpoint.
+    pub fn record_answer(&mut self, key: &WgKey, endpoint: SocketAddr) {
+        if let Some(state) = self.0.get_mut(key) {
+            state.answered = Some(endpoint);
         }
     }
 
-    /// The endpoint at which `peer` answered a probe. It is returned once, and the next turn begins with it.
-    pub(super) fn answered(&mut self, key: &WgKey, now: u64) -> Option<SocketAddr> {
-        let trial = self.0.get_mut(key)?;
-        let place = trial.answered.take()?;
-        trial.since = Some(now);
-        Some(place)
+    /// The endpoint at which `peer` answered a probe. It is returned once, and the next attempt begins with it.
+    pub(super) fn take_answer(&mut self, key: &WgKey, now: u64) -> Option<SocketAddr> {
+        let state = self.0.get_mut(key)?;
+        let endpoint = state.answered.take()?;
+        state.since = Some(now);
+        Some(endpoint)
     }
 
     /// Whether the live session of `peer` moves to the endpoint that has answered a probe, because the peer has left
     /// the old one. True only once.
-    pub(super) fn follows(&mut self, peer: &ObservedPeer) -> bool {
-        let left = self.0.get_mut(&peer.key).and_then(|trial| trial.left.take());
-        left.is_some() && left == peer.endpoint
+    pub(super) fn should_follow(&mut self, peer: &ObservedPeer) -> bool {
+        let abandoned = self.0.get_mut(&peer.key).and_then(|state| state.abandoned.take());
+        abandoned.is_some() && abandoned == peer.endpoint
     }
 
-    /// The peer is being added to the device.
-    pub(super) fn begin(&mut self, key: &WgKey) {
-        if let Some(trial) = self.0.get_mut(key) {
-            trial.runs.begin();
+    /// Records that the peer is being added to the device.
+    pub(super) fn peer_added(&mut self, key: &WgKey) {
+        if let Some(state) = self.0.get_mut(key) {
+            state.boots.peer_added();
         }
     }
 
-    /// Whether `peer` must be removed and added again, because its host has restarted. True once for each restart. Its
+    /// Whether `peer` must be removed and added again, because its host has rebooted. True once for each reboot. Its
     /// endpoints are then tried from the first one on.
-    pub(super) fn ended(&mut self, peer: &ObservedPeer, now: u64) -> bool {
-        let Some(trial) = self.0.get_mut(&peer.key) else { return false };
-        let ended = trial.runs.ended(peer, now);
-        if ended {
-            (trial.since, trial.turns) = (None, 0);
+    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: u64) -> bool {
+        let Some(state) = self.0.get_mut(&peer.key) else { return false };
+        let needs_replacing = state.boots.needs_replacing(peer, now);
+        if needs_replacing {
+            (state.since, state.attempts) = (None, 0);
         }
-        ended
+        needs_replacing
     }
 
-    /// Whether another endpoint of any peer is to be tried within [`TURN`] seconds.
+    /// Whether another endpoint of any peer is to be tried within [`ATTEMPT_SECS`] seconds.
     pub fn pending(&self) -> bool {
-        let waits = |trial: &Trial| trial.since.is_some() && trial.turns < TURNS;
-        self.0.values().any(|trial| waits(trial) && trial.announced.places(trial.heard).len() > 1)
+        let waits = |state: &PeerState| state.since.is_some() && state.attempts < MAX_FAST_ATTEMPTS;
+        self.0.values().any(|state| waits(state) && state.announced.endpoints(state.last_source).len() > 1)
     }
 
-    /// Whether `peer` has a live session, but from an address that it does not announce: address translation is on the
-    /// way.
-    pub(super) fn translated(&self, peer: &ObservedPeer, now: u64) -> bool {
-        let announced = self.0.get(&peer.key).map(|trial| &trial.announced);
-        let told = announced.filter(|announced| **announced != Announced::default());
-        lives(peer, now) && told.is_some_and(|told| peer.endpoint.is_some_and(|at| !told.places(None).contains(&at)))
+    /// Whether `peer` has a live session, but from an address that it does not announce: the peer is behind NAT.
+    pub(super) fn is_behind_nat(&self, peer: &ObservedPeer, now: u64) -> bool {
+        let announced = self.0.get(&peer.key).map(|state| &state.announced);
+        let known = announced.filter(|announced| **announced != Announced::default());
+        has_live_session(peer, now)
+            && known.is_some_and(|known| peer.endpoint.is_some_and(|at| !known.endpoints(None).contains(&at)))
     }
 
-    /// The endpoint to set for `peer`; `None` to keep the current one. `now` is in seconds since 1970. `otherwise` is
+    /// The endpoint to set for `peer`; `None` to keep the current one. `now` is in seconds since 1970. `fallback` is
     /// used if the peer has announced no endpoint.
-    pub(super) fn choose(
-        &mut self,
-        peer: &ObservedPeer,
-        otherwise: Option<SocketAddr>,
-        now: u64,
-    ) -> Option<SocketAddr> {
-        let trial = self.0.entry(peer.key).or_default();
-        if lives(peer, now) && trial.left.is_some() && trial.left == peer.endpoint {
-            if trial.since.is_none_or(|since| now.abs_diff(since) >= TURN) {
-                (trial.since, trial.asks) = (Some(now), true);
+    pub(super) fn choose(&mut self, peer: &ObservedPeer, fallback: Option<SocketAddr>, now: u64) -> Option<SocketAddr> {
+        let state = self.0.entry(peer.key).or_default();
+        if has_live_session(peer, now) && state.abandoned.is_some() && state.abandoned == peer.endpoint {
+            if state.since.is_none_or(|since| now.abs_diff(since) >= ATTEMPT_SECS) {
+                (state.since, state.probe_due) = (Some(now), true);
             }
             return None;
         }
-        if lives(peer, now) {
-            (trial.heard, trial.since, trial.turns, trial.asks) = (peer.endpoint, None, 0, false);
+        if has_live_session(peer, now) {
+            (state.last_source, state.since, state.attempts, state.probe_due) = (peer.endpoint, None, 0, false);
         }
-        trial.left = None;
-        let mut places = trial.announced.places(trial.heard);
-        if trial.announced == Announced::default() {
-            places.extend(otherwise.filter(|place| !places.contains(place)));
+        state.abandoned = None;
+        let mut endpoints = state.announced.endpoints(state.last_source);
+        if state.announced == Announced::default() {
+            endpoints.extend(fallback.filter(|endpoint| !endpoints.contains(endpoint)));
         }
-        if lives(peer, now) && peer.endpoint.is_some() {
+        if has_live_session(peer, now) && peer.endpoint.is_some() {
             return None;
         }
-        let tried = places.iter().position(|place| Some(*place) == peer.endpoint);
-        let turn = if trial.turns < TURNS { TURN } else { LONG_TURN };
-        let next = match (trial.since, tried) {
-            (Some(since), Some(_)) if now.abs_diff(since) < turn => return None,
+        let tried = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
+        let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT_SECS } else { SLOW_ATTEMPT_SECS };
+        let next = match (state.since, tried) {
+            (Some(since), Some(_)) if now.abs_diff(since) < duration => return None,
             (Some(_), Some(tried)) => {
-                trial.turns = trial.turns.saturating_add(1);
-                places.get(tried + 1)
+                state.attempts = state.attempts.saturating_add(1);
+                endpoints.get(tried + 1)
             }
             // The peer has just become silent, or the endpoint in the device is no longer announced.
             (None, _) | (Some(_), None) => None,
         };
-        trial.since = Some(now);
-        trial.asks = places.len() > 1;
-        next.or(places.first()).copied().filter(|place| Some(*place) != peer.endpoint)
+        state.since = Some(now);
+        state.probe_due = endpoints.len() > 1;
+        next.or(endpoints.first()).copied().filter(|endpoint| Some(*endpoint) != peer.endpoint)
     }
 }
 
-impl Trial {
+impl PeerState {
     /// Replaces the announced endpoints, and notes whether the endpoint of the session is no longer among them.
-    fn announce(self, announced: Announced) -> Trial {
-        let before = self.announced.places(None);
-        let now = announced.places(None);
-        let left = self.left.or(self.heard.filter(|heard| before.contains(heard)));
-        Trial { left: left.filter(|left| !now.is_empty() && !now.contains(left)), announced, ..self }
+    fn announce(self, announced: Announced) -> PeerState {
+        let before = self.announced.endpoints(None);
+        let now = announced.endpoints(None);
+        let abandoned = self.abandoned.or(self.last_source.filter(|last_source| before.contains(last_source)));
+        PeerState {
+            abandoned: abandoned.filter(|abandoned| !now.is_empty() && !now.contains(abandoned)),
+            announced,
+            ..self
+        }
     }
 }
 
 /// Whether `peer` has a live session at `now`, in seconds since 1970. A handshake in the far future does not count.
-pub fn lives(peer: &ObservedPeer, now: u64) -> bool {
-    peer.handshake.is_some_and(|at| at.abs_diff(now) <= STALE)
+pub fn has_live_session(peer: &ObservedPeer, now: u64) -> bool {
+    peer.handshake.is_some_and(|at| at.abs_diff(now) <= SESSION_TIMEOUT_SECS)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Announced, LONG_TURN, ObservedPeer, STALE, TURN, TURNS, Trials};
+    use super::{
+        ATTEMPT_SECS, Announced, EndpointSelector, MAX_FAST_ATTEMPTS, ObservedPeer, SESSION_TIMEOUT_SECS,
+        SLOW_ATTEMPT_SECS,
+    };
     use crate::mesh::keyring::Psk;
     use crate::mesh::peers::WgKey;
     use std::net::SocketAddr;
@@ -246,14 +251,14 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    fn announced(signed: &[&str], shown: &str) -> Announced {
-        Announced { signed: signed.iter().map(|place| at(place)).collect(), shown: Some(at(shown)) }
+    fn announced(signed: &[&str], gossip: &str) -> Announced {
+        Announced { signed: signed.iter().map(|endpoint| at(endpoint)).collect(), gossip: Some(at(gossip)) }
     }
 
-    fn trials(announced: Announced) -> Trials {
-        let mut trials = Trials::default();
-        trials.announce([(KEY, announced)]);
-        trials
+    fn selector(announced: Announced) -> EndpointSelector {
+        let mut selector = EndpointSelector::default();
+        selector.announce([(KEY, announced)]);
+        selector
     }
 
     fn peer(endpoint: &str, handshake: Option<u64>) -> ObservedPeer {
@@ -270,106 +275,110 @@ mod tests {
     }
 
     /// The endpoints that are set over time for a peer that never answers; checked every second.
-    fn tour(trials: &mut Trials, mut peer: ObservedPeer, seconds: u64) -> Vec<(u64, String)> {
-        let mut tour = Vec::new();
+    fn changes(selector: &mut EndpointSelector, mut peer: ObservedPeer, seconds: u64) -> Vec<(u64, String)> {
+        let mut changes = Vec::new();
         for second in 0..seconds {
-            if let Some(place) = trials.choose(&peer, None, NOW + second) {
-                peer.endpoint = Some(place);
-                tour.push((second, place.to_string()));
+            if let Some(endpoint) = selector.choose(&peer, None, NOW + second) {
+                peer.endpoint = Some(endpoint);
+                changes.push((second, endpoint.to_string()));
             }
         }
-        tour
+        changes
     }
 
     #[test]
     fn what_is_announced_never_moves_a_live_session() {
-        let mut trials = trials(announced(&["192.0.2.1:51820"], "192.0.2.1:51820"));
-        let roamed = peer("198.51.100.7:40000", Some(NOW - STALE));
-        assert_eq!(trials.choose(&roamed, None, NOW), None);
+        let mut selector = selector(announced(&["192.0.2.1:51820"], "192.0.2.1:51820"));
+        let roamed = peer("198.51.100.7:40000", Some(NOW - SESSION_TIMEOUT_SECS));
+        assert_eq!(selector.choose(&roamed, None, NOW), None);
         // Any node with the cluster's key, and the peer itself, may announce other endpoints.
         for elsewhere in
             [announced(&["192.0.2.1:51820"], "203.0.113.66:51820"), announced(&["192.0.2.9:1"], "192.0.2.9:1")]
         {
-            trials.announce([(KEY, elsewhere)]);
-            assert_eq!(trials.choose(&roamed, Some(at("192.0.2.9:1")), NOW), None);
+            selector.announce([(KEY, elsewhere)]);
+            assert_eq!(selector.choose(&roamed, Some(at("192.0.2.9:1")), NOW), None);
         }
-        assert!(!trials.pending());
+        assert!(!selector.pending());
     }
 
     #[test]
     fn the_signed_ones_come_first_and_each_has_its_turn() {
-        let mut trials = trials(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
-        let heard = peer("198.51.100.7:40000", Some(NOW - 10));
-        assert_eq!(trials.choose(&heard, None, NOW), None);
-        let silent = peer("198.51.100.7:40000", Some(NOW - STALE - 1));
+        let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
+        let last_source = peer("198.51.100.7:40000", Some(NOW - 10));
+        assert_eq!(selector.choose(&last_source, None, NOW), None);
+        let silent = peer("198.51.100.7:40000", Some(NOW - SESSION_TIMEOUT_SECS - 1));
         let expected = [
             (0, "192.0.2.1:1"),
-            (TURN, "192.0.2.2:2"),
-            (2 * TURN, "198.51.100.7:40000"),
-            (3 * TURN, "203.0.113.66:1"),
-            (4 * TURN, "192.0.2.1:1"),
+            (ATTEMPT_SECS, "192.0.2.2:2"),
+            (2 * ATTEMPT_SECS, "198.51.100.7:40000"),
+            (3 * ATTEMPT_SECS, "203.0.113.66:1"),
+            (4 * ATTEMPT_SECS, "192.0.2.1:1"),
         ];
-        let tour = tour(&mut trials, silent, 4 * TURN + 1);
-        assert_eq!(tour, expected.map(|(second, place)| (second, place.to_owned())));
-        assert!(trials.pending());
+        let changes = changes(&mut selector, silent, 4 * ATTEMPT_SECS + 1);
+        assert_eq!(changes, expected.map(|(second, endpoint)| (second, endpoint.to_owned())));
+        assert!(selector.pending());
         // After one handshake the endpoint stays.
-        assert_eq!(trials.choose(&peer("203.0.113.66:1", Some(NOW + 41)), None, NOW + 41), None);
-        assert!(!trials.pending());
+        assert_eq!(selector.choose(&peer("203.0.113.66:1", Some(NOW + 41)), None, NOW + 41), None);
+        assert!(!selector.pending());
     }
 
     #[test]
     fn all_places_are_asked_once_a_turn() {
-        let mut trials = trials(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
+        let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let all = vec![(KEY, ["192.0.2.1:1", "192.0.2.2:2", "203.0.113.66:1"].map(at).to_vec())];
         let silent = peer("192.0.2.1:1", None);
-        for turn in 0..3 {
-            assert_eq!(trials.ask(), []);
-            trials.choose(&silent, None, NOW + turn * TURN);
-            assert_eq!(trials.ask(), all);
-            trials.choose(&silent, None, NOW + turn * TURN + 1);
+        for attempt in 0..3 {
+            assert_eq!(selector.take_due_probes(), []);
+            selector.choose(&silent, None, NOW + attempt * ATTEMPT_SECS);
+            assert_eq!(selector.take_due_probes(), all);
+            selector.choose(&silent, None, NOW + attempt * ATTEMPT_SECS + 1);
         }
-        trials.choose(&silent, None, NOW + 3 * TURN);
-        trials.choose(&peer("192.0.2.1:1", Some(NOW + 30)), None, NOW + 31);
-        assert_eq!(trials.ask(), [], "it lives meanwhile");
+        selector.choose(&silent, None, NOW + 3 * ATTEMPT_SECS);
+        selector.choose(&peer("192.0.2.1:1", Some(NOW + 30)), None, NOW + 31);
+        assert_eq!(selector.take_due_probes(), [], "it lives meanwhile");
     }
 
     #[test]
     fn with_one_place_there_is_nothing_to_do() {
-        let mut trials = trials(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
-        assert_eq!(tour(&mut trials, peer("192.0.2.1:1", None), 1000), []);
-        assert_eq!(trials.ask(), []);
-        assert!(!trials.pending());
+        let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
+        assert_eq!(changes(&mut selector, peer("192.0.2.1:1", None), 1000), []);
+        assert_eq!(selector.take_due_probes(), []);
+        assert!(!selector.pending());
         // An endpoint that is not announced is replaced.
-        assert_eq!(tour(&mut trials, peer("10.42.0.9:1", None), 100), [(0, "192.0.2.1:1".to_owned())]);
+        assert_eq!(changes(&mut selector, peer("10.42.0.9:1", None), 100), [(0, "192.0.2.1:1".to_owned())]);
     }
 
     #[test]
     fn a_place_that_is_new_is_tried_at_once_where_the_old_one_is_gone() {
-        let mut trials = trials(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
+        let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
         let silent = peer("192.0.2.1:1", Some(NOW - 1000));
-        assert_eq!(trials.choose(&silent, None, NOW), None);
-        trials.announce([(KEY, announced(&["192.0.2.9:1"], "192.0.2.9:1"))]);
-        assert_eq!(trials.choose(&silent, None, NOW + 1), Some(at("192.0.2.9:1")));
+        assert_eq!(selector.choose(&silent, None, NOW), None);
+        selector.announce([(KEY, announced(&["192.0.2.9:1"], "192.0.2.9:1"))]);
+        assert_eq!(selector.choose(&silent, None, NOW + 1), Some(at("192.0.2.9:1")));
     }
 
     #[test]
     fn a_peer_silent_for_long_is_tried_less_often() {
-        let mut trials = trials(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
-        let tour = tour(&mut trials, peer("192.0.2.1:1", None), TURN * u64::from(TURNS) + 10 * LONG_TURN);
-        let last: Vec<u64> = tour.iter().rev().take(5).map(|(second, _)| *second).collect();
-        assert!(last.windows(2).all(|pair| pair[0] - pair[1] == LONG_TURN), "{last:?}");
-        assert!(!trials.pending());
+        let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
+        let changes = changes(
+            &mut selector,
+            peer("192.0.2.1:1", None),
+            ATTEMPT_SECS * u64::from(MAX_FAST_ATTEMPTS) + 10 * SLOW_ATTEMPT_SECS,
+        );
+        let last: Vec<u64> = changes.iter().rev().take(5).map(|(second, _)| *second).collect();
+        assert!(last.windows(2).all(|pair| pair[0] - pair[1] == SLOW_ATTEMPT_SECS), "{last:?}");
+        assert!(!selector.pending());
     }
 
     #[test]
     fn without_an_announcement_the_wish_counts() {
-        let mut none = Trials::default();
+        let mut none = EndpointSelector::default();
         let mut mute = peer("192.0.2.1:1", None);
         mute.endpoint = None;
         assert_eq!(none.choose(&mute, Some(at("192.0.2.1:1")), NOW), Some(at("192.0.2.1:1")));
         assert_eq!(none.choose(&mute, None, NOW), None);
         // A clock that is set back does not delay the next try.
-        let mut silent = trials(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
+        let mut silent = selector(announced(&["192.0.2.1:1"], "192.0.2.2:1"));
         assert_eq!(silent.choose(&peer("192.0.2.1:1", None), None, NOW), None);
         assert_eq!(silent.choose(&peer("192.0.2.1:1", None), None, NOW - 86_400), Some(at("192.0.2.2:1")));
     }

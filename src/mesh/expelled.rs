@@ -1,4 +1,4 @@
-//! The nodes that were expelled from the cluster, by their identities: none of them becomes a peer again.
+//! The list of identities that were expelled from the cluster. None of them becomes a peer again.
 //!
 //! This file owns the format of `/var/lib/cluster-os/expelled`. Each line has the id of a node, its WireGuard key, the
 //! time in seconds since 1970, the name of the node that expelled it, and its own name. Further fields are from a later
@@ -14,9 +14,9 @@ use super::identity::NodeId;
 use super::peers::WgKey;
 
 /// Maximum number of expelled identities: each member is compared with all of them.
-pub const MOST: usize = 1000;
+pub const MAX_ENTRIES: usize = 1000;
 
-/// The gossip tag with the mark of the identities that a node refuses.
+/// The gossip tag with the digest of the identities that a node refuses.
 pub const TAG: &str = "x";
 
 /// The identity of an expelled node.
@@ -75,9 +75,9 @@ impl Expelled {
         (all, wrong)
     }
 
-    /// Adds an identity. Returns `false` if it is known already, or if there are [`MOST`].
+    /// Adds an identity. Returns `false` if it is known already, or if there are [`MAX_ENTRIES`].
     pub fn add(&mut self, one: Expulsion) -> bool {
-        let new = self.0.len() < MOST && self.of(&one.node_id).is_none();
+        let new = self.0.len() < MAX_ENTRIES && self.of(&one.node_id).is_none();
         if new {
             self.0.push(one);
         }
@@ -86,7 +86,7 @@ impl Expelled {
 
     /// Whether no further identity can be added.
     pub fn is_full(&self) -> bool {
-        self.0.len() >= MOST
+        self.0.len() >= MAX_ENTRIES
     }
 
     /// The entry of the node with this id.
@@ -109,7 +109,8 @@ impl Expelled {
         self.0
     }
 
-    /// Whether a node with this id or this key was expelled. A thief has both, and can create another id for the key.
+    /// Whether a node with this id or this key was expelled. The holder of a stolen node has both, and can create
+    /// another id for the key.
     pub fn has(&self, node_id: &NodeId, key: WgKey) -> bool {
         self.0.iter().any(|one| one.node_id == *node_id || one.key == key)
     }
@@ -119,9 +120,9 @@ impl Expelled {
         self.0.is_empty()
     }
 
-    /// The mark of this set: the number of identities, and a part of the hash of their ids. Two nodes compare their
-    /// marks to see whether they refuse the same identities. `None` if the set is empty.
-    pub fn mark(&self) -> Option<String> {
+    /// The digest of this set: the number of identities, and a prefix of the hash of their ids. Two nodes compare their
+    /// digests to see whether they refuse the same identities. `None` if the set is empty.
+    pub fn digest(&self) -> Option<String> {
         let mut ids: Vec<&str> = self.0.iter().map(|one| one.node_id.as_str()).collect();
         ids.sort_unstable();
         let hash = Sha256::digest(ids.join(" "));
@@ -129,21 +130,21 @@ impl Expelled {
         (!ids.is_empty()).then(|| format!("{:03x}{part:06x}", ids.len()))
     }
 
-    /// Whether this node has to request the identities of a node with the mark `theirs`. Of two different sets, the
-    /// node with the smaller mark, and so with fewer identities, requests those of the other.
-    pub fn asks(&self, theirs: &str) -> bool {
-        let is_mark = theirs.len() == 9 && theirs.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_mark && self.mark().is_none_or(|own| *own < *theirs)
+    /// Whether this node has to fetch the list of a node with the digest `theirs`. If two sets differ, the node with
+    /// the smaller digest, and so with no more identities than the other, fetches.
+    pub fn should_fetch(&self, theirs: &str) -> bool {
+        let is_digest = theirs.len() == 9 && theirs.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_digest && self.digest().is_none_or(|own| *own < *theirs)
     }
 
-    /// The lines with ids after `last`, sorted by id, as many as fit into `room` bytes. An empty `last` returns the
-    /// first ones.
-    pub fn page(&self, last: &str, room: usize) -> String {
+    /// The lines with ids after `last`, sorted by id, as many as fit into `max_bytes` bytes. An empty `last` returns
+    /// the first ones.
+    pub fn page(&self, last: &str, max_bytes: usize) -> String {
         let mut rest: Vec<&Expulsion> = self.0.iter().filter(|one| one.node_id.as_str() > last).collect();
         rest.sort_unstable_by(|one, other| one.node_id.cmp(&other.node_id));
         let mut text = String::new();
         for line in rest.iter().map(|one| format!("{one}\n")) {
-            if text.len() + line.len() > room {
+            if text.len() + line.len() > max_bytes {
                 break;
             }
             text += &line;
@@ -154,7 +155,7 @@ impl Expelled {
 
 #[cfg(test)]
 mod tests {
-    use super::{Expelled, Expulsion, MOST};
+    use super::{Expelled, Expulsion, MAX_ENTRIES};
     use crate::mesh::Identity;
 
     fn one(seed: u16) -> Expulsion {
@@ -188,7 +189,7 @@ mod tests {
     fn there_is_an_end_to_them() {
         let mut all = Expelled::default();
         let other = one(0);
-        for at in 0..MOST {
+        for at in 0..MAX_ENTRIES {
             let id = crate::mesh::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }
@@ -203,13 +204,13 @@ mod tests {
             all
         };
         let (mut few, mut many) = (of(&[9]), of(&[3, 4, 5, 6, 7, 8]));
-        assert_eq!(Expelled::default().mark(), None);
-        assert_eq!(of(&[3, 4]).mark(), of(&[4, 3]).mark());
+        assert_eq!(Expelled::default().digest(), None);
+        assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
         let mut asked = 0;
         for _ in 0..3 {
             for turned in [false, true] {
                 let (asking, other) = if turned { (&mut many, &few) } else { (&mut few, &many) };
-                if !asking.asks(&other.mark().expect("a mark")) {
+                if !asking.should_fetch(&other.digest().expect("a mark")) {
                     continue;
                 }
                 let mut last = String::new();
@@ -226,10 +227,10 @@ mod tests {
                 }
             }
         }
-        assert_eq!(few.mark(), many.mark());
+        assert_eq!(few.digest(), many.digest());
         assert!(asked > 3, "{asked} pages");
         for nonsense in ["", "x", "0010000000", "00100000g"] {
-            assert!(!Expelled::default().asks(nonsense), "{nonsense}");
+            assert!(!Expelled::default().should_fetch(nonsense), "{nonsense}");
         }
     }
 }

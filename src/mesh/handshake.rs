@@ -16,24 +16,24 @@ const CONSTRUCTION: &[u8] = b"Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s";
 const IDENTIFIER: &[u8] = b"WireGuard v1 zx2c4 Jason@zx2c4.com";
 const MAC1: &[u8] = b"mac1----";
 
-/// The types of the first message of a handshake and of its answer.
-const FIRST: u8 = 1;
-const SECOND: u8 = 2;
+/// The message types of a handshake initiation and of its response.
+const INITIATION_TYPE: u8 = 1;
+const RESPONSE_TYPE: u8 = 2;
 
-/// Length of an answer in bytes.
-pub const ANSWER: usize = 92;
+/// Length of a handshake response.
+pub const RESPONSE_BYTES: usize = 92;
 
-/// The offset of WireGuard's timestamps from seconds since 1970, in the kernel. A peer that has accepted a handshake
-/// refuses later ones with an earlier timestamp.
-pub const KERNEL: u64 = (1 << 62) + 10;
-/// The same offset in user space.
-pub const USERSPACE: u64 = (1 << 62) + 37;
+/// The offset of the kernel's TAI64N timestamps from seconds since 1970. A peer that has accepted a handshake refuses
+/// later ones with an earlier timestamp.
+pub const KERNEL_TAI64_OFFSET: u64 = (1 << 62) + 10;
+/// The offset that the implementation in user space uses.
+pub const USERSPACE_TAI64_OFFSET: u64 = (1 << 62) + 37;
 
 type Hash = Zeroizing<[u8; 32]>;
 
-/// A handshake that waits for its answer.
+/// A handshake that waits for its response.
 pub struct Handshake {
-    number: [u8; 4],
+    sender_index: [u8; 4],
     own: StaticSecret,
     ephemeral: StaticSecret,
     psk: Psk,
@@ -42,32 +42,32 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Creates the first message for `peer`, and the state to check the answer. `own` is the private key. `ephemeral`
-    /// and `number` must be random. `time` is the current second by the device's own clock: the device's next handshake
-    /// must have a later one.
+    /// Creates the first message for `peer`, and the state to verify the response. `own` is the private key.
+    /// `ephemeral` and `sender_index` must be random. `time` is the current second by the device's own clock: the
+    /// device's next handshake must have a later one.
     pub fn begin(
         own: &[u8; 32],
         peer: &WgKey,
         psk: &Psk,
         ephemeral: &[u8; 32],
-        number: [u8; 4],
+        sender_index: [u8; 4],
         time: u64,
     ) -> (Vec<u8>, Handshake) {
         let (own, ephemeral) = (StaticSecret::from(*own), StaticSecret::from(*ephemeral));
         let there = PublicKey::from(peer.0);
         let mut chain = digest(&[CONSTRUCTION]);
         let mut hash = digest(&[&*digest(&[&*chain, IDENTIFIER]), &peer.0]);
-        let mut message = [&[FIRST, 0, 0, 0], &number[..]].concat();
+        let mut message = [&[INITIATION_TYPE, 0, 0, 0], &sender_index[..]].concat();
 
         let public = PublicKey::from(&ephemeral).to_bytes();
         message.extend(public);
-        [chain] = derived(&chain, &public);
+        [chain] = kdf(&chain, &public);
         hash = digest(&[&*hash, &public]);
         let stamp = [&time.to_be_bytes()[..], &[0; 4]].concat();
         for (secret, text) in [(&ephemeral, &PublicKey::from(&own).to_bytes()[..]), (&own, &stamp)] {
             let key;
-            [chain, key] = derived(&chain, secret.diffie_hellman(&there).as_bytes());
-            let sealed = sealed(&key, &*hash, text);
+            [chain, key] = kdf(&chain, secret.diffie_hellman(&there).as_bytes());
+            let sealed = encrypt(&key, &*hash, text);
             hash = digest(&[&*hash, &sealed]);
             message.extend(sealed);
         }
@@ -76,29 +76,29 @@ impl Handshake {
         message.extend(mac.finalize().into_bytes());
         // The cookie is empty, so a peer under load does not answer.
         message.extend([0; 16]);
-        (message, Handshake { number, own, ephemeral, psk: psk.clone(), chain, hash })
+        (message, Handshake { sender_index, own, ephemeral, psk: psk.clone(), chain, hash })
     }
 
-    /// Whether `answer` is authentic: only the peer can create it.
-    pub fn is_answered_by(&self, answer: &[u8]) -> bool {
-        self.judge(answer).is_some()
+    /// Whether `response` is authentic: only the peer can create it.
+    pub fn is_answered_by(&self, response: &[u8]) -> bool {
+        self.verify_response(response).is_some()
     }
 
-    /// Checks the answer; `None` if any part of it is wrong.
-    fn judge(&self, answer: &[u8]) -> Option<()> {
-        let answer: &[u8; ANSWER] = answer.try_into().ok()?;
-        if answer.first_chunk()? != &[SECOND, 0, 0, 0] || answer.get(8..12)? != self.number {
+    /// Verifies the response; `None` if any part of it is wrong.
+    fn verify_response(&self, response: &[u8]) -> Option<()> {
+        let response: &[u8; RESPONSE_BYTES] = response.try_into().ok()?;
+        if response.first_chunk()? != &[RESPONSE_TYPE, 0, 0, 0] || response.get(8..12)? != self.sender_index {
             return None;
         }
-        let public: [u8; 32] = answer.get(12..44)?.try_into().ok()?;
+        let public: [u8; 32] = response.get(12..44)?.try_into().ok()?;
         let theirs = PublicKey::from(public);
-        let [mut chain] = derived(&self.chain, &public);
+        let [mut chain] = kdf(&self.chain, &public);
         for secret in [&self.ephemeral, &self.own] {
-            [chain] = derived(&chain, secret.diffie_hellman(&theirs).as_bytes());
+            [chain] = kdf(&chain, secret.diffie_hellman(&theirs).as_bytes());
         }
-        let [_, mixed, key] = derived(&chain, self.psk.bytes());
+        let [_, mixed, key] = kdf(&chain, self.psk.bytes());
         let hash = digest(&[&*digest(&[&*self.hash, &public]), &*mixed]);
-        let tag = Tag::from_slice(answer.get(44..60)?);
+        let tag = Tag::from_slice(response.get(44..60)?);
         let cipher = ChaCha20Poly1305::new((&*key).into());
         cipher.decrypt_in_place_detached(&Nonce::default(), &*hash, &mut [], tag).ok()
     }
@@ -111,8 +111,8 @@ fn digest(parts: &[&[u8]]) -> Hash {
     Zeroizing::new(hash.finalize().into())
 }
 
-/// HMAC for this hash, whose blocks have 64 bytes.
-fn keyed(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
+/// HMAC-BLAKE2s. Its blocks have 64 bytes.
+fn hmac(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
     let padded = |with: u8| {
         let mut block = Zeroizing::new([with; 64]);
         block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
@@ -123,20 +123,20 @@ fn keyed(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
 }
 
 /// Derives several keys from the chaining key and `input`. The first one is the next chaining key.
-fn derived<const N: usize>(chain: &Hash, input: &[u8]) -> [Hash; N] {
-    let secret = keyed(chain, [input, &[]]);
+fn kdf<const N: usize>(chain: &Hash, input: &[u8]) -> [Hash; N] {
+    let secret = hmac(chain, [input, &[]]);
     let mut last: Option<Hash> = None;
-    let mut number = 0;
+    let mut counter = 0;
     [(); N].map(|()| {
-        number += 1;
-        let next = keyed(&secret, [last.as_ref().map_or(&[][..], |last| &last[..]), &[number]]);
+        counter += 1;
+        let next = hmac(&secret, [last.as_ref().map_or(&[][..], |last| &last[..]), &[counter]]);
         last = Some(next.clone());
         next
     })
 }
 
 /// Encrypts `text`, authenticates it together with `hash`, and appends the tag.
-fn sealed(key: &Hash, hash: &[u8], text: &[u8]) -> Vec<u8> {
+fn encrypt(key: &Hash, hash: &[u8], text: &[u8]) -> Vec<u8> {
     let mut sealed = text.to_vec();
     let cipher = ChaCha20Poly1305::new((&**key).into());
     // Encryption fails only for more than 256 GiB.
@@ -147,20 +147,26 @@ fn sealed(key: &Hash, hash: &[u8], text: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ANSWER, Handshake, KERNEL};
+    use super::{Handshake, KERNEL_TAI64_OFFSET, RESPONSE_BYTES};
     use crate::mesh::{Psk, WgKey};
 
-    /// `tests/mesh/places.rs` checks that real devices answer, and with which preshared key.
+    /// `tests/mesh/endpoints.rs` checks that real devices answer, and with which preshared key.
     #[test]
     fn a_handshake_has_its_size_and_rejects_forged_answers() {
-        let (first, begun) =
-            Handshake::begin(&[1; 32], &WgKey([9; 32]), &Psk::none(), &[2; 32], *b"abcd", KERNEL + 1_800_000_000);
+        let (first, begun) = Handshake::begin(
+            &[1; 32],
+            &WgKey([9; 32]),
+            &Psk::none(),
+            &[2; 32],
+            *b"abcd",
+            KERNEL_TAI64_OFFSET + 1_800_000_000,
+        );
         assert_eq!((first.len(), &first[..8]), (148, &b"\x01\0\0\0abcd"[..]));
-        let mut answer = [7; ANSWER];
-        answer[..4].copy_from_slice(b"\x02\0\0\0");
-        answer[8..12].copy_from_slice(b"abcd");
-        for length in 0..ANSWER + 1 {
-            assert!(!begun.is_answered_by(&answer.repeat(2)[..length]), "{length}");
+        let mut response = [7; RESPONSE_BYTES];
+        response[..4].copy_from_slice(b"\x02\0\0\0");
+        response[8..12].copy_from_slice(b"abcd");
+        for length in 0..RESPONSE_BYTES + 1 {
+            assert!(!begun.is_answered_by(&response.repeat(2)[..length]), "{length}");
         }
     }
 }

@@ -9,11 +9,11 @@ use std::net::Ipv4Addr;
 pub const DOMAIN: &str = "mesh";
 
 /// The marker lines.
-const BEGIN: &str = "# begin of the mesh: node-agent keeps these lines\n";
-const END: &str = "# end of the mesh\n";
+const BEGIN_MARKER: &str = "# begin of the mesh: node-agent keeps these lines\n";
+const END_MARKER: &str = "# end of the mesh\n";
 
 /// The first lines of a file that was missing or empty: other programs need them.
-const FIRST: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost\n";
+const LOCALHOST_LINES: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost\n";
 
 /// Builds the lines of the block. A name that is not a valid host name is left out, since it could damage the file. If
 /// two names differ only in case, the first one is used.
@@ -21,7 +21,7 @@ pub fn lines<'a>(names: impl IntoIterator<Item = (&'a str, Ipv4Addr)>) -> String
     let mut claimed: BTreeMap<String, Ipv4Addr> = BTreeMap::new();
     for (name, address) in names {
         let name = format!("{name}.{DOMAIN}").to_ascii_lowercase();
-        if is_host(&name) {
+        if is_hostname(&name) {
             claimed.entry(name).or_insert(address);
         }
     }
@@ -34,24 +34,24 @@ pub fn lines<'a>(names: impl IntoIterator<Item = (&'a str, Ipv4Addr)>) -> String
 }
 
 /// Returns the file with these lines as its block, or without a block if there are no lines; `None` if nothing changes.
-/// All other bytes stay. An existing block is replaced in its place; a new one is appended. A block without an end
-/// marker is never changed, since its extent is unknown; then a new one is appended.
-pub fn with(file: &[u8], lines: &str) -> Option<Vec<u8>> {
+/// All other bytes stay. An existing block is replaced in place; a new one is appended. A block without an end marker
+/// is never changed, since its extent is unknown; then a new one is appended.
+pub fn with_block(file: &[u8], lines: &str) -> Option<Vec<u8>> {
     let (before, after) = match block(file) {
         Some((begin, end)) => (file.get(..begin)?, file.get(end..)?),
         None if lines.is_empty() => return None,
         None => (file, &[][..]),
     };
-    let mut new = Vec::with_capacity(file.len() + lines.len() + BEGIN.len() + END.len());
+    let mut new = Vec::with_capacity(file.len() + lines.len() + BEGIN_MARKER.len() + END_MARKER.len());
     if before.iter().chain(after).all(u8::is_ascii_whitespace) && !lines.is_empty() {
-        new.extend_from_slice(FIRST.as_bytes());
+        new.extend_from_slice(LOCALHOST_LINES.as_bytes());
     }
     new.extend_from_slice(before);
     if !lines.is_empty() {
         if before.last().is_some_and(|last| *last != b'\n') {
             new.push(b'\n');
         }
-        for text in [BEGIN, lines, END] {
+        for text in [BEGIN_MARKER, lines, END_MARKER] {
             new.extend_from_slice(text.as_bytes());
         }
     }
@@ -60,7 +60,7 @@ pub fn with(file: &[u8], lines: &str) -> Option<Vec<u8>> {
 }
 
 /// Whether the file has a block with `line` in it.
-pub fn has(file: &[u8], line: &str) -> bool {
+pub fn block_contains(file: &[u8], line: &str) -> bool {
     let lines = block(file).and_then(|(begin, end)| file.get(begin..end)).unwrap_or_default();
     lines.split_inclusive(|byte| *byte == b'\n').any(|one| one == line.as_bytes())
 }
@@ -71,9 +71,9 @@ fn block(file: &[u8]) -> Option<(usize, usize)> {
     let (mut begin, mut found) = (None, None);
     for line in file.split_inclusive(|byte| *byte == b'\n') {
         let end = at + line.len();
-        if line == BEGIN.as_bytes() {
+        if line == BEGIN_MARKER.as_bytes() {
             begin = Some(at);
-        } else if line == END.as_bytes() || line == END.trim_end().as_bytes() {
+        } else if line == END_MARKER.as_bytes() || line == END_MARKER.trim_end().as_bytes() {
             found = begin.take().map(|begin| (begin, end)).or(found);
         }
         at = end;
@@ -83,7 +83,7 @@ fn block(file: &[u8]) -> Option<(usize, usize)> {
 
 /// Whether `name` is a host name (RFC 1123) in lower case: labels of 1 to 63 letters, digits and hyphens, without a
 /// hyphen at either end, and 253 characters in all.
-pub fn is_host(name: &str) -> bool {
+pub fn is_hostname(name: &str) -> bool {
     let fits = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
     let label = |label: &str| {
         (1..=63).contains(&label.len()) && label.chars().all(fits) && !label.starts_with('-') && !label.ends_with('-')
@@ -93,7 +93,7 @@ pub fn is_host(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{has, lines, with};
+    use super::{block_contains, lines, with_block};
     use std::net::Ipv4Addr;
 
     const OTHER: &[u8] = b"127.0.0.1 localhost\n\xff\xfe not UTF-8\n\n10.0.0.1\thost # theirs\n";
@@ -148,26 +148,30 @@ mod tests {
     #[test]
     fn the_block_comes_changes_and_goes_and_nothing_else_does() {
         let one = block(&["node1"]);
-        let first = with(OTHER, &one).unwrap();
+        let first = with_block(OTHER, &one).unwrap();
         assert_eq!(first, joined(&[OTHER, BLOCK.as_bytes()]));
-        assert_eq!(with(&first, &one), None);
-        assert!(has(&first, &one) && !has(&first, "10.42.0.1\tnode2.mesh\n") && !has(OTHER, &one));
+        assert_eq!(with_block(&first, &one), None);
+        assert!(
+            block_contains(&first, &one)
+                && !block_contains(&first, "10.42.0.1\tnode2.mesh\n")
+                && !block_contains(OTHER, &one)
+        );
         let later = joined(&[&first, b"10.0.0.9 appended by another, no end of line"]);
-        let two = with(&later, &block(&["node1", "node2"])).unwrap();
+        let two = with_block(&later, &block(&["node1", "node2"])).unwrap();
         assert!(
             two.starts_with(OTHER)
                 && two.ends_with(
                     b"10.42.0.2\tnode2.mesh\n# end of the mesh\n10.0.0.9 appended by another, no end of line"
                 )
         );
-        assert_eq!(with(&two, "").unwrap(), joined(&[OTHER, b"10.0.0.9 appended by another, no end of line"]));
-        assert_eq!(with(OTHER, ""), None);
+        assert_eq!(with_block(&two, "").unwrap(), joined(&[OTHER, b"10.0.0.9 appended by another, no end of line"]));
+        assert_eq!(with_block(OTHER, ""), None);
     }
 
     #[test]
     fn a_last_line_without_an_end_gets_one() {
         assert_eq!(
-            with(b"127.0.0.1 localhost", &block(&["node1"])).unwrap(),
+            with_block(b"127.0.0.1 localhost", &block(&["node1"])).unwrap(),
             joined(&[b"127.0.0.1 localhost\n", BLOCK.as_bytes()])
         );
     }
@@ -175,22 +179,22 @@ mod tests {
     #[test]
     fn a_file_without_anything_in_it_gets_what_others_need() {
         for empty in [&b""[..], b"\n"] {
-            let new = with(empty, &block(&["node1"])).unwrap();
+            let new = with_block(empty, &block(&["node1"])).unwrap();
             assert!(new.starts_with(b"127.0.0.1\tlocalhost\n::1\tlocalhost\n"));
-            assert_eq!(with(&new, &block(&["node1"])), None);
+            assert_eq!(with_block(&new, &block(&["node1"])), None);
         }
     }
 
     #[test]
     fn half_a_block_is_nobodys() {
         let half = b"# begin of the mesh: node-agent keeps these lines\n10.0.0.1 mine\n";
-        let new = with(half, &block(&["node1"])).unwrap();
+        let new = with_block(half, &block(&["node1"])).unwrap();
         assert_eq!(new, joined(&[half, BLOCK.as_bytes()]));
-        assert_eq!(with(&new, "").unwrap(), half);
+        assert_eq!(with_block(&new, "").unwrap(), half);
         let end = b"# end of the mesh\n10.0.0.1 mine\n";
-        assert_eq!(with(end, "").as_deref(), None);
+        assert_eq!(with_block(end, "").as_deref(), None);
         // A complete block whose last newline is missing.
         let cut = BLOCK.trim_end().as_bytes();
-        assert_eq!(with(cut, "").unwrap(), b"");
+        assert_eq!(with_block(cut, "").unwrap(), b"");
     }
 }

@@ -25,7 +25,7 @@ const WIREGUARD_LABEL: &[u8] = b"wireguard-key-derivation";
 
 /// The base58 text of an Ed25519 public key. Only the owner of the private key can use it as its id.
 ///
-/// Ids are ordered as text: in the order in which a person sees them, and by which conflicts are settled.
+/// Ids are ordered as strings. That order also breaks ties in conflicts.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(String);
 
@@ -41,7 +41,7 @@ impl NodeId {
     }
 
     /// Whether the node with this id made `signature` over `message`. Also `false` if the id is not a usable key.
-    pub fn signed(&self, message: &[u8], signature: &[u8; 64]) -> bool {
+    pub fn has_signed(&self, message: &[u8], signature: &[u8; 64]) -> bool {
         let mut public = [0; 32];
         if !matches!(bs58::decode(&self.0).onto(&mut public[..]), Ok(32)) {
             return false;
@@ -111,31 +111,34 @@ impl Identity {
     }
 
     /// Parses the text of an identity.json. The error names the wrong field and the reason.
-    pub fn parse(text: &str) -> Result<Identity, Damage> {
-        let fields: Fields = serde_json::from_str(text).map_err(|error| {
+    pub fn parse(text: &str) -> Result<Identity, IdentityError> {
+        let fields: IdentityFile = serde_json::from_str(text).map_err(|error| {
             if text.trim().is_empty() {
-                Damage::Empty
+                IdentityError::Empty
             } else {
-                Damage::Json(error.line(), error.column(), reason(&error))
+                IdentityError::Json(error.line(), error.column(), reason(&error))
             }
         })?;
         let private = Zeroizing::new(decode("private_key", &fields.private_key, 64)?);
         let public = decode("public_key", &fields.public_key, 32)?;
         let (Some(seed), Some(half)) = (private.first_chunk::<32>(), private.last_chunk::<32>()) else {
-            return Err(Damage::Length { field: "private_key", bytes: private.len(), expected: 64 });
+            return Err(IdentityError::Length { field: "private_key", bytes: private.len(), expected: 64 });
         };
         let identity = Identity::from_seed(seed);
         if half != identity.signing.verifying_key().as_bytes() {
-            return Err(Damage::Mismatch {
+            return Err(IdentityError::Mismatch {
                 field: "private_key",
                 why: "its second half is not the public key of its first half",
             });
         }
         if public != half {
-            return Err(Damage::Mismatch { field: "public_key", why: "it is not the public half of private_key" });
+            return Err(IdentityError::Mismatch {
+                field: "public_key",
+                why: "it is not the public half of private_key",
+            });
         }
         if fields.node_id != identity.node_id.as_str() {
-            return Err(Damage::Mismatch { field: "node_id", why: "it is not the base58 text of public_key" });
+            return Err(IdentityError::Mismatch { field: "node_id", why: "it is not the base58 text of public_key" });
         }
         Ok(identity)
     }
@@ -181,9 +184,9 @@ impl Identity {
     }
 }
 
-/// What is wrong with an identity.json.
+/// Why an identity.json is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Damage {
+pub enum IdentityError {
     /// There is no text.
     Empty,
     /// Not JSON, or a field is missing: line, column, cause.
@@ -208,38 +211,38 @@ pub enum Damage {
     },
 }
 
-impl Display for Damage {
+impl Display for IdentityError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Damage::Empty => f.write_str("the file is empty"),
-            Damage::Json(line, column, cause) => write!(f, "line {line}, column {column}: {cause}"),
-            Damage::Base64(field) => write!(f, "{field}: not base64"),
-            Damage::Length { field, bytes, expected } => write!(f, "{field}: {bytes} bytes, not {expected}"),
-            Damage::Mismatch { field, why } => write!(f, "{field}: {why}"),
+            IdentityError::Empty => f.write_str("the file is empty"),
+            IdentityError::Json(line, column, cause) => write!(f, "line {line}, column {column}: {cause}"),
+            IdentityError::Base64(field) => write!(f, "{field}: not base64"),
+            IdentityError::Length { field, bytes, expected } => write!(f, "{field}: {bytes} bytes, not {expected}"),
+            IdentityError::Mismatch { field, why } => write!(f, "{field}: {why}"),
         }
     }
 }
 
-impl std::error::Error for Damage {}
+impl std::error::Error for IdentityError {}
 
 #[derive(Deserialize)]
-struct Fields {
+struct IdentityFile {
     private_key: Zeroizing<String>,
     public_key: String,
     node_id: String,
 }
 
 /// Decodes the base64 text of a field, and checks its length.
-fn decode(field: &'static str, text: &str, expected: usize) -> Result<Vec<u8>, Damage> {
-    let bytes = STANDARD.decode(text).map_err(|_| Damage::Base64(field))?;
+fn decode(field: &'static str, text: &str, expected: usize) -> Result<Vec<u8>, IdentityError> {
+    let bytes = STANDARD.decode(text).map_err(|_| IdentityError::Base64(field))?;
     if bytes.len() != expected {
-        return Err(Damage::Length { field, bytes: bytes.len(), expected });
+        return Err(IdentityError::Length { field, bytes: bytes.len(), expected });
     }
     Ok(bytes)
 }
 
-/// The cause without the position, which serde_json appends and [`Damage::Json`] has separately. A value of the wrong
-/// type is not shown, since it may be the key.
+/// The cause without the position, which serde_json appends and [`IdentityError::Json`] has separately. A value of the
+/// wrong type is not shown, since it may be the key.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let named = text.starts_with("missing field") || text.starts_with("duplicate field");
@@ -254,7 +257,7 @@ fn reason(error: &serde_json::Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Damage, Identity, NodeId};
+    use super::{Identity, IdentityError, NodeId};
     use crate::mesh::address::{Subnet, address};
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
@@ -324,14 +327,17 @@ mod tests {
         let start = good.find(": \"").unwrap() + 3;
         let wrong = format!("{}{}{}", &good[..start], STANDARD.encode(pair), &good[start + 88..]);
         assert_eq!(said(&wrong), "private_key: its second half is not the public key of its first half");
-        assert_eq!(Identity::parse("{").unwrap_err(), Damage::Json(1, 1, "EOF while parsing an object".to_owned()));
+        assert_eq!(
+            Identity::parse("{").unwrap_err(),
+            IdentityError::Json(1, 1, "EOF while parsing an object".to_owned())
+        );
     }
 
     #[test]
     fn nothing_secret_is_shown() {
         let kind = "not an object with the texts private_key, public_key and node_id";
         for text in ["\"c2VjcmV0\"", "{\"private_key\": [\"c2VjcmV0\"]}", "{\"private_key\": 736563726574}"] {
-            let Err(Damage::Json(_, _, cause)) = Identity::parse(text) else { panic!("{text} is an identity") };
+            let Err(IdentityError::Json(_, _, cause)) = Identity::parse(text) else { panic!("{text} is an identity") };
             assert_eq!(cause, kind);
         }
         let identity = Identity::from_seed(&[7; 32]);
@@ -347,6 +353,6 @@ mod tests {
         for text in ["", "0OIl", "abc", &"1".repeat(45), &"z".repeat(44)] {
             assert!(text.parse::<NodeId>().is_err(), "{text}");
         }
-        assert!(!id.signed(b"message", &[0; 64]));
+        assert!(!id.has_signed(b"message", &[0; 64]));
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster keys of a node, and the values derived from them: the tag that binds a record to the cluster, and the
+//! The cluster keys of a node, and the values derived from them: the MAC that binds a record to the cluster, and the
 //! preshared key of each pair of nodes.
 
 use std::fmt::{self, Debug, Display, Formatter};
@@ -14,10 +14,10 @@ use zeroize::Zeroizing;
 use super::record::Record;
 
 /// Maximum number of keys of a node: the current one, the next one, the last one, and a spare.
-pub const MOST: usize = 4;
+pub const MAX_KEYS: usize = 4;
 
-/// Length in bytes of the tag that binds a record to the cluster.
-pub const TAG: usize = 16;
+/// Length in bytes of the MAC that binds a record to the cluster.
+pub const MAC_BYTES: usize = 16;
 
 /// Labels that separate the derived values from each other, and from gossip's own use of the key.
 const FINGERPRINT_LABEL: &[u8] = b"clusteros-init key fingerprint 1";
@@ -44,11 +44,11 @@ pub struct Fingerprint(pub [u8; 4]);
 pub struct Psk(Zeroizing<[u8; 32]>);
 
 impl Keyring {
-    /// Creates a keyring from keys of 16, 24 or 32 bytes. Duplicates and keys beyond [`MOST`] are left out.
+    /// Creates a keyring from keys of 16, 24 or 32 bytes. Duplicates and keys beyond [`MAX_KEYS`] are left out.
     pub fn new<'a>(keys: impl IntoIterator<Item = &'a [u8]>) -> Keyring {
         let mut held: Vec<Key> = Vec::new();
         for key in keys.into_iter().map(Key::new) {
-            if !held.contains(&key) && held.len() < MOST {
+            if !held.contains(&key) && held.len() < MAX_KEYS {
                 held.push(key);
             }
         }
@@ -65,30 +65,30 @@ impl Keyring {
         self.0.iter().map(|key| key.bytes.as_slice())
     }
 
-    /// Computes the tag of `message` with the primary key: the first 16 bytes of a keyed BLAKE2b-256.
-    pub fn tag(&self, message: &[u8]) -> [u8; TAG] {
+    /// Computes the MAC of `message` with the primary key: the first 16 bytes of a keyed BLAKE2b-256.
+    pub fn tag(&self, message: &[u8]) -> [u8; MAC_BYTES] {
         let full = self.0.first().map(|primary| primary.mac(message).finalize().into_bytes());
         full.and_then(|full| full.first_chunk().copied()).unwrap_or_default()
     }
 
-    /// Whether `tag` belongs to `message`, under any of the keys.
-    pub fn made(&self, message: &[u8], tag: &[u8; TAG]) -> bool {
+    /// Whether `tag` is a valid MAC of `message` under any of the keys.
+    pub fn verify_tag(&self, message: &[u8], tag: &[u8; MAC_BYTES]) -> bool {
         self.0.iter().any(|key| key.mac(message).verify_truncated_left(tag).is_ok())
     }
 
     /// The preshared key of two nodes, the same on both: HKDF-SHA256 of a cluster key and both WireGuard keys. `None`
     /// if the two have no suitable key in common, or if it is not in this keyring.
-    pub fn pair(&self, one: &Record, other: &Record) -> Option<Psk> {
-        let common = common(one, other)?;
-        let key = self.0.iter().find(|key| key.fingerprint == common)?;
-        Some(Psk(key.follow(&[PAIR_LABEL, &one.key.min(other.key).0, &one.key.max(other.key).0])))
+    pub fn preshared_key(&self, one: &Record, other: &Record) -> Option<Psk> {
+        let common_key = common_key(one, other)?;
+        let key = self.0.iter().find(|key| key.fingerprint == common_key)?;
+        Some(Psk(key.derive(&[PAIR_LABEL, &one.key.min(other.key).0, &one.key.max(other.key).0])))
     }
 }
 
 /// The cluster key that two nodes use between them: the primary key of the node with the smaller id if the other holds
 /// it, otherwise the other's primary key if the first holds that. Both nodes reach the same result, since it depends
 /// only on the two records.
-fn common(one: &Record, other: &Record) -> Option<Fingerprint> {
+fn common_key(one: &Record, other: &Record) -> Option<Fingerprint> {
     let (first, second) = if one.node_id <= other.node_id { (one, other) } else { (other, one) };
     let primary_of = |of: &Record, held_by: &Record| of.keys.first().copied().filter(|key| held_by.keys.contains(key));
     primary_of(first, second).or_else(|| primary_of(second, first))
@@ -96,7 +96,7 @@ fn common(one: &Record, other: &Record) -> Option<Fingerprint> {
 
 /// Derives a secret from `key`, as 64 hexadecimal digits: HKDF-SHA256 (RFC 5869) without a salt. The label separates it
 /// from other secrets of the same key.
-pub fn digits(key: &[u8], label: &[u8]) -> Zeroizing<String> {
+pub fn derive_hex(key: &[u8], label: &[u8]) -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0_u8; 32]);
     // This fails only for more than 255 * 32 bytes.
     Hkdf::<Sha256>::new(None, key).expand(label, &mut *bytes).unwrap_or_default();
@@ -112,12 +112,12 @@ pub fn digits(key: &[u8], label: &[u8]) -> Zeroizing<String> {
 impl Key {
     fn new(bytes: &[u8]) -> Key {
         let mut key = Key { bytes: Zeroizing::new(bytes.to_vec()), fingerprint: Fingerprint([0; 4]) };
-        key.fingerprint = Fingerprint(*key.follow(&[FINGERPRINT_LABEL]));
+        key.fingerprint = Fingerprint(*key.derive(&[FINGERPRINT_LABEL]));
         key
     }
 
     /// Derives bytes from the key: HKDF-SHA256 without a salt, with the parts of `info` joined.
-    fn follow<const N: usize>(&self, info: &[&[u8]]) -> Zeroizing<[u8; N]> {
+    fn derive<const N: usize>(&self, info: &[&[u8]]) -> Zeroizing<[u8; N]> {
         let mut bytes = Zeroizing::new([0; N]);
         // This fails only for more than 255 * 32 bytes.
         Hkdf::<Sha256>::new(None, &self.bytes).expand_multi_info(info, &mut *bytes).unwrap_or_default();
@@ -126,7 +126,7 @@ impl Key {
 
     /// Starts the keyed BLAKE2b-256 of `message`.
     fn mac(&self, message: &[u8]) -> Blake2bMac<U32> {
-        let key: Zeroizing<[u8; 64]> = self.follow(&[TAG_LABEL]);
+        let key: Zeroizing<[u8; 64]> = self.derive(&[TAG_LABEL]);
         let mut mac = Blake2bMac::<U32>::new(&(*key).into());
         mac.update(message);
         mac
@@ -136,7 +136,7 @@ impl Key {
 impl Display for Keyring {
     /// The fingerprints, the primary key's first.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str(&listed(&self.fingerprints()))
+        f.write_str(&format_fingerprints(&self.fingerprints()))
     }
 }
 
@@ -169,7 +169,7 @@ impl Psk {
 }
 
 /// Formats a list of fingerprints for messages.
-pub fn listed(keys: &[Fingerprint]) -> String {
+pub fn format_fingerprints(keys: &[Fingerprint]) -> String {
     let all: Vec<String> = keys.iter().map(ToString::to_string).collect();
     if all.is_empty() { "none".to_owned() } else { all.join(", ") }
 }
@@ -196,8 +196,8 @@ impl FromStr for Fingerprint {
     type Err = NotAFingerprint;
 
     fn from_str(text: &str) -> Result<Fingerprint, NotAFingerprint> {
-        let digits = text.len() == 8 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        let number = u32::from_str_radix(text, 16).ok().filter(|_| digits).ok_or(NotAFingerprint)?;
+        let is_hex = text.len() == 8 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let number = u32::from_str_radix(text, 16).ok().filter(|_| is_hex).ok_or(NotAFingerprint)?;
         Ok(Fingerprint(number.to_be_bytes()))
     }
 }
@@ -216,7 +216,7 @@ impl std::error::Error for NotAFingerprint {}
 
 #[cfg(test)]
 mod tests {
-    use super::{Fingerprint, Keyring, MOST, Psk};
+    use super::{Fingerprint, Keyring, MAX_KEYS, Psk};
     use crate::mesh::address::{Subnet, address};
     use crate::mesh::{Identity, Record};
 
@@ -236,7 +236,7 @@ mod tests {
             generation: 1,
             keys: keys.fingerprints(),
             settled: false,
-            run: None,
+            boot_id: None,
             mtu: None,
             endpoints: Vec::new(),
             first: None,
@@ -257,20 +257,20 @@ mod tests {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         assert_eq!(hex(&keyring.tag(b"message")), "26f6b55141093b7302dcc17b0adf2b99");
         let (one, other) = (record(2, &keyring), record(3, &keyring));
-        let psk = keyring.pair(&one, &other).unwrap();
+        let psk = keyring.preshared_key(&one, &other).unwrap();
         assert_eq!(hex(psk.bytes()), "7a71af1e0f43f55bbdb3293979a438e337ecfd282d78a44c2dc4c96dadc0ede8");
-        assert_eq!(keyring.pair(&other, &one), Some(psk));
+        assert_eq!(keyring.preshared_key(&other, &one), Some(psk));
     }
 
     #[test]
     fn any_key_that_is_held_makes_a_tag_good_and_no_other() {
         let message = b"message";
         let (old, both, new) = (ring(&[1]), ring(&[2, 1]), ring(&[2]));
-        assert!(both.made(message, &old.tag(message)) && both.made(message, &new.tag(message)));
-        assert!(new.made(message, &both.tag(message)) && !old.made(message, &both.tag(message)));
-        assert!(!both.made(b"massage", &old.tag(message)));
+        assert!(both.verify_tag(message, &old.tag(message)) && both.verify_tag(message, &new.tag(message)));
+        assert!(new.verify_tag(message, &both.tag(message)) && !old.verify_tag(message, &both.tag(message)));
+        assert!(!both.verify_tag(b"massage", &old.tag(message)));
         let none = Keyring::default();
-        assert!(!none.made(message, &none.tag(message)) && !both.made(message, &none.tag(message)));
+        assert!(!none.verify_tag(message, &none.tag(message)) && !both.verify_tag(message, &none.tag(message)));
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
         let (old, brought, used, new) = (ring(&[1]), ring(&[1, 2]), ring(&[2, 1]), ring(&[2]));
         let psk = |first: &Keyring, second: &Keyring| {
             let (one, other) = two(first, second);
-            let (here, there) = (first.pair(&one, &other), second.pair(&other, &one));
+            let (here, there) = (first.preshared_key(&one, &other), second.preshared_key(&other, &one));
             assert_eq!(here, there);
             here
         };
@@ -308,7 +308,11 @@ mod tests {
     fn every_pair_has_a_key_of_its_own() {
         let keyring = ring(&[1]);
         let [one, two, three] = [1, 2, 3].map(|seed| record(seed, &keyring));
-        let psks = [keyring.pair(&one, &two), keyring.pair(&one, &three), keyring.pair(&two, &three)];
+        let psks = [
+            keyring.preshared_key(&one, &two),
+            keyring.preshared_key(&one, &three),
+            keyring.preshared_key(&two, &three),
+        ];
         assert!(psks.iter().all(|psk| psk.as_ref().is_some_and(Psk::is_some)));
         assert!(psks[0] != psks[1] && psks[1] != psks[2] && psks[0] != psks[2]);
     }
@@ -317,7 +321,7 @@ mod tests {
     fn a_keyring_holds_each_key_once_and_four_at_most() {
         assert_eq!(ring(&[1, 1, 2, 2, 1]), ring(&[1, 2]));
         let many = ring(&[1, 2, 3, 4, 5]);
-        assert_eq!((many.fingerprints().len(), many), (MOST, ring(&[1, 2, 3, 4])));
+        assert_eq!((many.fingerprints().len(), many), (MAX_KEYS, ring(&[1, 2, 3, 4])));
     }
 
     #[test]

@@ -1,28 +1,29 @@
 //! The mesh: the identity of a node, its address, its signed record, and the peers that its WireGuard device should
 //! have. Pure; it does not know gossip.
+#![cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only `agent` calls some of these functions"))]
 
 pub mod address;
-mod as_text;
+pub(crate) mod address_change;
+mod boot_id;
+pub mod device_cache;
 pub mod endpoints;
-pub mod expelled;
-pub mod firewall;
-pub mod handshake;
-pub mod hosts;
-pub mod identity;
+pub(crate) mod expelled;
+pub(crate) mod firewall;
+pub(crate) mod handshake;
+pub(crate) mod hosts;
+mod identity;
 pub mod keyring;
-pub mod known;
-pub mod overlap;
+pub(crate) mod overlap;
 pub mod peers;
 pub mod record;
-pub mod runs;
 pub mod sealed;
+mod serde_text;
 pub mod ula;
-pub mod whereabouts;
 
 pub use address::Subnet;
-pub(crate) use as_text::serde_as_text;
 pub use expelled::{Expelled, Expulsion};
 pub use identity::{Identity, NodeId};
 pub use keyring::{Keyring, Psk};
 pub use peers::WgKey;
 pub use record::Record;
+pub(crate) use serde_text::serde_as_text;

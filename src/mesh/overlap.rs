@@ -9,14 +9,15 @@ use super::address::Subnet;
 
 /// An address or route of the host that does not belong to the mesh's link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holding {
+pub enum HostNetwork {
     /// An address, the prefix length of its network, and its link.
     Address(Ipv4Addr, u8, String),
-    /// A route in the main table: its destination, the prefix length, and its link; `None` if it leads nowhere.
+    /// A route in the main table: its destination, the prefix length, and its link; `None` if it has none, like a
+    /// blackhole route.
     Route(Ipv4Addr, u8, Option<String>),
 }
 
-impl Holding {
+impl HostNetwork {
     /// Whether it conflicts with the mesh.
     ///
     /// An address inside the mesh does, however large its network: packets to the mesh node with that address would
@@ -25,55 +26,57 @@ impl Holding {
     /// all the default route, does not: the mesh's own route is more specific and wins.
     pub fn overlaps(&self, mesh: Subnet) -> bool {
         match self {
-            Holding::Address(address, ..) => mesh.contains(IpAddr::V4(*address)),
-            Holding::Route(network, length, _) => *length >= mesh.length() && mesh.contains(IpAddr::V4(*network)),
+            HostNetwork::Address(address, ..) => mesh.contains(IpAddr::V4(*address)),
+            HostNetwork::Route(network, length, _) => *length >= mesh.length() && mesh.contains(IpAddr::V4(*network)),
         }
     }
 }
 
-impl Holding {
+impl HostNetwork {
     /// Whether the mesh takes addresses away from the host where both overlap: the host's own route there is not more
     /// specific than that of the mesh.
     fn yields_to_mesh(&self, mesh: Subnet) -> bool {
-        let (Holding::Address(_, length, _) | Holding::Route(_, length, _)) = self;
+        let (HostNetwork::Address(_, length, _) | HostNetwork::Route(_, length, _)) = self;
         *length <= mesh.length()
     }
 
     /// Whether the host sends packets for the mesh address `address` here, and not into the mesh: this is the host's
     /// own address, or a route that is more specific than that of the mesh.
     fn captures(&self, mesh: Subnet, address: Ipv4Addr) -> bool {
-        let (Holding::Address(own, length, _) | Holding::Route(own, length, _)) = self;
+        let (HostNetwork::Address(own, length, _) | HostNetwork::Route(own, length, _)) = self;
         let differing = (own.to_bits() ^ address.to_bits()).leading_zeros();
         *length > mesh.length() && differing >= u32::from(*length)
-            || matches!(self, Holding::Address(own, ..) if *own == address)
+            || matches!(self, HostNetwork::Address(own, ..) if *own == address)
     }
 }
 
 /// An overlap of the mesh with other networks of the host, while the mesh is up.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Clash {
+pub struct Overlap {
     /// The description of the overlap.
     pub what: String,
     /// The names of the nodes that cannot be reached because of it.
     pub hides: Vec<String>,
 }
 
-impl Clash {
-    /// Finds the overlap of `holdings` with the mesh; `None` if there is none. `nodes` are the names and addresses of
-    /// the other nodes.
+impl Overlap {
+    /// Finds the overlap of `host_networks` with the mesh; `None` if there is none. `nodes` are the names and addresses
+    /// of the other nodes.
     pub fn find<'a>(
         mesh: Subnet,
-        holdings: &[Holding],
+        host_networks: &[HostNetwork],
         nodes: impl Iterator<Item = (&'a str, Ipv4Addr)>,
-    ) -> Option<Clash> {
-        let what = overlap(mesh, holdings)?;
-        let hidden = |address| holdings.iter().any(|holding| holding.overlaps(mesh) && holding.captures(mesh, address));
+    ) -> Option<Overlap> {
+        let what = overlap(mesh, host_networks)?;
+        let hidden = |address| {
+            host_networks.iter().any(|host_network| host_network.overlaps(mesh) && host_network.captures(mesh, address))
+        };
         let hides = nodes.filter(|(_, address)| hidden(*address)).map(|(name, _)| name.to_owned()).collect();
-        Some(Clash { what, hides })
+        Some(Overlap { what, hides })
     }
 }
 
-impl Display for Clash {
+impl Display for Overlap {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self.hides.as_slice() {
             [] => write!(
@@ -86,27 +89,28 @@ impl Display for Clash {
     }
 }
 
-/// Whether a node that was in the mesh before the overlap can go on with it: the mesh takes no addresses away from the
-/// host, and only the nodes behind the overlap cannot be reached.
-pub fn can_continue(mesh: Subnet, holdings: &[Holding]) -> bool {
-    !holdings.iter().any(|holding| holding.overlaps(mesh) && holding.yields_to_mesh(mesh))
+/// Whether a node that joined the mesh before the overlap appeared can keep running: the mesh takes no addresses away
+/// from the host, and only the nodes in the overlapping range are unreachable.
+pub fn can_continue(mesh: Subnet, host_networks: &[HostNetwork]) -> bool {
+    !host_networks.iter().any(|host_network| host_network.overlaps(mesh) && host_network.yields_to_mesh(mesh))
 }
 
-impl Display for Holding {
+impl Display for HostNetwork {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Holding::Address(address, length, link) => write!(f, "{link} has {address}/{length}"),
-            Holding::Route(network, length, Some(link)) => write!(f, "{network}/{length} is routed over {link}"),
-            Holding::Route(network, length, None) => write!(f, "{network}/{length} is routed nowhere"),
+            HostNetwork::Address(address, length, link) => write!(f, "{link} has {address}/{length}"),
+            HostNetwork::Route(network, length, Some(link)) => write!(f, "{network}/{length} is routed over {link}"),
+            HostNetwork::Route(network, length, None) => write!(f, "{network}/{length} is routed nowhere"),
         }
     }
 }
 
 /// A description of the first conflict, and the number of others; `None` if there is none. An address is reported
 /// before the route that belongs to it.
-pub fn overlap(mesh: Subnet, holdings: &[Holding]) -> Option<String> {
-    let mut found: Vec<&Holding> = holdings.iter().filter(|holding| holding.overlaps(mesh)).collect();
-    found.sort_by_key(|holding| matches!(holding, Holding::Route(..)));
+pub fn overlap(mesh: Subnet, host_networks: &[HostNetwork]) -> Option<String> {
+    let mut found: Vec<&HostNetwork> =
+        host_networks.iter().filter(|host_network| host_network.overlaps(mesh)).collect();
+    found.sort_by_key(|host_network| matches!(host_network, HostNetwork::Route(..)));
     let (first, more) = found.split_first()?;
     let more = if more.is_empty() { String::new() } else { format!(", and {} more like it", more.len()) };
     Some(format!("{first}{more}"))
@@ -114,17 +118,17 @@ pub fn overlap(mesh: Subnet, holdings: &[Holding]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Clash, Holding, can_continue, overlap};
+    use super::{HostNetwork, Overlap, can_continue, overlap};
     use crate::mesh::address::Subnet;
 
-    fn address(text: &str, link: &str) -> Holding {
+    fn address(text: &str, link: &str) -> HostNetwork {
         let (address, length) = text.split_once('/').unwrap();
-        Holding::Address(address.parse().unwrap(), length.parse().unwrap(), link.to_owned())
+        HostNetwork::Address(address.parse().unwrap(), length.parse().unwrap(), link.to_owned())
     }
 
-    fn route(text: &str, link: Option<&str>) -> Holding {
+    fn route(text: &str, link: Option<&str>) -> HostNetwork {
         let (network, length) = text.split_once('/').unwrap();
-        Holding::Route(network.parse().unwrap(), length.parse().unwrap(), link.map(str::to_owned))
+        HostNetwork::Route(network.parse().unwrap(), length.parse().unwrap(), link.map(str::to_owned))
     }
 
     #[test]
@@ -160,7 +164,9 @@ mod tests {
 
     #[test]
     fn a_host_goes_on_with_what_takes_a_part_of_the_mesh_and_loses_nothing_itself() {
-        let bears = |holding: Holding| can_continue(Subnet::DEFAULT, &[route("0.0.0.0/0", Some("eth0")), holding]);
+        let bears = |host_network: HostNetwork| {
+            can_continue(Subnet::DEFAULT, &[route("0.0.0.0/0", Some("eth0")), host_network])
+        };
         assert!(bears(route("10.42.126.0/24", Some("eth0"))) && bears(address("10.42.7.5/24", "eth1")));
         assert!(!bears(route("10.42.0.0/16", Some("eth0"))) && !bears(address("10.42.7.5/16", "eth1")));
         assert!(!bears(address("10.42.7.5/8", "eth1")));
@@ -169,8 +175,8 @@ mod tests {
     #[test]
     fn what_hides_a_node_is_told_from_what_could() {
         let nodes = || [("node2", "10.42.126.7"), ("node3", "10.42.5.9")].map(|(name, at)| (name, at.parse().unwrap()));
-        let found = |holding: Holding| Clash::find(Subnet::DEFAULT, &[holding], nodes().into_iter());
-        let hides = |holding: Holding| found(holding).map(|clash| clash.hides);
+        let found = |host_network: HostNetwork| Overlap::find(Subnet::DEFAULT, &[host_network], nodes().into_iter());
+        let hides = |host_network: HostNetwork| found(host_network).map(|found| found.hides);
         assert_eq!(hides(route("10.42.126.0/24", Some("eth0"))), Some(vec!["node2".to_owned()]));
         assert_eq!(hides(address("10.42.5.1/24", "eth1")), Some(vec!["node3".to_owned()]));
         assert_eq!(hides(address("10.42.5.9/8", "eth1")), Some(vec!["node3".to_owned()]));

@@ -11,18 +11,18 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::endpoints::{Trials, lives};
+use super::endpoints::{EndpointSelector, has_live_session};
 use super::keyring::Psk;
 
-/// Seconds between keepalives through address translation: most routers forget a connection after 30.
-pub const OFTEN: u16 = 25;
+/// Seconds between keepalives through NAT: most routers drop a mapping after 30.
+pub const NAT_KEEPALIVE_SECS: u16 = 25;
 
-/// Seconds between keepalives otherwise. The third one comes between 165 and 180 seconds after a handshake, when the
+/// Seconds between keepalives without NAT. The third one comes between 165 and 180 seconds after a handshake, when the
 /// kernel renews a session that has only carried keepalives. So a connected peer always has a live session, whose age
-/// shows that it is connected, and a node that has moved is followed.
-pub const SELDOM: u16 = 58;
+/// shows that it is connected, and WireGuard learns the new address of a node that has moved.
+pub const IDLE_KEEPALIVE_SECS: u16 = 58;
 
-/// A WireGuard public key. Shown and read as base64.
+/// A WireGuard public key. It is displayed and parsed as base64.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WgKey(pub [u8; 32]);
 
@@ -64,7 +64,7 @@ impl FromStr for WgKey {
 pub struct PeerSpec {
     /// Its public key.
     pub key: WgKey,
-    /// The endpoint to send to until the peer is heard; `None` if only the peer can begin.
+    /// The endpoint to send to until a packet of the peer arrives; `None` if only the peer can initiate a handshake.
     pub endpoint: Option<SocketAddr>,
     /// Its addresses in the mesh, as (address, prefix length).
     pub allowed: Vec<(IpAddr, u8)>,
@@ -148,19 +148,24 @@ impl Operation {
 
 /// Returns the operations that turn `observed` into `desired`: removals first, then updates, then additions.
 ///
-/// `trials` chooses the endpoints at `now_unix`, in seconds since 1970. The endpoint of a live session only changes if
-/// the peer has left it and answers elsewhere. A peer whose packets come from an address that it does not announce is
-/// behind address translation, and gets keepalives [`OFTEN`]. After a new endpoint the keepalive is turned off and on
-/// again, which makes WireGuard try it at once.
+/// `selector` chooses the endpoints at `now_unix`, in seconds since 1970. The endpoint of a live session only changes
+/// if the peer has left it and answers elsewhere. A peer whose packets come from an address that it does not announce
+/// is behind NAT, and gets a keepalive every [`NAT_KEEPALIVE_SECS`]. After a new endpoint the keepalive is turned off
+/// and on again, which makes WireGuard try it at once.
 ///
-/// A peer whose host has restarted since the last handshake is removed and added again: its session is dead, and the
+/// A peer whose host has rebooted since the last handshake is removed and added again: its session is dead, and the
 /// device may refuse the host's packets. So is a silent peer that has answered a probe: WireGuard then sends a
 /// handshake at once, and not only after the rest of five seconds.
 ///
 /// This node's own key, the zero key, duplicate keys and invalid prefixes are left out. If two peers claim an address,
 /// the first one gets it, so the result does not depend on the device's history.
-pub fn diff(observed: &Observed, desired: &[PeerSpec], trials: &mut Trials, now_unix: u64) -> Vec<Operation> {
-    let wanted = settled(observed.public_key, desired);
+pub fn diff(
+    observed: &Observed,
+    desired: &[PeerSpec],
+    selector: &mut EndpointSelector,
+    now_unix: u64,
+) -> Vec<Operation> {
+    let wanted = normalized(observed.public_key, desired);
     let keys: BTreeSet<WgKey> = wanted.iter().map(|spec| spec.key).collect();
     let seen: BTreeMap<WgKey, &ObservedPeer> = observed.peers.iter().map(|peer| (peer.key, peer)).collect();
 
@@ -170,37 +175,38 @@ pub fn diff(observed: &Observed, desired: &[PeerSpec], trials: &mut Trials, now_
     let mut additions = Vec::new();
     for spec in wanted {
         let Some(peer) = seen.get(&spec.key) else {
-            trials.begin(&spec.key);
+            selector.peer_added(&spec.key);
             additions.push(Operation::Add(spec));
             continue;
         };
-        if trials.ended(peer, now_unix) {
+        if selector.needs_replacing(peer, now_unix) {
             removals.push(Operation::Remove(spec.key));
             additions.push(Operation::Add(PeerSpec { endpoint: spec.endpoint.or(peer.endpoint), ..spec }));
             continue;
         }
-        let answered = trials.answered(&spec.key, now_unix);
-        if answered.is_some() && !lives(peer, now_unix) {
+        let answered = selector.take_answer(&spec.key, now_unix);
+        if answered.is_some() && !has_live_session(peer, now_unix) {
             removals.push(Operation::Remove(spec.key));
             additions.push(Operation::Add(PeerSpec { endpoint: answered, ..spec }));
             continue;
         }
-        let followed = answered.filter(|_| trials.follows(peer)).filter(|place| Some(*place) != peer.endpoint);
-        let endpoint = followed.or_else(|| trials.choose(peer, spec.endpoint, now_unix));
-        let often = spec.keepalive != 0 && trials.translated(peer, now_unix);
-        let wish = if often { spec.keepalive.min(OFTEN) } else { spec.keepalive };
+        let followed =
+            answered.filter(|_| selector.should_follow(peer)).filter(|endpoint| Some(*endpoint) != peer.endpoint);
+        let endpoint = followed.or_else(|| selector.choose(peer, spec.endpoint, now_unix));
+        let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now_unix);
+        let interval = if behind_nat { spec.keepalive.min(NAT_KEEPALIVE_SECS) } else { spec.keepalive };
         let has: BTreeSet<(IpAddr, u8)> =
             peer.allowed.iter().filter_map(|(address, prefix)| network(*address, *prefix)).collect();
         let allowed = (!spec.allowed.iter().copied().eq(has)).then_some(spec.allowed);
         // A peer that answered a probe has learnt the probe's source address, until the device sends it a packet.
-        let awake = (endpoint.is_some() || answered.is_some()) && wish != 0;
-        let keepalive = if awake { Some(0) } else { (wish != peer.keepalive).then_some(wish) };
+        let force_keepalive = (endpoint.is_some() || answered.is_some()) && interval != 0;
+        let keepalive = if force_keepalive { Some(0) } else { (interval != peer.keepalive).then_some(interval) };
         let psk = (spec.psk != peer.psk).then_some(spec.psk);
         if endpoint.is_some() || allowed.is_some() || keepalive.is_some() || psk.is_some() {
             updates.push(Operation::Update { key: spec.key, endpoint, allowed, keepalive, psk });
         }
-        if awake {
-            let keepalive = Some(wish);
+        if force_keepalive {
+            let keepalive = Some(interval);
             updates.push(Operation::Update { key: spec.key, endpoint: None, allowed: None, keepalive, psk: None });
         }
     }
@@ -210,7 +216,7 @@ pub fn diff(observed: &Observed, desired: &[PeerSpec], trials: &mut Trials, now_
 }
 
 /// The wanted peers without invalid ones. Each network belongs to one peer, and the networks of a peer are sorted.
-fn settled(own: Option<WgKey>, desired: &[PeerSpec]) -> Vec<PeerSpec> {
+fn normalized(own: Option<WgKey>, desired: &[PeerSpec]) -> Vec<PeerSpec> {
     let mut keys = BTreeSet::new();
     let mut owned = BTreeSet::new();
     desired
@@ -248,9 +254,10 @@ pub fn network(address: IpAddr, prefix: u8) -> Option<(IpAddr, u8)> {
 #[cfg(test)]
 mod tests {
     use super::{
-        NotAKey, OFTEN, Observed, ObservedPeer, Operation, PeerSpec, Psk, SELDOM, Trials, WgKey, diff, network,
+        EndpointSelector, IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, NotAKey, Observed, ObservedPeer, Operation,
+        PeerSpec, Psk, WgKey, diff, network,
     };
-    use crate::mesh::endpoints::{Announced, TURN};
+    use crate::mesh::endpoints::{ATTEMPT_SECS, Announced};
     use std::net::{IpAddr, SocketAddr};
 
     const NOW: u64 = 1_800_000_000;
@@ -294,7 +301,7 @@ mod tests {
     }
 
     fn steady(observed: &Observed, desired: &[PeerSpec]) -> Vec<Operation> {
-        diff(observed, desired, &mut Trials::default(), NOW)
+        diff(observed, desired, &mut EndpointSelector::default(), NOW)
     }
 
     fn update(n: u8) -> Operation {
@@ -334,9 +341,9 @@ mod tests {
 
     #[test]
     fn an_empty_device_gets_every_peer_once() {
-        let wish = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]), spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
-        let twice: Vec<PeerSpec> = wish.iter().chain(&wish).cloned().collect();
-        let expected: Vec<Operation> = wish.iter().cloned().map(Operation::Add).collect();
+        let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]), spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
+        let twice: Vec<PeerSpec> = wanted.iter().chain(&wanted).cloned().collect();
+        let expected: Vec<Operation> = wanted.iter().cloned().map(Operation::Add).collect();
         assert_eq!(steady(&device(vec![]), &twice), expected);
     }
 
@@ -344,14 +351,14 @@ mod tests {
     fn a_peer_that_left_is_removed_and_the_others_are_not_touched() {
         let observed =
             device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"]), peer(2, "192.0.2.2:51820", &["10.42.0.2/32"])]);
-        let wish = [spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
-        assert_eq!(steady(&observed, &wish), [Operation::Remove(key(1))]);
+        let wanted = [spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
+        assert_eq!(steady(&observed, &wanted), [Operation::Remove(key(1))]);
     }
 
     #[test]
     fn the_own_key_and_the_zero_key_are_never_peers() {
-        let wish = [spec(99, "192.0.2.1:1", &["10.42.0.1/32"]), spec(0, "192.0.2.2:1", &["10.42.0.2/32"])];
-        assert_eq!(steady(&device(vec![]), &wish), []);
+        let wanted = [spec(99, "192.0.2.1:1", &["10.42.0.1/32"]), spec(0, "192.0.2.2:1", &["10.42.0.2/32"])];
+        assert_eq!(steady(&device(vec![]), &wanted), []);
     }
 
     #[test]
@@ -368,44 +375,44 @@ mod tests {
     #[test]
     fn a_roamed_endpoint_is_written_again_once_the_session_is_dead() {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
-        let wish = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
+        let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
         roamed.handshake = Some(NOW - 180);
-        assert_eq!(steady(&device(vec![roamed.clone()]), &wish), []);
+        assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), []);
         roamed.handshake = Some(NOW - 181);
         let expected = [with_endpoint(update(1), "192.0.2.1:51820")];
-        assert_eq!(steady(&device(vec![roamed.clone()]), &wish), expected);
+        assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), expected);
         roamed.handshake = None;
-        assert_eq!(steady(&device(vec![roamed]), &wish), expected);
+        assert_eq!(steady(&device(vec![roamed]), &wanted), expected);
     }
 
     #[test]
     fn a_handshake_far_in_the_future_is_no_sign_of_life() {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
         roamed.handshake = Some(NOW + 86_400);
-        let wish = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
-        assert_eq!(steady(&device(vec![roamed]), &wish), [with_endpoint(update(1), "192.0.2.1:51820")]);
+        let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
+        assert_eq!(steady(&device(vec![roamed]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
     }
 
     #[test]
     fn a_missing_endpoint_is_written() {
         let mut mute = peer(1, "192.0.2.1:1", &["10.42.0.1/32"]);
         mute.endpoint = None;
-        let wish = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
-        assert_eq!(steady(&device(vec![mute]), &wish), [with_endpoint(update(1), "192.0.2.1:51820")]);
+        let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
+        assert_eq!(steady(&device(vec![mute]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
     }
 
     #[test]
     fn an_endpoint_is_never_taken_away() {
-        let wish = [PeerSpec { endpoint: None, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
-        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"])]), &wish), []);
+        let wanted = [PeerSpec { endpoint: None, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
+        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"])]), &wanted), []);
     }
 
     #[test]
     fn an_announced_move_is_followed_once_the_session_is_dead_and_tried_at_once() {
         let mut moved = peer(1, "192.0.2.1:51820", &["10.42.0.1/32"]);
         moved.keepalive = 25;
-        let wish = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.9:51820", &["10.42.0.1/32"]) }];
-        assert_eq!(steady(&device(vec![moved.clone()]), &wish), []);
+        let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.9:51820", &["10.42.0.1/32"]) }];
+        assert_eq!(steady(&device(vec![moved.clone()]), &wanted), []);
         moved.handshake = Some(NOW - 181);
         let step = |endpoint: Option<&str>, keepalive: u16| Operation::Update {
             key: key(1),
@@ -414,75 +421,84 @@ mod tests {
             keepalive: Some(keepalive),
             psk: None,
         };
-        assert_eq!(steady(&device(vec![moved]), &wish), [step(Some("192.0.2.9:51820"), 0), step(None, 25)]);
+        assert_eq!(steady(&device(vec![moved]), &wanted), [step(Some("192.0.2.9:51820"), 0), step(None, 25)]);
     }
 
     #[test]
     fn a_peer_behind_address_translation_gets_frequent_keepalives() {
-        let wish = [PeerSpec { keepalive: SELDOM, ..spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]) }];
-        let announced = Announced { signed: vec![at("192.0.2.1:51820")], shown: Some(at("192.0.2.2:51820")) };
+        let wanted = [PeerSpec { keepalive: IDLE_KEEPALIVE_SECS, ..spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]) }];
+        let announced = Announced { signed: vec![at("192.0.2.1:51820")], gossip: Some(at("192.0.2.2:51820")) };
         let keepalive = |endpoint: &str| {
-            let mut trials = Trials::default();
-            trials.announce([(key(1), announced.clone())]);
+            let mut selector = EndpointSelector::default();
+            selector.announce([(key(1), announced.clone())]);
             let mut peer = peer(1, endpoint, &["10.42.0.1/32"]);
-            peer.keepalive = SELDOM;
-            diff(&device(vec![peer]), &wish, &mut trials, NOW)
+            peer.keepalive = IDLE_KEEPALIVE_SECS;
+            diff(&device(vec![peer]), &wanted, &mut selector, NOW)
         };
         assert_eq!(keepalive("192.0.2.1:51820"), []);
         assert_eq!(keepalive("192.0.2.2:51820"), []);
-        let often = Operation::Update { key: key(1), endpoint: None, allowed: None, keepalive: Some(OFTEN), psk: None };
-        assert_eq!(keepalive("198.51.100.7:40000"), [often]);
+        let behind_nat = Operation::Update {
+            key: key(1),
+            endpoint: None,
+            allowed: None,
+            keepalive: Some(NAT_KEEPALIVE_SECS),
+            psk: None,
+        };
+        assert_eq!(keepalive("198.51.100.7:40000"), [behind_nat]);
     }
 
     #[test]
     fn a_peer_whose_host_started_anew_is_removed_and_added_again_once() {
-        let wish = PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
+        let wanted = PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
         let other = spec(2, "192.0.2.2:1", &["10.42.0.2/32"]);
         let mut observed =
             device(vec![peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]), peer(2, "192.0.2.2:1", &["10.42.0.2/32"])]);
-        let mut trials = Trials::default();
-        let announced = |n: u8| (key(n), Announced { signed: Vec::new(), shown: Some(at(&format!("192.0.2.{n}:1"))) });
-        trials.announce([announced(1), announced(2)]);
-        let wishes = [wish.clone(), other];
-        // The runs of both hosts are known, and both have a live session.
-        trials.hear([(key(1), 7), (key(2), 7)], NOW - 11);
-        drop(diff(&observed, &wishes, &mut trials, NOW - 1));
-        trials.hear([(key(1), 8), (key(2), 7)], NOW);
-        let made = diff(&observed, &wishes, &mut trials, NOW);
-        assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(wish.clone())]);
+        let mut selector = EndpointSelector::default();
+        let announced = |n: u8| (key(n), Announced { signed: Vec::new(), gossip: Some(at(&format!("192.0.2.{n}:1"))) });
+        selector.announce([announced(1), announced(2)]);
+        let all_wanted = [wanted.clone(), other];
+        // The boot ids of both hosts are known, and both have a live session.
+        selector.observe_boots([(key(1), 7), (key(2), 7)], NOW - 11);
+        drop(diff(&observed, &all_wanted, &mut selector, NOW - 1));
+        selector.observe_boots([(key(1), 8), (key(2), 7)], NOW);
+        let made = diff(&observed, &all_wanted, &mut selector, NOW);
+        assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(wanted.clone())]);
         for operation in made {
             apply(&mut observed, operation);
         }
         for later in [0, 1, 60, 1000] {
-            trials.hear([(key(1), 8), (key(2), 7)], NOW + later);
+            selector.observe_boots([(key(1), 8), (key(2), 7)], NOW + later);
             observed.peers.iter_mut().for_each(|peer| peer.handshake = Some(NOW + later));
-            assert_eq!(diff(&observed, &wishes, &mut trials, NOW + later), [], "{later} s");
+            assert_eq!(diff(&observed, &all_wanted, &mut selector, NOW + later), [], "{later} s");
         }
         // A peer without an announced endpoint keeps its last one.
-        trials.hear([(key(2), 9)], NOW + 1003);
-        let nowhere = [wish, PeerSpec { endpoint: None, ..wishes[1].clone() }];
-        let made = diff(&observed, &nowhere, &mut trials, NOW + 1003);
-        assert_eq!(made, [Operation::Remove(key(2)), Operation::Add(wishes[1].clone())]);
+        selector.observe_boots([(key(2), 9)], NOW + 1003);
+        let nowhere = [wanted, PeerSpec { endpoint: None, ..all_wanted[1].clone() }];
+        let made = diff(&observed, &nowhere, &mut selector, NOW + 1003);
+        assert_eq!(made, [Operation::Remove(key(2)), Operation::Add(all_wanted[1].clone())]);
     }
 
     #[test]
     fn a_live_session_follows_a_peer_that_has_left_its_endpoint_and_answers_elsewhere() {
         let (old, new) = ("192.0.2.1:1", "203.0.113.1:1");
-        let wish = [PeerSpec { keepalive: 25, ..spec(1, old, &["10.42.0.1/32"]) }];
-        let announced = |place: &str| [(key(1), Announced { signed: vec![at(place)], shown: None })];
-        let mut trials = Trials::default();
+        let wanted = [PeerSpec { keepalive: 25, ..spec(1, old, &["10.42.0.1/32"]) }];
+        let announced = |endpoint: &str| [(key(1), Announced { signed: vec![at(endpoint)], gossip: None })];
+        let mut selector = EndpointSelector::default();
         let mut observed = device(vec![ObservedPeer { keepalive: 25, ..peer(1, old, &["10.42.0.1/32"]) }]);
-        trials.announce(announced(old));
-        assert_eq!((diff(&observed, &wish, &mut trials, NOW), trials.ask()), (vec![], vec![]));
-        trials.announce(announced(new));
+        selector.announce(announced(old));
+        assert_eq!((diff(&observed, &wanted, &mut selector, NOW), selector.take_due_probes()), (vec![], vec![]));
+        selector.announce(announced(new));
         // The peer is probed again until it answers.
-        for later in [1, 1 + TURN] {
-            assert_eq!(diff(&observed, &wish, &mut trials, NOW + later), []);
-            assert_eq!(trials.ask(), [(key(1), vec![at(new), at(old)])]);
-            assert_eq!((diff(&observed, &wish, &mut trials, NOW + later + 1), trials.ask()), (vec![], vec![]));
-            assert!(trials.pending());
+        for later in [1, 1 + ATTEMPT_SECS] {
+            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + later), []);
+            assert_eq!(selector.take_due_probes(), [(key(1), vec![at(new), at(old)])]);
+            assert_eq!(
+                (diff(&observed, &wanted, &mut selector, NOW + later + 1), selector.take_due_probes()),
+                (vec![], vec![])
+            );
+            assert!(selector.pending());
         }
-        trials.answer(&key(1), at(new));
+        selector.record_answer(&key(1), at(new));
         let step = |endpoint, keepalive| Operation::Update {
             key: key(1),
             endpoint,
@@ -490,29 +506,29 @@ mod tests {
             keepalive: Some(keepalive),
             psk: None,
         };
-        let made = diff(&observed, &wish, &mut trials, NOW + 20);
+        let made = diff(&observed, &wanted, &mut selector, NOW + 20);
         assert_eq!(made, [step(Some(at(new)), 0), step(None, 25)]);
         observed.peers[0].endpoint = Some(at(new));
-        assert_eq!((diff(&observed, &wish, &mut trials, NOW + 30), trials.ask()), (vec![], vec![]));
+        assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 30), selector.take_due_probes()), (vec![], vec![]));
         // A peer that was heard at its new endpoint is not probed.
-        trials.announce(announced(old));
+        selector.announce(announced(old));
         observed.peers[0].endpoint = Some(at(old));
-        assert_eq!((diff(&observed, &wish, &mut trials, NOW + 40), trials.ask()), (vec![], vec![]));
-        assert!(!trials.pending());
+        assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 40), selector.take_due_probes()), (vec![], vec![]));
+        assert!(!selector.pending());
     }
 
     #[test]
     fn a_silent_peer_begins_anew_where_it_answered_and_one_that_lives_hears_from_us() {
-        let wish = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
-        let announced = Announced { signed: vec![at("192.0.2.1:1"), at("192.0.2.2:2")], shown: None };
+        let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
+        let announced = Announced { signed: vec![at("192.0.2.1:1"), at("192.0.2.2:2")], gossip: None };
         for (handshake, lives) in [(None, false), (Some(NOW - 181), false), (Some(NOW), true)] {
-            let mut trials = Trials::default();
-            trials.announce([(key(1), announced.clone())]);
+            let mut selector = EndpointSelector::default();
+            selector.announce([(key(1), announced.clone())]);
             let seen = ObservedPeer { keepalive: 25, handshake, ..peer(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
             let observed = device(vec![seen]);
-            drop(diff(&observed, &wish, &mut trials, NOW));
-            trials.answer(&key(1), at("192.0.2.2:2"));
-            let made = diff(&observed, &wish, &mut trials, NOW + 1);
+            drop(diff(&observed, &wanted, &mut selector, NOW));
+            selector.record_answer(&key(1), at("192.0.2.2:2"));
+            let made = diff(&observed, &wanted, &mut selector, NOW + 1);
             if lives {
                 let step = |keepalive: u16| Operation::Update {
                     key: key(1),
@@ -523,41 +539,41 @@ mod tests {
                 };
                 assert_eq!(made, [step(0), step(25)]);
             } else {
-                let there = PeerSpec { endpoint: Some(at("192.0.2.2:2")), ..wish[0].clone() };
+                let there = PeerSpec { endpoint: Some(at("192.0.2.2:2")), ..wanted[0].clone() };
                 assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(there)]);
             }
-            assert_eq!(diff(&observed, &wish, &mut trials, NOW + 2), [], "once");
+            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + 2), [], "once");
         }
     }
 
     #[test]
     fn a_preshared_key_is_changed_alone() {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
-        let mut wish = spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]);
+        let mut wanted = spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]);
         let to = |psk: Psk| {
             [Operation::Update { key: key(1), endpoint: None, allowed: None, keepalive: None, psk: Some(psk) }]
         };
-        wish.psk = Psk::new([5; 32]);
-        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wish)), to(Psk::new([5; 32])));
+        wanted.psk = Psk::new([5; 32]);
+        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), to(Psk::new([5; 32])));
         roamed.psk = Psk::new([5; 32]);
-        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wish)), []);
-        wish.psk = Psk::none();
-        assert_eq!(steady(&device(vec![roamed]), &[wish]), to(Psk::none()));
+        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), []);
+        wanted.psk = Psk::none();
+        assert_eq!(steady(&device(vec![roamed]), &[wanted]), to(Psk::none()));
     }
 
     #[test]
     fn a_keepalive_is_changed_alone() {
-        let wish = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]) }];
+        let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]) }];
         let expected =
             [Operation::Update { key: key(1), endpoint: None, allowed: None, keepalive: Some(25), psk: None }];
-        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), &wish), expected);
+        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), &wanted), expected);
     }
 
     #[test]
     fn addresses_are_compared_as_a_set_of_networks() {
         let observed = device(vec![peer(1, "192.0.2.1:1", &["10.42.7.0/24", "10.42.0.1/32", "fd00::/64"])]);
-        let wish = [spec(1, "192.0.2.1:1", &["fd00::7/64", "10.42.0.1/32", "10.42.7.9/24", "10.42.0.1/32"])];
-        assert_eq!(steady(&observed, &wish), []);
+        let wanted = [spec(1, "192.0.2.1:1", &["fd00::7/64", "10.42.0.1/32", "10.42.7.9/24", "10.42.0.1/32"])];
+        assert_eq!(steady(&observed, &wanted), []);
     }
 
     #[test]
@@ -566,35 +582,35 @@ mod tests {
             peer(1, "192.0.2.1:1", &["10.42.0.1/32", "10.42.0.5/32"]),
             peer(2, "192.0.2.2:1", &["10.42.0.2/32"]),
         ]);
-        let wish =
+        let wanted =
             [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.2/32", "10.42.0.5/32"])];
         let expected =
             [with_allowed(update(1), &["10.42.0.1/32"]), with_allowed(update(2), &["10.42.0.2/32", "10.42.0.5/32"])];
-        assert_eq!(steady(&observed, &wish), expected);
+        assert_eq!(steady(&observed, &wanted), expected);
     }
 
     #[test]
     fn an_address_moves_to_a_new_peer_after_the_old_one_gave_it_up() {
         let observed = device(vec![peer(2, "192.0.2.2:1", &["10.42.0.1/32"])]);
-        let wish = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.2/32"])];
-        let expected = [with_allowed(update(2), &["10.42.0.2/32"]), Operation::Add(wish[0].clone())];
-        assert_eq!(steady(&observed, &wish), expected);
+        let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.2/32"])];
+        let expected = [with_allowed(update(2), &["10.42.0.2/32"]), Operation::Add(wanted[0].clone())];
+        assert_eq!(steady(&observed, &wanted), expected);
     }
 
     #[test]
     fn an_address_that_two_claim_is_the_first_ones_and_stays_so() {
-        let wish = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.1/32"])];
-        let settled = device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"]), peer(2, "192.0.2.2:1", &[])]);
-        assert_eq!(steady(&settled, &wish), []);
+        let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.1/32"])];
+        let normalized = device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"]), peer(2, "192.0.2.2:1", &[])]);
+        assert_eq!(steady(&normalized, &wanted), []);
         let stolen = device(vec![peer(1, "192.0.2.1:1", &[]), peer(2, "192.0.2.2:1", &["10.42.0.1/32"])]);
         let expected = [with_allowed(update(1), &["10.42.0.1/32"]), with_allowed(update(2), &[])];
-        assert_eq!(steady(&stolen, &wish), expected);
+        assert_eq!(steady(&stolen, &wanted), expected);
     }
 
     #[test]
     fn a_prefix_that_is_too_long_is_left_out() {
-        let wish = [spec(1, "192.0.2.1:1", &["10.42.0.1/33", "10.42.0.1/32", "fd00::1/129"])];
-        assert_eq!(steady(&device(vec![]), &wish), [Operation::Add(spec(1, "192.0.2.1:1", &["10.42.0.1/32"]))]);
+        let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/33", "10.42.0.1/32", "fd00::1/129"])];
+        assert_eq!(steady(&device(vec![]), &wanted), [Operation::Add(spec(1, "192.0.2.1:1", &["10.42.0.1/32"]))]);
     }
 
     #[test]
@@ -621,15 +637,15 @@ mod tests {
             peer(2, "192.0.2.2:1", &["10.42.0.2/32"]),
             peer(3, "192.0.2.3:1", &["10.42.0.3/32"]),
         ]);
-        let wish = [
+        let wanted = [
             spec(1, "192.0.2.1:1", &["10.42.0.2/32"]),
             spec(2, "192.0.2.2:1", &["10.42.0.1/32", "10.42.0.3/32"]),
             spec(4, "192.0.2.4:1", &["10.42.0.4/32"]),
         ];
-        for operation in steady(&observed, &wish) {
+        for operation in steady(&observed, &wanted) {
             apply(&mut observed, operation);
         }
-        assert_eq!(steady(&observed, &wish), []);
+        assert_eq!(steady(&observed, &wanted), []);
     }
 
     fn apply(observed: &mut Observed, operation: Operation) {

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::identity::{Identity, NodeId};
-use super::keyring::{self, Fingerprint, Keyring, listed};
+use super::keyring::{self, Fingerprint, Keyring, format_fingerprints};
 use super::peers::WgKey;
 
 /// The version of the tags and of the signed bytes. A record of another version is refused.
@@ -22,13 +22,13 @@ const LABEL: &[u8] = b"clusteros-init member record 1\0";
 pub const TAGS: [&str; 13] = ["v", "id", "wg", "ip", "port", "gen", "keys", "st", "up", "mtu", "eps", "sig", "mac"];
 
 /// The tag for [`Record::first`]. It is not signed, because nodes of version 4729dd7 do not know it.
-pub const FIRST: &str = "first";
+pub const FIRST_TAG: &str = "first";
 
 /// The value of the tag `st` of a settled node.
 const SETTLED: &str = "1";
 
 /// Maximum number of endpoints that a node announces.
-pub const ENDPOINTS: usize = 3;
+pub const MAX_ENDPOINTS: usize = 3;
 
 /// The record that a node announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,15 +45,15 @@ pub struct Record {
     pub port: u16,
     /// Grows with each change of the record: the higher generation is newer.
     pub generation: u64,
-    /// The fingerprints of its cluster keys, the primary first; 1 to [`keyring::MOST`].
+    /// The fingerprints of its cluster keys, the primary first; 1 to [`keyring::MAX_KEYS`].
     pub keys: Vec<Fingerprint>,
     /// Whether it has had its address for a while with other members, and none has disputed it.
     pub settled: bool,
-    /// Identifies the current run of its host, if the node announces it. It changes when the host restarts.
-    pub run: Option<u32>,
+    /// The boot id of its host, if the node announces it. It changes at each reboot.
+    pub boot_id: Option<u32>,
     /// The MTU of its WireGuard interface in bytes, if the node announces it.
     pub mtu: Option<u16>,
-    /// The endpoints of its WireGuard, the best first; at most [`ENDPOINTS`].
+    /// The endpoints of its WireGuard, the best first; at most [`MAX_ENDPOINTS`].
     pub endpoints: Vec<SocketAddr>,
     /// The generation of the first record under this name, if the node announces it.
     pub first: Option<u64>,
@@ -64,32 +64,32 @@ pub type Tags = BTreeMap<String, String>;
 
 /// Whether Serf accepts `tags` together with this further one.
 pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
-    // The head of a map has two bytes more from 16 pairs on.
-    let head = if tags.len() < 15 { 0 } else { 2 };
-    packed(tags) + head + size(key) + size(value) < 512
+    // The header of a msgpack map has two bytes more from 16 pairs on.
+    let header = if tags.len() < 15 { 0 } else { 2 };
+    encoded_size(tags) + header + string_size(key) + string_size(value) < 512
 }
 
-/// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map with a head of one byte.
-fn packed(tags: &Tags) -> usize {
-    2 + tags.iter().map(|(key, value)| size(key) + size(value)).sum::<usize>()
+/// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map with a header of one byte.
+fn encoded_size(tags: &Tags) -> usize {
+    2 + tags.iter().map(|(key, value)| string_size(key) + string_size(value)).sum::<usize>()
 }
 
-/// The size of a text in that encoding: it has one byte before it or, from 32 bytes on, three.
-fn size(text: &str) -> usize {
+/// The size of a string in Serf's encoding: its header has one byte or, from 32 bytes on, three.
+fn string_size(text: &str) -> usize {
     text.len() + if text.len() < 32 { 1 } else { 3 }
 }
 
 impl Record {
-    /// Tells the original from a copy of its disk: the node with the smaller value had the identity first. A copy has
-    /// another name, and its first record there is newer than all that were on the disk. `all`: every node with this
-    /// identity announces its first record. Otherwise all nodes compare the present ones, as those of version 4729dd7
-    /// do.
+    /// The sort key that distinguishes the original node from a copy of its disk: the node with the smaller value had
+    /// the identity first. A copy has another name, and its first record under that name is newer than all records on
+    /// the disk. `all` says whether every node with this identity announces its first generation. Otherwise all nodes
+    /// compare the current generations, as version 4729dd7 does.
     pub fn origin(&self, all: bool) -> u64 {
         self.first.filter(|_| all).unwrap_or(self.generation)
     }
 
     /// Encodes the record as tags, signed by `identity` and bound to the cluster by the primary key of `keyring`. With
-    /// gossip's own few tags they stay below Serf's limit of 512 bytes. [`FIRST`] is left out: see
+    /// gossip's own few tags they stay below Serf's limit of 512 bytes. [`FIRST_TAG`] is left out: see
     /// [`Record::add_first`].
     pub fn tags(&self, identity: &Identity, keyring: &Keyring) -> Tags {
         let bytes = self.bytes();
@@ -106,22 +106,22 @@ impl Record {
             ("mac", STANDARD_NO_PAD.encode(keyring.tag(&bytes))),
         ];
         let settled = self.settled.then(|| ("st", SETTLED.to_owned()));
-        let run = self.run.map(|run| ("up", format!("{run:08x}")));
+        let boot_id = self.boot_id.map(|boot_id| ("up", format!("{boot_id:08x}")));
         let mtu = self.mtu.map(|mtu| ("mtu", mtu.to_string()));
         let endpoints = (!self.endpoints.is_empty()).then(|| ("eps", list(&self.endpoints)));
         tags.into_iter()
             .chain(settled)
-            .chain(run)
+            .chain(boot_id)
             .chain(mtu)
             .chain(endpoints)
             .map(|(key, value)| (key.to_owned(), value))
             .collect()
     }
 
-    /// Adds the tag [`FIRST`], if there is room for it.
+    /// Adds the tag [`FIRST_TAG`], if it fits into Serf's size limit.
     pub fn add_first(&self, tags: &mut Tags) {
-        if let Some(first) = self.first.map(|first| first.to_string()).filter(|first| fits(tags, FIRST, first)) {
-            tags.insert(FIRST.to_owned(), first);
+        if let Some(first) = self.first.map(|first| first.to_string()).filter(|first| fits(tags, FIRST_TAG, first)) {
+            tags.insert(FIRST_TAG.to_owned(), first);
         }
     }
 
@@ -129,69 +129,69 @@ impl Record {
     /// of `keyring`.
     ///
     /// The signature covers the name, which is not among the tags, so tags that were copied to another name are
-    /// invalid. The original name cannot be found from them: such a member is refused as [`Flaw::Forged`].
-    pub fn read(name: &str, tags: &Tags, keyring: &Keyring) -> Result<Record, Flaw> {
-        let record = Record::signed(name, tags)?;
-        if record.is_made_with(tags, keyring) { Ok(record) } else { Err(Flaw::Foreign(record.keys)) }
+    /// invalid. The original name cannot be found from them: such a member is refused as [`RecordError::Forged`].
+    pub fn decode(name: &str, tags: &Tags, keyring: &Keyring) -> Result<Record, RecordError> {
+        let record = Record::decode_signed(name, tags)?;
+        if record.is_made_with(tags, keyring) { Ok(record) } else { Err(RecordError::Foreign(record.keys)) }
     }
 
     /// Whether this record, which was read from `tags`, was made with a key of `keyring`.
     pub fn is_made_with(&self, tags: &Tags, keyring: &Keyring) -> bool {
-        tags.get("mac").and_then(|text| bytes(text)).is_some_and(|mac| keyring.made(&self.bytes(), &mac))
+        tags.get("mac").and_then(|text| bytes(text)).is_some_and(|mac| keyring.verify_tag(&self.bytes(), &mac))
     }
 
-    /// Like [`Record::read`], without the check of the cluster's key.
-    pub fn signed(name: &str, tags: &Tags) -> Result<Record, Flaw> {
-        let tag = |key: &'static str| tags.get(key).map(String::as_str).ok_or(Flaw::Missing(key));
+    /// Like [`Record::decode`], without the check of the cluster's key.
+    pub fn decode_signed(name: &str, tags: &Tags) -> Result<Record, RecordError> {
+        let tag = |key: &'static str| tags.get(key).map(String::as_str).ok_or(RecordError::Missing(key));
         match tag("v") {
-            Err(_) if !tags.contains_key("id") && !tags.contains_key("sig") => return Err(Flaw::None),
+            Err(_) if !tags.contains_key("id") && !tags.contains_key("sig") => return Err(RecordError::None),
             Ok(VERSION) => {}
-            Ok(other) => return Err(Flaw::Version(shorten(other))),
-            Err(flaw) => return Err(flaw),
+            Ok(other) => return Err(RecordError::Version(shorten(other))),
+            Err(error) => return Err(error),
         }
-        let node_id = tag("id")?.parse().map_err(|_| Flaw::Malformed("id"))?;
-        let key = bytes(tag("wg")?).ok_or(Flaw::Malformed("wg"))?;
-        let signature = bytes(tag("sig")?).ok_or(Flaw::Malformed("sig"))?;
-        bytes::<{ keyring::TAG }>(tag("mac")?).ok_or(Flaw::Malformed("mac"))?;
+        let node_id = tag("id")?.parse().map_err(|_| RecordError::Malformed("id"))?;
+        let key = bytes(tag("wg")?).ok_or(RecordError::Malformed("wg"))?;
+        let signature = bytes(tag("sig")?).ok_or(RecordError::Malformed("sig"))?;
+        bytes::<{ keyring::MAC_BYTES }>(tag("mac")?).ok_or(RecordError::Malformed("mac"))?;
         let record = Record {
             node_id,
             name: name.to_owned(),
             key: WgKey(key),
-            address: tag("ip")?.parse().map_err(|_| Flaw::Malformed("ip"))?,
-            port: tag("port")?.parse().ok().filter(|port| *port != 0).ok_or(Flaw::Malformed("port"))?,
-            generation: tag("gen")?.parse().map_err(|_| Flaw::Malformed("gen"))?,
-            keys: keys(tag("keys")?).ok_or(Flaw::Malformed("keys"))?,
+            address: tag("ip")?.parse().map_err(|_| RecordError::Malformed("ip"))?,
+            port: tag("port")?.parse().ok().filter(|port| *port != 0).ok_or(RecordError::Malformed("port"))?,
+            generation: tag("gen")?.parse().map_err(|_| RecordError::Malformed("gen"))?,
+            keys: keys(tag("keys")?).ok_or(RecordError::Malformed("keys"))?,
             settled: match tags.get("st").map(String::as_str) {
                 None => false,
                 Some(SETTLED) => true,
-                Some(_) => return Err(Flaw::Malformed("st")),
+                Some(_) => return Err(RecordError::Malformed("st")),
             },
-            run: match tags.get("up") {
+            boot_id: match tags.get("up") {
                 None => None,
-                Some(text) => Some(digits(text).ok_or(Flaw::Malformed("up"))?),
+                Some(text) => Some(parse_hex(text).ok_or(RecordError::Malformed("up"))?),
             },
             mtu: match tags.get("mtu").map(|text| text.parse()) {
                 None => None,
                 Some(Ok(mtu)) if mtu > 0 => Some(mtu),
-                Some(_) => return Err(Flaw::Malformed("mtu")),
+                Some(_) => return Err(RecordError::Malformed("mtu")),
             },
             endpoints: match tags.get("eps") {
                 None => Vec::new(),
-                Some(text) => endpoints(text).ok_or(Flaw::Malformed("eps"))?,
+                Some(text) => endpoints(text).ok_or(RecordError::Malformed("eps"))?,
             },
-            first: tags.get(FIRST).and_then(|text| text.parse().ok()),
+            first: tags.get(FIRST_TAG).and_then(|text| text.parse().ok()),
         };
-        if !record.node_id.signed(&record.bytes(), &signature) {
-            return Err(Flaw::Forged(record.node_id));
+        if !record.node_id.has_signed(&record.bytes(), &signature) {
+            return Err(RecordError::Forged(record.node_id));
         }
         Ok(record)
     }
 
-    /// The bytes to sign: the label and all fields. A field of variable length has its length before it.
+    /// The bytes to sign: the label and all fields. A field of variable length has a length prefix.
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = LABEL.to_vec();
         for text in [self.node_id.as_str(), &self.name] {
-            bytes.extend(count(text.len()));
+            bytes.extend(length_prefix(text.len()));
             bytes.extend(text.as_bytes());
         }
         bytes.extend(self.key.0);
@@ -199,12 +199,12 @@ impl Record {
         bytes.extend(self.port.to_be_bytes());
         bytes.extend(self.generation.to_be_bytes());
         bytes.push(self.settled.into());
-        bytes.push(self.run.is_some().into());
-        bytes.extend(self.run.unwrap_or(0).to_be_bytes());
+        bytes.push(self.boot_id.is_some().into());
+        bytes.extend(self.boot_id.unwrap_or(0).to_be_bytes());
         bytes.extend(self.mtu.unwrap_or(0).to_be_bytes());
-        bytes.extend(count(self.keys.len()));
+        bytes.extend(length_prefix(self.keys.len()));
         bytes.extend(self.keys.iter().flat_map(|key| key.0));
-        bytes.extend(count(self.endpoints.len()));
+        bytes.extend(length_prefix(self.endpoints.len()));
         for endpoint in &self.endpoints {
             match endpoint.ip() {
                 IpAddr::V4(v4) => bytes.extend([4].iter().chain(&v4.octets())),
@@ -217,7 +217,7 @@ impl Record {
 }
 
 /// The length of a field as four bytes.
-fn count(items: usize) -> [u8; 4] {
+fn length_prefix(items: usize) -> [u8; 4] {
     u32::try_from(items).unwrap_or(u32::MAX).to_be_bytes()
 }
 
@@ -226,23 +226,23 @@ fn bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
     STANDARD_NO_PAD.decode(text).ok()?.try_into().ok()
 }
 
-/// Parses a number of exactly eight digits in the form in which [`Record::tags`] writes it.
-fn digits(text: &str) -> Option<u32> {
+/// Parses a number of exactly eight hexadecimal digits in the form in which [`Record::tags`] writes it.
+fn parse_hex(text: &str) -> Option<u32> {
     u32::from_str_radix(text, 16).ok().filter(|number| format!("{number:08x}") == text)
 }
 
-/// Parses a series of fingerprints with eight digits each; `None` unless there are 1 to [`keyring::MOST`].
+/// Parses a series of fingerprints with eight digits each; `None` unless there are 1 to [`keyring::MAX_KEYS`].
 pub fn keys(text: &str) -> Option<Vec<Fingerprint>> {
     let all = text.as_bytes().chunks(8).map(|chunk| std::str::from_utf8(chunk).ok()?.parse().ok());
-    let fits = !text.is_empty() && text.len() <= 8 * keyring::MOST;
+    let fits = !text.is_empty() && text.len() <= 8 * keyring::MAX_KEYS;
     fits.then(|| all.collect()).flatten()
 }
 
-/// Parses socket addresses that are separated by commas; `None` unless there are 1 to [`ENDPOINTS`]. A scope is
+/// Parses socket addresses that are separated by commas; `None` unless there are 1 to [`MAX_ENDPOINTS`]. A scope is
 /// refused, since it is valid on one host only.
 fn endpoints(text: &str) -> Option<Vec<SocketAddr>> {
     // The longest socket address without a scope has 47 characters.
-    if text.len() > ENDPOINTS * 48 {
+    if text.len() > MAX_ENDPOINTS * 48 {
         return None;
     }
     let all: Option<Vec<SocketAddr>> = text.split(',').map(|one| one.parse().ok()).collect();
@@ -250,12 +250,12 @@ fn endpoints(text: &str) -> Option<Vec<SocketAddr>> {
         SocketAddr::V4(_) => endpoint.port() != 0,
         SocketAddr::V6(v6) => endpoint.port() != 0 && v6.scope_id() == 0 && v6.flowinfo() == 0,
     };
-    all.filter(|all| all.len() <= ENDPOINTS && all.iter().all(plain))
+    all.filter(|all| all.len() <= MAX_ENDPOINTS && all.iter().all(plain))
 }
 
 /// Why tags are not a valid record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Flaw {
+pub enum RecordError {
     /// There are no tags of a record.
     None,
     /// The record has another version.
@@ -270,30 +270,30 @@ pub enum Flaw {
     Foreign(Vec<Fingerprint>),
 }
 
-impl Display for Flaw {
+impl Display for RecordError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Flaw::None => f.write_str("it carries no signed record yet"),
-            Flaw::Version(version) => write!(f, "its record is of version {version:?}, not {VERSION:?}"),
-            Flaw::Missing(tag) => write!(f, "its record has no tag {tag:?}"),
-            Flaw::Malformed(tag) => write!(f, "its record's tag {tag:?} cannot be read"),
-            Flaw::Forged(id) => {
+            RecordError::None => f.write_str("it carries no signed record yet"),
+            RecordError::Version(version) => write!(f, "its record is of version {version:?}, not {VERSION:?}"),
+            RecordError::Missing(tag) => write!(f, "its record has no tag {tag:?}"),
+            RecordError::Malformed(tag) => write!(f, "its record's tag {tag:?} cannot be read"),
+            RecordError::Forged(id) => {
                 write!(f, "its record was not signed by node {id} for this name (a copied, altered or forged record)")
             }
-            Flaw::Foreign(keys) => {
+            RecordError::Foreign(keys) => {
                 write!(
                     f,
                     "its record was not made with this cluster's key (it names {}; 'node-agent info' shows this node's): it is \
                      of another cluster, or one of the two has missed a change of the key, and a member then fetches it \
                      by itself",
-                    listed(keys)
+                    format_fingerprints(keys)
                 )
             }
         }
     }
 }
 
-impl std::error::Error for Flaw {}
+impl std::error::Error for RecordError {}
 
 /// The first 16 characters: the text is from another node, and may be long.
 fn shorten(text: &str) -> String {
@@ -302,7 +302,7 @@ fn shorten(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Flaw, Record, TAGS, Tags, fits, packed};
+    use super::{Record, RecordError, TAGS, Tags, encoded_size, fits};
     use crate::mesh::address::{Subnet, address};
     use crate::mesh::identity::Identity;
     use crate::mesh::keyring::Keyring;
@@ -321,7 +321,7 @@ mod tests {
             generation: 1_795_000_000,
             keys: keyring(1).fingerprints(),
             settled: true,
-            run: Some(0xbeef),
+            boot_id: Some(0xbeef),
             mtu: Some(1420),
             endpoints: vec!["192.0.2.1:51820".parse().unwrap(), "[2001:db8::1]:51820".parse().unwrap()],
             first: None,
@@ -335,10 +335,10 @@ mod tests {
     #[test]
     fn tags_survive_the_round_trip() {
         let identity = Identity::from_seed(&[1; 32]);
-        let read = |record: &Record| Record::read("node1", &record.tags(&identity, &keyring(1)), &keyring(1));
+        let read = |record: &Record| Record::decode("node1", &record.tags(&identity, &keyring(1)), &keyring(1));
         let full = record(&identity, "node1");
         assert_eq!(read(&full).as_ref(), Ok(&full));
-        let bare = Record { settled: false, run: None, mtu: None, endpoints: Vec::new(), ..full };
+        let bare = Record { settled: false, boot_id: None, mtu: None, endpoints: Vec::new(), ..full };
         assert_eq!(read(&bare).as_ref(), Ok(&bare));
         assert!(bare.tags(&identity, &keyring(1)).keys().all(|key| TAGS.contains(&key.as_str())));
     }
@@ -348,13 +348,13 @@ mod tests {
         let identity = Identity::from_seed(&[1; 32]);
         let own = Record { first: Some(7), ..record(&identity, "node1") };
         let mut tags = own.tags(&identity, &keyring(1));
-        let unsigned = Record::read("node1", &tags, &keyring(1)).unwrap();
+        let unsigned = Record::decode("node1", &tags, &keyring(1)).unwrap();
         assert_eq!((unsigned.first, unsigned.origin(true)), (None, own.generation));
         own.add_first(&mut tags);
-        assert_eq!(Record::read("node1", &tags, &keyring(1)), Ok(own.clone()));
+        assert_eq!(Record::decode("node1", &tags, &keyring(1)), Ok(own.clone()));
         assert_eq!((own.origin(true), own.origin(false)), (7, own.generation));
         let mut full = own.tags(&identity, &keyring(1));
-        full.insert("other".to_owned(), "x".repeat(510 - packed(&full)));
+        full.insert("other".to_owned(), "x".repeat(510 - encoded_size(&full)));
         let before = full.clone();
         own.add_first(&mut full);
         assert_eq!(full, before);
@@ -370,20 +370,20 @@ mod tests {
             port: u16::MAX,
             generation: u64::MAX,
             keys: vec![key; 4],
-            run: Some(u32::MAX),
+            boot_id: Some(u32::MAX),
             mtu: Some(u16::MAX),
             endpoints: vec!["[2001:2001:2001:2001:2001:2001:2001:2001]:65535".parse().unwrap(); 3],
             ..record(&identity, &"n".repeat(63))
         };
         let mut tags = longest.tags(&identity, &keyring(1));
         assert!(fits(&tags, "k3s", "server"));
-        assert_eq!(Record::read(&longest.name, &tags, &keyring(1)).as_ref(), Ok(&longest));
+        assert_eq!(Record::decode(&longest.name, &tags, &keyring(1)).as_ref(), Ok(&longest));
         tags.insert("k3s".to_owned(), "server".to_owned());
-        assert_eq!(packed(&tags), 508);
+        assert_eq!(encoded_size(&tags), 508);
         assert!(fits(&tags, "x", "") && !fits(&tags, "x", "001c0ffee"));
         // A server that has voted for another.
         tags.insert("k3s".to_owned(), "3".to_owned() + &identity.node_id().as_str()[..8]);
-        assert_eq!(packed(&tags), 511);
+        assert_eq!(encoded_size(&tags), 511);
     }
 
     #[test]
@@ -391,8 +391,8 @@ mod tests {
         let identity = Identity::from_seed(&[1; 32]);
         let other = Identity::from_seed(&[2; 32]);
         let (tags, keyring) = (tags(&identity), keyring(1));
-        let forged = Err(Flaw::Forged(identity.node_id().clone()));
-        assert_eq!(Record::read("node2", &tags, &keyring), forged);
+        let forged = Err(RecordError::Forged(identity.node_id().clone()));
+        assert_eq!(Record::decode("node2", &tags, &keyring), forged);
         for (key, value) in [
             ("ip", "10.42.0.9"),
             ("port", "51821"),
@@ -406,48 +406,51 @@ mod tests {
         ] {
             let mut changed = tags.clone();
             changed.insert(key.to_owned(), value.to_owned());
-            assert_eq!(Record::read("node1", &changed, &keyring), forged, "{key}");
+            assert_eq!(Record::decode("node1", &changed, &keyring), forged, "{key}");
         }
         for key in ["st", "up", "mtu", "eps"] {
             let mut less = tags.clone();
             less.remove(key);
-            assert_eq!(Record::read("node1", &less, &keyring), forged, "{key}");
+            assert_eq!(Record::decode("node1", &less, &keyring), forged, "{key}");
         }
         let mut stolen = tags.clone();
         stolen.insert("id".to_owned(), other.node_id().to_string());
-        assert_eq!(Record::read("node1", &stolen, &keyring), Err(Flaw::Forged(other.node_id().clone())));
+        assert_eq!(Record::decode("node1", &stolen, &keyring), Err(RecordError::Forged(other.node_id().clone())));
         let signed_by_another = record(&identity, "node1").tags(&other, &keyring);
-        assert_eq!(Record::read("node1", &signed_by_another, &keyring), forged);
+        assert_eq!(Record::decode("node1", &signed_by_another, &keyring), forged);
     }
 
     #[test]
     fn a_record_of_another_cluster_is_refused_despite_its_signature() {
         let identity = Identity::from_seed(&[1; 32]);
         let own = record(&identity, "node1");
-        let foreign = Err(Flaw::Foreign(own.keys.clone()));
-        assert_eq!(Record::read("node1", &own.tags(&identity, &keyring(2)), &keyring(1)), foreign);
-        assert_eq!(Record::read("node1", &own.tags(&identity, &keyring(1)), &keyring(2)), foreign);
+        let foreign = Err(RecordError::Foreign(own.keys.clone()));
+        assert_eq!(Record::decode("node1", &own.tags(&identity, &keyring(2)), &keyring(1)), foreign);
+        assert_eq!(Record::decode("node1", &own.tags(&identity, &keyring(1)), &keyring(2)), foreign);
         // The cluster tag of another member's record is not valid here.
         let mut mixed = tags(&identity);
         mixed.insert("mac".to_owned(), record(&identity, "node2").tags(&identity, &keyring(1))["mac"].clone());
-        assert_eq!(Record::read("node1", &mixed, &keyring(1)), foreign);
+        assert_eq!(Record::decode("node1", &mixed, &keyring(1)), foreign);
     }
 
     #[test]
     fn what_is_missing_or_malformed_is_named() {
         let identity = Identity::from_seed(&[1; 32]);
         let (tags, keyring) = (tags(&identity), keyring(1));
-        assert_eq!(Record::read("node1", &Tags::new(), &keyring), Err(Flaw::None));
+        assert_eq!(Record::decode("node1", &Tags::new(), &keyring), Err(RecordError::None));
         for key in TAGS {
             if !["st", "up", "mtu", "eps"].contains(&key) {
                 let mut less = tags.clone();
                 less.remove(key);
-                assert_eq!(Record::read("node1", &less, &keyring), Err(Flaw::Missing(key)));
+                assert_eq!(Record::decode("node1", &less, &keyring), Err(RecordError::Missing(key)));
             }
             let mut wrong = tags.clone();
             wrong.insert(key.to_owned(), "?".repeat(3000));
-            let flaw = Record::read("node1", &wrong, &keyring).unwrap_err();
-            assert_eq!(flaw, if key == "v" { Flaw::Version("?".repeat(16)) } else { Flaw::Malformed(key) });
+            let error = Record::decode("node1", &wrong, &keyring).unwrap_err();
+            assert_eq!(
+                error,
+                if key == "v" { RecordError::Version("?".repeat(16)) } else { RecordError::Malformed(key) }
+            );
         }
         for (key, value) in [
             ("keys", ""),
@@ -470,7 +473,7 @@ mod tests {
         ] {
             let mut wrong = tags.clone();
             wrong.insert(key.to_owned(), value.to_owned());
-            assert_eq!(Record::read("node1", &wrong, &keyring), Err(Flaw::Malformed(key)), "{value}");
+            assert_eq!(Record::decode("node1", &wrong, &keyring), Err(RecordError::Malformed(key)), "{value}");
         }
     }
 }

@@ -12,8 +12,8 @@ use super::identity::Identity;
 use super::peers::WgKey;
 
 const LABEL: &[u8] = b"clusteros-init sealed message 1";
-const KEY: usize = 32;
-const TAG: usize = 16;
+const KEY_BYTES: usize = 32;
+const TAG_BYTES: usize = 16;
 
 /// Encrypts `text` from the node `from` for the node with the key `to`. The result is the sender's key, `salt`, the
 /// encrypted text, and its tag. `salt` must be 32 random bytes that are never used again. `None` if `to` is a weak key.
@@ -31,9 +31,9 @@ pub fn seal(from: &Identity, to: WgKey, salt: &[u8; 32], text: &[u8]) -> Option<
 /// Decrypts a message for the node `to`, and returns the sender's key and the text. `None` if the message was changed,
 /// or is for another node.
 pub fn open(to: &Identity, sealed: &[u8]) -> Option<(WgKey, Zeroizing<Vec<u8>>)> {
-    let (from, rest) = sealed.split_first_chunk::<KEY>()?;
+    let (from, rest) = sealed.split_first_chunk::<KEY_BYTES>()?;
     let (salt, rest) = rest.split_first_chunk::<32>()?;
-    let (body, tag) = rest.split_last_chunk::<TAG>()?;
+    let (body, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
     let from = WgKey(*from);
     let cipher = cipher(to, from, salt, [from, to.wireguard_key()])?;
     let mut text = Zeroizing::new(body.to_vec());

@@ -9,25 +9,25 @@ use super::address::Subnet;
 use super::identity::NodeId;
 
 /// The length of the mesh's IPv6 network in bits.
-pub const LENGTH: u8 = 64;
+pub const PREFIX_LENGTH: u8 = 64;
 
 /// IPv6 needs links with at least this MTU (RFC 8200).
-pub const SMALLEST_MTU: u32 = 1280;
+pub const MIN_MTU: u32 = 1280;
 
-/// The label before the subnet's text for the network, and before the id for the host.
-const NETWORK: &str = "clusteros-init mesh ula network 1\0";
-const HOST: &str = "clusteros-init mesh ula host 1\0";
+/// The labels that are hashed before the subnet, for the network part, and before the node id, for the host part.
+const NETWORK_LABEL: &str = "clusteros-init mesh ula network 1\0";
+const HOST_LABEL: &str = "clusteros-init mesh ula host 1\0";
 
 /// The mesh's IPv6 network, a /64: `fd`, 40 bits of the SHA-256 of the subnet's text, and 16 zeros. It does not depend
 /// on the cluster's key, so it stays when that changes.
 pub fn network(subnet: Subnet) -> Ipv6Addr {
-    let bits = first(NETWORK, &subnet.to_string()) >> 24;
+    let bits = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
     Ipv6Addr::from_bits(u128::from(0xfd << 40 | bits) << 80)
 }
 
 /// The address of `id` in [`network`]: its last 64 bits are the first 64 bits of the SHA-256 of the id.
 pub fn address(id: &NodeId, subnet: Subnet) -> Ipv6Addr {
-    Ipv6Addr::from_bits(network(subnet).to_bits() | u128::from(first(HOST, id.as_str())))
+    Ipv6Addr::from_bits(network(subnet).to_bits() | u128::from(hash64(HOST_LABEL, id.as_str())))
 }
 
 /// Whether `address` is in the mesh's IPv6 network.
@@ -36,7 +36,7 @@ pub fn contains(subnet: Subnet, address: Ipv6Addr) -> bool {
 }
 
 /// The first 64 bits of the SHA-256 of both texts.
-fn first(label: &str, text: &str) -> u64 {
+fn hash64(label: &str, text: &str) -> u64 {
     let mut hash = Sha256::new();
     hash.update(label);
     hash.update(text);

@@ -1,4 +1,4 @@
-//! Performs the boot plan. It runs before the loop of PID 1, so it may wait for the disk. A failed duty never ends
+//! Performs the boot plan. It runs before the loop of PID 1, so it may wait for the disk. A failed step never aborts
 //! the boot.
 
 use std::ffi::CString;
@@ -13,16 +13,16 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::{AccessFlags, access, sethostname};
 
-use crate::boot::facts::{ASKED_MOUNTED, ASKED_PRESENT, ASKED_WRITABLE, mount_points};
-use crate::boot::module::{Index, Wanted, wanted};
-use crate::boot::{Act, Duty, Facts, Flag, Need, plan};
-use crate::sys::{Errno, interface, kernel, module};
+use crate::boot::facts::{EXISTENCE_CHECKS, MOUNT_CHECKS, WRITABLE_CHECKS, mount_points};
+use crate::boot::kernel_modules::{Index, ModuleSpec, wanted};
+use crate::boot::{BootAction, BootStep, Facts, MountFlag, Severity, plan};
+use crate::sys::{Errno, kernel_files, kernel_module, loopback};
 
 /// The list of modules to load, one a line.
-const MODULES: &str = "/etc/cluster-os/modules";
+const MODULES_FILE: &str = "/etc/cluster-os/modules";
 
-/// The kernel's list of mounts. Reading and parsing it takes up to a sixth of the start of PID 1. It is the list of
-/// this thread, because a thread of a test may have its own mounts.
+/// The kernel's list of mounts. Reading and parsing it takes up to a sixth of the startup time of PID 1. It is the list
+/// of this thread, because a thread of a test may have its own mounts.
 pub const MOUNTINFO: &str = "/proc/thread-self/mountinfo";
 
 /// Performs the boot plan of a machine (`appliance`) or of a container. Only PID 1 may call this, because the mounts
@@ -30,52 +30,53 @@ pub const MOUNTINFO: &str = "/proc/thread-self/mountinfo";
 /// since.
 pub fn run(appliance: bool) -> (Vec<String>, Option<String>) {
     let (facts, mounts) = facts(appliance);
-    let duties = plan(&facts);
-    let changes = duties.iter().any(|duty| matches!(duty.act, Act::Mount { .. }));
-    (perform(duties), mounts.filter(|_| !changes))
+    let steps = plan(&facts);
+    let changes = steps.iter().any(|step| matches!(step.action, BootAction::Mount { .. }));
+    (perform(steps), mounts.filter(|_| !changes))
 }
 
 /// Collects the facts that the plan depends on. Also returns the text of [`MOUNTINFO`], if it was read.
 fn facts(appliance: bool) -> (Facts, Option<String>) {
-    let there = |paths: &[&str], is: fn(&str) -> bool| {
+    let select = |paths: &[&str], is: fn(&str) -> bool| {
         paths.iter().filter(|path| is(path)).map(|path| (*path).to_owned()).collect::<BTreeSet<_>>()
     };
-    let writable = there(ASKED_WRITABLE, |path| access(path, AccessFlags::W_OK).is_ok());
+    let writable = select(WRITABLE_CHECKS, |path| access(path, AccessFlags::W_OK).is_ok());
     let is_usable = |path: &&str| writable.contains(*path) || is_mounted(path);
-    let lacks_none = !appliance && ASKED_MOUNTED.iter().all(is_usable);
-    let mounts = if lacks_none { None } else { kernel::text(MOUNTINFO) };
-    let modules = if appliance { fs::read_to_string(MODULES).unwrap_or_default() } else { String::new() };
+    let lacks_none = !appliance && MOUNT_CHECKS.iter().all(is_usable);
+    let mounts = if lacks_none { None } else { kernel_files::read_text(MOUNTINFO) };
+    let modules = if appliance { fs::read_to_string(MODULES_FILE).unwrap_or_default() } else { String::new() };
     let facts = Facts {
         appliance,
         mounted: match &mounts {
             Some(mounts) => mount_points(mounts),
-            None if lacks_none => ASKED_MOUNTED.iter().map(|path| (*path).to_owned()).collect(),
+            None if lacks_none => MOUNT_CHECKS.iter().map(|path| (*path).to_owned()).collect(),
             None => BTreeSet::new(),
         },
         writable,
-        present: there(ASKED_PRESENT, |path| fs::symlink_metadata(path).is_ok()),
+        present: select(EXISTENCE_CHECKS, |path| fs::symlink_metadata(path).is_ok()),
         modules: wanted(&modules),
         node_name: env::var("NODE_NAME").ok().filter(|name| !name.is_empty()),
     };
     (facts, mounts)
 }
 
-/// Whether another file system is mounted at `path`. False for a mount of the file system that the parent folder is on.
+/// Whether another file system is mounted at `path`. False for a mount of the file system that the parent directory is
+/// on.
 pub fn is_mounted(path: &str) -> bool {
     let device = |path: &Path| fs::symlink_metadata(path).map(|found| found.dev()).ok();
     let path = Path::new(path);
     device(path).is_some_and(|own| path.parent().and_then(device) != Some(own))
 }
 
-/// Performs the duties in their order. Logs each failure at the level of its need, and returns all of them.
-fn perform(duties: Vec<Duty>) -> Vec<String> {
+/// Performs the steps in their order. Logs each failure at the level of its severity, and returns all of them.
+fn perform(steps: Vec<BootStep>) -> Vec<String> {
     let (mut modules, mut failures) = (Modules::default(), Vec::new());
-    for Duty { need, act, why } in duties {
-        let Err(failure) = attempt(&act, &mut modules) else { continue };
-        match need {
-            Need::Must => log::error!("{failure}; {why}"),
-            Need::Should => log::warn!("{failure}; {why}"),
-            Need::May => log::debug!("{failure}; {why}"),
+    for BootStep { severity, action, consequence } in steps {
+        let Err(failure) = attempt(&action, &mut modules) else { continue };
+        match severity {
+            Severity::Must => log::error!("{failure}; {consequence}"),
+            Severity::Should => log::warn!("{failure}; {consequence}"),
+            Severity::May => log::debug!("{failure}; {consequence}"),
         }
         failures.push(failure);
     }
@@ -83,42 +84,41 @@ fn perform(duties: Vec<Duty>) -> Vec<String> {
 }
 
 /// Performs one action. Returns the message if it fails.
-fn attempt(act: &Act, modules: &mut Modules) -> Result<(), String> {
-    match act {
-        Act::Mount { source, target, fstype, flags, data, newer } => {
+fn attempt(action: &BootAction, modules: &mut Modules) -> Result<(), String> {
+    match action {
+        BootAction::Mount { source, target, fstype, flags, data, newer } => {
             let flags = flags.iter().fold(MsFlags::empty(), |all, flag| all | bit(*flag));
             let with = |count| {
                 let options = [*data].into_iter().chain(newer.iter().take(count).copied());
                 let options: Vec<_> = options.filter(|option| !option.is_empty()).collect();
                 mount_one(source, target, fstype, flags, &options.join(","))
             };
-            let known = |made: &Result<(), Errno>| *made != Err(Errno::EINVAL);
+            let known = |result: &Result<(), Errno>| *result != Err(Errno::EINVAL);
             match (1..=newer.len()).rev().map(with).find(known).unwrap_or_else(|| with(0)) {
                 // The same file system is already mounted there.
                 Ok(()) | Err(Errno::EBUSY) => Ok(()),
                 Err(errno) => Err(format!("unable to mount {fstype} on {target}: {}", errno.desc())),
             }
         }
-        Act::Dir { path, mode } => {
-            kept(DirBuilder::new().mode(*mode).create(path)).map_err(|error| format!("unable to make {path}: {error}"))
-        }
-        Act::Device { path, major, minor, mode } => {
+        BootAction::Dir { path, mode } => ignore_existing(DirBuilder::new().mode(*mode).create(path))
+            .map_err(|error| format!("unable to make {path}: {error}")),
+        BootAction::Device { path, major, minor, mode } => {
             let device = makedev((*major).into(), (*minor).into());
             match mknod(*path, SFlag::S_IFCHR, Mode::from_bits_truncate(*mode), device) {
                 Ok(()) => fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(*mode)),
-                Err(errno) => kept(Err(errno.into())),
+                Err(errno) => ignore_existing(Err(errno.into())),
             }
             .map_err(|error| format!("unable to make the device {path}: {error}"))
         }
-        Act::Symlink { path, target } => {
-            kept(symlink(target, path)).map_err(|error| format!("unable to link {path} to {target}: {error}"))
-        }
-        Act::Module(wanted) => modules.load(wanted),
-        Act::Hostname(name) => {
+        BootAction::Symlink { path, target } => ignore_existing(symlink(target, path))
+            .map_err(|error| format!("unable to link {path} to {target}: {error}")),
+        BootAction::Module(wanted) => modules.load(wanted),
+        BootAction::Hostname(name) => {
             sethostname(name).map_err(|errno| format!("unable to set the host name {name}: {}", errno.desc()))
         }
-        Act::Loopback => interface::raise_loopback()
-            .map_err(|errno| format!("unable to bring up the interface lo: {}", errno.desc())),
+        BootAction::Loopback => {
+            loopback::bring_up().map_err(|errno| format!("unable to bring up the interface lo: {}", errno.desc()))
+        }
     }
 }
 
@@ -129,33 +129,33 @@ fn mount_one(source: &str, target: &str, fstype: &str, flags: MsFlags, data: &st
     mount(Some(source), target, Some(fstype), flags, Some(data).filter(|data| !data.is_empty()))
 }
 
-const fn bit(flag: Flag) -> MsFlags {
+const fn bit(flag: MountFlag) -> MsFlags {
     match flag {
-        Flag::NoSuid => MsFlags::MS_NOSUID,
-        Flag::NoDev => MsFlags::MS_NODEV,
-        Flag::NoExec => MsFlags::MS_NOEXEC,
+        MountFlag::NoSuid => MsFlags::MS_NOSUID,
+        MountFlag::NoDev => MsFlags::MS_NODEV,
+        MountFlag::NoExec => MsFlags::MS_NOEXEC,
     }
 }
 
 /// Ignores the error that a file already exists. The file is not changed.
-fn kept(made: io::Result<()>) -> io::Result<()> {
-    match made {
+fn ignore_existing(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        made => made,
+        result => result,
     }
 }
 
 /// Loads kernel modules. Reads the index of depmod when the first module needs it.
 #[derive(Debug, Default)]
 struct Modules {
-    folder: String,
+    directory: String,
     index: Option<Result<Index, String>>,
     loaded: BTreeSet<String>,
 }
 
 impl Modules {
     /// Loads a module after its dependencies.
-    fn load(&mut self, wanted: &Wanted) -> Result<(), String> {
+    fn load(&mut self, wanted: &ModuleSpec) -> Result<(), String> {
         let name = &wanted.name;
         if name.starts_with('/') {
             return insert(Path::new(name), &wanted.parameters);
@@ -169,13 +169,13 @@ impl Modules {
             None => return Ok(()),
         };
         let Some(order) = index.order(name) else {
-            return Err(format!("unable to load the module {name}: {}/modules.dep does not name it", self.folder));
+            return Err(format!("unable to load the module {name}: {}/modules.dep does not name it", self.directory));
         };
         for file in order {
             if self.loaded.insert(file.to_owned()) {
                 let own = index.order(name).is_some_and(|order| order.last() == Some(&file));
                 let parameters = if own { wanted.parameters.as_str() } else { "" };
-                insert(&Path::new(&self.folder).join(file), parameters)?;
+                insert(&Path::new(&self.directory).join(file), parameters)?;
             }
         }
         Ok(())
@@ -184,10 +184,10 @@ impl Modules {
     /// Reads the index of the running kernel.
     fn read(&mut self) {
         let release = fs::read_to_string("/proc/sys/kernel/osrelease");
-        self.folder = format!("/lib/modules/{}", release.as_deref().unwrap_or("RELEASE").trim());
-        let path = format!("{}/modules.dep", self.folder);
+        self.directory = format!("/lib/modules/{}", release.as_deref().unwrap_or("RELEASE").trim());
+        let path = format!("{}/modules.dep", self.directory);
         // Some kernels come without a list of built-in modules.
-        let builtin = fs::read_to_string(format!("{}/modules.builtin", self.folder)).unwrap_or_default();
+        let builtin = fs::read_to_string(format!("{}/modules.builtin", self.directory)).unwrap_or_default();
         let index = release
             .map_err(|error| format!("/proc/sys/kernel/osrelease: {error}"))
             .and_then(|_| fs::read_to_string(&path).map_err(|error| format!("{path}: {error}")))
@@ -202,11 +202,11 @@ fn insert(path: &Path, parameters: &str) -> Result<(), String> {
     let compressed = path.extension().is_some_and(|ending| ending != "ko");
     let file = File::open(path).map_err(|error| unable(&error.to_string()))?;
     let parameters = CString::new(parameters).map_err(|_| unable("its parameters hold a NUL"))?;
-    match module::load(file.as_fd(), &parameters, compressed) {
+    match kernel_module::load(file.as_fd(), &parameters, compressed) {
         Ok(()) | Err(Errno::EEXIST) => Ok(()),
         Err(Errno::ENOENT) => Err(unable("it depends on a module that is not loaded")),
         Err(Errno::ENOEXEC) => Err(unable("it was not made for this kernel")),
-        Err(Errno::EOPNOTSUPP) if compressed => Err(unable("this kernel cannot unpack modules")),
+        Err(Errno::EOPNOTSUPP) if compressed => Err(unable("this kernel cannot decompress modules")),
         Err(errno) => Err(unable(errno.desc())),
     }
 }
@@ -223,16 +223,14 @@ mod tests {
 
     use super::{MOUNTINFO, Modules, facts, perform, run};
     use crate::boot::facts::mount_points;
-    use crate::boot::module::Wanted;
-    use crate::boot::{Act, Duty, Need};
+    use crate::boot::kernel_modules::ModuleSpec;
+    use crate::boot::{BootAction, BootStep, Severity};
 
-    /// Runs `test` in an empty root folder, with its own mount, host name and network namespaces. They belong to a
+    /// Runs `test` in an empty root directory, with its own mount, host name and network namespaces. They belong to a
     /// thread, and end with it. Returns `None` without root.
     fn in_an_empty_root<T: Send + 'static>(name: &'static str, test: fn() -> T) -> Option<T> {
         if !Uid::effective().is_root() {
-            let text = format!("skipped: {name}: namespaces and mounts need root");
-            assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-            drop(std::io::Write::write_all(&mut std::io::stderr(), format!("{text}\n").as_bytes()));
+            crate::skip::skip(name, "namespaces and mounts need root");
             return None;
         }
         let root = std::env::temp_dir().join(format!("boot-{name}-{}", std::process::id()));
@@ -256,10 +254,11 @@ mod tests {
     fn a_machine_boots_from_nothing_and_a_second_time_changes_nothing() {
         in_an_empty_root("machine", || {
             fs::create_dir("/var").expect("made");
-            let mut duties = crate::boot::plan(&facts(true).0);
-            let hostname = Duty { need: Need::Should, act: Act::Hostname("node7".into()), why: "" };
-            duties.push(hostname);
-            let failed = perform(duties);
+            let mut steps = crate::boot::plan(&facts(true).0);
+            let hostname =
+                BootStep { severity: Severity::Should, action: BootAction::Hostname("node7".into()), consequence: "" };
+            steps.push(hostname);
+            let failed = perform(steps);
             let cgroups_elsewhere = |failure: &&String| !failure.starts_with("unable to mount cgroup2");
             assert_eq!(failed.iter().filter(cgroups_elsewhere).count(), 0, "{failed:?}");
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
@@ -283,7 +282,7 @@ mod tests {
     fn a_container_that_lacks_everything_gets_what_can_be_had() {
         in_an_empty_root("container", || {
             fs::create_dir("/dev").expect("made");
-            assert!(crate::boot::plan(&facts(false).0).iter().all(|duty| duty.need == Need::May));
+            assert!(crate::boot::plan(&facts(false).0).iter().all(|step| step.severity == Severity::May));
             let (_, mounts) = run(false);
             assert_eq!(mounts, None);
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
@@ -302,8 +301,8 @@ mod tests {
     fn an_option_that_this_kernel_does_not_know_is_left_out() {
         in_an_empty_root("options", || {
             let mounted = |target: &'static str, data, newer| {
-                let act = Act::Mount { source: "tmpfs", target, fstype: "tmpfs", flags: &[], data, newer };
-                let failed = perform(vec![Duty { need: Need::Should, act, why: "" }]).len();
+                let action = BootAction::Mount { source: "tmpfs", target, fstype: "tmpfs", flags: &[], data, newer };
+                let failed = perform(vec![BootStep { severity: Severity::Should, action, consequence: "" }]).len();
                 (failed, std::os::unix::fs::MetadataExt::mode(&fs::metadata(target).expect("there")) & 0o777)
             };
             assert_eq!(mounted("/a", "mode=0711", &["no_such_option"]), (0, 0o711));
@@ -318,7 +317,7 @@ mod tests {
     #[test]
     fn modules_that_cannot_be_had() {
         let said = in_an_empty_root("modules", || {
-            let wanted = |name: &str| Wanted { name: name.into(), parameters: String::new() };
+            let wanted = |name: &str| ModuleSpec { name: name.into(), parameters: String::new() };
             let load = |name: &str| Modules::default().load(&wanted(name)).expect_err("there is none");
             let no_proc = load("wireguard");
             fs::create_dir_all("/proc/sys/kernel").expect("made");

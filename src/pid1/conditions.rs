@@ -6,16 +6,16 @@ use std::path::Path;
 
 use crate::unit::{Table, When};
 
-use super::place::Place;
+use super::detect_container::Platform;
 use super::spawn::{self, SpawnContext};
 
 /// The units to skip, each with the reason why its `when` does not hold. May block on a disk.
-pub fn skips(table: &Table, context: &SpawnContext, place: Place) -> BTreeMap<String, String> {
-    table.units.iter().filter_map(|unit| Some((unit.name.clone(), skip(&unit.when, context, place)?))).collect()
+pub fn skips(table: &Table, context: &SpawnContext, platform: Platform) -> BTreeMap<String, String> {
+    table.units.iter().filter_map(|unit| Some((unit.name.clone(), skip(&unit.when, context, platform)?))).collect()
 }
 
 /// Why `when` does not hold; `None` if it does.
-fn skip(when: &When, context: &SpawnContext, place: Place) -> Option<String> {
+fn skip(when: &When, context: &SpawnContext, platform: Platform) -> Option<String> {
     if let Some(name) = &when.env {
         let value = context.variable(name).unwrap_or_default();
         if is_off(value) {
@@ -23,7 +23,7 @@ fn skip(when: &When, context: &SpawnContext, place: Place) -> Option<String> {
         }
     }
     if let Some(name) = &when.program
-        && !found(name, context)
+        && !program_exists(name, context)
     {
         return Some(format!("there is no program {name}"));
     }
@@ -32,9 +32,9 @@ fn skip(when: &When, context: &SpawnContext, place: Place) -> Option<String> {
     {
         return Some(format!("there is no {path}"));
     }
-    match (when.container, place) {
-        (Some(true), Place::Appliance) => Some("this is not a container".to_owned()),
-        (Some(false), Place::Container) => Some("this is a container".to_owned()),
+    match (when.container, platform) {
+        (Some(true), Platform::Appliance) => Some("this is not a container".to_owned()),
+        (Some(false), Platform::Container) => Some("this is a container".to_owned()),
         _ => None,
     }
 }
@@ -44,8 +44,8 @@ fn is_off(value: &OsStr) -> bool {
     ["", "0", "false", "no", "off"].iter().any(|off| value.eq_ignore_ascii_case(off))
 }
 
-/// Whether there is a program `name`, in one of the folders of `PATH` unless it is a path.
-fn found(name: &str, context: &SpawnContext) -> bool {
+/// Whether there is a program `name`, in one of the directories of `PATH` unless it is a path.
+fn program_exists(name: &str, context: &SpawnContext) -> bool {
     let candidates = spawn::candidates(OsStr::new(name), context.variable("PATH")).unwrap_or_default();
     candidates.iter().any(|path| path.to_str().is_ok_and(|path| Path::new(path).is_file()))
 }

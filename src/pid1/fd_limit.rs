@@ -1,42 +1,43 @@
 //! Raises the limit of open files of PID 1 for many units. Processes of units get the limit that PID 1 was
 //! started with.
 
-use crate::sys::{Errno, descriptor, limit};
+use crate::sys::{Errno, descriptor, own_limits};
 use crate::unit::Unit;
 
-use super::place::Place;
+use super::detect_container::Platform;
 
-/// The most descriptors that PID 1 holds for a unit: both ends of its log pipe, its notify socket, the socket for its
-/// readiness, and two each for its main process and for another command.
-const EACH: u64 = 8;
-/// The most descriptors that PID 1 holds for itself.
-const OWN: u64 = 64;
+/// The maximum number of descriptors that PID 1 holds for a unit: both ends of its log pipe, its notify socket, the
+/// socket for its readiness, and two each for its main process and for another command.
+const FDS_PER_UNIT: u64 = 8;
+/// The maximum number of descriptors that PID 1 holds for itself.
+const OWN_FDS: u64 = 64;
 
 /// From this many units on, PID 1 keeps their descriptors under high numbers. A new process then starts without them,
 /// which takes less time than to copy and close them.
-const MANY: usize = 128;
+const MIN_UNITS_FOR_HIGH_FDS: usize = 128;
 
 /// Raises the limit of open files for this number of units. On a machine, also gives all processes the limits that
 /// services have under systemd. If the limit cannot be raised, a later call fails with EMFILE.
-pub fn make(units: usize, place: Place) {
-    if place == Place::Appliance {
-        limit::raise_to_service_limits();
+pub fn raise(units: usize, platform: Platform) {
+    if platform == Platform::Appliance {
+        own_limits::raise_to_service_limits();
     }
-    let room = limit::raise_open_files(wanted(units));
-    if units >= MANY && room.is_ok() {
+    let raised = own_limits::raise_open_files(wanted(units));
+    if units >= MIN_UNITS_FOR_HIGH_FDS && raised.is_ok() {
         descriptor::separate_long_lived();
     }
 }
 
 /// The limit of open files that this number of units needs.
 fn wanted(units: usize) -> u64 {
-    let apart = if units >= MANY { descriptor::FIRST_LONG_LIVED.unsigned_abs().into() } else { 0 };
-    OWN + EACH * units as u64 + apart
+    let low_range =
+        if units >= MIN_UNITS_FOR_HIGH_FDS { descriptor::FIRST_LONG_LIVED_FD.unsigned_abs().into() } else { 0 };
+    OWN_FDS + FDS_PER_UNIT * units as u64 + low_range
 }
 
 /// The cause of a failed call that opens a file. If the limit of open files is too low, the text says how to raise it.
 pub fn cause(errno: Errno, units: usize) -> String {
-    let (allowed, wanted) = (limit::allowed(), wanted(units));
+    let (allowed, wanted) = (own_limits::allowed(), wanted(units));
     if errno != Errno::EMFILE || allowed >= wanted {
         return errno.desc().to_owned();
     }
@@ -48,5 +49,5 @@ pub fn cause(errno: Errno, units: usize) -> String {
 /// The limit of open files for a process of `unit`, if it is not the present limit of PID 1: the one that PID 1 was
 /// started with. `logd`, the unit with `last`, needs as many descriptors as PID 1.
 pub fn limit(unit: &Unit) -> Option<(u64, u64)> {
-    limit::given().filter(|_| !unit.last)
+    own_limits::inherited().filter(|_| !unit.last)
 }

@@ -9,40 +9,40 @@ use std::vec::IntoIter;
 
 use log::LevelFilter;
 
-use crate::control::Peer;
-use crate::control::wrap::{self, Recipient, Wrap};
+use crate::control::CompatInit;
+use crate::control::wrap_options::{self, Recipient, WrapOptions};
 use crate::unit::{Signal, duration};
 
-use super::place::Place;
-use super::sweep::Foreign;
+use super::detect_container::Platform;
+use super::sweep::ForeignChild;
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// `--units FILE`: read this unit table instead of the default one.
     pub units: Option<PathBuf>,
-    /// `--mode`: overrides what [`super::place::find`] finds.
-    pub place: Option<Place>,
+    /// `--mode`: overrides what [`super::detect_container::detect`] finds.
+    pub platform: Option<Platform>,
     /// `--budget`: the maximum duration of a shutdown; `None` for the default.
     pub budget: Option<Duration>,
     /// The command and its arguments; empty if there is none.
     pub command: Vec<OsString>,
     /// What to do.
-    pub act: Act,
-    /// `--drill`: signals crash PID 1, see [`super::drill`]. Debug builds only.
+    pub task: Task,
+    /// `--drill`: signals crash PID 1, see [`super::fault_injection`]. Debug builds only.
     pub drill: bool,
     /// How to run the command without a unit table.
-    pub wrap: Wrap,
+    pub wrap: WrapOptions,
     /// The first option on the command line that is only allowed without a unit table.
     pub wrapping: Option<String>,
-    /// `-p`: the signal that this process gets when its parent ends.
+    /// `-p`: the signal that this process gets when its parent exits.
     pub parent_death: Option<Signal>,
     /// Passed by PID 1 itself: continue from the snapshot in this descriptor.
     pub resume: Option<RawFd>,
     /// Passed by PID 1 itself: check whether this program could continue from the snapshot in this descriptor.
-    pub could_resume: Option<RawFd>,
+    pub check_snapshot: Option<RawFd>,
     /// Passed by PID 1 itself: children that are never signalled.
-    pub spare: Vec<Foreign>,
+    pub spare: Vec<ForeignChild>,
     /// `-s`: adopt orphans.
     pub adopt: bool,
     /// How often `-v` was typed.
@@ -51,7 +51,7 @@ pub struct Options {
 
 /// The action to run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Act {
+pub enum Task {
     /// Run as an init.
     #[default]
     Run,
@@ -65,22 +65,22 @@ pub enum Act {
     License,
     /// `--read-table`: read the unit table for PID 1, which must not wait for a disk.
     ReadTable,
-    /// `--check`: read the unit table, print its mistakes, start nothing.
+    /// `--check`: read the unit table, print its errors, start nothing.
     Check,
 }
 
 /// The init that this program replaces, such as tini, according to the name in `argv[0]`.
-pub fn peer() -> Option<Peer> {
-    Peer::called(std::env::args_os().next()?.as_bytes())
+pub fn peer() -> Option<CompatInit> {
+    CompatInit::called(std::env::args_os().next()?.as_bytes())
 }
 
 /// The output of `--version`, and the descriptor for it. `docker info` accepts only tini's format from its
 /// `docker-init`; catatonit prints the same format. The version after `git.` must not contain dots.
-pub fn version(peer: Option<Peer>) -> (RawFd, &'static str) {
+pub fn version(peer: Option<CompatInit>) -> (RawFd, &'static str) {
     match peer {
         None => (1, concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n")),
-        Some(Peer::DumbInit) => (2, concat!("dumb-init v", env!("CARGO_PKG_VERSION"), "_clusteros-init\n")),
-        Some(Peer::Tini | Peer::Catatonit) => (
+        Some(CompatInit::DumbInit) => (2, concat!("dumb-init v", env!("CARGO_PKG_VERSION"), "_clusteros-init\n")),
+        Some(CompatInit::Tini | CompatInit::Catatonit) => (
             1,
             concat!(
                 "tini version ",
@@ -101,42 +101,42 @@ pub fn version(peer: Option<Peer>) -> (RawFd, &'static str) {
 ///
 /// # Errors
 /// What is wrong, in the form `unable to VERB OBJECT: CAUSE`.
-pub fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Options, String> {
+pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Options, String> {
     let peer = peer();
-    if peer == Some(Peer::Catatonit) && std::env::var_os("CATATONIT_LOG").is_some() {
+    if peer == Some(CompatInit::Catatonit) && std::env::var_os("CATATONIT_LOG").is_some() {
         return Err("unable to start as catatonit: CATATONIT_LOG is set, which is reserved for future use".into());
     }
-    read_as(peer, arguments)
+    parse_as(peer, arguments)
 }
 
 /// The exit status for a wrong command line or table: 1 if this program replaces another init, otherwise `usual`.
-pub fn mistaken(usual: u8) -> u8 {
+pub fn usage_status(usual: u8) -> u8 {
     if peer().is_some() { 1 } else { usual }
 }
 
 /// Parses the arguments as a replacement for `peer`.
-fn read_as(peer: Option<Peer>, arguments: impl IntoIterator<Item = OsString>) -> Result<Options, String> {
+fn parse_as(peer: Option<CompatInit>, arguments: impl IntoIterator<Item = OsString>) -> Result<Options, String> {
     let mut options = Options::default();
     options.wrap.peer = peer;
-    let mut reader = Reader { options, arguments: arguments.into_iter().collect::<Vec<_>>().into_iter() };
-    while let Some(argument) = reader.arguments.next() {
+    let mut parser = Parser { options, arguments: arguments.into_iter().collect::<Vec<_>>().into_iter() };
+    while let Some(argument) = parser.arguments.next() {
         match argument.as_bytes() {
             b"--" => {
-                reader.options.command = reader.arguments.collect();
+                parser.options.command = parser.arguments.collect();
                 break;
             }
-            [b'-', b'-', long @ ..] => reader.long(long)?,
-            [b'-', letters @ ..] if !letters.is_empty() => reader.letters(letters)?,
+            [b'-', b'-', long @ ..] => parser.long(long)?,
+            [b'-', letters @ ..] if !letters.is_empty() => parser.short_options(letters)?,
             _ => {
-                reader.options.command = std::iter::once(argument).chain(reader.arguments).collect();
+                parser.options.command = std::iter::once(argument).chain(parser.arguments).collect();
                 break;
             }
         }
     }
-    let mut options = reader.options;
+    let mut options = parser.options;
     // `--check FILE` works like `initctl check FILE`. If the file were taken for a command, it would not be read, and
     // "no mistake" would be reported.
-    if options.act == Act::Check
+    if options.task == Task::Check
         && options.units.is_none()
         && let [file] = options.command.as_slice()
         && file.as_bytes().ends_with(b".toml")
@@ -144,7 +144,7 @@ fn read_as(peer: Option<Peer>, arguments: impl IntoIterator<Item = OsString>) ->
         options.units = Some(file.into());
         options.command.clear();
     }
-    if options.wrap.pause && peer == Some(Peer::Catatonit) {
+    if options.wrap.pause && peer == Some(CompatInit::Catatonit) {
         options.command.clear();
     }
     if options.wrap.pause && !options.command.is_empty() {
@@ -156,7 +156,7 @@ fn read_as(peer: Option<Peer>, arguments: impl IntoIterator<Item = OsString>) ->
 impl Options {
     /// Reads the settings of tini, dumb-init and catatonit from the environment. They apply only without a unit table,
     /// and options on the command line override them.
-    pub fn switch(&mut self, variable: impl Fn(&str) -> Option<OsString>) {
+    pub fn apply_environment(&mut self, variable: impl Fn(&str) -> Option<OsString>) {
         let is = |name: &str, value: &str| variable(name).is_some_and(|found| found == value);
         if self.wrap.to.is_none() {
             let named = self.wrap.peer.is_some_and(|peer| peer.recipient() == Recipient::Child);
@@ -181,7 +181,7 @@ impl Options {
             0 => LevelFilter::Error,
             1 => LevelFilter::Warn,
             // More detailed lines are written in the format of the replaced init instead.
-            _ if self.wrap.peer.is_some_and(Peer::has_messages) => LevelFilter::Warn,
+            _ if self.wrap.peer.is_some_and(CompatInit::has_messages) => LevelFilter::Warn,
             2 => LevelFilter::Info,
             _ => LevelFilter::Debug,
         }
@@ -189,12 +189,12 @@ impl Options {
 }
 
 /// Parses the arguments one after the other.
-struct Reader {
+struct Parser {
     options: Options,
     arguments: IntoIter<OsString>,
 }
 
-impl Reader {
+impl Parser {
     /// Parses `--NAME` or `--NAME=VALUE`; `text` is the part after the dashes.
     fn long(&mut self, text: &[u8]) -> Result<(), String> {
         let mut parts = text.splitn(2, |byte| *byte == b'=');
@@ -204,66 +204,67 @@ impl Reader {
         match name.as_str() {
             "units" => self.options.units = Some(self.value(&option, value)?.into()),
             "mode" => {
-                let place = self.value(&option, value)?.to_str().and_then(Place::named);
+                let platform = self.value(&option, value)?.to_str().and_then(Platform::named);
                 let cause = "unable to read the option --mode: it is neither container nor appliance";
-                self.options.place = Some(place.ok_or(cause)?);
+                self.options.platform = Some(platform.ok_or(cause)?);
             }
             "budget" => {
                 let text = self.value(&option, value)?;
                 let span = text.to_str().and_then(duration::parse).filter(|span| !span.is_zero());
-                let cause =
-                    || format!("unable to read the option --budget: {} is not {}", text.display(), duration::HOW);
+                let cause = || {
+                    format!("unable to read the option --budget: {} is not {}", text.display(), duration::SYNTAX_HINT)
+                };
                 self.options.budget = Some(span.ok_or_else(cause)?);
             }
             "resume" => self.options.resume = Some(number(&option, &self.value(&option, value)?)?),
-            "check-snapshot" => self.options.could_resume = Some(number(&option, &self.value(&option, value)?)?),
+            "check-snapshot" => self.options.check_snapshot = Some(number(&option, &self.value(&option, value)?)?),
             "spare" => {
                 let text = self.value(&option, value)?;
-                let foreign = text.to_str().and_then(Foreign::parse);
+                let foreign = text.to_str().and_then(ForeignChild::parse);
                 self.options.spare.push(foreign.ok_or("unable to read the option --spare: it is not PID:START")?);
             }
-            "rewrite" => self.valued(&option, 'r', value)?,
-            "kill-after" => self.valued(&option, 'k', value)?,
+            "rewrite" => self.option_with_value(&option, 'r', value)?,
+            "kill-after" => self.option_with_value(&option, 'k', value)?,
             _ if value.is_some() => return Err(unknown(&format!("--{}", String::from_utf8_lossy(text)))),
-            "check" => self.options.act = Act::Check,
-            "rescue" => self.options.act = Act::Rescue,
-            "read-table" => self.options.act = Act::ReadTable,
+            "check" => self.options.task = Task::Check,
+            "rescue" => self.options.task = Task::Rescue,
+            "read-table" => self.options.task = Task::ReadTable,
             "drill" if cfg!(debug_assertions) => self.options.drill = true,
-            "help" => self.letter(&option, 'h')?,
-            "version" => self.letter(&option, 'V')?,
-            "verbose" => self.letter(&option, 'v')?,
-            "single-child" => self.letter(&option, 'c')?,
+            "help" => self.short_option(&option, 'h')?,
+            "version" => self.short_option(&option, 'V')?,
+            "verbose" => self.short_option(&option, 'v')?,
+            "single-child" => self.short_option(&option, 'c')?,
             _ => return Err(unknown(&option)),
         }
         Ok(())
     }
 
     /// Parses `-abc` or `-eVALUE`; `letters` is the part after the dash.
-    fn letters(&mut self, mut letters: &[u8]) -> Result<(), String> {
+    fn short_options(&mut self, mut letters: &[u8]) -> Result<(), String> {
         while let [letter, rest @ ..] = letters {
             let letter = char::from(*letter);
             let option = format!("-{letter}");
             if "rep".contains(letter) {
-                return self.valued(&option, letter, (!rest.is_empty()).then_some(rest));
+                return self.option_with_value(&option, letter, (!rest.is_empty()).then_some(rest));
             }
-            self.letter(&option, letter)?;
+            self.short_option(&option, letter)?;
             letters = rest;
         }
         Ok(())
     }
 
     /// Sets an option that has no value.
-    fn letter(&mut self, option: &str, letter: char) -> Result<(), String> {
-        let Options { wrap, act, adopt, verbose, .. } = &mut self.options;
+    fn short_option(&mut self, option: &str, letter: char) -> Result<(), String> {
+        let Options { wrap, task, adopt, verbose, .. } = &mut self.options;
         match letter {
-            'h' => *act = Act::Help,
-            'V' => *act = Act::Version,
-            'l' | 'L' => *act = Act::License,
+            'h' => *task = Task::Help,
+            'V' => *task = Task::Version,
+            'l' | 'L' => *task = Task::License,
             's' => *adopt = true,
             'v' => *verbose = verbose.saturating_add(1),
             'c' => wrap.to = Some(Recipient::Child),
             'g' => wrap.to = Some(Recipient::Group),
-            'w' => wrap.tell_reaped = true,
+            'w' => wrap.warn_on_reap = true,
             'P' => wrap.pause = true,
             _ => return Err(unknown(option)),
         }
@@ -274,14 +275,14 @@ impl Reader {
     }
 
     /// Sets an option that has a value.
-    fn valued(&mut self, option: &str, letter: char, attached: Option<&[u8]>) -> Result<(), String> {
+    fn option_with_value(&mut self, option: &str, letter: char, attached: Option<&[u8]>) -> Result<(), String> {
         let value = self.value(option, attached)?;
         let text = value.to_string_lossy();
         let taken = match letter {
             'r' => self.options.wrap.rewrite(&text),
-            'e' => self.options.wrap.count_as_good(&text),
+            'e' => self.options.wrap.add_success_status(&text),
             'k' => self.options.wrap.kill_after(&text),
-            _ => wrap::signal(&text).map(|signal| self.options.parent_death = Some(signal)),
+            _ => wrap_options::signal(&text).map(|signal| self.options.parent_death = Some(signal)),
         };
         self.wraps(option);
         taken.map_err(|cause| format!("unable to read the option {option}: {cause}"))
@@ -318,16 +319,16 @@ mod tests {
         typed_as(None, words)
     }
 
-    fn typed_as(peer: Option<Peer>, words: &[&str]) -> Result<Options, String> {
-        read_as(peer, words.iter().map(OsString::from))
+    fn typed_as(peer: Option<CompatInit>, words: &[&str]) -> Result<Options, String> {
+        parse_as(peer, words.iter().map(OsString::from))
     }
 
     #[test]
     fn options_end_at_the_first_that_is_none() {
         let options = typed(&["--mode", "container", "sh", "-c", "exit 3", "--help"]).unwrap();
         assert_eq!(options.command, ["sh", "-c", "exit 3", "--help"]);
-        assert_eq!(options.place, Some(Place::Container));
-        assert_eq!(options.act, Act::Run);
+        assert_eq!(options.platform, Some(Platform::Container));
+        assert_eq!(options.task, Task::Run);
     }
 
     #[test]
@@ -397,7 +398,7 @@ mod tests {
     fn letters_are_combined() {
         let options = typed(&["-vgvsw", "--verbose", "sh", "-c", "x"]).unwrap();
         assert_eq!((options.verbose, options.wrap.to), (3, Some(Recipient::Group)));
-        assert!(options.wrap.tell_reaped);
+        assert!(options.wrap.warn_on_reap);
         assert_eq!(options.wrapping.as_deref(), Some("-g"));
         assert_eq!(options.command, ["sh", "-c", "x"]);
         assert_eq!(typed(&["-gc"]).unwrap().wrap.to, Some(Recipient::Child));
@@ -410,9 +411,9 @@ mod tests {
     #[test]
     fn the_environment_switches_what_was_not_typed() {
         let switched_as = |own: &str, words: &[&str], variables: &[(&str, &str)]| {
-            let mut options = typed_as(Peer::called(own.as_bytes()), words).unwrap();
+            let mut options = typed_as(CompatInit::called(own.as_bytes()), words).unwrap();
             let find = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
-            options.switch(find);
+            options.apply_environment(find);
             (options.wrap.to, options.level())
         };
         let switched = |words: &[&str], variables: &[(&str, &str)]| switched_as("/clusteros-init", words, variables);
@@ -444,7 +445,7 @@ mod tests {
             version(None),
             (1, concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n"))
         );
-        for peer in [Peer::Tini, Peer::Catatonit] {
+        for peer in [CompatInit::Tini, CompatInit::Catatonit] {
             let (1, text) = version(Some(peer)) else { panic!("not to stdout") };
             let (version, commit) = text.trim().split_once(" - ").unwrap();
             assert_eq!(version, concat!("tini version ", env!("CARGO_PKG_VERSION"), "_clusteros-init"));
@@ -456,19 +457,19 @@ mod tests {
 
     #[test]
     fn catatonit_runs_no_command_in_a_pause() {
-        assert!(typed_as(Some(Peer::Catatonit), &["-P", "true"]).unwrap().command.is_empty());
-        assert!(typed_as(Some(Peer::Tini), &["-P", "true"]).is_err());
+        assert!(typed_as(Some(CompatInit::Catatonit), &["-P", "true"]).unwrap().command.is_empty());
+        assert!(typed_as(Some(CompatInit::Tini), &["-P", "true"]).is_err());
     }
 
     #[test]
     fn orphans_are_adopted_as_the_peer_does_it() {
         for (peer, words, variable, adopts) in [
             (None, &[][..], "", true),
-            (Some(Peer::Catatonit), &[], "", true),
-            (Some(Peer::Tini), &[], "", false),
-            (Some(Peer::Tini), &["-s"], "", true),
-            (Some(Peer::Tini), &[], "TINI_SUBREAPER", true),
-            (Some(Peer::DumbInit), &["-v"], "", false),
+            (Some(CompatInit::Catatonit), &[], "", true),
+            (Some(CompatInit::Tini), &[], "", false),
+            (Some(CompatInit::Tini), &["-s"], "", true),
+            (Some(CompatInit::Tini), &[], "TINI_SUBREAPER", true),
+            (Some(CompatInit::DumbInit), &["-v"], "", false),
         ] {
             let found = |name: &str| (name == variable).then(OsString::new);
             assert_eq!(typed_as(peer, words).unwrap().adopts(found), adopts, "{peer:?} {words:?} {variable}");

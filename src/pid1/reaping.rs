@@ -1,9 +1,9 @@
 //! Decides whether the kernel or the loop of PID 1 reaps children. The kernel does if it can.
 //!
-//! If the kernel reaps, the end of an orphan costs PID 1 nothing. PID 1 then knows each of its own processes by a
-//! pidfd, which reports the end and delivers signals: the pid may already belong to another process. During a shutdown
-//! every end counts, so the loop takes over. The ends of processes that the kernel has reaped before are still reported
-//! by their pidfds.
+//! If the kernel reaps, the exit of an orphan costs PID 1 nothing. PID 1 then knows each of its own processes by a
+//! pidfd, which reports the exit and delivers signals: the pid may already belong to another process. During a shutdown
+//! every exit counts, so the loop takes over. The exits of processes that the kernel has reaped before are still
+//! reported by their pidfds.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::AtomicI32;
@@ -14,55 +14,55 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::sys::pidfd::{self, Pidfd};
 use crate::sys::process;
+use crate::sys::snapshot_memfd::SpawnRecord;
 use crate::sys::spawn::{Program, Spawned, spawn};
-use crate::sys::store::Birth;
-use crate::sys::{Errno, limit, signal};
+use crate::sys::{Errno, own_limits, signal};
 use crate::unit::{ExitReason, Time};
 
-use super::files::retry_once;
+use super::table_files::retry_once;
 
 /// `CLUSTEROS_REAP=loop` makes the loop reap, even if the kernel can.
 pub const VARIABLE: &str = "CLUSTEROS_REAP";
 /// How long PID 1 waits for another process to reap one of ours, if PID 1 cannot learn earlier how our process has
-/// ended.
-const PARENT: Duration = Duration::from_secs(1);
-/// The most ends that are handled before signals are read again.
-const ENDS: usize = 512;
+/// exited.
+const PARENT_REAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of exits that are handled before signals are read again.
+const MAX_EXITS_PER_TURN: usize = 512;
 
 /// Pidfds by pid.
-pub type Held = Vec<(i32, OwnedFd)>;
+pub type Pidfds = Vec<(i32, OwnedFd)>;
 
 /// The pidfds of our own processes, and whether the kernel reaps.
 #[derive(Default)]
 pub struct Reaping {
     /// Reports when a pidfd in `held` hangs up; `None` if the kernel never reaped.
-    ends: Option<Epoll>,
+    epoll: Option<Epoll>,
     /// Pidfds, sorted by pid.
     held: Vec<(i32, Pidfd)>,
-    /// Processes that have ended and are not reaped by their parent yet, so it is not known how they ended. Each has
+    /// Processes that have exited and are not reaped by their parent yet, so it is not known how they exited. Each has
     /// the time until which PID 1 waits for that.
     unreaped: Vec<(i32, Time)>,
-    /// The kernel reaps the children that end from now on.
+    /// The kernel reaps the children that exit from now on.
     kernel: bool,
-    /// The loop need not call `waitid`, because no child is left that ended before the kernel began to reap.
+    /// The loop need not call `waitid`, because no child is left that exited before the kernel began to reap.
     idle: bool,
 }
 
 impl Reaping {
     /// Lets the kernel reap from now on, if `wanted` and if it can. `pids` are our own processes so far. `held` are the
     /// pidfds that a previous program has left open for some of them.
-    pub fn begin(wanted: bool, held: Held, pids: impl Iterator<Item = i32>) -> Reaping {
+    pub fn begin(wanted: bool, held: Pidfds, pids: impl Iterator<Item = i32>) -> Reaping {
         let mut reaping = Reaping::default();
-        let wanted = wanted && pidfd::tells_ends();
+        let wanted = wanted && pidfd::supports_kernel_reaping();
         if held.is_empty() && !wanted {
             return reaping;
         }
-        reaping.ends = retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)).ok();
+        reaping.epoll = retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)).ok();
         let mut missing = false;
-        // These pids are not reused yet: a child that ends now is reaped by the loop.
+        // These pids are not reused yet: a child that exits now is reaped by the loop.
         let others = pids.filter(|pid| process::is_child(*pid) && !held.iter().any(|(known, _)| known == pid));
         let open = |pid| match Pidfd::of(pid)? {
-            descriptor if limit::is_scarce(&descriptor.as_fd()) => Err(Errno::EMFILE),
+            descriptor if own_limits::is_scarce(&descriptor.as_fd()) => Err(Errno::EMFILE),
             descriptor => Ok(descriptor),
         };
         let others: Vec<(i32, Result<Pidfd, Errno>)> = others.map(|pid| (pid, open(pid))).collect();
@@ -72,42 +72,47 @@ impl Reaping {
                 Err(_) => missing = true,
             }
         }
-        if wanted && !missing && reaping.ends.is_some() {
-            signal::let_the_kernel_reap();
+        if wanted && !missing && reaping.epoll.is_some() {
+            signal::enable_kernel_reaping();
             reaping.kernel = true;
         }
         reaping
     }
 
-    /// Makes the loop reap the children that end from now on.
-    pub fn take_back(&mut self) {
+    /// Makes the loop reap the children that exit from now on.
+    pub fn disable_kernel_reaping(&mut self) {
         if std::mem::take(&mut self.kernel) {
-            signal::keep_ended_children();
+            signal::disable_kernel_reaping();
         }
         self.idle = false;
     }
 
-    /// Creates a process as [`spawn`] does. PID 1 learns of its end whether the kernel reaps it or the loop. The kernel
-    /// writes the number of its pidfd to `place` before the process runs.
+    /// Creates a process as [`spawn`] does. PID 1 learns of its exit whether the kernel reaps it or the loop. The
+    /// kernel writes the number of its pidfd to `fd_slot` before the process runs.
     ///
     /// # Errors
-    /// Those of [`spawn`]; `ENOMEM` or `ENOSPC` if PID 1 would not learn of its end; `EAGAIN` if it got the pid of a
-    /// process whose end is not reported yet. In the last two cases the new process is killed.
-    pub fn spawn(&mut self, program: &Program, birth: &Birth, place: Option<&AtomicI32>) -> Result<Spawned, Errno> {
-        let unkept = AtomicI32::new(-1);
-        let place = place.unwrap_or(&unkept);
-        let mut made = match spawn(program, birth, self.kernel.then_some(place)) {
+    /// Those of [`spawn`]; `ENOMEM` or `ENOSPC` if PID 1 would not learn of its exit; `EAGAIN` if it got the pid of a
+    /// process whose exit is not reported yet. In the last two cases the new process is killed.
+    pub fn spawn(
+        &mut self,
+        program: &Program,
+        spawn_record: &SpawnRecord,
+        fd_slot: Option<&AtomicI32>,
+    ) -> Result<Spawned, Errno> {
+        let unsaved = AtomicI32::new(-1);
+        let fd_slot = fd_slot.unwrap_or(&unsaved);
+        let mut made = match spawn(program, spawn_record, self.kernel.then_some(fd_slot)) {
             Err(Errno::ENOSYS | Errno::EPERM) if self.kernel => {
-                self.take_back();
-                spawn(program, birth, None)?
+                self.disable_kernel_reaping();
+                spawn(program, spawn_record, None)?
             }
             made => made?,
         };
         // There are too few descriptors for a pidfd of each process, so the loop reaps from now on.
-        if made.pidfd.as_ref().is_some_and(|descriptor| limit::is_scarce(&descriptor.as_fd())) {
-            self.take_back();
+        if made.pidfd.as_ref().is_some_and(|descriptor| own_limits::is_scarce(&descriptor.as_fd())) {
+            self.disable_kernel_reaping();
         }
-        let descriptor = made.pidfd.take().map(|descriptor| descriptor.stay(place));
+        let descriptor = made.pidfd.take().map(|descriptor| descriptor.move_high(fd_slot));
         let known = match &descriptor {
             _ if self.of(made.pid).is_some() => Err(Errno::EAGAIN),
             Some(descriptor) => self.watch(made.pid, descriptor, true),
@@ -126,96 +131,96 @@ impl Reaping {
     }
 
     /// The index of `pid` in `held`, or the index at which to insert it.
-    fn place(&self, pid: i32) -> Result<usize, usize> {
+    fn index_of(&self, pid: i32) -> Result<usize, usize> {
         self.held.binary_search_by_key(&pid, |(pid, _)| *pid)
     }
 
     /// The pidfd of `pid`.
     fn of(&self, pid: i32) -> Option<&Pidfd> {
-        self.place(pid).ok().and_then(|at| self.held.get(at)).map(|(_, descriptor)| descriptor)
+        self.index_of(pid).ok().and_then(|at| self.held.get(at)).map(|(_, descriptor)| descriptor)
     }
 
     /// Stores the pidfd of `pid`.
     fn hold(&mut self, pid: i32, descriptor: Pidfd) {
-        if let Err(at) = self.place(pid) {
+        if let Err(at) = self.index_of(pid) {
             self.held.insert(at, (pid, descriptor));
         }
     }
 
-    /// Makes `ends` report the end of `pid`. `made`: it is known to be our child.
+    /// Makes `epoll` report the exit of `pid`. `made`: it is known to be our child.
     fn watch(&self, pid: i32, descriptor: &Pidfd, made: bool) -> Result<(), Errno> {
         // Without requested events, epoll reports only the hang-up, when the child is reaped. `EPOLLIN` would be
-        // reported when it ends, which its tracer may still have to handle. A process that is not our child gets
+        // reported when it exits, which its tracer may still have to handle. A process that is not our child gets
         // `EPOLLIN`, because its parent may never reap it.
         let flags = if made || process::is_child(pid) { EpollFlags::empty() } else { EpollFlags::EPOLLIN };
         let event = EpollEvent::new(flags, u64::from(pid.unsigned_abs()));
-        let ends = self.ends.as_ref().ok_or(Errno::EBADF)?;
-        retry_once(|| ends.add(descriptor, event))
+        let epoll = self.epoll.as_ref().ok_or(Errno::EBADF)?;
+        retry_once(|| epoll.add(descriptor, event))
     }
 
     /// The descriptor to poll.
     pub fn descriptor(&self) -> Option<RawFd> {
-        self.ends.as_ref().filter(|_| !self.held.is_empty()).map(|ends| ends.0.as_raw_fd())
+        self.epoll.as_ref().filter(|_| !self.held.is_empty()).map(|epoll| epoll.0.as_raw_fd())
     }
 
-    /// When to call [`Reaping::ended`] even if the descriptor is not ready.
+    /// When to call [`Reaping::take_reaped`] even if the descriptor is not ready.
     pub fn deadline(&self) -> Option<Time> {
         self.unreaped.iter().map(|(_, until)| *until).min()
     }
 
-    /// Our processes that were reaped, by the kernel or by their parent, and how they ended; `None` if that is unknown.
-    /// Each is returned until [`Reaping::forget`] is called.
-    pub fn ended(&mut self, now: Time) -> Vec<(i32, Option<ExitReason>)> {
-        let Some(ends) = self.ends.as_ref().filter(|_| !self.held.is_empty()) else { return Vec::new() };
-        let mut events = [EpollEvent::empty(); ENDS];
-        let count = retry_once(|| ends.wait(&mut events, EpollTimeout::ZERO)).unwrap_or(0);
-        let over: Vec<i32> = self.unreaped.extract_if(.., |(_, until)| *until <= now).map(|(pid, _)| pid).collect();
-        let told = events.iter().take(count).filter_map(|event| {
+    /// Our processes that were reaped, by the kernel or by their parent, and how they exited; `None` if that is
+    /// unknown. Each is returned until [`Reaping::forget`] is called.
+    pub fn take_reaped(&mut self, now: Time) -> Vec<(i32, Option<ExitReason>)> {
+        let Some(epoll) = self.epoll.as_ref().filter(|_| !self.held.is_empty()) else { return Vec::new() };
+        let mut events = [EpollEvent::empty(); MAX_EXITS_PER_TURN];
+        let count = retry_once(|| epoll.wait(&mut events, EpollTimeout::ZERO)).unwrap_or(0);
+        let expired: Vec<i32> = self.unreaped.extract_if(.., |(_, until)| *until <= now).map(|(pid, _)| pid).collect();
+        let reported = events.iter().take(count).filter_map(|event| {
             Some((i32::try_from(event.data()).ok()?, event.events().contains(EpollFlags::EPOLLHUP)))
         });
-        let told = told.filter(|(pid, _)| !over.contains(pid));
-        let all = told.chain(over.iter().map(|pid| (*pid, true)));
-        all.filter_map(|(pid, last)| Some((pid, self.how(pid, last, now)?))).collect()
+        let reported = reported.filter(|(pid, _)| !expired.contains(pid));
+        let all = reported.chain(expired.iter().map(|pid| (*pid, true)));
+        all.filter_map(|(pid, last)| Some((pid, self.exit_reason(pid, last, now)?))).collect()
     }
 
-    /// How `pid` ended; the outer `None` if that is to be reported later. `last`: there is no later report.
-    fn how(&mut self, pid: i32, last: bool, now: Time) -> Option<Option<ExitReason>> {
+    /// How `pid` exited; the outer `None` if that is to be reported later. `last`: there is no later report.
+    fn exit_reason(&mut self, pid: i32, last: bool, now: Time) -> Option<Option<ExitReason>> {
         let descriptor = self.of(pid)?;
-        let how = descriptor.ended();
-        // The end of a child that is not reaped yet is reported later: here, or to the loop.
-        if how.is_none() && process::is_child(pid) {
+        let exit_reason = descriptor.exit_reason();
+        // The exit of a child that is not reaped yet is reported later: here, or to the loop.
+        if exit_reason.is_none() && process::is_child(pid) {
             return None;
         }
         // The process may be reaped between these calls.
-        let how = how.or_else(|| process::ended_elsewhere(pid)).or_else(|| descriptor.ended());
-        if how.is_none() && !last && pidfd::tells_how() {
+        let exit_reason = exit_reason.or_else(|| process::zombie_exit_reason(pid)).or_else(|| descriptor.exit_reason());
+        if exit_reason.is_none() && !last && pidfd::reports_exit_status() {
             let mut hangs_up = EpollEvent::new(EpollFlags::empty(), u64::from(pid.unsigned_abs()));
-            if self.ends.as_ref().is_some_and(|ends| ends.modify(descriptor, &mut hangs_up).is_ok()) {
-                self.unreaped.push((pid, now + PARENT));
+            if self.epoll.as_ref().is_some_and(|epoll| epoll.modify(descriptor, &mut hangs_up).is_ok()) {
+                self.unreaped.push((pid, now + PARENT_REAP_TIMEOUT));
                 return None;
             }
         }
-        Some(how)
+        Some(exit_reason)
     }
 
-    /// Whether the loop must look for children that have ended.
-    pub fn looks(&self) -> bool {
+    /// Whether the event loop must call `waitid` to find children that have exited.
+    pub fn must_wait(&self) -> bool {
         !self.idle
     }
 
-    /// Records that the loop has found no ended child. It need not look again while the kernel reaps.
+    /// Records that `waitid` found no zombie. The event loop need not call it again while the kernel reaps.
     pub fn found_no_child(&mut self) {
         self.idle = self.kernel;
     }
 
-    /// Forgets `pid`, which is reaped and whose end was reported. The pid may be reused.
+    /// Forgets `pid`, which is reaped and whose exit was reported. The pid may be reused.
     pub fn forget(&mut self, pid: i32) {
         self.unreaped.retain(|(known, _)| *known != pid);
-        if let Ok(at) = self.place(pid) {
+        if let Ok(at) = self.index_of(pid) {
             let (_, descriptor) = self.held.remove(at);
-            if let Some(ends) = &self.ends {
+            if let Some(epoll) = &self.epoll {
                 // Closing it is not enough, because a process before its exec has a copy.
-                let _ = retry_once(|| ends.delete(descriptor.as_fd()));
+                let _ = retry_once(|| epoll.delete(descriptor.as_fd()));
             }
         }
     }
@@ -229,13 +234,13 @@ impl Reaping {
     }
 
     /// Sends `signal` to the process group that our process `pid` leads. If there is no such group, the process gets
-    /// the signal itself: it is about to create its group, or has left it. Not if it has ended (`over`).
-    pub fn signal_group(&self, pid: i32, signal: i32, over: bool) -> Result<(), Errno> {
+    /// the signal itself: it is about to create its group, or has left it. Not if it has exited (`has_exited`).
+    pub fn signal_group(&self, pid: i32, signal: i32, has_exited: bool) -> Result<(), Errno> {
         let sent = match self.of(pid) {
             Some(descriptor) => descriptor.send_group(signal),
             None => signal::send_group(pid, signal),
         };
-        if sent == Err(Errno::ESRCH) && !over { self.signal(pid, signal) } else { sent }
+        if sent == Err(Errno::ESRCH) && !has_exited { self.signal(pid, signal) } else { sent }
     }
 
     /// Observes the process `pid`, which PID 1 has not created. Another process may be its parent, and reap it.
@@ -248,8 +253,8 @@ impl Reaping {
             Err(errno) if errno != Errno::ESRCH && !self.kernel && process::is_child(pid) => return Ok(()),
             descriptor => descriptor?,
         };
-        if self.ends.is_none() {
-            self.ends = Some(retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC))?);
+        if self.epoll.is_none() {
+            self.epoll = Some(retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC))?);
         }
         self.watch(pid, &descriptor, false)?;
         self.hold(pid, descriptor);
@@ -257,11 +262,11 @@ impl Reaping {
     }
 
     /// The number of the pidfd of `pid`, for the program that takes over.
-    pub fn number(&self, pid: i32) -> Option<RawFd> {
+    pub fn pidfd_number(&self, pid: i32) -> Option<RawFd> {
         self.of(pid).map(|descriptor| descriptor.as_fd().as_raw_fd())
     }
 
-    /// Whether `pid` is a process of ours whose end is not reported yet: it has a pidfd, or is still our child.
+    /// Whether `pid` is a process of ours whose exit is not reported yet: it has a pidfd, or is still our child.
     pub fn knows(&self, pid: i32) -> bool {
         self.of(pid).is_some() || process::is_child(pid)
     }

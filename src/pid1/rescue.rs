@@ -1,5 +1,5 @@
-//! The last resort: a minimal reaper that takes over the children of a crashed PID 1. It shares no code with the main
-//! loop, and knows no units. It reaps, and ends everything when a signal requests that.
+//! The last resort: a minimal reaper that takes over the children of a crashed PID 1. It shares no code with the event
+//! loop, and knows no units. It reaps, and shuts down on a signal.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -11,76 +11,76 @@ use nix::libc::{SIGINT, SIGKILL, SIGPWR, SIGQUIT, SIGTERM};
 use crate::sys::poll::Wait;
 use crate::sys::process::exit;
 use crate::sys::signal::{self, Signals};
-use crate::sys::{clock, descriptor, power, process, renewal};
+use crate::sys::{clock, descriptor, power, process, reexec};
 use crate::unit::signal::RTMIN;
 
-use super::place::Place;
-use super::renewal::SPARE;
-use super::sweep::{self, Foreign, Sweep};
+use super::detect_container::Platform;
+use super::reexec::SPARE_OPTION;
+use super::sweep::{self, ForeignChild, Sweep};
 
 /// The time from SIGTERM to SIGKILL: within the 10 s that container managers give.
-const GRACE: Duration = Duration::from_secs(9);
+const TERM_GRACE: Duration = Duration::from_secs(9);
 /// The maximum wait after SIGKILL.
-const LAST_WAIT: Duration = Duration::from_millis(500);
+const KILL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The exit status: an internal error.
-const STATUS: u8 = 70;
+const EXIT_STATUS: u8 = 70;
 
 /// Installs the handlers for panics and faults. They log one line. Then this process continues from the last snapshot,
 /// if there is one, or becomes a minimal reaper under the same pid, which does not signal `foreign`.
-pub fn arm(place: Place, foreign: &[Foreign]) {
-    renewal::renew_on_fault(call(place, foreign), super::say::console());
+pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
+    reexec::install_fault_handler(reaper_arguments(platform, foreign), super::logger::console());
     let foreign = foreign.to_vec();
     std::panic::set_hook(Box::new(move |panic| {
-        super::say::to_console();
+        super::logger::to_console();
         let cause = panic.payload();
         let cause = cause.downcast_ref::<&str>().copied().or(cause.downcast_ref::<String>().map(String::as_str));
         let at = panic.location().map_or_else(String::new, |at| format!(" at {}:{}", at.file(), at.line()));
-        let next = if renewal::resumes() {
+        let next = if reexec::can_resume() {
             "taking up where it was"
         } else {
             "keeping the children and reaping, no unit is started again"
         };
-        super::say::text(&format!(
+        super::logger::text(&format!(
             "{}: error: unable to go on: {}{at}; {next}\n",
-            super::say::PROGRAM,
+            super::logger::PROGRAM,
             cause.unwrap_or("a panic"),
         ));
-        let errno = renewal::renew();
-        super::say::text(&format!(
+        let errno = reexec::recover_from_panic();
+        super::logger::text(&format!(
             "{}: warning: unable to run our own program again: {}; reaping in the broken one\n",
-            super::say::PROGRAM,
+            super::logger::PROGRAM,
             errno.desc()
         ));
-        exit(reap(place, foreign.clone()));
+        exit(reap(platform, foreign.clone()));
     }));
 }
 
 /// The arguments that start our program as the reaper.
-fn call(place: Place, foreign: &[Foreign]) -> Vec<CString> {
-    let words = [super::say::PROGRAM, "--mode", place.word(), "--rescue"];
-    let words = words.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE}{one}")));
+fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
+    let words = [super::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
+    let words = words.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE_OPTION}{one}")));
     words.filter_map(|word| CString::new(word).ok()).collect()
 }
 
-/// Reaps until a signal requests the end. Then ends every child except `foreign`, and returns the exit status, or ends
-/// the machine.
-pub fn reap(place: Place, foreign: Vec<Foreign>) -> u8 {
+/// Reaps until a shutdown signal arrives. Then terminates every child except `foreign`, and returns the exit status, or
+/// reboots the machine.
+pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
     if process::own_pid() != 1 {
-        let _ = process::adopt_orphans();
+        let _ = process::become_subreaper();
     }
     // In the crashed program itself, the kernel may still reap the children, and would not report their exits.
-    signal::keep_ended_children();
+    signal::disable_kernel_reaping();
     let signals = Signals::open();
     let mut wait = Wait::default();
     let mut sweep = Sweep::new(BTreeSet::new(), foreign);
-    let mut end = None;
+    let mut deadline = None;
     let mut killing = false;
     loop {
-        while let Some((pid, _)) = process::peek() {
+        while let Some((pid, _)) = process::peek_exited() {
             process::reap(pid);
             sweep.forget(pid);
         }
-        if let Some(until) = end {
+        if let Some(until) = deadline {
             let wanted = if killing { SIGKILL } else { SIGTERM };
             if sweep.signal(wanted, |_| false).map_or_else(|| !sweep::any_process_left(), |left| left == 0) {
                 break;
@@ -90,11 +90,11 @@ pub fn reap(place: Place, foreign: Vec<Foreign>) -> u8 {
                     break;
                 }
                 killing = true;
-                end = Some(clock::after(LAST_WAIT));
+                deadline = Some(clock::deadline_after(KILL_TIMEOUT));
                 continue;
             }
         }
-        let limit = end.map(|until| Duration::from_nanos(until.saturating_sub(clock::boottime())));
+        let limit = deadline.map(|until| Duration::from_nanos(until.saturating_sub(clock::boottime())));
         wait.clear();
         match &signals {
             Ok(signals) => wait.add(signals.as_raw_fd()),
@@ -108,27 +108,28 @@ pub fn reap(place: Place, foreign: Vec<Foreign>) -> u8 {
             let _ = wait.sleep(limit);
         }
         while let Some(received) = signals.as_ref().ok().and_then(Signals::next) {
-            if ends(received.signal) && end.is_none() {
-                end = Some(clock::after(GRACE));
-                // `logd` ends only when no process can write to it any more. Otherwise it would use up the grace.
+            if is_shutdown_signal(received.signal) && deadline.is_none() {
+                deadline = Some(clock::deadline_after(TERM_GRACE));
+                // `logd` exits only when no process can write to it any more. Otherwise it would use up the grace
+                // period.
                 descriptor::close_all_but(signals.as_ref().map_or(-1, AsRawFd::as_raw_fd));
             }
         }
     }
-    match place {
-        Place::Container => STATUS,
-        Place::Appliance => {
-            power::sync_within(Duration::from_secs(10), &mut |_| {});
+    match platform {
+        Platform::Container => EXIT_STATUS,
+        Platform::Appliance => {
+            power::sync_with_timeout(Duration::from_secs(10), &mut |_| {});
             if process::own_pid() == 1 {
-                power::end(power::RebootMode::RB_AUTOBOOT);
+                power::reboot_with(power::RebootMode::RB_AUTOBOOT);
             }
-            STATUS
+            EXIT_STATUS
         }
     }
 }
 
-/// Whether the signal requests the end: TERM, INT, QUIT, PWR, and the real-time signals that container managers send to
-/// an init.
-fn ends(number: i32) -> bool {
+/// Whether the signal requests a shutdown: TERM, INT, QUIT, PWR, and the real-time signals that container managers send
+/// to an init.
+fn is_shutdown_signal(number: i32) -> bool {
     [SIGTERM, SIGINT, SIGQUIT, SIGPWR].contains(&number) || (RTMIN + 3..=RTMIN + 6).contains(&number)
 }

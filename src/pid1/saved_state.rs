@@ -1,34 +1,34 @@
-//! The state of PID 1 apart from the machine, as sections of the snapshot from which the next program continues.
+//! The state of PID 1 apart from the state machine, as sections of the snapshot from which the next program continues.
 
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
-use crate::control::{Change, Node, Reload, Renewals};
-use crate::sys::signal::{Entry, SignalSet};
-use crate::unit::snapshot::page::{Entry as _, Page, Part, record};
+use crate::control::{Change, Node, ReexecCounts, Reload};
+use crate::sys::signal::{SignalSet, SignalState};
+use crate::unit::snapshot::codec::{Codec, Record, Scalar as _, record};
 use crate::unit::{Pid, Role, Signal, Table, Time, UnitId};
 
-use super::announce::Announced;
-use super::files::{Source, Texts};
-use super::ignored::Ignored;
-use super::place::Place;
+use super::detect_container::Platform;
+use super::log_throttle::LogThrottle;
+use super::manager_notify::Announced;
+use super::table_files::{FileTexts, TableFiles};
 
 /// The name of the section for [`SavedNode`].
-pub const SECTION: &str = "node";
+pub const NODE_SECTION: &str = "node";
 /// The name of the section for [`SocketsAndPipes`], which changes with the unit table.
-pub const WIRES: &str = "wires";
+pub const SOCKETS_AND_PIPES_SECTION: &str = "wires";
 /// The first part of the section names for [`SavedProcess`]; the second is the pid.
-pub const PROCESSES: &str = "process";
+pub const PROCESS_SECTION: &str = "process";
 /// The name of the section for the files of the unit table, which rarely changes.
-pub const FILES: &str = "table";
+pub const FILES_SECTION: &str = "table";
 
-/// The state apart from the machine and the files of the unit table. Descriptors that the next program opens itself are
-/// not saved: the signalfd, the console, `/dev/null`.
+/// The state apart from the state machine and the files of the unit table. Descriptors that the next program opens
+/// itself are not saved: the signalfd, the console, `/dev/null`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SavedNode {
-    /// The path of the program that a renewal executes.
+    /// The path of the program that a re-exec executes.
     pub path: String,
-    pub place: Place,
+    pub platform: Platform,
     /// The path of `logd`, if it was found.
     pub logd: Option<String>,
     /// The node's part of the status. If the table was `reading`, the next program starts that reload again.
@@ -36,7 +36,7 @@ pub struct SavedNode {
     /// Whether there is a runtime directory.
     pub runtime: bool,
     /// The number of the runtime directory; 0 counts as 1.
-    pub folder: u32,
+    pub directory: u32,
     /// The lock of the runtime directory.
     pub lock: Option<RawFd>,
     /// Set if a request for the status is not answered yet; true if the status is also to be printed.
@@ -48,13 +48,13 @@ pub struct SavedNode {
     /// Removed units that are not down yet, in the order in which they follow the units of the table.
     pub behind: Vec<String>,
     /// The signal mask and the ignored signals with which the first program was started.
-    pub entry: Entry,
+    pub signal_state: SignalState,
     /// The soft and hard limit of descriptors with which PID 1 was started, if it has changed them.
     pub limit: Option<(u64, u64)>,
     /// The descriptors that belong to the command.
     pub inherited: Vec<RawFd>,
     pub processes: Vec<SavedProcess>,
-    pub wires: SocketsAndPipes,
+    pub sockets_and_pipes: SocketsAndPipes,
     /// The memory file of `logd`.
     pub stage: Option<RawFd>,
     /// The directory of the units' cgroups.
@@ -66,10 +66,10 @@ pub struct SavedNode {
     /// The signals sent by the last sweep of all children: pid and signal.
     pub swept: BTreeSet<(i32, i32)>,
     /// Processes that outlived a main process and got the stop signal: pid and start time.
-    pub rest_asked: BTreeSet<(i32, u64)>,
+    pub stop_signalled: BTreeSet<(i32, u64)>,
     /// The signal of a sweep that is to be repeated.
     pub sweep_again: Option<Signal>,
-    pub ignored: Ignored,
+    pub ignored: LogThrottle,
 }
 
 /// A process of a unit.
@@ -82,7 +82,7 @@ pub struct SavedProcess {
     /// Its exec pipe.
     pub exec: Option<RawFd>,
     /// The descriptor on which it reports readiness.
-    pub line: Option<RawFd>,
+    pub ready_fd: Option<RawFd>,
     /// Its pidfd, if the kernel may reap it.
     pub pidfd: Option<RawFd>,
     /// For a main process: the number of out-of-memory kills in its cgroup at its start.
@@ -120,118 +120,118 @@ pub struct Pipe {
 
 record! {
     SavedNode {
-        logd: may "logd",
-        behind: each "behind" "unit",
-        path: must "path",
-        place: must "place",
+        logd: defaulted "logd",
+        behind: scalars "behind" "unit",
+        path: required "path",
+        platform: required "place",
         report: flat,
-        runtime: may "runtime",
-        folder: may "folder",
-        lock: may "lock",
-        asked: may "asked",
-        answered: may "answered",
+        runtime: defaulted "runtime",
+        directory: defaulted "folder",
+        lock: defaulted "lock",
+        asked: defaulted "asked",
+        answered: defaulted "answered",
         announced: flat,
-        entry: flat,
-        limit: perhaps "limit",
-        inherited: each "inherited" "fd",
+        signal_state: flat,
+        limit: optional "limit",
+        inherited: scalars "inherited" "fd",
         processes: skip,
-        wires: skip,
-        stage: may "stage",
-        cgroups: may "cgroups",
-        to_logd: may "to-logd",
-        lost: may "lost",
+        sockets_and_pipes: skip,
+        stage: defaulted "stage",
+        cgroups: defaulted "cgroups",
+        to_logd: defaulted "to-logd",
+        lost: defaulted "lost",
         swept: pairs "swept" "pid" "signal",
-        rest_asked: pairs "rest-asked" "pid" "started",
-        sweep_again: may "sweep-again",
+        stop_signalled: pairs "rest-asked" "pid" "started",
+        sweep_again: defaulted "sweep-again",
         ignored: flat,
     }
     Node {
-        program: must "program",
+        program: required "program",
         pid: skip,
-        started: must "started",
+        started: required "started",
         requests: skip,
         table: flat,
         renewals: flat,
         locks: skip,
     }
-    Renewals { done: may "renewals", refused: may "renewals-refused", refusal: may "refusal", broken: may "broken", }
-    Announced { ready: may "announced-ready", stopping: may "announced-stopping", }
+    ReexecCounts { done: defaulted "renewals", refused: defaulted "renewals-refused", refusal: defaulted "refusal", broken: defaulted "broken", }
+    Announced { ready: defaulted "announced-ready", stopping: defaulted "announced-stopping", }
     Reload {
-        generation: must "generation",
-        ended: may "reloads",
-        reading: may "reading",
-        file: may "table-file",
-        mistakes: may "mistakes",
-        error: may "reload-error",
+        generation: required "generation",
+        ended: defaulted "reloads",
+        reading: defaulted "reading",
+        file: defaulted "table-file",
+        mistakes: defaulted "mistakes",
+        error: defaulted "reload-error",
         changes: list "change",
     }
-    Change { unit: must "unit", fate: must "fate", keys: each "keys" "key", }
+    Change { unit: required "unit", fate: required "fate", keys: scalars "keys" "key", }
     SavedProcess {
         pid: skip,
         unit: flat,
-        role: must "role",
-        exec: may "exec",
-        line: may "line",
-        pidfd: may "pidfd",
-        kills: may "kills",
+        role: required "role",
+        exec: defaulted "exec",
+        ready_fd: defaulted "line",
+        pidfd: defaulted "pidfd",
+        kills: defaulted "kills",
     }
     SocketsAndPipes { sockets: list "socket", pipes: list "pipe", }
-    Socket { unit: flat, path: must "path", number: must "fd", }
+    Socket { unit: flat, path: required "path", number: required "fd", }
     Pipe {
-        unit: perhaps "of",
-        name: must "name",
-        size: must "size",
-        keep: must "keep",
-        bare: may "bare",
-        read: must "read",
-        write: may "write",
+        unit: optional "of",
+        name: required "name",
+        size: required "size",
+        keep: required "keep",
+        bare: defaulted "bare",
+        read: required "read",
+        write: defaulted "write",
     }
-    Source { chosen: skip, texts: flat, former: list "former", }
+    TableFiles { chosen: skip, texts: flat, former: list "former", }
 }
 
-impl Part for Entry {
-    fn pass(&mut self, page: &mut Page<'_>) {
-        let Entry { mask: SignalSet(mask), ignored: SignalSet(ignored) } = self;
-        page.must("mask", mask);
-        page.must("ignored", ignored);
+impl Record for SignalState {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        let SignalState { mask: SignalSet(mask), ignored: SignalSet(ignored) } = self;
+        codec.required("mask", mask);
+        codec.required("ignored", ignored);
     }
 }
 
 /// A soft and a hard limit.
-impl Part for (u64, u64) {
-    fn pass(&mut self, page: &mut Page<'_>) {
-        page.must("soft", &mut self.0);
-        page.must("hard", &mut self.1);
+impl Record for (u64, u64) {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        codec.required("soft", &mut self.0);
+        codec.required("hard", &mut self.1);
     }
 }
 
-impl Part for Ignored {
-    fn pass(&mut self, page: &mut Page<'_>) {
-        page.pairs("said", "signal", "at", &mut self.0);
+impl Record for LogThrottle {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        codec.pairs("said", "signal", "at", &mut self.0);
     }
 }
 
-impl Part for Texts {
-    fn pass(&mut self, page: &mut Page<'_>) {
-        page.pairs("file", "name", "text", self);
+impl Record for FileTexts {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        codec.pairs("file", "name", "text", self);
     }
 }
 
 impl SavedProcess {
     /// Parses the section of a process, whose pid is `name`; `None` if the process is gone.
-    pub fn read(name: &str, page: &mut Page<'_>) -> Option<SavedProcess> {
+    pub fn read(name: &str, codec: &mut Codec<'_>) -> Option<SavedProcess> {
         let mut gone = false;
-        page.may("gone", &mut gone);
+        codec.defaulted("gone", &mut gone);
         let pid = name.parse().ok().filter(|pid| *pid > 1);
         match pid {
             _ if gone => None,
             Some(pid) => {
                 let mut saved_process = SavedProcess { pid: Pid(pid), ..SavedProcess::default() };
-                saved_process.pass(page);
+                saved_process.visit(codec);
                 Some(saved_process)
             }
             None => {
-                page.refuse(|of| format!("{name} is no {of}"));
+                codec.refuse(|of| format!("{name} is no {of}"));
                 None
             }
         }
@@ -242,10 +242,10 @@ impl SavedProcess {
         out.push_str("[process.");
         pid.write(out);
         out.push_str("]\n");
-        let mut page = Page::write(out, table);
+        let mut codec = Codec::write(out, table);
         match saved_process {
-            Some(mut saved_process) => saved_process.pass(&mut page),
-            None => page.must("gone", &mut true),
+            Some(mut saved_process) => saved_process.visit(&mut codec),
+            None => codec.required("gone", &mut true),
         }
     }
 }
@@ -254,32 +254,32 @@ impl SavedNode {
     /// All descriptors that the snapshot names.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
         let exec = self.processes.iter().flat_map(|saved_process| {
-            saved_process.exec.into_iter().chain(saved_process.line).chain(saved_process.pidfd)
+            saved_process.exec.into_iter().chain(saved_process.ready_fd).chain(saved_process.pidfd)
         });
-        let pipes = self.wires.pipes.iter().flat_map(|pipe| std::iter::once(pipe.read).chain(pipe.write));
-        let sockets = self.wires.sockets.iter().map(|socket| socket.number);
+        let pipes = self.sockets_and_pipes.pipes.iter().flat_map(|pipe| std::iter::once(pipe.read).chain(pipe.write));
+        let sockets = self.sockets_and_pipes.sockets.iter().map(|socket| socket.number);
         exec.chain(pipes).chain(sockets).chain(self.stage).chain(self.lock).chain(self.inherited.iter().copied())
     }
 }
 
 /// Appends the section `name` to `out`.
-pub fn write_section(name: &str, part: &mut impl Part, table: &Table, out: &mut String) {
+pub fn write_section(name: &str, part: &mut impl Record, table: &Table, out: &mut String) {
     out.extend(["[", name, "]\n"]);
-    part.pass(&mut Page::write(out, table));
+    part.visit(&mut Codec::write(out, table));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unit::snapshot::MORE;
-    use crate::unit::{Fate, Snapshot, Unit};
+    use crate::unit::snapshot::DELTA_MARKER;
+    use crate::unit::{ReloadEffect, Snapshot, Unit};
 
     #[test]
     fn it_comes_back_as_it_was() {
         let table = Table { units: vec![Unit::new("a", vec!["x".into()]), Unit::new("b.c", vec!["x".into()])] };
         let mut saved_state = SavedNode {
             path: "/init \"1\"".into(),
-            place: Place::Appliance,
+            platform: Platform::Appliance,
             logd: Some("/logd".into()),
             report: Node {
                 program: "clusteros-init 0.1.0".into(),
@@ -293,21 +293,21 @@ mod tests {
                     error: Some("no".into()),
                     changes: vec![Change {
                         unit: "a".into(),
-                        fate: Fate::Added,
+                        fate: ReloadEffect::Added,
                         keys: vec!["exec".into(), "env".into()],
                     }],
                 },
-                renewals: Renewals { done: 1, refused: 2, refusal: Some("no\n".into()), broken: 4 },
+                renewals: ReexecCounts { done: 1, refused: 2, refusal: Some("no\n".into()), broken: 4 },
                 ..Node::default()
             },
             runtime: true,
-            folder: 2,
+            directory: 2,
             lock: Some(19),
             asked: Some(false),
             answered: Some(Time::from_nanos(6)),
             announced: Announced { ready: true, stopping: true },
             behind: vec!["old".into(), "older".into()],
-            entry: Entry { mask: SignalSet(u64::MAX), ignored: SignalSet(1 << 63) },
+            signal_state: SignalState { mask: SignalSet(u64::MAX), ignored: SignalSet(1 << 63) },
             limit: Some((1024, u64::MAX)),
             inherited: vec![3, 9],
             processes: vec![SavedProcess {
@@ -315,11 +315,11 @@ mod tests {
                 unit: UnitId(1),
                 role: Role::Stop,
                 exec: Some(12),
-                line: Some(17),
+                ready_fd: Some(17),
                 pidfd: Some(18),
                 kills: Some(3),
             }],
-            wires: SocketsAndPipes {
+            sockets_and_pipes: SocketsAndPipes {
                 sockets: vec![Socket { unit: UnitId(0), path: "@x".into(), number: 13 }],
                 pipes: vec![
                     Pipe { unit: None, name: "init".into(), size: 1, keep: 2, bare: false, read: 4, write: Some(5) },
@@ -339,31 +339,31 @@ mod tests {
             to_logd: true,
             lost: 5,
             swept: [(77, 15)].into(),
-            rest_asked: [(78, 4242)].into(),
+            stop_signalled: [(78, 4242)].into(),
             sweep_again: Some(Signal(9)),
-            ignored: Ignored([(12, Time::from_nanos(8))].into()),
+            ignored: LogThrottle([(12, Time::from_nanos(8))].into()),
         };
-        let texts: Texts = vec![("/a".into(), "[unit.a]\n# \"é\"\n".into())];
-        let mut source = Source { chosen: None, former: vec![texts.clone(), Texts::default()], texts };
+        let texts: FileTexts = vec![("/a".into(), "[unit.a]\n# \"é\"\n".into())];
+        let mut source = TableFiles { chosen: None, former: vec![texts.clone(), FileTexts::default()], texts };
         let mut text = "version = 2\n".to_owned();
-        write_section(SECTION, &mut saved_state, &table, &mut text);
-        write_section(WIRES, &mut saved_state.wires, &table, &mut text);
+        write_section(NODE_SECTION, &mut saved_state, &table, &mut text);
+        write_section(SOCKETS_AND_PIPES_SECTION, &mut saved_state.sockets_and_pipes, &table, &mut text);
         for (pid, saved_process) in
             [(77, Some(saved_state.processes[0].clone())), (78, Some(SavedProcess::default())), (78, None)]
         {
             if saved_process.is_none() {
-                text.push_str(MORE);
+                text.push_str(DELTA_MARKER);
             }
             SavedProcess::write(pid, saved_process, &table, &mut text);
         }
-        write_section(FILES, &mut source, &table, &mut text);
-        let (mut read, mut again) = (SavedNode::default(), Source::default());
+        write_section(FILES_SECTION, &mut source, &table, &mut text);
+        let (mut read, mut again) = (SavedNode::default(), TableFiles::default());
         let snapshot = Snapshot::parse(&text).unwrap();
-        snapshot.section(SECTION, &table, &mut |page| read.pass(page)).unwrap();
-        snapshot.section(WIRES, &table, &mut |page| read.wires.pass(page)).unwrap();
-        let take = &mut |name: &str, page: &mut Page<'_>| read.processes.extend(SavedProcess::read(name, page));
-        snapshot.sections(PROCESSES, &table, take).unwrap();
-        snapshot.section(FILES, &table, &mut |page| again.pass(page)).unwrap();
+        snapshot.section(NODE_SECTION, &table, &mut |codec| read.visit(codec)).unwrap();
+        snapshot.section(SOCKETS_AND_PIPES_SECTION, &table, &mut |codec| read.sockets_and_pipes.visit(codec)).unwrap();
+        let take = &mut |name: &str, codec: &mut Codec<'_>| read.processes.extend(SavedProcess::read(name, codec));
+        snapshot.sections(PROCESS_SECTION, &table, take).unwrap();
+        snapshot.section(FILES_SECTION, &table, &mut |codec| again.visit(codec)).unwrap();
         assert_eq!(read, saved_state);
         assert_eq!((again.texts, again.former), (source.texts, source.former));
         let mut open: Vec<RawFd> = saved_state.descriptors().collect();

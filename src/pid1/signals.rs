@@ -4,40 +4,40 @@ use std::os::fd::AsRawFd;
 
 use nix::libc::{SIGCONT, SIGIO, SIGPIPE, SIGXFSZ};
 
-use crate::control::peer::LogEvent;
-use crate::control::signal::{QUIET, TABLE};
-use crate::control::{Meaning, Mode, Recipient, meaning, wrap};
+use crate::control::init_compat::LogEvent;
+use crate::control::signal::{FORCE_RELOAD, QUIET_STATUS};
+use crate::control::{Mode, Recipient, SignalAction, meaning, wrap_options};
 use crate::sys::process;
 use crate::sys::signal::{FIRST_QUEUED, Received};
 use crate::unit::{self, Event, Goal, Role, Signal};
 
-use super::turn::{Node, time};
-use super::{drill, request};
+use super::event_loop::{Node, time};
+use super::{fault_injection, request};
 
 /// Signals that the kernel sends to a process that writes to a broken pipe, or beyond the file size limit.
-const OWN: [i32; 2] = [SIGPIPE, SIGXFSZ];
+const SELF_INFLICTED: [i32; 2] = [SIGPIPE, SIGXFSZ];
 /// The maximum number of signals read in one turn. Real-time signals are queued, and a flood of them must not delay the
 /// reaping of children.
-const SIGNALS: usize = 256;
+const MAX_SIGNALS_PER_TURN: usize = 256;
 
 impl Node {
-    /// Reads and handles the pending signals. `breakable`: signals crash PID 1, for a drill.
-    pub(super) fn take_signals(&mut self, breakable: bool) {
-        if !self.turn.wait.ready(self.signals.as_raw_fd()) {
+    /// Reads and handles the pending signals. With `injects_faults`, certain signals crash PID 1 to test its recovery.
+    pub(super) fn handle_signals(&mut self, injects_faults: bool) {
+        if !self.state.wait.ready(self.signals.as_raw_fd()) {
             return;
         }
-        for _ in 0..SIGNALS {
+        for _ in 0..MAX_SIGNALS_PER_TURN {
             let Some(received) = self.signals.next() else { return };
-            if breakable {
-                drill::break_at(received.signal);
+            if injects_faults {
+                fault_injection::inject_for_signal(received.signal);
             }
             if received.signal == SIGIO && received.kernel {
-                self.runtime.disturbed(time());
+                self.runtime.schedule_check(time());
                 continue;
             }
             // The write of ours that caused the signal has already returned an error.
-            if !OWN.contains(&received.signal) || received.pid != process::own_pid() {
-                self.obey(received);
+            if !SELF_INFLICTED.contains(&received.signal) || received.pid != process::own_pid() {
+                self.handle_signal(received);
             }
             // Below `FIRST_QUEUED`, another signal rarely follows. If there is one, the next wait returns at once.
             if received.signal < FIRST_QUEUED {
@@ -47,41 +47,43 @@ impl Node {
     }
 
     /// Does what the signal means in the current mode.
-    fn obey(&mut self, received: Received) {
+    fn handle_signal(&mut self, received: Received) {
         // A closure, because most signals are not logged and need no name.
         let name = || unit::signal::name(Signal(received.signal));
         match meaning(received.signal, self.mode) {
-            Meaning::Child => {}
-            Meaning::Shutdown(goal) => {
-                if !self.ignored.hushed(time(), received.signal) {
+            SignalAction::Child => {}
+            SignalAction::Shutdown(goal) => {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
                     log::info!("pid {} user {} asks to shut down ({})", received.pid, received.user, name());
                 }
-                self.tell(Event::Shutdown(goal));
+                self.dispatch(Event::Shutdown(goal));
             }
-            Meaning::Status => self.report.ask(received.value == Some(QUIET)),
-            Meaning::Reload => self.hang_up(received),
-            Meaning::Renew => {
-                if !self.ignored.hushed(time(), received.signal) {
-                    log::info!("pid {} user {} asks to be renewed ({})", received.pid, received.user, name());
+            SignalAction::Status => self.status_writer.ask(received.value == Some(QUIET_STATUS)),
+            SignalAction::Reload => self.handle_hangup(received),
+            SignalAction::Renew => {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
+                    log::info!("pid {} user {} asks for a re-exec ({})", received.pid, received.user, name());
                 }
-                self.ask_renewal();
+                self.request_reexec();
             }
-            Meaning::Request => self.take_request(received),
-            Meaning::Forward if self.wrap.shuts_down(received.signal) => self.tell(Event::Shutdown(Goal::Exit)),
-            Meaning::Forward => self.forward(received.signal),
-            Meaning::Ignore(_) if self.ignored.hushed(time(), received.signal) => {}
-            Meaning::Ignore(reason) => {
+            SignalAction::Request => self.handle_request(received),
+            SignalAction::Forward if self.wrap.shuts_down(received.signal) => {
+                self.dispatch(Event::Shutdown(Goal::Exit))
+            }
+            SignalAction::Forward => self.forward(received.signal),
+            SignalAction::Ignore(_) if self.log_throttle.is_throttled(time(), received.signal) => {}
+            SignalAction::Ignore(reason) => {
                 log::info!("{} from pid {} user {} is ignored: {reason}", name(), received.pid, received.user);
             }
         }
     }
 
     /// Forwards SIGHUP to the units that have it in their `forward`. If there is none, or if the signal has the value
-    /// [`TABLE`], reloads the unit table.
-    fn hang_up(&mut self, received: Received) {
+    /// [`FORCE_RELOAD`], reloads the unit table.
+    fn handle_hangup(&mut self, received: Received) {
         let signal = Signal(received.signal);
-        let passed = if received.value == Some(TABLE) { None } else { self.machine.forwards(signal) };
-        if !self.ignored.hushed(time(), received.signal) {
+        let passed = if received.value == Some(FORCE_RELOAD) { None } else { self.machine.forwards(signal) };
+        if !self.log_throttle.is_throttled(time(), received.signal) {
             let (from, name) = (format!("pid {} user {}", received.pid, received.user), unit::signal::name(signal));
             match &passed {
                 Some(what) => log::info!("{from} sends {name}: {what}; `initctl reload` reads the unit table again"),
@@ -89,17 +91,17 @@ impl Node {
             }
         }
         match passed {
-            Some(_) => self.tell(Event::Forwarded(signal)),
-            None => self.ask_reload(),
+            Some(_) => self.dispatch(Event::Forwarded(signal)),
+            None => self.request_reload(),
         }
     }
 
-    /// Passes the request that came with a signal to the machine. An invalid one is logged and refused.
-    fn take_request(&mut self, received: Received) {
-        match request::read(received, self.report.node.table.generation, self.machine.table()) {
-            Ok(request) => self.tell(Event::Request(request)),
+    /// Passes the request that came with a signal to the state machine. An invalid one is logged and refused.
+    fn handle_request(&mut self, received: Received) {
+        match request::read(received, self.status_writer.node.table.generation, self.machine.table()) {
+            Ok(request) => self.dispatch(Event::Request(request)),
             Err(text) => {
-                if !self.ignored.hushed(time(), received.signal) {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
                     log::warn!("{text}");
                 }
                 self.machine.refuse(text);
@@ -111,14 +113,14 @@ impl Node {
     fn forward(&mut self, number: i32) {
         // The command comes first: the sender waits for its reaction.
         self.pass_on(number);
-        self.tell(Event::Forwarded(Signal(number)));
+        self.dispatch(Event::Forwarded(Signal(number)));
     }
 
     /// Passes a signal to the command, and logs that as the replaced init does.
     fn pass_on(&mut self, number: i32) {
         self.log_event(LogEvent::Received(Signal(number)));
         self.pass_to_command(number);
-        self.log_event(LogEvent::Passed(Signal(number), self.wrap.passes(number)));
+        self.log_event(LogEvent::Forwarded(Signal(number), self.wrap.passes(number)));
         self.stop_at(number);
     }
 
@@ -139,9 +141,9 @@ impl Node {
                 Recipient::Child if passed.0 != SIGCONT => self.reaping.signal(*pid, passed.0),
                 Recipient::Child | Recipient::Group => self.reaping.signal_group(*pid, passed.0, false),
             };
-        } else if self.mode == Mode::Command && wrap::ends(passed) {
+        } else if self.mode == Mode::Command && wrap_options::ends(passed) {
             // The command has not started yet, or it has exited and its orphans still run.
-            self.tell(Event::Shutdown(Goal::Exit));
+            self.dispatch(Event::Shutdown(Goal::Exit));
         }
     }
 }

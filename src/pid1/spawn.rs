@@ -13,37 +13,37 @@ use std::time::Duration;
 use nix::libc::{O_DIRECTORY, O_PATH};
 
 use crate::sys::cgroup::Membership;
-use crate::sys::daemon::Daemon;
 use crate::sys::exec_attributes::{EnvironmentFile, ExecAttributes, Groups, UserOrGroup};
 use crate::sys::log_pipe::LogPipe;
-use crate::sys::signal::Entry;
+use crate::sys::pid_file::Daemon;
+use crate::sys::signal::SignalState;
 use crate::sys::spawn::{Group, OwnPid, Program, Setup};
 use crate::sys::{Errno, descriptor, process, terminal};
-use crate::unit::attributes::{Folder, SECRET};
-use crate::unit::{self, Log, Role, Unit, stopping};
+use crate::unit::attributes::{AUTH_KEY_VARIABLE, Directory};
+use crate::unit::{self, Log, Role, Unit, stop_env};
 
-use super::place::Place;
+use super::detect_container::Platform;
 
 /// The search path if there is no `PATH`: a kernel starts PID 1 without one.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Variables that are only meant for PID 1 or for one of its units. They are not passed on to other units.
-const PRIVATE: [&str; 10] = [
+const PRIVATE_VARIABLES: [&str; 10] = [
     "NOTIFY_SOCKET",
     "INVOCATION_ID",
     LISTEN_PID,
     "LISTEN_FDS",
     "LISTEN_FDNAMES",
     "LISTEN_PIDFDID",
-    WATCHDOG_SPAN,
+    WATCHDOG_USEC,
     WATCHDOG_PID,
-    stopping::REASON,
-    stopping::SPAN,
+    stop_env::REASON_VARIABLE,
+    stop_env::TIMEOUT_VARIABLE,
 ];
 /// The pid of the process for which the sockets in `LISTEN_FDS` are meant.
 const LISTEN_PID: &str = "LISTEN_PID";
 /// The time within which a unit has to send a watchdog message, in microseconds.
-const WATCHDOG_SPAN: &str = "WATCHDOG_USEC";
+const WATCHDOG_USEC: &str = "WATCHDOG_USEC";
 /// The pid of the process that has to send watchdog messages.
 const WATCHDOG_PID: &str = "WATCHDOG_PID";
 
@@ -52,7 +52,7 @@ pub struct SpawnContext {
     /// The environment with which PID 1 was started.
     environment: Vec<Variable>,
     /// The signal mask and the ignored signals with which PID 1 was started.
-    entry: Entry,
+    signal_state: SignalState,
     /// The command of the command line, exactly as it was typed.
     command: Vec<OsString>,
     /// The descriptors from 3 up that PID 1 inherited. They belong to the command.
@@ -60,7 +60,7 @@ pub struct SpawnContext {
     /// `/dev/null`.
     null: Option<RawFd>,
     /// The working directory of the command, if PID 1 has left it.
-    folder: Option<File>,
+    directory: Option<File>,
 }
 
 /// An environment variable. Its text is allocated once and shared by all programs that get it.
@@ -69,7 +69,7 @@ struct Variable {
     text: Rc<CStr>,
     /// The length of its name in bytes.
     name: usize,
-    /// Whether units get it: it is not in [`PRIVATE`], and it is the last one with its name.
+    /// Whether units get it: it is not in [`PRIVATE_VARIABLES`], and it is the last one with its name.
     common: bool,
 }
 
@@ -87,11 +87,11 @@ impl Variable {
 /// `PATH` only for itself. Other variables are returned unchanged.
 fn with_local_programs((name, value): (OsString, OsString)) -> (OsString, OsString) {
     let [superuser, all] = ["/usr/local/sbin", "/usr/local/bin"].map(Path::new);
-    if name != "PATH" || std::env::split_paths(&value).any(|folder| folder == all) {
+    if name != "PATH" || std::env::split_paths(&value).any(|directory| directory == all) {
         return (name, value);
     }
     let folders = [superuser.into(), all.into()].into_iter().chain(std::env::split_paths(&value));
-    let path = std::env::join_paths(folders.filter(|folder: &PathBuf| !folder.as_os_str().is_empty()));
+    let path = std::env::join_paths(folders.filter(|directory: &PathBuf| !directory.as_os_str().is_empty()));
     (name, path.unwrap_or(value))
 }
 
@@ -99,7 +99,7 @@ fn with_local_programs((name, value): (OsString, OsString)) -> (OsString, OsStri
 fn variables(given: impl Iterator<Item = (OsString, OsString)>) -> Vec<Variable> {
     let variable = |(name, value): (OsString, OsString)| {
         let text = assignment(&name, &value).ok()?;
-        Some(Variable { text, name: name.len(), common: !PRIVATE.iter().any(|private| name == *private) })
+        Some(Variable { text, name: name.len(), common: !PRIVATE_VARIABLES.iter().any(|private| name == *private) })
     };
     let mut all: Vec<Variable> = given.filter_map(variable).collect();
     let mut known = BTreeSet::new();
@@ -118,7 +118,7 @@ pub struct StartSettings<'a> {
     /// The watchdog time of the unit.
     pub watchdog: Option<Duration>,
     /// The readiness descriptor: its number in PID 1, and its number in the new process.
-    pub line: Option<(RawFd, RawFd)>,
+    pub ready_fd: Option<(RawFd, RawFd)>,
     /// Variables in addition to those of the unit.
     pub environment: Vec<(&'static str, String)>,
     /// The descriptor for stdout and stderr; `None` for those of PID 1.
@@ -131,36 +131,36 @@ pub struct StartSettings<'a> {
     pub more: Vec<CString>,
     /// Its cgroup.
     pub cgroup: Option<Membership>,
-    /// The folders that it creates.
-    pub folders: &'a [Folder],
+    /// The directories that it creates.
+    pub folders: &'a [Directory],
 }
 
 impl SpawnContext {
     /// Stores the state with which PID 1 was started.
     pub fn new(
-        entry: Entry,
+        signal_state: SignalState,
         command: Vec<OsString>,
         inherited: Vec<RawFd>,
         null: Option<RawFd>,
-        place: Place,
+        platform: Platform,
     ) -> SpawnContext {
         let given = std::env::vars_os();
-        let environment = match place {
-            Place::Container => variables(given),
-            Place::Appliance => variables(given.map(with_local_programs)),
+        let environment = match platform {
+            Platform::Container => variables(given),
+            Platform::Appliance => variables(given.map(with_local_programs)),
         };
-        SpawnContext { environment, entry, command, inherited, null, folder: None }
+        SpawnContext { environment, signal_state, command, inherited, null, directory: None }
     }
 
     /// Changes PID 1's working directory to `/`: the file system of the present one could not be unmounted. The command
     /// still starts in the present one.
-    pub fn leave_folder(&mut self) {
-        let folder = File::options().read(true).custom_flags(O_PATH | O_DIRECTORY).open(".");
+    pub fn leave_working_directory(&mut self) {
+        let directory = File::options().read(true).custom_flags(O_PATH | O_DIRECTORY).open(".");
         // If the directory cannot be opened, PID 1 stays in it, so that the command starts there.
-        if let Ok(folder) = folder
+        if let Ok(directory) = directory
             && std::env::set_current_dir("/").is_ok()
         {
-            self.folder = Some(folder);
+            self.directory = Some(directory);
         }
     }
 
@@ -168,22 +168,22 @@ impl SpawnContext {
     ///
     /// # Errors
     /// `EINVAL` if an argument contains a zero byte, or if there are no arguments.
-    pub fn program(&self, unit: &Unit, role: Role, occasion: StartSettings<'_>) -> Result<Program, Errno> {
+    pub fn program(&self, unit: &Unit, role: Role, settings: StartSettings<'_>) -> Result<Program, Errno> {
         match role {
-            Role::Main if unit.main => self.wrapped(occasion.cgroup),
-            Role::Main => self.unit(unit, &unit.exec, occasion),
-            Role::Stop => self.unit(unit, unit.stop.as_deref().unwrap_or_default(), occasion),
+            Role::Main if unit.main => self.wrapped(settings.cgroup),
+            Role::Main => self.unit(unit, &unit.exec, settings),
+            Role::Stop => self.unit(unit, unit.stop.as_deref().unwrap_or_default(), settings),
             Role::Probe => {
                 let argv = unit.ready.probe().map(|probe| probe.argv.as_slice());
-                self.unit(unit, argv.unwrap_or_default(), occasion)
+                self.unit(unit, argv.unwrap_or_default(), settings)
             }
-            Role::Finish => self.unit(unit, unit.finish.as_deref().unwrap_or_default(), occasion),
+            Role::Finish => self.unit(unit, unit.finish.as_deref().unwrap_or_default(), settings),
         }
     }
 
     /// The signal state and the descriptors that the command inherits.
-    pub fn given(&self) -> (Entry, &[RawFd]) {
-        (self.entry, &self.inherited)
+    pub fn given(&self) -> (SignalState, &[RawFd]) {
+        (self.signal_state, &self.inherited)
     }
 
     /// A program with our environment that inherits only the descriptors `keep`. Its stdin, stdout and stderr are
@@ -195,16 +195,16 @@ impl SpawnContext {
             environment: self.environment.iter().map(|variable| Rc::clone(&variable.text)).collect(),
             own_pid: None,
             keep,
-            setup: Setup { stdio: [self.null; 3], ours_ignored: self.entry.ignored, ..Setup::default() },
+            setup: Setup { stdio: [self.null; 3], inherited_ignored: self.signal_state.ignored, ..Setup::default() },
             attributes: ExecAttributes::default(),
-            shares: false,
+            shares_memory: false,
         }
     }
 
     /// Closes PID 1's copies of the command's descriptors, once the command has inherited them.
     pub fn hand_over(&mut self) {
         descriptor::close_inherited(std::mem::take(&mut self.inherited));
-        self.folder = None;
+        self.directory = None;
     }
 
     /// Builds the command of the command line, which gets exactly the state with which PID 1 was started. If
@@ -225,13 +225,13 @@ impl SpawnContext {
             environment: passed.iter().map(|given| Rc::clone(&given.text)).collect(),
             keep: self.inherited.clone(),
             setup: Setup {
-                folder: self.folder.as_ref().map(AsRawFd::as_raw_fd),
-                signals: self.entry,
+                directory: self.directory.as_ref().map(AsRawFd::as_raw_fd),
+                signals: self.signal_state,
                 by_shell: true,
-                foreground: terminal::is_ours(0),
+                foreground: terminal::is_foreground(0),
                 ..Setup::default()
             },
-            shares: cgroup.as_ref().is_none_or(|cgroup| cgroup.settings.is_empty()),
+            shares_memory: cgroup.as_ref().is_none_or(|cgroup| cgroup.settings.is_empty()),
             attributes: ExecAttributes { cgroup, ..ExecAttributes::default() },
         })
     }
@@ -249,21 +249,21 @@ impl SpawnContext {
     }
 
     /// Builds the program with the arguments `words` for a process of `unit`.
-    fn unit(&self, unit: &Unit, words: &[String], occasion: StartSettings<'_>) -> Result<Program, Errno> {
+    fn unit(&self, unit: &Unit, words: &[String], settings: StartSettings<'_>) -> Result<Program, Errno> {
         let attributes = &unit.attributes;
         let named = |name: &OsStr| attributes.pass_env.iter().any(|passed| name == passed.as_str());
-        let usual = |name: &OsStr| !attributes.clear_env && (attributes.is_root() || name != SECRET);
+        let usual = |name: &OsStr| !attributes.clear_env && (attributes.is_root() || name != AUTH_KEY_VARIABLE);
         let passed = |name: &OsStr| named(name) || usual(name);
         let mut own: BTreeMap<&OsStr, &OsStr> =
             unit.env.iter().map(|(name, value)| (OsStr::new(name), OsStr::new(value))).collect();
-        // A program that goes into the background is not the main process yet, so its messages would not count.
+        // A program that daemonizes is not the main process yet, so its messages would not count.
         let pid_file = attributes.pid_file.as_ref();
-        if let Some(path) = occasion.notify.filter(|_| pid_file.is_none()) {
+        if let Some(path) = settings.notify.filter(|_| pid_file.is_none()) {
             own.insert(OsStr::new("NOTIFY_SOCKET"), path.as_os_str());
         }
-        let span = occasion.watchdog.map(|span| span.as_micros().to_string());
+        let span = settings.watchdog.map(|span| span.as_micros().to_string());
         if let Some(span) = &span {
-            own.insert(OsStr::new(WATCHDOG_SPAN), OsStr::new(span));
+            own.insert(OsStr::new(WATCHDOG_USEC), OsStr::new(span));
             own.insert(OsStr::new(WATCHDOG_PID), OsStr::new(""));
         }
         // Without a command PID 1 has changed its working directory to `/`, so the `PWD` that it inherited is wrong.
@@ -271,7 +271,7 @@ impl SpawnContext {
         if let Some(directory) = attributes.cwd.as_deref().or(stale.then_some("/")) {
             own.entry(OsStr::new("PWD")).or_insert(OsStr::new(directory));
         }
-        own.extend(occasion.environment.iter().map(|(name, value)| (OsStr::new(*name), OsStr::new(value))));
+        own.extend(settings.environment.iter().map(|(name, value)| (OsStr::new(*name), OsStr::new(value))));
         let common = |given: &&Variable| given.common && passed(given.name()) && !own.contains_key(given.name());
         let given: Vec<&Variable> = self.environment.iter().filter(common).collect();
         let path = OsStr::new("PATH");
@@ -279,24 +279,25 @@ impl SpawnContext {
         let path = given_path.unwrap_or_else(|| own.entry(path).or_insert(OsStr::new(DEFAULT_PATH)));
         let name = words.first().ok_or(Errno::EINVAL)?;
         let mut arguments = words.iter().map(|word| c_string(OsStr::new(word))).collect::<Result<Vec<_>, _>>()?;
-        arguments.extend(occasion.more);
-        let output = if unit.log == Log::Null { self.null } else { occasion.output };
-        let mut attributes = ExecAttributes { cgroup: occasion.cgroup, ..exec_attributes(unit)? };
+        arguments.extend(settings.more);
+        let output = if unit.log == Log::Null { self.null } else { settings.output };
+        let mut attributes = ExecAttributes { cgroup: settings.cgroup, ..exec_attributes(unit)? };
         let daemon = |(file, notify): (&String, &Path)| Daemon {
             pid_file: file.into(),
             notify: notify.to_owned(),
             kill: unit.kill,
         };
-        attributes.daemon = pid_file.zip(occasion.notify).map(daemon);
-        for Folder { path, mode } in occasion.folders {
-            attributes.folders.push(Folder { path: c_string(OsStr::new(path))?, mode: *mode });
+        attributes.daemon = pid_file.zip(settings.notify).map(daemon);
+        for Directory { path, mode } in settings.folders {
+            attributes.folders.push(Directory { path: c_string(OsStr::new(path))?, mode: *mode });
         }
-        if !attributes.is_bare() {
-            let told = occasion.environment.iter().map(|(name, _)| *name);
-            let settled = unit.env.keys().map(String::as_str).chain(PRIVATE).chain(told);
-            attributes.settled = settled.map(|name| c_string(OsStr::new(name))).collect::<Result<_, _>>()?;
+        if !attributes.is_empty() {
+            let values = settings.environment.iter().map(|(name, _)| *name);
+            let fixed_variables = unit.env.keys().map(String::as_str).chain(PRIVATE_VARIABLES).chain(values);
+            attributes.fixed_variables =
+                fixed_variables.map(|name| c_string(OsStr::new(name))).collect::<Result<_, _>>()?;
         }
-        let own_pid = occasion.watchdog.and_then(|_| own.keys().position(|name| *name == WATCHDOG_PID));
+        let own_pid = settings.watchdog.and_then(|_| own.keys().position(|name| *name == WATCHDOG_PID));
         let candidates = candidates(OsStr::new(name), Some(path))?;
         let own = own.iter().map(|(name, value)| assignment(name, value));
         let environment: Vec<_> =
@@ -306,17 +307,17 @@ impl SpawnContext {
             arguments,
             environment,
             own_pid: own_pid.map(|at| OwnPid { at, name: WATCHDOG_PID }),
-            keep: occasion.keep,
+            keep: settings.keep,
             setup: Setup {
                 stdio: [self.null, output, output],
-                log: if occasion.output.is_some() { occasion.log } else { LogPipe::Same },
-                line: occasion.line,
-                ours_ignored: self.entry.ignored,
+                log: if settings.output.is_some() { settings.log } else { LogPipe::Unchanged },
+                ready_fd: settings.ready_fd,
+                inherited_ignored: self.signal_state.ignored,
                 group: Group::Session,
                 by_shell: !unit.last,
                 ..Setup::default()
             },
-            shares: attributes.is_bare(),
+            shares_memory: attributes.is_empty(),
             attributes,
         })
     }
@@ -373,7 +374,7 @@ fn exec_attributes(unit: &Unit) -> Result<ExecAttributes, Errno> {
             each.collect::<Result<_, _>>()?
         },
         folders: Vec::new(),
-        settled: Vec::new(),
+        fixed_variables: Vec::new(),
         cgroup: None,
     })
 }
@@ -401,11 +402,11 @@ mod tests {
         let environment = [("PATH", "/a:/b"), ("EMPTY", ""), ("NOTIFY_SOCKET", "/theirs"), ("LISTEN_FDS", "3")];
         SpawnContext {
             environment: variables(environment.iter().map(|(name, value)| (name.into(), value.into()))),
-            entry: Entry { mask: SignalSet(5), ignored: SignalSet(6) },
+            signal_state: SignalState { mask: SignalSet(5), ignored: SignalSet(6) },
             command: vec!["sh".into(), "-c".into(), "true".into()],
             inherited: vec![7],
             null: Some(9),
-            folder: None,
+            directory: None,
         }
     }
 
@@ -417,15 +418,15 @@ mod tests {
     fn a_unit_gets_a_clean_start_and_its_own_variables() {
         let mut unit = Unit::new("web", vec!["httpd".to_owned(), "-f".to_owned()]);
         unit.env.insert("PORT".to_owned(), "80".to_owned());
-        let occasion =
+        let settings =
             StartSettings { notify: Some(Path::new("/n/web.sock")), output: Some(11), ..StartSettings::default() };
-        let program = context().program(&unit, Role::Main, occasion).unwrap();
+        let program = context().program(&unit, Role::Main, settings).unwrap();
         assert_eq!(strings(&program.candidates), ["/a/httpd", "/b/httpd"]);
         assert_eq!(strings(&program.arguments), ["httpd", "-f"]);
         assert_eq!(strings(&program.environment), ["NOTIFY_SOCKET=/n/web.sock", "PORT=80", "PATH=/a:/b", "EMPTY="]);
         assert_eq!(program.setup.stdio, [Some(9), Some(11), Some(11)]);
-        assert_eq!(program.setup.signals, Entry::default());
-        assert_eq!(program.setup.ours_ignored, SignalSet(6));
+        assert_eq!(program.setup.signals, SignalState::default());
+        assert_eq!(program.setup.inherited_ignored, SignalSet(6));
     }
 
     #[test]
@@ -434,17 +435,17 @@ mod tests {
         unit.finish = Some(vec!["clean".to_owned()]);
         let mut context = context();
         context.environment.extend(variables([("WATCHDOG_USEC".into(), "7".into())].into_iter()));
-        let occasion = StartSettings { watchdog: Some(Duration::from_millis(1500)), ..StartSettings::default() };
-        let program = context.program(&unit, Role::Main, occasion).unwrap();
+        let settings = StartSettings { watchdog: Some(Duration::from_millis(1500)), ..StartSettings::default() };
+        let program = context.program(&unit, Role::Main, settings).unwrap();
         assert_eq!(strings(&program.environment), ["WATCHDOG_PID=", "WATCHDOG_USEC=1500000", "PATH=/a:/b", "EMPTY="]);
         assert_eq!(program.own_pid, Some(OwnPid { at: 0, name: "WATCHDOG_PID" }));
         unit.env.insert("UNIT".to_owned(), "mine".to_owned());
         unit.attributes.user = Some(unit::attributes::UserOrGroup::Name("www".to_owned()));
-        let occasion = StartSettings { environment: vec![("UNIT", "web".to_owned())], ..StartSettings::default() };
-        let program = context.program(&unit, Role::Finish, occasion).unwrap();
+        let settings = StartSettings { environment: vec![("UNIT", "web".to_owned())], ..StartSettings::default() };
+        let program = context.program(&unit, Role::Finish, settings).unwrap();
         assert_eq!(strings(&program.candidates), ["/a/clean", "/b/clean"]);
         assert_eq!(strings(&program.environment), ["UNIT=web", "PATH=/a:/b", "EMPTY="]);
-        assert!(strings(&program.attributes.settled).contains(&"UNIT"));
+        assert!(strings(&program.attributes.fixed_variables).contains(&"UNIT"));
     }
 
     #[test]
@@ -459,23 +460,23 @@ mod tests {
     #[test]
     fn the_variable_of_the_directory_follows_it() {
         let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
-        let told = |context: &SpawnContext, unit: &Unit| {
+        let values = |context: &SpawnContext, unit: &Unit| {
             let program = context.program(unit, Role::Main, StartSettings::default()).unwrap();
-            let told = strings(&program.environment).into_iter().filter_map(|text| text.strip_prefix("PWD="));
-            told.map(str::to_owned).collect::<Vec<_>>()
+            let values = strings(&program.environment).into_iter().filter_map(|text| text.strip_prefix("PWD="));
+            values.map(str::to_owned).collect::<Vec<_>>()
         };
         let mut context = context();
-        assert_eq!(told(&context, &unit), [""; 0]);
+        assert_eq!(values(&context, &unit), [""; 0]);
         context.environment.extend(variables([("PWD".into(), "/app".into())].into_iter()));
-        assert_eq!(told(&context, &unit), ["/app"]);
+        assert_eq!(values(&context, &unit), ["/app"]);
         context.command.clear();
-        assert_eq!(told(&context, &unit), ["/"]);
+        assert_eq!(values(&context, &unit), ["/"]);
         unit.attributes.cwd = Some("/srv".to_owned());
-        assert_eq!(told(&context, &unit), ["/srv"]);
+        assert_eq!(values(&context, &unit), ["/srv"]);
         unit.attributes.clear_env = true;
-        assert_eq!(told(&context, &unit), ["/srv"]);
+        assert_eq!(values(&context, &unit), ["/srv"]);
         unit.env.insert("PWD".to_owned(), "/mine".to_owned());
-        assert_eq!(told(&context, &unit), ["/mine"]);
+        assert_eq!(values(&context, &unit), ["/mine"]);
     }
 
     #[test]
@@ -493,7 +494,7 @@ mod tests {
     fn only_units_of_root_and_units_that_name_it_get_the_clusters_key() {
         use unit::attributes::UserOrGroup::{Name, Number};
         let mut context = context();
-        context.environment.extend(variables([(SECRET.into(), "k".into())].into_iter()));
+        context.environment.extend(variables([(AUTH_KEY_VARIABLE.into(), "k".into())].into_iter()));
         let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
         let mut has = |user, passed: &[&str]| {
             unit.attributes.user = user;
@@ -504,7 +505,7 @@ mod tests {
         };
         assert!(has(None, &[]) && has(Some(Number(0)), &[]) && has(Some(Name("root".to_owned())), &[]));
         assert!(!has(Some(Number(33)), &[]) && !has(Some(Name("www".to_owned())), &[]) && !has(None, &["PATH"]));
-        assert!(has(Some(Number(33)), &["PATH", SECRET]) && has(Some(Number(33)), &[SECRET]));
+        assert!(has(Some(Number(33)), &["PATH", AUTH_KEY_VARIABLE]) && has(Some(Number(33)), &[AUTH_KEY_VARIABLE]));
     }
 
     #[test]
@@ -532,7 +533,7 @@ mod tests {
         assert_eq!(strings(&program.arguments), ["sh", "-c", "true"]);
         assert_eq!(strings(&program.environment), ["PATH=/a:/b", "EMPTY=", "NOTIFY_SOCKET=/theirs", "LISTEN_FDS=3"]);
         assert_eq!((program.setup.stdio, program.keep), ([None; 3], vec![7]));
-        assert_eq!(program.setup.signals, Entry { mask: SignalSet(5), ignored: SignalSet(6) });
+        assert_eq!(program.setup.signals, SignalState { mask: SignalSet(5), ignored: SignalSet(6) });
     }
 
     #[test]

@@ -8,28 +8,28 @@ use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use crate::control::{Change, Node, Status, Usage};
-use crate::sys::{folder, process};
+use crate::sys::{process, safe_directory};
 use crate::unit::{Machine, Time};
 
 use super::cgroup::Cgroups;
-use super::renewal::PROGRAM;
-use super::{say, turn};
+use super::reexec::PROGRAM;
+use super::{event_loop, logger};
 
 /// The file name of the status document.
 pub const NAME: &str = "status.json";
 /// The minimum time between two writes. Changes within that time are written together.
-const PACE: Duration = Duration::from_millis(100);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before a change that no request caused is written: a unit that is restarted passes several states within a
 /// few milliseconds. There is no delay after an exit that starts no process.
-const REST: Duration = Duration::from_millis(10);
+const DEBOUNCE: Duration = Duration::from_millis(10);
 /// The pause after a first failed write. It doubles with each further failure. A change is written without this pause.
-const RETRY: Duration = Duration::from_millis(500);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The maximum pause between two attempts.
-const RETRY_CAP: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The status document, and when to write it.
 #[derive(Default)]
-pub struct Report {
+pub struct StatusWriter {
     /// Its path; `None` without a runtime directory.
     file: Option<PathBuf>,
     /// Set after a failed write, which was logged: when to try again at the latest.
@@ -40,14 +40,14 @@ pub struct Report {
     pub node: Node,
     /// The hash of the state that was last written.
     written: u64,
-    /// The hash of the machine's stamp and of the node at the last check.
+    /// The hash of the state machine's stamp and of the node at the last check.
     stamp: u64,
     /// The number of requests at the last check.
     requests: u64,
     /// When the first change came that is not written yet.
-    news: Option<Time>,
+    first_change: Option<Time>,
     /// No other change is expected soon.
-    last_news: bool,
+    skips_debounce: bool,
     /// When the document was last written.
     last: Option<Time>,
     /// When to write the document next.
@@ -58,11 +58,16 @@ pub struct Report {
     pub answered: Option<Time>,
 }
 
-impl Report {
+impl StatusWriter {
     /// Creates the report for `DIRECTORY/status.json`. `node` is the node's part of the document.
-    pub fn new(directory: Option<&Path>, node: Node) -> Report {
+    pub fn new(directory: Option<&Path>, node: Node) -> StatusWriter {
         let node = Node { program: PROGRAM.to_owned(), pid: process::own_pid(), ..node };
-        Report { file: directory.map(|directory| directory.join(NAME)), pause: RETRY, node, ..Report::default() }
+        StatusWriter {
+            file: directory.map(|directory| directory.join(NAME)),
+            pause: MIN_RETRY_DELAY,
+            node,
+            ..StatusWriter::default()
+        }
     }
 
     /// Records a successful reload of the unit table. Returns the new generation.
@@ -74,7 +79,7 @@ impl Report {
         table.generation
     }
 
-    /// Records a failed reload: its reason, and the number of mistakes in the files.
+    /// Records a failed reload: its reason, and the number of errors in the files.
     pub fn not_reloaded(&mut self, error: String, mistakes: usize) {
         let table = &mut self.node.table;
         table.ended = table.ended.saturating_add(1);
@@ -83,13 +88,13 @@ impl Report {
     }
 
     /// Changes the directory of the document.
-    pub fn write_to(&mut self, folder: &Path) {
-        self.file = Some(folder.join(NAME));
+    pub fn write_to(&mut self, directory: &Path) {
+        self.file = Some(directory.join(NAME));
     }
 
     /// Plans a write of the document, because its file is missing.
     pub fn write_again(&mut self, now: Time) {
-        (self.retry, self.pause) = (Some(now), RETRY);
+        (self.retry, self.pause) = (Some(now), MIN_RETRY_DELAY);
     }
 
     /// Whether the last write failed and is to be repeated now.
@@ -97,7 +102,7 @@ impl Report {
         self.retry.is_some_and(|retry| retry <= now)
     }
 
-    /// When to call [`Report::refresh`] at the latest.
+    /// When to call [`StatusWriter::refresh`] at the latest.
     pub fn deadline(&self) -> Option<Time> {
         let answer = self.asked.map(|_| self.answer_due());
         answer.into_iter().chain(self.due).min()
@@ -113,25 +118,26 @@ impl Report {
             self.answered = Some(now);
             // The resource usage of units is read for a request, not at every change.
             let usage = |name: &str| cgroups.usage(name);
-            (self.stamp, self.requests, self.news) = (self.hashed(machine.stamp()), machine.tally().count(), None);
-            self.last_news = false;
+            (self.stamp, self.requests, self.first_change) =
+                (self.hashed(machine.stamp()), machine.request_counts().count(), None);
+            self.skips_debounce = false;
             self.write(now, machine, &usage, self.hashed(machine.digest()), print);
         }
         if self.file.is_none() {
             return;
         }
-        let (stamp, requests) = (self.hashed(machine.stamp()), machine.tally().count());
+        let (stamp, requests) = (self.hashed(machine.stamp()), machine.request_counts().count());
         let due = match self.retry {
             _ if stamp != self.stamp => {
-                let news = *self.news.get_or_insert(now);
+                let first_change = *self.first_change.get_or_insert(now);
                 let due = match machine.goal() {
                     // During a shutdown there is no hurry: the node is gone before its document is read, or a process
-                    // waits for the node's end.
-                    Some(_) => news + PACE,
-                    None if requests == self.requests && !self.last_news => news + REST,
-                    None => news,
+                    // waits for the node to exit.
+                    Some(_) => first_change + MIN_WRITE_INTERVAL,
+                    None if requests == self.requests && !self.skips_debounce => first_change + DEBOUNCE,
+                    None => first_change,
                 };
-                self.last.map_or(due, |last| due.max(last + PACE))
+                self.last.map_or(due, |last| due.max(last + MIN_WRITE_INTERVAL))
             }
             Some(due) => due,
             None => {
@@ -143,7 +149,7 @@ impl Report {
             self.due = Some(due);
             return;
         }
-        (self.stamp, self.requests, self.news, self.last_news) = (stamp, requests, None, false);
+        (self.stamp, self.requests, self.first_change, self.skips_debounce) = (stamp, requests, None, false);
         let seen = self.hashed(machine.digest());
         if seen != self.written || self.retry.is_some() {
             self.write(now, machine, &|_| None, seen, false);
@@ -153,19 +159,19 @@ impl Report {
     }
 
     /// Removes the delay for the last change, because no other change is expected soon.
-    pub fn hurry(&mut self) {
-        self.last_news = true;
+    pub fn skip_debounce(&mut self) {
+        self.skips_debounce = true;
     }
 
-    /// Requests the status: the next [`Report::refresh`] writes the document even without a change, and prints the
-    /// table unless `quiet`. Repeated requests are answered together, so they do not fill the log.
+    /// Requests the status: the next [`StatusWriter::refresh`] writes the document even without a change, and prints
+    /// the table unless `quiet`. Repeated requests are answered together, so they do not fill the log.
     pub fn ask(&mut self, quiet: bool) {
         self.asked = Some(!quiet || self.asked.unwrap_or(false));
     }
 
     /// When the next request may be answered.
     fn answer_due(&self) -> Time {
-        self.answered.map_or(Time::ZERO, |answered| answered + PACE)
+        self.answered.map_or(Time::ZERO, |answered| answered + MIN_WRITE_INTERVAL)
     }
 
     /// A hash of everything that counts as a change. Texts that only change with time are not included.
@@ -177,31 +183,35 @@ impl Report {
 
     /// Writes the document, with the resource usage of the units, and prints the table if `print` is set.
     fn write(&mut self, now: Time, machine: &Machine, usage: &dyn Fn(&str) -> Option<Usage>, seen: u64, print: bool) {
-        let node = Node { requests: machine.tally().clone(), ..self.node.clone() };
-        let (views, goal, wall) = (machine.views(now), machine.goal(), wall(now));
+        let node = Node { requests: machine.request_counts().clone(), ..self.node.clone() };
+        let (views, goal, wall_clock_millis) = (machine.views(now), machine.goal(), wall_clock_millis(now));
         if print {
-            say::text(&Status::new(&views, goal, now, wall, &node).table());
+            logger::text(&Status::new(&views, goal, now, wall_clock_millis, &node).table());
         }
         self.due = None;
         self.last = Some(now);
         self.written = seen;
         let Some(file) = &self.file else { return };
-        let written = replace(file, &Status::text(&views, goal, now, wall, &node, usage));
+        let written = replace(file, &Status::text(&views, goal, now, wall_clock_millis, &node, usage));
         if let Err(error) = &written
             && self.retry.is_none()
         {
-            log::warn!("unable to write {}: {}; trying again", folder::shown(file).display(), say::cause(error));
+            log::warn!(
+                "unable to write {}: {}; trying again",
+                safe_directory::display_path(file).display(),
+                logger::cause(error)
+            );
         }
-        self.pause = if written.is_ok() { RETRY } else { RETRY_CAP.min(self.pause.saturating_mul(2)) };
+        self.pause = if written.is_ok() { MIN_RETRY_DELAY } else { MAX_RETRY_DELAY.min(self.pause.saturating_mul(2)) };
         self.retry = written.is_err().then(|| now + self.pause);
         self.due = self.retry;
     }
 }
 
 /// The Unix time at `now`, the beginning of the turn, in milliseconds. The turn may have taken long since.
-fn wall(now: Time) -> u64 {
+fn wall_clock_millis(now: Time) -> u64 {
     let today = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let then = today.saturating_sub(turn::time().since(now));
+    let then = today.saturating_sub(event_loop::time().since(now));
     u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -209,17 +219,17 @@ fn wall(now: Time) -> u64 {
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     let create = || fs::File::options().write(true).create_new(true).mode(0o644).open(&new);
-    let mut draft = create().or_else(|error| match error.kind() {
-        // It is our own draft from a write that failed for lack of space, or a file of another process.
+    let mut temporary = create().or_else(|error| match error.kind() {
+        // The temporary file is left from a write that failed for lack of space, or belongs to another process.
         io::ErrorKind::AlreadyExists => fs::remove_file(&new).and_then(|()| create()),
         _ => Err(error),
     })?;
     if process::umask() & 0o444 != 0 {
         // A file system without modes refuses this.
-        let _ = draft.set_permissions(fs::Permissions::from_mode(0o644));
+        let _ = temporary.set_permissions(fs::Permissions::from_mode(0o644));
     }
-    draft.write_all(text.as_bytes())?;
-    drop(draft);
+    temporary.write_all(text.as_bytes())?;
+    drop(temporary);
     fs::rename(&new, file)
 }
 
@@ -228,10 +238,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_turn_takes_is_not_in_the_time_that_is_told() {
-        let now = turn::time();
-        let earlier = wall(Time::from_nanos(now.nanos() - 5_000_000_000));
+    fn the_wall_clock_time_is_that_of_the_start_of_the_turn() {
+        let now = event_loop::time();
+        let earlier = wall_clock_millis(Time::from_nanos(now.nanos() - 5_000_000_000));
         // A second of tolerance: the thread may be held up between the two clocks.
-        assert!((4_000..6_000).contains(&(wall(now) - earlier)));
+        assert!((4_000..6_000).contains(&(wall_clock_millis(now) - earlier)));
     }
 }

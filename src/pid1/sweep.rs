@@ -6,45 +6,43 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::{fmt, fs};
 
-use crate::sys::{kernel, process, signal};
+use crate::boot::proc_stat::ProcStat;
+use crate::sys::{kernel_files, process, signal};
 
 /// A child that this process had before it executed our program, such as a background job of a shell that called
 /// `exec`. It is never signalled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Foreign {
+pub struct ForeignChild {
     /// Its pid.
     pub pid: i32,
-    /// Its start time in clock ticks since boot, which tells it from another process with the same pid.
+    /// Its start time in clock ticks since boot, which distinguishes it from another process with the same pid.
     pub started: u64,
 }
 
-impl Foreign {
+impl ForeignChild {
     /// Returns all children of this process. To be called before it starts any. PID 1 has no foreign children.
-    pub fn find() -> Vec<Foreign> {
+    pub fn find() -> Vec<ForeignChild> {
         let children = if process::own_pid() == 1 { None } else { children() };
-        let foreign = |pid| Some(Foreign { pid, started: started(pid)? });
+        let foreign = |pid| Some(ForeignChild { pid, started: start_time(pid)? });
         children.into_iter().flatten().filter_map(foreign).collect()
     }
 
-    /// Parses the output of [`Foreign::to_string`].
-    pub fn parse(text: &str) -> Option<Foreign> {
+    /// Parses the output of [`ForeignChild::to_string`].
+    pub fn parse(text: &str) -> Option<ForeignChild> {
         let (pid, started) = text.split_once(':')?;
-        Some(Foreign { pid: pid.parse().ok()?, started: started.parse().ok()? })
+        Some(ForeignChild { pid: pid.parse().ok()?, started: started.parse().ok()? })
     }
 }
 
-impl fmt::Display for Foreign {
+impl fmt::Display for ForeignChild {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}:{}", self.pid, self.started)
     }
 }
 
 /// The start time of `pid` in clock ticks since boot; `None` if there is no such process.
-fn started(pid: i32) -> Option<u64> {
-    let text = kernel::text(format!("/proc/{pid}/stat"))?;
-    // The name is in parentheses and may contain spaces and parentheses. The start time is the 20th field after it
-    // (proc_pid_stat(5)).
-    text.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.parse().ok()
+fn start_time(pid: i32) -> Option<u64> {
+    ProcStat::parse(&kernel_files::process_stat(pid)).map(|stat| stat.start_time)
 }
 
 /// The signals sent to each child, and the children that the last call has found.
@@ -52,12 +50,12 @@ fn started(pid: i32) -> Option<u64> {
 pub struct Sweep {
     signalled: BTreeSet<(i32, i32)>,
     left: BTreeSet<i32>,
-    foreign: Vec<Foreign>,
+    foreign: Vec<ForeignChild>,
 }
 
 impl Sweep {
     /// Continues a sweep that has sent `signalled`, as (pid, signal). The children `foreign` are never signalled.
-    pub fn new(signalled: BTreeSet<(i32, i32)>, foreign: Vec<Foreign>) -> Sweep {
+    pub fn new(signalled: BTreeSet<(i32, i32)>, foreign: Vec<ForeignChild>) -> Sweep {
         Sweep { signalled, left: BTreeSet::new(), foreign }
     }
 
@@ -84,7 +82,7 @@ impl Sweep {
             return None;
         };
         // A child that the kernel is reaping is still listed for a moment, but its exit is never reported.
-        let spares = |pid: i32| self.foreign.iter().any(|one| one.pid == pid && started(pid) == Some(one.started));
+        let spares = |pid: i32| self.foreign.iter().any(|one| one.pid == pid && start_time(pid) == Some(one.started));
         let ours = |pid: &i32| !spared(*pid) && !spares(*pid) && process::is_child(*pid);
         self.left = children.into_iter().filter(ours).collect();
         for pid in &self.left {
@@ -98,7 +96,7 @@ impl Sweep {
     }
 
     /// The number of children that the last call has found and that are not reaped yet. Does not list them again.
-    pub fn remembered(&self) -> usize {
+    pub fn last_count(&self) -> usize {
         self.left.len()
     }
 
@@ -124,24 +122,24 @@ pub fn children() -> Option<Vec<i32>> {
     if own.to_str()?.parse() != Ok(process::own_pid()) {
         return None;
     }
-    listed("/proc/thread-self/children")
+    read_children("/proc/thread-self/children")
 }
 
 /// The maximum number of times that one list of children is read.
-const READS: usize = 16;
+const MAX_LIST_READS: usize = 16;
 
 /// The pids in `path`, the file `children` of a thread; `None` if there is no such file.
 ///
 /// The kernel skips a living child if the one before it in the list is reaped during the read. So the file is read
 /// until a read finds all pids of the read before.
-pub fn listed(path: impl AsRef<Path>) -> Option<Vec<i32>> {
-    let (file, text) = kernel::opened(path)?;
-    let (mut last, mut all) = (pids(text.as_bytes()).collect::<BTreeSet<i32>>(), BTreeSet::new());
-    for _ in 1..READS {
+pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
+    let (file, text) = kernel_files::open_and_read(path)?;
+    let (mut last, mut all) = (pids(&text).collect::<BTreeSet<i32>>(), BTreeSet::new());
+    for _ in 1..MAX_LIST_READS {
         if last.is_empty() {
             break;
         }
-        let now = again(&file, &last);
+        let now = read_again(&file, &last);
         let whole = last.is_subset(&now);
         all.append(&mut std::mem::replace(&mut last, now));
         if whole {
@@ -153,7 +151,7 @@ pub fn listed(path: impl AsRef<Path>) -> Option<Vec<i32>> {
 }
 
 /// Reads `file` from its start, until all of `wanted` are found or the file ends.
-fn again(file: &File, wanted: &BTreeSet<i32>) -> BTreeSet<i32> {
+fn read_again(file: &File, wanted: &BTreeSet<i32>) -> BTreeSet<i32> {
     // One read returns at most a page, and no number is split between two reads.
     let (mut page, mut at, mut found) = ([0; 4096], 0, BTreeSet::new());
     while let Ok(length @ 1..) = file.read_at(&mut page, at) {
@@ -182,23 +180,23 @@ mod tests {
         let all: BTreeSet<i32> = (1_000_000..1_002_000).collect();
         fs::write(&path, all.iter().map(|pid| format!("{pid} ")).collect::<String>()).unwrap();
         let file = File::open(&path).unwrap();
-        assert_eq!(again(&file, &all), all);
-        assert_eq!(again(&file, &BTreeSet::from([1_000_003])).len(), 512);
-        assert_eq!(again(&file, &BTreeSet::from([7])), all);
-        assert_eq!(listed(&path), Some(all.into_iter().collect()));
+        assert_eq!(read_again(&file, &all), all);
+        assert_eq!(read_again(&file, &BTreeSet::from([1_000_003])).len(), 512);
+        assert_eq!(read_again(&file, &BTreeSet::from([7])), all);
+        assert_eq!(read_children(&path), Some(all.into_iter().collect()));
         fs::remove_file(&path).unwrap();
-        assert_eq!(listed(&path), None);
+        assert_eq!(read_children(&path), None);
     }
 
     #[test]
     fn a_foreign_child_is_known_by_its_start_time_too() {
         let own = process::own_pid();
-        let one = Foreign { pid: own, started: started(own).unwrap() };
+        let one = ForeignChild { pid: own, started: start_time(own).unwrap() };
         assert!(one.started > 0);
-        assert_eq!(Foreign::parse(&one.to_string()), Some(one));
-        assert_eq!(started(i32::MAX), None);
+        assert_eq!(ForeignChild::parse(&one.to_string()), Some(one));
+        assert_eq!(start_time(i32::MAX), None);
         for bad in ["", "7", "7:", ":7", "7:8:9", "a:1"] {
-            assert_eq!(Foreign::parse(bad), None, "{bad}");
+            assert_eq!(ForeignChild::parse(bad), None, "{bad}");
         }
     }
 }

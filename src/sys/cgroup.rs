@@ -3,16 +3,16 @@
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use super::child_io::write;
 use super::exec_attributes::Failure;
-use super::file::write;
-use super::{Errno, check, opened};
+use super::{Errno, check, owned_fd};
 use crate::unit::attributes::Stage;
 
 /// The cgroup of a new process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
     /// The directory of the cgroup.
-    pub folder: CString,
+    pub directory: CString,
     /// Its `cgroup.procs`.
     pub procs: CString,
     /// Whether the cgroup may have been killed before. The kernel then also kills a process that is created in it from
@@ -28,20 +28,20 @@ impl Membership {
     /// Opens the directory, so that a process can be created in the cgroup. Creates the directory if it is missing.
     /// `None`: the process must enter by itself.
     pub(super) fn open(&self) -> Option<OwnedFd> {
-        if self.killed { None } else { self.opened().ok() }
+        if self.killed { None } else { self.open_directory().ok() }
     }
 
-    fn opened(&self) -> Result<OwnedFd, Errno> {
-        self.make()?;
+    fn open_directory(&self) -> Result<OwnedFd, Errno> {
+        self.create()?;
         let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
         // SAFETY: the path is a C string, and nothing else owns the new descriptor.
-        unsafe { opened(libc::open(self.folder.as_ptr(), flags).into()) }
+        unsafe { owned_fd(libc::open(self.directory.as_ptr(), flags).into()) }
     }
 
     /// Creates the directory of the cgroup if it is missing.
-    fn make(&self) -> Result<(), Errno> {
+    fn create(&self) -> Result<(), Errno> {
         // SAFETY: the path is a C string.
-        let made = unsafe { libc::syscall(libc::SYS_mkdirat, libc::AT_FDCWD, self.folder.as_ptr(), 0o755) };
+        let made = unsafe { libc::syscall(libc::SYS_mkdirat, libc::AT_FDCWD, self.directory.as_ptr(), 0o755) };
         match check(made) {
             Ok(_) | Err(Errno::EEXIST) => Ok(()),
             Err(errno) => Err(errno),
@@ -50,11 +50,11 @@ impl Membership {
 
     /// Moves the calling process, which is the new one, into the cgroup, if the kernel has not created it there.
     pub(super) fn enter(&self) -> Result<(), Failure> {
-        self.make().and_then(|()| write(&self.procs, b"0")).map_err(Failure::at(Stage::Cgroup))
+        self.create().and_then(|()| write(&self.procs, b"0")).map_err(Failure::at(Stage::Cgroup))
     }
 
     /// Writes the settings. This runs in the new process, because lowering a memory limit may wait for a disk.
-    pub(super) fn set(&self) -> Result<(), Failure> {
+    pub(super) fn write_settings(&self) -> Result<(), Failure> {
         for (file, text, detail) in &self.settings {
             if let (Err(errno), Some(detail)) = (write(file, text.as_bytes()), detail) {
                 return Err(Failure { stage: Stage::CgroupSetting, errno: errno as i32, detail: *detail });
@@ -64,11 +64,11 @@ impl Membership {
     }
 }
 
-/// Makes clone3 create the new process in the cgroup of `folder`, so that it is a member from its first instruction
+/// Makes clone3 create the new process in the cgroup of `directory`, so that it is a member from its first instruction
 /// (since Linux 5.7).
-pub(super) fn inside(wanted: &mut libc::clone_args, folder: &OwnedFd) {
+pub(super) fn clone_into(arguments: &mut libc::clone_args, directory: &OwnedFd) {
     /// `CLONE_INTO_CGROUP` of linux/sched.h. The constant of the libc crate is 32 bits wide, and so 0.
     const INTO_CGROUP: u64 = 1 << 33;
-    wanted.flags |= INTO_CGROUP;
-    wanted.cgroup = u64::try_from(folder.as_raw_fd()).unwrap_or(u64::MAX);
+    arguments.flags |= INTO_CGROUP;
+    arguments.cgroup = u64::try_from(directory.as_raw_fd()).unwrap_or(u64::MAX);
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-/// A clock that shows an earlier time was never set: 2026-11-01, in seconds since 1970. No program that stores the time
-/// is older.
-pub const EARLIEST: u64 = 1_793_491_200;
+/// A clock that shows an earlier time was never set: 2026-11-01, in seconds since the Unix epoch. No program that
+/// stores the time is older.
+#[cfg(any(feature = "agent", feature = "ctl"))]
+pub const MIN_UNIX_SECONDS: u64 = 1_793_491_200;
 
-/// Nanoseconds since the machine started (`CLOCK_BOOTTIME`). This clock never goes back, and includes suspended time.
+/// Nanoseconds since boot (`CLOCK_BOOTTIME`). This clock never goes back, and includes suspended time.
 pub fn boottime() -> u64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `now` is a valid timespec to write to. The call cannot fail with this clock.
@@ -16,19 +17,20 @@ pub fn boottime() -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
-/// The time `span` from now, in nanoseconds since the machine started.
-pub fn after(span: Duration) -> u64 {
+/// The time `span` from now, in nanoseconds since boot.
+pub fn deadline_after(span: Duration) -> u64 {
     boottime().saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// Reads the time zone for [`local`]. Only for a process without a second thread.
 ///
 /// Replaces the name of a zone in `TZ` by the path of its file: libc makes that path with its printf, which
-/// [`super::lean`] leaves out.
-pub fn find_zone() {
+/// [`super::libc_stubs`] leaves out.
+#[cfg(any(feature = "ctl", feature = "gossip"))]
+pub fn load_time_zone() {
     let zone = std::env::var_os("TZ").and_then(|zone| zone.into_string().ok());
     if let Some(zone) = zone {
-        name_file(&zone);
+        resolve_zone_path(&zone);
     }
     unsafe extern "C" {
         fn tzset();
@@ -37,9 +39,10 @@ pub fn find_zone() {
     unsafe { tzset() };
 }
 
-fn name_file(zone: &str) {
-    let folder = std::env::var_os("TZDIR").unwrap_or_else(|| "/usr/share/zoneinfo".into());
-    let path = std::path::Path::new(&folder).join(zone.strip_prefix(':').unwrap_or(zone));
+#[cfg(any(feature = "ctl", feature = "gossip"))]
+fn resolve_zone_path(zone: &str) {
+    let directory = std::env::var_os("TZDIR").unwrap_or_else(|| "/usr/share/zoneinfo".into());
+    let path = std::path::Path::new(&directory).join(zone.strip_prefix(':').unwrap_or(zone));
     // A rule such as CET-1 has no file.
     if path.is_file() {
         // SAFETY: no other thread reads the environment.
@@ -49,6 +52,7 @@ fn name_file(zone: &str) {
 
 /// Converts Unix time in seconds to year, month, day, hour, minute and second of the local time zone, as set by `TZ`
 /// or `/etc/localtime`.
+#[cfg(any(feature = "ctl", feature = "gossip"))]
 pub fn local(seconds: i64) -> [i32; 6] {
     let time: libc::time_t = seconds;
     // SAFETY: all fields of a tm are numbers, but for a pointer, and zero is valid for each of them.

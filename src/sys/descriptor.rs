@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 
-use super::{Errno, check, opened};
+use super::{Errno, check, owned_fd};
 
 /// Opens `/dev/null` on each of 0 to 2 that is closed. Without `/dev/null`, opens a pipe whose other end is closed.
 /// Must run before any other descriptor is created, or a log pipe may become the stdout of a process.
@@ -21,7 +21,7 @@ pub fn fill_stdio() {
             continue;
         }
         let mut ends = [-1; 2];
-        // SAFETY: `ends` has room for two descriptors.
+        // SAFETY: `ends` has space for two descriptors.
         if unsafe { libc::pipe(ends.as_mut_ptr()) } == 0 {
             // The other end is closed, so that a read from stdin returns the end of the file, and a write to stdout an
             // error.
@@ -73,12 +73,12 @@ pub fn close_inherited(open: Vec<RawFd>) {
 
 /// PID 1 has no descriptor above this number, even with the largest table and as many removed units that still run: the
 /// kernel uses the lowest free number.
-pub(super) const HIGHEST: RawFd = 16384;
+pub(super) const MAX_FD: RawFd = 16384;
 
-/// Closes every descriptor above 2 except `keep`, even if it has an owner. For a process that only ends the remaining
-/// ones.
+/// Closes every descriptor above 2 except `keep`, even if it has an owner. The caller must never use those owners
+/// again.
 pub fn close_all_but(keep: RawFd) {
-    for fd in (3..HIGHEST).filter(|fd| *fd != keep) {
+    for fd in (3..MAX_FD).filter(|fd| *fd != keep) {
         // SAFETY: the caller does not use the owners of these descriptors any more.
         unsafe { libc::close(fd) };
     }
@@ -86,31 +86,32 @@ pub fn close_all_but(keep: RawFd) {
 
 /// If there are many descriptors, those that stay open have numbers from here up. Those that a new process needs have
 /// lower numbers.
-pub const FIRST_LONG_LIVED: RawFd = 1024;
-/// Whether descriptors that stay open get numbers from [`FIRST_LONG_LIVED`] up.
-static APART: AtomicBool = AtomicBool::new(false);
+pub const FIRST_LONG_LIVED_FD: RawFd = 1024;
+/// Whether descriptors that stay open get numbers from [`FIRST_LONG_LIVED_FD`] up.
+static SEPARATED: AtomicBool = AtomicBool::new(false);
 
 /// From now on, [`move_high`] separates descriptors that stay open from short-lived ones, so that new processes can
 /// start without them. Does nothing if the kernel does not support close_range.
 pub fn separate_long_lived() {
     // SAFETY: this closes nothing, as there is no such number. Unsharing a table that is not shared does nothing.
-    let parts = unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0;
-    APART.store(parts, Ordering::Relaxed);
+    let is_supported =
+        unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0;
+    SEPARATED.store(is_supported, Ordering::Relaxed);
 }
 
 /// Whether [`move_high`] separates descriptors.
 pub(super) fn are_separated() -> bool {
-    APART.load(Ordering::Relaxed)
+    SEPARATED.load(Ordering::Relaxed)
 }
 
 /// A copy of `fd` with a number for descriptors that stay open; `None` if `fd` can keep its number.
-pub(super) fn staying(fd: &OwnedFd) -> Option<OwnedFd> {
-    if are_separated() { above(fd, FIRST_LONG_LIVED - 1).ok() } else { None }
+pub(super) fn duplicate_high(fd: &OwnedFd) -> Option<OwnedFd> {
+    if are_separated() { duplicate_above(fd, FIRST_LONG_LIVED_FD - 1).ok() } else { None }
 }
 
 /// Moves `fd` to a number for descriptors that stay open, if [`separate_long_lived`] was called.
 pub fn move_high(fd: OwnedFd) -> OwnedFd {
-    staying(&fd).unwrap_or(fd)
+    duplicate_high(&fd).unwrap_or(fd)
 }
 
 /// Creates a pipe whose ends are close-on-exec and blocking. Returns the read end first.
@@ -119,25 +120,25 @@ pub fn pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
 }
 
 /// Creates two connected stream sockets, which are close-on-exec.
-pub fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {
+pub fn socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     super::retry(|| socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC))
 }
 
-/// Makes reads from `socket` return out-of-band data in its place. Otherwise a read skips it, and discards it together
-/// with the data that came with it.
-pub fn set_inline(socket: &impl AsFd) -> Result<(), Errno> {
+/// Makes reads from `socket` return out-of-band data inline (`SO_OOBINLINE`). Otherwise a read skips it, and discards
+/// it together with the data that came with it.
+pub fn set_oob_inline(socket: &impl AsFd) -> Result<(), Errno> {
     nix::sys::socket::setsockopt(socket, nix::sys::socket::sockopt::OobInline, &true)
 }
 
 /// Like [`pipe`], but both ends are non-blocking.
-pub fn pipe_now() -> Result<(OwnedFd, OwnedFd), Errno> {
+pub fn nonblocking_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
     super::retry(|| nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC | nix::fcntl::OFlag::O_NONBLOCK))
 }
 
 /// Duplicates the descriptor `fd` to a number above `number`. The copy is close-on-exec.
-pub fn above(fd: &impl AsRawFd, number: RawFd) -> Result<OwnedFd, Errno> {
+pub fn duplicate_above(fd: &impl AsRawFd, number: RawFd) -> Result<OwnedFd, Errno> {
     // SAFETY: nothing else owns the new descriptor.
-    unsafe { opened(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, number.saturating_add(1)).into()) }
+    unsafe { owned_fd(libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, number.saturating_add(1)).into()) }
 }
 
 /// Makes the open file description behind `fd` non-blocking, for all processes that share it.
@@ -153,13 +154,13 @@ pub fn set_nonblocking(fd: &impl AsRawFd) -> Result<(), Errno> {
 
 /// Clears the flags of the open file description behind `fd`, which is for writing. Another process that shares it may
 /// have set `O_NONBLOCK`.
-pub fn set_plain(fd: RawFd) -> Result<(), Errno> {
+pub fn clear_status_flags(fd: RawFd) -> Result<(), Errno> {
     // SAFETY: sets flags of an open descriptor.
     check(unsafe { libc::fcntl(fd, libc::F_SETFL, 0) }.into()).map(drop)
 }
 
 /// Allows every user to open the pipe `fd` for writing by its name in `/proc`, as for `/dev/stdout`.
-pub fn let_all_write(fd: RawFd) -> Result<(), Errno> {
+pub fn make_world_writable(fd: RawFd) -> Result<(), Errno> {
     // SAFETY: changes the mode of an open file.
     check(unsafe { libc::fchmod(fd, 0o622) }.into()).map(drop)
 }
@@ -175,11 +176,11 @@ pub fn reopen_for_writing(fd: RawFd) -> Result<OwnedFd, Errno> {
     }
     let flags = libc::O_WRONLY | libc::O_NONBLOCK | libc::O_NOCTTY | libc::O_CLOEXEC;
     // SAFETY: `path` is a C string, and nothing else owns the new descriptor.
-    unsafe { opened(libc::open(path.as_ptr(), flags).into()) }
+    unsafe { owned_fd(libc::open(path.as_ptr(), flags).into()) }
 }
 
 /// Writes as much of `bytes` as fits to a non-blocking file description. Returns the number of bytes written.
-pub fn write_now(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
+pub fn write_once(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
     // SAFETY: `bytes` is readable for its length.
     let written =
         super::retry(|| check(unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) } as libc::c_long))?;
@@ -188,39 +189,39 @@ pub fn write_now(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
 
 /// How to write without blocking to a file description that other processes share, and that may be a blocking one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shared {
+pub enum SharedFileKind {
     /// A pipe or a socket. The write call itself is non-blocking, because another process may fill the pipe after a
     /// poll.
     Pipe,
-    /// A terminal. It is written byte by byte: if it polls writable, it may still not have room for a whole line.
+    /// A terminal. It is written byte by byte: if it polls writable, it may still not have space for a whole line.
     Terminal,
     /// Any other file. It is polled before the write.
     Other,
 }
 
-impl Shared {
+impl SharedFileKind {
     /// Finds out what kind of file is behind `fd`.
-    pub fn of(fd: RawFd) -> Shared {
+    pub fn of(fd: RawFd) -> SharedFileKind {
         // SAFETY: all-zero is a valid stat, which the kernel fills in.
         let kind = unsafe {
             let mut found: libc::stat = std::mem::zeroed();
             check(libc::fstat(fd, &raw mut found).into()).map_or(0, |_| found.st_mode & libc::S_IFMT)
         };
         match kind {
-            libc::S_IFIFO | libc::S_IFSOCK => Shared::Pipe,
+            libc::S_IFIFO | libc::S_IFSOCK => SharedFileKind::Pipe,
             // SAFETY: isatty changes nothing.
-            _ if unsafe { libc::isatty(fd) } == 1 => Shared::Terminal,
-            _ => Shared::Other,
+            _ if unsafe { libc::isatty(fd) } == 1 => SharedFileKind::Terminal,
+            _ => SharedFileKind::Other,
         }
     }
 
-    /// Like [`write_now`].
+    /// Like [`write_once`].
     pub fn write(self, fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
         match self {
-            Shared::Pipe => write_without_waiting(fd, bytes),
-            Shared::Terminal => {
+            SharedFileKind::Pipe => write_without_waiting(fd, bytes),
+            SharedFileKind::Terminal => {
                 for (at, byte) in bytes.iter().enumerate() {
-                    match write_where_room(fd, std::slice::from_ref(byte)) {
+                    match write_if_writable(fd, std::slice::from_ref(byte)) {
                         Ok(1) => {}
                         Ok(_) | Err(_) if at > 0 => return Ok(at),
                         other => return other,
@@ -228,7 +229,7 @@ impl Shared {
                 }
                 Ok(bytes.len())
             }
-            Shared::Other => write_where_room(fd, bytes),
+            SharedFileKind::Other => write_if_writable(fd, bytes),
         }
     }
 }
@@ -243,33 +244,33 @@ fn write_without_waiting(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
     let written = unsafe { libc::syscall(libc::SYS_pwritev2, fd, &raw const part, 1_usize, at, at, flags) };
     match check(written) {
         // The kernel does not support this flag for this file.
-        Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EINVAL) => write_where_room(fd, bytes),
+        Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EINVAL) => write_if_writable(fd, bytes),
         other => other.map(|written| usize::try_from(written).unwrap_or(0)),
     }
 }
 
-/// Writes only if a poll reports room. A pipe that polls writable accepts `PIPE_BUF` bytes, so at most that many are
-/// written.
-fn write_where_room(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
-    let mut asked = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
+/// Writes only if a poll reports `POLLOUT`. A pipe that polls writable accepts `PIPE_BUF` bytes, so at most that many
+/// are written.
+fn write_if_writable(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
+    let mut slot = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
     // SAFETY: one valid pollfd. A timeout of zero returns at once.
-    let ready = super::retry(|| check(unsafe { libc::poll(&raw mut asked, 1, 0) }.into()))?;
-    if ready == 0 || asked.revents & libc::POLLOUT == 0 {
-        return Err(if asked.revents == 0 { Errno::EAGAIN } else { Errno::EPIPE });
+    let ready = super::retry(|| check(unsafe { libc::poll(&raw mut slot, 1, 0) }.into()))?;
+    if ready == 0 || slot.revents & libc::POLLOUT == 0 {
+        return Err(if slot.revents == 0 { Errno::EAGAIN } else { Errno::EPIPE });
     }
-    write_now(fd, bytes.get(..libc::PIPE_BUF).unwrap_or(bytes))
+    write_once(fd, bytes.get(..libc::PIPE_BUF).unwrap_or(bytes))
 }
 
 /// Whether the pipe is empty and no process has its write end open.
-pub fn ended(pipe: &impl AsRawFd) -> bool {
-    let mut asked = libc::pollfd { fd: pipe.as_raw_fd(), events: libc::POLLIN, revents: 0 };
+pub fn is_at_eof(pipe: &impl AsRawFd) -> bool {
+    let mut slot = libc::pollfd { fd: pipe.as_raw_fd(), events: libc::POLLIN, revents: 0 };
     // SAFETY: one valid pollfd. A timeout of zero returns at once.
-    let ready = unsafe { libc::poll(&raw mut asked, 1, 0) };
-    ready == 1 && asked.revents & libc::POLLHUP != 0 && asked.revents & libc::POLLIN == 0
+    let ready = unsafe { libc::poll(&raw mut slot, 1, 0) };
+    ready == 1 && slot.revents & libc::POLLHUP != 0 && slot.revents & libc::POLLIN == 0
 }
 
 /// Makes one read call. Returns the number of bytes, which is 0 at the end of the file.
-pub fn read_now(fd: &impl AsRawFd, into: &mut [u8]) -> Result<usize, Errno> {
+pub fn read_once(fd: &impl AsRawFd, into: &mut [u8]) -> Result<usize, Errno> {
     // SAFETY: `into` is writable for its length.
     let got = check(unsafe { libc::read(fd.as_raw_fd(), into.as_mut_ptr().cast(), into.len()) } as libc::c_long)?;
     Ok(usize::try_from(got).unwrap_or(0))
@@ -280,21 +281,21 @@ mod tests {
     use std::os::fd::AsRawFd;
     use std::ptr::null_mut;
 
-    use super::{Errno, Shared, check, pair};
+    use super::{Errno, SharedFileKind, check, socket_pair};
 
     #[test]
     fn nothing_is_waited_for_where_others_filled_it() {
         let (_read, write) = std::io::pipe().unwrap();
         let line = [b'x'; 100];
         let mut taken = 0;
-        while let Ok(count) = Shared::of(write.as_raw_fd()).write(write.as_raw_fd(), &line) {
+        while let Ok(count) = SharedFileKind::of(write.as_raw_fd()).write(write.as_raw_fd(), &line) {
             taken += count;
         }
         assert!(taken >= 60_000, "{taken}");
         let file = std::env::temp_dir().join(format!("shared-{}", std::process::id()));
         let shared = std::fs::File::create(&file).unwrap();
-        let kind = Shared::of(shared.as_raw_fd());
-        assert_eq!(kind, Shared::Other);
+        let kind = SharedFileKind::of(shared.as_raw_fd());
+        assert_eq!(kind, SharedFileKind::Other);
         assert_eq!([0; 2].map(|_| kind.write(shared.as_raw_fd(), &line)), [Ok(100); 2]);
         assert_eq!(std::fs::metadata(&file).unwrap().len(), 200);
         drop(std::fs::remove_file(file));
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn splice_into_a_pair_of_sockets_fails() {
-        let (_read, write) = pair().unwrap();
+        let (_read, write) = socket_pair().unwrap();
         let null = std::fs::File::open("/dev/null").unwrap();
         // SAFETY: two open descriptors, no memory. With a pipe as the target, this would move nothing and succeed.
         let moved = unsafe { libc::splice(null.as_raw_fd(), null_mut(), write.as_raw_fd(), null_mut(), 1, 0) };

@@ -4,29 +4,29 @@
 use std::ffi::{CStr, c_char};
 
 use super::Errno;
-use super::file::room;
+use super::child_io::map_zeroed;
 use crate::text;
 
 /// The environment variables for exec, without duplicate names.
 #[derive(Debug)]
 pub struct Environment {
-    /// The variables from PID 1, with room for a few more. The unused entries are null.
+    /// The variables from PID 1, with space for a few more. The unused entries are null.
     given: Vec<*const c_char>,
-    /// Replaces `given` if more variables are set than it has room for.
-    more: &'static mut [*const c_char],
+    /// Replaces `given` if more variables are set than it has space for.
+    mapped: &'static mut [*const c_char],
     /// The number of variables.
     used: usize,
     /// A hash table from names to variables. Each entry is the index of a variable plus 1; 0 is free. If the table is
     /// empty, all names are compared.
-    places: &'static mut [u32],
+    buckets: &'static mut [u32],
 }
 
 impl Environment {
-    /// Creates the environment with room for `spare` more. `variables` must exist as long as the environment.
+    /// Creates the environment with space for `spare` more. `variables` must exist as long as the environment.
     pub(super) fn new(variables: &[impl AsRef<CStr>], spare: usize) -> Environment {
         let pointers = variables.iter().map(|text| text.as_ref().as_ptr());
         let given = pointers.chain(std::iter::repeat_n(std::ptr::null(), spare + 1)).collect();
-        Environment { given, more: &mut [], used: variables.len(), places: &mut [] }
+        Environment { given, mapped: &mut [], used: variables.len(), buckets: &mut [] }
     }
 
     /// The list for exec. The pointer changes when [`grow`](Environment::grow) is called.
@@ -34,35 +34,35 @@ impl Environment {
         self.list().as_ptr()
     }
 
-    /// Makes room for `spare` more variables, and creates the hash table. To be called in the new process.
+    /// Makes space for `spare` more variables, and creates the hash table. To be called in the new process.
     pub(super) fn grow(&mut self, spare: usize) -> Result<(), Errno> {
         let count = self.list().len() + spare;
-        let more = room(count * size_of::<usize>())?.as_mut_ptr().cast::<*const c_char>();
-        let places = room((2 * count).next_power_of_two() * size_of::<u32>())?;
+        let mapped = map_zeroed(count * size_of::<usize>())?.as_mut_ptr().cast::<*const c_char>();
+        let buckets = map_zeroed((2 * count).next_power_of_two() * size_of::<u32>())?;
         // SAFETY: the pages belong to us, and are mapped as long as these lists exist. Null pointers and zeros are
         // valid entries.
-        let (more, places) = unsafe {
-            let count_of_places = places.len() / size_of::<u32>();
+        let (mapped, buckets) = unsafe {
+            let bucket_count = buckets.len() / size_of::<u32>();
             (
-                std::slice::from_raw_parts_mut(more, count),
-                std::slice::from_raw_parts_mut(places.as_mut_ptr().cast::<u32>(), count_of_places),
+                std::slice::from_raw_parts_mut(mapped, count),
+                std::slice::from_raw_parts_mut(buckets.as_mut_ptr().cast::<u32>(), bucket_count),
             )
         };
-        more.iter_mut().zip(self.list()).for_each(|(to, from)| *to = *from);
-        (self.more, self.places) = (more, places);
+        mapped.iter_mut().zip(self.list()).for_each(|(to, from)| *to = *from);
+        (self.mapped, self.buckets) = (mapped, buckets);
         for at in 0..self.used {
             let name = self.variable(at).map(name).unwrap_or_default();
             if let Ok(free) = self.find(name)
-                && let Some(place) = self.places.get_mut(free)
+                && let Some(bucket) = self.buckets.get_mut(free)
             {
-                *place = u32::try_from(at + 1).unwrap_or(0);
+                *bucket = u32::try_from(at + 1).unwrap_or(0);
             }
         }
         Ok(())
     }
 
     /// Sets a variable, replacing one with the same name. `assignment` must exist as long as this environment. Returns
-    /// `E2BIG` if there is no room.
+    /// `E2BIG` if there is no space.
     pub(super) fn set(&mut self, assignment: &CStr) -> Result<(), Errno> {
         let (known, free) = match self.find(name(assignment)) {
             Err(at) => (at, None),
@@ -77,25 +77,25 @@ impl Environment {
         }
         if let Some(free) = free {
             self.used += 1;
-            if let Some(place) = self.places.get_mut(free) {
-                *place = u32::try_from(self.used).unwrap_or(0);
+            if let Some(bucket) = self.buckets.get_mut(free) {
+                *bucket = u32::try_from(self.used).unwrap_or(0);
             }
         }
         Ok(())
     }
 
-    /// Returns the index of the variable `wanted` as `Err`, or a free place for it in the hash table as `Ok`.
+    /// Returns the index of the variable `wanted` as `Err`, or a free bucket for it as `Ok`.
     fn find(&self, wanted: &[u8]) -> Result<usize, usize> {
         let is_wanted = |at: &usize| self.variable(*at).is_some_and(|variable| name(variable) == wanted);
-        let Some(last) = self.places.len().checked_sub(1) else {
+        let Some(last) = self.buckets.len().checked_sub(1) else {
             return (0..self.used).find(is_wanted).map_or(Ok(0), Err);
         };
-        let mut place = hash(wanted) & last;
+        let mut bucket = hash(wanted) & last;
         loop {
-            match self.places.get(place).map(|at| *at as usize) {
-                None | Some(0) => return Ok(place),
+            match self.buckets.get(bucket).map(|at| *at as usize) {
+                None | Some(0) => return Ok(bucket),
                 Some(at) if is_wanted(&(at - 1)) => return Err(at - 1),
-                Some(_) => place = (place + 1) & last,
+                Some(_) => bucket = (bucket + 1) & last,
             }
         }
     }
@@ -107,11 +107,11 @@ impl Environment {
     }
 
     fn list(&self) -> &[*const c_char] {
-        if self.more.is_empty() { &self.given } else { self.more }
+        if self.mapped.is_empty() { &self.given } else { self.mapped }
     }
 
     fn list_mut(&mut self) -> &mut [*const c_char] {
-        if self.more.is_empty() { &mut self.given } else { self.more }
+        if self.mapped.is_empty() { &mut self.given } else { self.mapped }
     }
 }
 

@@ -1,5 +1,5 @@
-//! A lock on a file that tells which process holds it. The lock ends with that process. It is kept over an exec as long
-//! as the file stays open.
+//! POSIX record locks (`F_SETLK`), whose holder can be queried. A lock is released when its holder exits. It is kept
+//! over an exec as long as the file stays open.
 //!
 //! The process loses the lock when it closes any descriptor of the file, so it must open the file only once.
 
@@ -26,7 +26,7 @@ pub enum Holder {
 /// # Errors
 /// The file system has no locks, or there is no memory for one.
 pub fn take(file: &File) -> Result<bool, Errno> {
-    match retry(|| fcntl(file.as_fd(), FcntlArg::F_SETLK(&whole()))) {
+    match retry(|| fcntl(file.as_fd(), FcntlArg::F_SETLK(&whole_file_lock()))) {
         Ok(_) => Ok(true),
         Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
         Err(errno) => Err(errno),
@@ -38,7 +38,7 @@ pub fn take(file: &File) -> Result<bool, Errno> {
 /// # Errors
 /// The file system has no locks.
 pub fn holder(file: &File) -> Result<Holder, Errno> {
-    let mut found = whole();
+    let mut found = whole_file_lock();
     retry(|| fcntl(file.as_fd(), FcntlArg::F_GETLK(&mut found)))?;
     Ok(match found.l_pid {
         // A process that may only read the file can hold a read lock, which does not count.
@@ -49,7 +49,7 @@ pub fn holder(file: &File) -> Result<Holder, Errno> {
 }
 
 /// Describes a write lock on the whole file.
-fn whole() -> libc::flock {
+fn whole_file_lock() -> libc::flock {
     let (l_type, l_whence) = (libc::F_WRLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
     libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 }
 }
@@ -62,6 +62,9 @@ mod tests {
 
     #[test]
     fn a_lock_names_its_holder_and_ends_with_it() {
+        if Command::new("python3").arg("--version").output().is_err() {
+            return crate::skip::skip("a_lock_names_its_holder", "no python3");
+        }
         let path = std::env::temp_dir().join(format!("lock-{}", std::process::id()));
         let file = File::create(&path).expect("a file");
         assert_eq!(holder(&file), Ok(Holder::Free));

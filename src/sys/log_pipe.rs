@@ -1,24 +1,24 @@
 //! Prepares the log pipe of a new process before its exec. Each call here waits as long as another process moves data
 //! into the pipe by splice(2), so PID 1 must not make these calls.
 
-use super::raw::call;
+use super::raw_syscall::call;
 
 /// What the process does with the pipe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogPipe {
     /// Nothing.
     #[default]
-    Same,
+    Unchanged,
     /// Writes this text into the pipe, unless the pipe stays full.
-    Begin(&'static [u8]),
+    WriteSeparator(&'static [u8]),
     /// Opens the pipe again. `O_NONBLOCK` belongs to the open file description: if another process of the unit set it,
     /// one that shares the description would lose lines.
-    Anew,
+    Reopen,
 }
 
-/// How long the process waits for room in the pipe, in seconds. `logd` makes room within milliseconds, unless it must
-/// be restarted.
-const PATIENCE: libc::time_t = 1;
+/// How long the process waits for space in the pipe, in seconds. `logd` drains the pipe within milliseconds, unless it
+/// must be restarted.
+const WRITE_TIMEOUT_SECONDS: libc::time_t = 1;
 
 /// Prepares the log pipe, which is standard output.
 ///
@@ -28,13 +28,13 @@ pub(super) unsafe fn prepare(pipe: LogPipe) {
     // SAFETY: the calls use descriptors of the process itself, and memory of this frame and of the program.
     unsafe {
         match pipe {
-            LogPipe::Same => {}
-            LogPipe::Begin(text) => {
-                if has_room() {
+            LogPipe::Unchanged => {}
+            LogPipe::WriteSeparator(text) => {
+                if wait_writable() {
                     call(libc::SYS_write, [1, text.as_ptr().expose_provenance(), text.len()]);
                 }
             }
-            LogPipe::Anew => {
+            LogPipe::Reopen => {
                 let path = c"/proc/self/fd/1".as_ptr().expose_provenance();
                 let flags = (libc::O_WRONLY | libc::O_NOCTTY) as usize;
                 let opened = call(libc::SYS_openat, [libc::AT_FDCWD as usize, path, flags, 0]);
@@ -50,14 +50,14 @@ pub(super) unsafe fn prepare(pipe: LogPipe) {
     }
 }
 
-/// Whether a write to the pipe on standard output would not block. If the pipe is full, waits for room for a
-/// limited time.
-unsafe fn has_room() -> bool {
-    let mut asked = libc::pollfd { fd: 1, events: libc::POLLOUT, revents: 0 };
-    let mut patience = libc::timespec { tv_sec: PATIENCE, tv_nsec: 0 };
-    let (fd, time) = ((&raw mut asked).expose_provenance(), (&raw mut patience).expose_provenance());
+/// Whether a write to the pipe on standard output would not block. If the pipe is full, waits for space for a limited
+/// time.
+unsafe fn wait_writable() -> bool {
+    let mut slot = libc::pollfd { fd: 1, events: libc::POLLOUT, revents: 0 };
+    let mut timeout = libc::timespec { tv_sec: WRITE_TIMEOUT_SECONDS, tv_nsec: 0 };
+    let (fd, time) = ((&raw mut slot).expose_provenance(), (&raw mut timeout).expose_provenance());
     // SAFETY: the kernel writes to a pollfd and a time, which are both in this frame.
     unsafe {
-        call(libc::SYS_ppoll, [fd, 1, time, 0, 0]) == 1 && (&raw const asked.revents).read_volatile() == libc::POLLOUT
+        call(libc::SYS_ppoll, [fd, 1, time, 0, 0]) == 1 && (&raw const slot.revents).read_volatile() == libc::POLLOUT
     }
 }

@@ -3,18 +3,18 @@
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use super::{Errno, check, opened};
+use super::{Errno, check, owned_fd};
 
 /// Creates an empty file in memory, which exists as long as a process has it open. It is close-on-exec. `/proc` shows
 /// it as `name`.
 pub fn file(name: &CStr) -> Result<OwnedFd, Errno> {
     // SAFETY: `name` is a C string, and nothing else owns the new descriptor.
-    unsafe { opened(libc::memfd_create(name.as_ptr(), libc::MFD_CLOEXEC).into()) }
+    unsafe { owned_fd(libc::memfd_create(name.as_ptr(), libc::MFD_CLOEXEC).into()) }
 }
 
-/// Moves at most `most` bytes from `pipe` to the offset `at` of `file`, without blocking. Returns the number of bytes,
-/// which is 0 at the end of the pipe. If this process is killed at any moment, each byte is in the pipe or in the file.
-pub fn move_in(pipe: &impl AsRawFd, file: &impl AsRawFd, at: u64, most: usize) -> Result<usize, Errno> {
+/// Moves at most `max_bytes` bytes from `pipe` to the offset `at` of `file`, without blocking. Returns the number of
+/// bytes, which is 0 at EOF. If this process is killed at any moment, each byte is in the pipe or in the file.
+pub fn splice_to_file(pipe: &impl AsRawFd, file: &impl AsRawFd, at: u64, max_bytes: usize) -> Result<usize, Errno> {
     let mut at = libc::loff_t::try_from(at).map_err(|_| Errno::EFBIG)?;
     // SAFETY: both descriptors are open, and `at` is an offset to write to.
     let moved = check(unsafe {
@@ -23,7 +23,7 @@ pub fn move_in(pipe: &impl AsRawFd, file: &impl AsRawFd, at: u64, most: usize) -
             std::ptr::null_mut(),
             file.as_raw_fd(),
             &raw mut at,
-            most,
+            max_bytes,
             libc::SPLICE_F_NONBLOCK,
         )
     } as libc::c_long)?;
@@ -37,18 +37,18 @@ unsafe extern "C" {
     static etext: u8;
 }
 
-/// Returns the memory that only the start needed: free heap, the stack used for reading the table, and unused pages of
-/// our program. If such a page is needed again, it is mapped from the page cache, which delays the next event by a
-/// tenth of a millisecond.
+/// Returns the memory that was needed only at startup: free heap, the stack used for reading the table, and unused
+/// pages of our program. If such a page is needed again, it is mapped from the page cache, which delays the next event
+/// by a tenth of a millisecond.
 pub fn trim() {
-    const PAGE: usize = 4096;
+    const PAGE_BYTES: usize = 4096;
     /// The part of the stack that calls from this function may write to: two pages below its frame.
-    const NEAR: usize = 2 * PAGE;
+    const STACK_MARGIN_BYTES: usize = 2 * PAGE_BYTES;
     /// The stack was never deeper than this. Nothing else is mapped for a megabyte below its end.
-    const DEPTH: usize = 256 * 1024;
+    const MAX_STACK_BYTES: usize = 256 * 1024;
     let (from, to) = ((&raw const __executable_start).addr(), (&raw const etext).addr());
-    let (from, to) = (from.next_multiple_of(PAGE), to - to % PAGE);
-    let near = ((&raw const from).addr() - NEAR) / PAGE * PAGE;
+    let (from, to) = (from.next_multiple_of(PAGE_BYTES), to - to % PAGE_BYTES);
+    let near = ((&raw const from).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
     // SAFETY: malloc_trim only touches memory that malloc knows to be free. Between the two addresses there are only
     // pages of the program's file that were never written to, so dropping them loses nothing. The stack below the
     // frames of these calls is unused.
@@ -56,6 +56,10 @@ pub fn trim() {
         #[cfg(target_env = "gnu")]
         libc::malloc_trim(0);
         libc::madvise(std::ptr::with_exposed_provenance_mut(from), to.saturating_sub(from), libc::MADV_DONTNEED);
-        libc::madvise(std::ptr::with_exposed_provenance_mut(near - DEPTH), DEPTH, libc::MADV_DONTNEED);
+        libc::madvise(
+            std::ptr::with_exposed_provenance_mut(near - MAX_STACK_BYTES),
+            MAX_STACK_BYTES,
+            libc::MADV_DONTNEED,
+        );
     }
 }

@@ -1,22 +1,23 @@
 //! Raw system calls for the rest of the program. This is the only module with `unsafe`. It makes no decisions.
 //!
 //! Functions that PID 1 calls here never block, unless their names say so ([`poll::Wait::sleep`]).
-#![expect(unsafe_code, reason = "the only room that makes raw system calls")]
+#![expect(unsafe_code, reason = "the only module that makes raw system calls")]
 
-pub mod address;
-mod allowance;
-pub mod aside;
+#[cfg(feature = "gossip")]
+pub(crate) mod address;
 mod capability;
-pub mod cgroup;
-pub mod clock;
-pub mod daemon;
-pub mod descriptor;
+pub(crate) mod cgroup;
+pub(crate) mod clock;
+pub(crate) mod descriptor;
 #[cfg(target_arch = "x86_64")]
-pub mod early;
-pub mod exec_attributes;
+pub(crate) mod early_start;
+pub(crate) mod exec_attributes;
+pub(crate) mod pid_file;
+mod rlimits;
+pub(crate) mod worker_process;
 /// On other processors there is no early start: the command is started like every other process.
 #[cfg(not(target_arch = "x86_64"))]
-pub mod early {
+pub(crate) mod early_start {
     /// Always false.
     pub fn has_started() -> bool {
         false
@@ -27,64 +28,64 @@ pub mod early {
         None
     }
 }
-mod entry;
+mod child_io;
+mod child_setup;
+mod child_stack;
+pub(crate) mod dnotify;
+mod entry_point;
 mod environment;
-mod file;
-pub mod folder;
-pub mod inherited;
-pub mod interface;
-pub mod kernel;
+pub(crate) mod inherited;
+pub(crate) mod kernel_files;
+pub(crate) mod kernel_module;
 #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only its assembly for x86-64 calls its functions"))]
-mod lean;
-pub mod limit;
-pub mod lock;
-pub mod log_pipe;
+mod libc_stubs;
+pub(crate) mod lock;
+pub(crate) mod log_pipe;
+pub(crate) mod loopback;
 pub mod memory;
-pub mod module;
-pub mod mount;
-pub mod notification;
+pub(crate) mod mount;
+pub(crate) mod own_limits;
 pub mod pidfd;
-pub mod poll;
-pub mod power;
-pub mod process;
-mod raw;
-pub mod release;
-pub mod renewal;
+pub(crate) mod poll;
+pub(crate) mod power;
+pub(crate) mod process;
+mod raw_syscall;
+pub(crate) mod received_fds;
+pub(crate) mod reexec;
+pub(crate) mod safe_directory;
+pub(crate) mod sd_notify;
 pub mod seccomp;
 pub mod signal;
-pub mod socket;
-pub mod spawn;
-mod stack;
-pub mod store;
-pub mod terminal;
-mod unit_folder;
-pub mod watch;
-mod way;
+pub(crate) mod snapshot_memfd;
+pub(crate) mod socket;
+pub(crate) mod spawn;
+pub(crate) mod terminal;
+mod unit_directory;
 
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
 pub use nix::errno::Errno;
 
 /// Converts the result -1 of a libc call to the error in errno.
-fn check(answer: libc::c_long) -> Result<libc::c_long, Errno> {
-    if answer == -1 { Err(Errno::last()) } else { Ok(answer) }
+fn check(result: libc::c_long) -> Result<libc::c_long, Errno> {
+    if result == -1 { Err(Errno::last()) } else { Ok(result) }
 }
 
 /// Returns the descriptor that a system call has opened, or its error.
 ///
 /// # Safety
 /// Nothing else owns the descriptor.
-unsafe fn opened(answer: libc::c_long) -> Result<OwnedFd, Errno> {
-    let number = RawFd::try_from(check(answer)?).map_err(|_| Errno::EBADF)?;
+unsafe fn owned_fd(result: libc::c_long) -> Result<OwnedFd, Errno> {
+    let number = RawFd::try_from(check(result)?).map_err(|_| Errno::EBADF)?;
     // SAFETY: the caller guarantees this.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
 /// Makes a call that does not block, and repeats it once if it fails, because no other code tries it again. ESRCH,
-/// ECHILD, EPERM and EINVAL are returned at once: they would only come again.
+/// ECHILD, EPERM and EINVAL are returned at once: they would only occur again.
 fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     match call() {
         Err(errno) if ![Errno::ESRCH, Errno::ECHILD, Errno::EPERM, Errno::EINVAL].contains(&errno) => call(),
-        answer => answer,
+        result => result,
     }
 }

@@ -8,22 +8,22 @@ pub fn is_in_memory(file: &impl AsRawFd) -> bool {
     /// `__NR_statmount`, which is the same on all processors.
     const STATMOUNT: libc::c_long = 457;
     /// `STATMOUNT_SB_BASIC`: asks for the device and the type of the file system.
-    const TYPE: u64 = 1;
+    const STATMOUNT_SB_BASIC: u64 = 1;
     /// `RAMFS_MAGIC`. The type of tmpfs is in libc.
-    const RAMFS: u64 = 0x8584_58f6;
-    // SAFETY: all-zero is a valid statx. The kernel writes to it and to `told`, a `struct statmount` of 512 bytes,
-    // whose second word says what was answered, and whose fourth is the type. `asked` is a `struct mnt_id_req`.
+    const RAMFS_MAGIC: u64 = 0x8584_58f6;
+    // SAFETY: all-zero is a valid statx. The kernel writes to it and to `reply`, a `struct statmount` of 512 bytes,
+    // whose second word says what was answered, and whose fourth is the type. `request` is a `struct mnt_id_req`.
     unsafe {
         let mut found: libc::statx = std::mem::zeroed();
         let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
         let known = libc::statx(file.as_raw_fd(), c"".as_ptr(), flags, libc::STATX_MNT_ID_UNIQUE, &raw mut found) == 0;
-        let asked = [24, found.stx_mnt_id, TYPE];
-        let mut told = [0_u64; 64];
+        let request = [24, found.stx_mnt_id, STATMOUNT_SB_BASIC];
+        let mut reply = [0_u64; 64];
         known
             && found.stx_mask & libc::STATX_MNT_ID_UNIQUE != 0
-            && libc::syscall(STATMOUNT, asked.as_ptr(), told.as_mut_ptr(), size_of_val(&told), 0) == 0
-            && told[1] & TYPE != 0
-            && [libc::TMPFS_MAGIC as u64, RAMFS].contains(&told[3])
+            && libc::syscall(STATMOUNT, request.as_ptr(), reply.as_mut_ptr(), size_of_val(&reply), 0) == 0
+            && reply.get(1).is_some_and(|mask| mask & STATMOUNT_SB_BASIC != 0)
+            && reply.get(3).is_some_and(|magic| [libc::TMPFS_MAGIC as u64, RAMFS_MAGIC].contains(magic))
     }
 }
 
@@ -40,7 +40,10 @@ mod tests {
         let is_new = nix::sys::utsname::uname().expect("known").release().to_string_lossy().into_owned();
         let mut numbers = is_new.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
         let is_new = (numbers.next(), numbers.next()) >= (Some(6), Some(8));
-        // It may also be false: seccomp can refuse the call.
-        assert!(!is_in_memory(&open("/dev/shm")) || is_new && shm == nix::sys::statfs::TMPFS_MAGIC);
+        let is_filtered = !std::fs::read_to_string("/proc/self/status").expect("there").contains("Seccomp:\t0");
+        if is_filtered {
+            return crate::skip::skip("memory_and_no_memory", "seccomp may refuse statmount");
+        }
+        assert_eq!(is_in_memory(&open("/dev/shm")), is_new && shm == nix::sys::statfs::TMPFS_MAGIC);
     }
 }

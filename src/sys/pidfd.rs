@@ -1,14 +1,14 @@
 //! Refers to children by pidfd. After the kernel has reaped a child, another process may get its pid. A pidfd always
-//! refers to the same process, and reports how it ended.
+//! refers to the same process, and reports how it exited.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::process::ending;
-use super::{Errno, check, descriptor, opened, retry};
+use super::process::decode_wait_status;
+use super::{Errno, check, descriptor, owned_fd, retry};
 use crate::unit::ExitReason;
 
-/// The kernel's `struct pidfd_info` of Linux 6.15, the first version that reports how a process ended.
+/// The kernel's `struct pidfd_info` of Linux 6.15, the first version that reports how a process exited.
 #[repr(C)]
 #[derive(Default)]
 struct Info {
@@ -23,7 +23,7 @@ struct Info {
 
 /// `PIDFD_GET_INFO`: `_IOWR(0xff, 11, struct pidfd_info)`.
 const GET_INFO: u64 = 3 << 30 | (size_of::<Info>() as u64) << 16 | 0xff << 8 | 11;
-/// Requests how the process ended. Returned once the process is reaped.
+/// Requests how the process exited. Returned once the process is reaped.
 const INFO_EXIT: u64 = 1 << 3;
 /// Requests whether the process may leave a core dump. Returned for living processes, too. Exists since Linux 6.16, one
 /// version later than [`INFO_EXIT`].
@@ -31,7 +31,7 @@ const INFO_COREDUMP: u64 = 1 << 4;
 /// Sends the signal to the process group (since Linux 6.9).
 const PROCESS_GROUP: u32 = 1 << 2;
 
-/// A pidfd. It hangs up once the process has ended and is reaped.
+/// A pidfd. It hangs up once the process has exited and is reaped.
 #[derive(Debug)]
 pub struct Pidfd(OwnedFd);
 
@@ -42,21 +42,21 @@ impl Pidfd {
     /// `ESRCH` if there is no such process; `EMFILE`, `ENFILE`, `ENOMEM`.
     pub fn of(pid: i32) -> Result<Pidfd, Errno> {
         // SAFETY: no memory is passed, and nothing else owns the new descriptor, which is close-on-exec.
-        retry(|| unsafe { opened(libc::syscall(libc::SYS_pidfd_open, pid, 0)) }).map(Pidfd)
+        retry(|| unsafe { owned_fd(libc::syscall(libc::SYS_pidfd_open, pid, 0)) }).map(Pidfd)
     }
 
-    /// Moves the pidfd to a number for descriptors that stay open. At any moment, `place` contains the number of an
+    /// Moves the pidfd to a number for descriptors that stay open. At any moment, `fd_slot` contains the number of an
     /// open one.
-    pub fn stay(self, place: &AtomicI32) -> Pidfd {
-        let Some(staying) = descriptor::staying(&self.0) else { return self };
-        place.store(staying.as_raw_fd(), Ordering::Relaxed);
-        Pidfd(staying)
+    pub fn move_high(self, fd_slot: &AtomicI32) -> Pidfd {
+        let Some(moved) = descriptor::duplicate_high(&self.0) else { return self };
+        fd_slot.store(moved.as_raw_fd(), Ordering::Relaxed);
+        Pidfd(moved)
     }
 
-    /// How the child ended; none as long as it is not reaped, by the kernel or by a process.
-    pub fn ended(&self) -> Option<ExitReason> {
-        let info = self.ask(INFO_EXIT).ok().filter(|info| info.mask & INFO_EXIT != 0)?;
-        Some(ending(info.exit_code))
+    /// How the child exited; none as long as it is not reaped, by the kernel or by a process.
+    pub fn exit_reason(&self) -> Option<ExitReason> {
+        let info = self.get_info(INFO_EXIT).ok().filter(|info| info.mask & INFO_EXIT != 0)?;
+        Some(decode_wait_status(info.exit_code))
     }
 
     /// Sends `signal` to the child. Returns `ESRCH` once it is reaped.
@@ -64,7 +64,7 @@ impl Pidfd {
         self.signal(signal, 0)
     }
 
-    /// Sends `signal` to the process group that the child leads or has led, even if the child has ended. Returns
+    /// Sends `signal` to the process group that the child leads or has led, even if the child has exited. Returns
     /// `ESRCH` if the group has no process.
     pub fn send_group(&self, signal: i32) -> Result<(), Errno> {
         self.signal(signal, PROCESS_GROUP)
@@ -77,7 +77,7 @@ impl Pidfd {
     }
 
     /// Requests the data `mask` about the process from the kernel.
-    fn ask(&self, mask: u64) -> Result<Info, Errno> {
+    fn get_info(&self, mask: u64) -> Result<Info, Errno> {
         let mut info = Info { mask, ..Info::default() };
         // SAFETY: the kernel reads and writes an `Info`, whose size is part of the request's number.
         retry(|| check(unsafe { libc::ioctl(self.0.as_raw_fd(), GET_INFO, &raw mut info) }.into()))?;
@@ -97,22 +97,22 @@ impl AsFd for Pidfd {
     }
 }
 
-/// Whether the kernel can return a pidfd for each new process, and reports through it how a process ended that the
+/// Whether the kernel can return a pidfd for each new process, and reports through it how a process exited that the
 /// kernel itself has reaped.
-pub fn tells_ends() -> bool {
+pub fn supports_kernel_reaping() -> bool {
     let signals = Pidfd::of(super::process::own_pid()).is_ok_and(|own| own.send(0).is_ok());
     // With a size of zero, clone3 returns `EINVAL`. Without clone3, or if a container's rules forbid it, the error is
     // another one.
     // SAFETY: the size of the arguments is zero, so the kernel reads none.
     let made = check(unsafe { libc::syscall(libc::SYS_clone3, std::ptr::null::<libc::clone_args>(), 0_usize) });
-    made == Err(Errno::EINVAL) && signals && tells_how()
+    made == Err(Errno::EINVAL) && signals && reports_exit_status()
 }
 
-/// Whether a pidfd reports how its process ended, no matter which process has reaped it. Tests this with
+/// Whether a pidfd reports how its process exited, no matter which process has reaped it. Tests this with
 /// `INFO_COREDUMP`, which came one version later: for a living process the kernel never returns `INFO_EXIT`.
-pub fn tells_how() -> bool {
-    let asked = Pidfd::of(super::process::own_pid()).and_then(|own| own.ask(INFO_COREDUMP));
-    asked.is_ok_and(|info| info.mask & INFO_COREDUMP != 0)
+pub fn reports_exit_status() -> bool {
+    let info = Pidfd::of(super::process::own_pid()).and_then(|own| own.get_info(INFO_COREDUMP));
+    info.is_ok_and(|info| info.mask & INFO_COREDUMP != 0)
 }
 
 #[cfg(test)]
@@ -128,9 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn the_living_have_no_end_and_take_signals() {
+    fn a_running_process_has_no_exit_status_and_takes_signals() {
         let own = Pidfd::of(super::super::process::own_pid()).unwrap();
-        assert_eq!(own.ended(), None);
+        assert_eq!(own.exit_reason(), None);
         assert_eq!(own.send(0), Ok(()));
         assert!(Pidfd::of(0).is_err());
     }

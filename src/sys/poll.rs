@@ -23,22 +23,25 @@ impl Wait {
         self.slots.push(libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
     }
 
-    /// Adds `fd`, to wait until it is `readable`, `writable`, or either. Returns the number by which the other methods
-    /// know it.
+    /// Adds `fd`, to wait until it is `readable`, `writable`, or either. Returns its index, for [`Wait::found`] and
+    /// [`Wait::broken`].
+    #[cfg(feature = "gossip")]
     pub fn watch(&mut self, fd: RawFd, readable: bool, writable: bool) -> usize {
         let events = if readable { libc::POLLIN } else { 0 } | if writable { libc::POLLOUT } else { 0 };
         self.slots.push(libc::pollfd { fd, events, revents: 0 });
         self.slots.len() - 1
     }
 
-    /// Whether the descriptor `number`, as returned by [`Wait::watch`], was found broken or closed.
+    /// Whether the descriptor with the index `number`, as returned by [`Wait::watch`], was found broken or closed.
+    #[cfg(feature = "gossip")]
     pub fn broken(&self, number: usize) -> bool {
         let found = self.slots.get(number).map_or(0, |slot| slot.revents);
         found & (libc::POLLERR | libc::POLLHUP | libc::POLLNVAL) != 0
     }
 
-    /// Whether the descriptor `number`, as returned by [`Wait::watch`], was found readable, and whether it was found
-    /// writable. A broken or closed one counts as both.
+    /// Whether the descriptor with the index `number`, as returned by [`Wait::watch`], was found readable, and whether
+    /// it was found writable. A broken or closed one counts as both.
+    #[cfg(feature = "gossip")]
     pub fn found(&self, number: usize) -> (bool, bool) {
         let found = self.slots.get(number).map_or(0, |slot| slot.revents);
         let broken = self.broken(number);
@@ -94,7 +97,7 @@ mod tests {
         let mut wait = Wait::default();
         wait.add(file.as_raw_fd());
         wait.add(-1);
-        // SAFETY: the child only sets a limit, calls poll and ends.
+        // SAFETY: the child only sets a limit, calls poll and exits.
         let child = match unsafe { fork() }.expect("forked") {
             ForkResult::Parent { child } => child,
             ForkResult::Child => {
@@ -102,7 +105,7 @@ mod tests {
                 let lowered = setrlimit(Resource::RLIMIT_NOFILE, 1, 1).is_ok();
                 let refused = wait.sleep(None) == Err(Errno::EINVAL);
                 let each = wait.ready(file.as_raw_fd()) && wait.ready(-1);
-                // SAFETY: ends the child without the exit handlers of the parent.
+                // SAFETY: the child exits without the exit handlers of the parent.
                 unsafe { libc::_exit(i32::from(!(lowered && refused && each))) }
             }
         };

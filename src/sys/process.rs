@@ -5,55 +5,53 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
-use super::{Errno, check, kernel};
+use super::{Errno, check, kernel_files};
+use crate::boot::proc_stat::ProcStat;
 use crate::unit::{ExitReason, Signal};
 
-/// Ends this process by SIGALRM after this number of seconds.
-pub fn end_after(seconds: u32) {
+/// Makes the kernel send this process SIGALRM, which terminates it, after `seconds`.
+pub fn set_alarm(seconds: u32) {
     // SAFETY: sets a timer.
     unsafe { libc::alarm(seconds) };
 }
 
-/// Decodes how a process ended from the status that `wait` returns.
-pub fn ending(status: i32) -> ExitReason {
+/// Decodes how a process exited from the status that `wait` returns.
+pub fn decode_wait_status(status: i32) -> ExitReason {
     match status & 0x7f {
         0 => ExitReason::Code(u8::try_from(status >> 8 & 0xff).unwrap_or(u8::MAX)),
-        signal => ExitReason::Signal { signal: Signal(signal), core: status & CORE != 0 },
+        signal => ExitReason::Signal { signal: Signal(signal), core: status & CORE_DUMP_BIT != 0 },
     }
 }
 
 /// The bit in the status of `wait` that means a core dump.
-const CORE: i32 = 0x80;
+const CORE_DUMP_BIT: i32 = 0x80;
 
-/// How the process `pid` ended, which is not our child and is not reaped yet. `None` if it has not ended, if it is
-/// reaped, or if we have no right to know.
-pub fn ended_elsewhere(pid: i32) -> Option<ExitReason> {
-    let stat = super::kernel::text(format!("/proc/{pid}/stat"))?;
-    let mut fields = stat.rsplit_once(") ")?.1.split_ascii_whitespace();
-    // The last field is the exit status. It is 0 if we have no right to know it; then the link below cannot be
-    // read either.
-    let status = fields.next().filter(|state| matches!(*state, "Z" | "X")).and(fields.last())?.parse().ok()?;
-    fs::read_link(format!("/proc/{pid}/ns/user")).ok().map(|_| ending(status))
+/// The exit reason of the zombie `pid`, which is not our child. `None` if the process still runs, if it is reaped, or
+/// if we lack ptrace access to it.
+pub fn zombie_exit_reason(pid: i32) -> Option<ExitReason> {
+    let status = ProcStat::parse(&kernel_files::process_stat(pid)).filter(|stat| stat.has_exited)?.wait_status?;
+    // The status reads 0 if we lack ptrace access to the process. In that case this link cannot be read either.
+    fs::read_link(format!("/proc/{pid}/ns/user")).ok().map(|_| decode_wait_status(status))
 }
 
-/// A child that has ended, and how. The child is not reaped. `None` if there is none.
-pub fn peek() -> Option<(i32, ExitReason)> {
+/// A child that has exited, and how. The child is not reaped. `None` if there is none.
+pub fn peek_exited() -> Option<(i32, ExitReason)> {
     wait(libc::P_ALL, 0, libc::WNOWAIT)
 }
 
-/// Reaps the child `pid`, which has ended. From now on its pid may be reused.
+/// Reaps the child `pid`, which has exited. From now on its pid may be reused.
 pub fn reap(pid: i32) {
     if let Ok(pid) = libc::id_t::try_from(pid) {
         wait(libc::P_PID, pid, 0);
     }
 }
 
-/// Whether `pid` is our child and not reaped, running or ended.
+/// Whether `pid` is our child and not reaped, whether it runs or is a zombie.
 pub fn is_child(pid: i32) -> bool {
     libc::id_t::try_from(pid).is_ok_and(|pid| exists(libc::P_PID, pid))
 }
 
-/// Whether we have any child that is not reaped, running or ended.
+/// Whether we have any child that is not reaped, whether it runs or is a zombie.
 pub fn has_children() -> bool {
     exists(libc::P_ALL, 0)
 }
@@ -62,33 +60,33 @@ pub fn has_children() -> bool {
 fn exists(of: libc::idtype_t, id: libc::id_t) -> bool {
     let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL;
     // SAFETY: all-zero is a valid siginfo_t for the kernel to write to.
-    let answer = super::retry(|| unsafe {
+    let result = super::retry(|| unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         check(libc::waitid(of, id, &raw mut info, flags).into())
     });
     // Only ECHILD means that there is none.
-    answer != Err(Errno::ECHILD)
+    result != Err(Errno::ECHILD)
 }
 
 /// More ancestors than any real process has.
-const MOST_ANCESTORS: usize = 1000;
+const MAX_ANCESTORS: usize = 1000;
 /// The initial pid namespace (`PROC_PID_INIT_INO`, a part of the kernel's interface).
-const INITIAL: &str = "pid:[4026531836]";
+const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Whether `process`, a pid or `self`, is in the initial pid namespace, and so not in a container with its own one. The
 /// error tells why `/proc` could not be read.
 pub fn is_in_initial_namespace(process: &str) -> io::Result<bool> {
-    Ok(fs::read_link(format!("/proc/{process}/ns/pid"))? == Path::new(INITIAL))
+    Ok(fs::read_link(format!("/proc/{process}/ns/pid"))? == Path::new(INITIAL_PID_NAMESPACE))
 }
 
 /// Sets the name of this process in process lists. After an exec by descriptor, some kernels show the number of the
 /// descriptor there.
-pub fn name_ourselves(name: &CStr) {
+pub fn set_name(name: &CStr) {
     // SAFETY: the kernel reads a C string.
     unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) };
 }
 
-/// Returns a child that `of` and `id` select, if it has ended. Reaps it, unless `flags` has `WNOWAIT`.
+/// Returns a child that `of` and `id` select, if it has exited. Reaps it, unless `flags` has `WNOWAIT`.
 fn wait(of: libc::idtype_t, id: libc::id_t, flags: libc::c_int) -> Option<(i32, ExitReason)> {
     let flags = flags | libc::WEXITED | libc::WNOHANG | libc::__WALL;
     // SAFETY: all-zero is a valid siginfo_t, and waitid writes a SIGCHLD one, whose pid and status are read.
@@ -97,11 +95,11 @@ fn wait(of: libc::idtype_t, id: libc::id_t, flags: libc::c_int) -> Option<(i32, 
         super::retry(|| check(libc::waitid(of, id, &raw mut info, flags).into())).ok()?;
         (info.si_code, info.si_pid(), info.si_status())
     };
-    let ended = match code {
+    let reason = match code {
         libc::CLD_EXITED => ExitReason::Code(u8::try_from(status & 0xff).unwrap_or(u8::MAX)),
         _ => ExitReason::Signal { signal: Signal(status), core: code == libc::CLD_DUMPED },
     };
-    (pid > 0).then_some((pid, ended))
+    (pid > 0).then_some((pid, reason))
 }
 
 /// Our own pid.
@@ -126,11 +124,11 @@ pub fn parent() -> i32 {
 /// Our parent, its parent, and so on, as far as they are visible in this pid namespace.
 pub fn ancestors() -> Vec<i32> {
     let parent_of = |pid: &i32| {
-        let status = kernel::text(format!("/proc/{pid}/status"))?;
+        let status = kernel_files::read_text(format!("/proc/{pid}/status"))?;
         status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok().filter(|pid| *pid > 0)
     };
     // The length is limited, because a pid that is reused meanwhile may close a cycle.
-    std::iter::successors(Some(parent()).filter(|pid| *pid > 0), parent_of).take(MOST_ANCESTORS).collect()
+    std::iter::successors(Some(parent()).filter(|pid| *pid > 0), parent_of).take(MAX_ANCESTORS).collect()
 }
 
 /// Identifies the pid namespace of `pid`, or our own. No other namespace on any machine has the same name while this
@@ -146,9 +144,9 @@ pub fn namespace(pid: Option<i32>) -> io::Result<String> {
     Ok(format!("{} {}", boot.trim(), link.display()))
 }
 
-/// Makes the kernel send us `signal` when our parent ends. `parent` is an earlier result of [`parent`]. Returns whether
-/// it is still our parent: the kernel does not report a parent that ended before this call.
-pub fn follow(parent: i32, signal: i32) -> Result<bool, Errno> {
+/// Makes the kernel send us `signal` when our parent exits. `parent` is an earlier result of [`parent`]. Returns
+/// whether it is still our parent: the kernel does not report a parent that exited before this call.
+pub fn set_parent_death_signal(parent: i32, signal: i32) -> Result<bool, Errno> {
     let signal = libc::c_ulong::try_from(signal).map_err(|_| Errno::EINVAL)?;
     // SAFETY: a plain number; no memory is passed.
     check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal, 0, 0, 0) }.into())?;
@@ -173,21 +171,21 @@ pub fn own_user() -> u32 {
 }
 
 /// Makes this process adopt orphans among its descendants (subreaper). PID 1 always does.
-pub fn adopt_orphans() -> Result<(), Errno> {
+pub fn become_subreaper() -> Result<(), Errno> {
     // SAFETY: a plain flag; no memory is passed.
     check(unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) }.into())?;
     Ok(())
 }
 
 /// Whether this process is a subreaper. The flag is kept over an exec.
-pub fn adopts_orphans() -> bool {
+pub fn is_subreaper() -> bool {
     let mut adopts: libc::c_int = 0;
     // SAFETY: the kernel writes one number.
     unsafe { libc::prctl(libc::PR_GET_CHILD_SUBREAPER, &raw mut adopts, 0, 0, 0) };
     adopts != 0
 }
 
-/// Ends this process at once, without exit handlers.
+/// Exits at once, without exit handlers.
 pub fn exit(status: u8) -> ! {
     // SAFETY: _exit never returns and touches no memory of ours.
     unsafe { libc::_exit(status.into()) }
@@ -203,8 +201,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_is_not_reaped_tells_how_it_ended() {
-        for (script, ended) in [
+    fn the_exit_status_of_a_zombie_is_read() {
+        for (script, reason) in [
             ("exit 0", ExitReason::Code(0)),
             ("exit 3", ExitReason::Code(3)),
             ("kill -9 $$", ExitReason::Signal { signal: Signal(9), core: false }),
@@ -212,10 +210,10 @@ mod tests {
             let mut child = Command::new("sh").args(["-c", script]).spawn().expect("a shell");
             let pid = child.id().cast_signed();
             waitid(Id::Pid(Pid::from_raw(pid)), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).expect("it ends");
-            assert_eq!(ended_elsewhere(pid), Some(ended), "{script}");
+            assert_eq!(zombie_exit_reason(pid), Some(reason), "{script}");
             child.wait().expect("it is reaped");
-            assert_eq!(ended_elsewhere(pid), None);
+            assert_eq!(zombie_exit_reason(pid), None);
         }
-        assert_eq!(ended_elsewhere(own_pid()), None);
+        assert_eq!(zombie_exit_reason(own_pid()), None);
     }
 }

@@ -5,8 +5,8 @@
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-use super::raw::call;
-use super::{Errno, check, opened};
+use super::raw_syscall::call;
+use super::{Errno, check, owned_fd};
 
 /// A set of signals in the kernel's format: bit N - 1 is signal N.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,22 +18,22 @@ impl SignalSet {
 
     /// The set of these signals.
     pub const fn of(signals: &[i32]) -> SignalSet {
-        let (mut bits, mut at) = (0, 0);
-        while at < signals.len() {
-            bits |= 1 << (signals[at] - 1);
-            at += 1;
+        let (mut bits, mut remaining) = (0, signals);
+        while let [signal, rest @ ..] = remaining {
+            bits |= 1 << (*signal - 1);
+            remaining = rest;
         }
         SignalSet(bits)
     }
 
     /// Whether the set contains `signal`.
     pub const fn has(self, signal: i32) -> bool {
-        signal >= 1 && signal <= LAST && self.0 & (1 << (signal - 1)) != 0
+        signal >= 1 && signal <= MAX_SIGNAL && self.0 & (1 << (signal - 1)) != 0
     }
 
     /// The signals of the set, in ascending order.
     pub fn iter(self) -> impl Iterator<Item = i32> {
-        (1..=LAST).filter(move |signal| self.has(*signal))
+        (1..=MAX_SIGNAL).filter(move |signal| self.has(*signal))
     }
 }
 
@@ -44,12 +44,12 @@ impl FromIterator<i32> for SignalSet {
 }
 
 /// The highest signal number of Linux.
-pub const LAST: i32 = 64;
+pub const MAX_SIGNAL: i32 = 64;
 
 /// Signals from this number up are queued: none is lost if the same signal is sent several times.
 pub const FIRST_QUEUED: i32 = 32;
 
-/// Signals that the kernel raises for a fault of the process itself. They are not blocked: a blocked one would end the
+/// Signals that the kernel raises for a fault of the process itself. They are not blocked: a blocked one would kill the
 /// process without a log line.
 pub const FAULTS: SignalSet = SignalSet::of(&[
     libc::SIGSEGV,
@@ -62,11 +62,11 @@ pub const FAULTS: SignalSet = SignalSet::of(&[
 ]);
 
 /// The size of a kernel signal set in bytes.
-const SET_SIZE: usize = 8;
+const SIGSET_BYTES: usize = 8;
 
 /// The signal state with which this process was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct SignalState {
     /// The blocked signals.
     pub mask: SignalSet,
     /// The ignored signals.
@@ -85,17 +85,17 @@ struct Disposition {
 /// Must be the first call of PID 1. Blocks every signal except the faults, so that the kernel keeps them: PID 1 loses a
 /// signal that is neither blocked nor handled. Also resets dispositions that would hide the exits of children or
 /// faults. Returns the former state.
-pub fn enter() -> Entry {
+pub fn block_all() -> SignalState {
     let blocked = set_mask(SignalSet(!FAULTS.0));
-    let mask = super::entry::mask_before().unwrap_or(blocked);
+    let mask = super::entry_point::inherited_mask().unwrap_or(blocked);
     let mut ignored = SignalSet::EMPTY;
-    for signal in 1..=LAST {
+    for signal in 1..=MAX_SIGNAL {
         let mut found = Disposition { handler: libc::SIG_DFL, flags: 0, restorer: 0, mask: 0 };
         // SAFETY: changes nothing; `found` is a kernel sigaction to write to.
-        let asked = unsafe {
-            libc::syscall(libc::SYS_rt_sigaction, signal, std::ptr::null::<Disposition>(), &raw mut found, SET_SIZE)
+        let result = unsafe {
+            libc::syscall(libc::SYS_rt_sigaction, signal, std::ptr::null::<Disposition>(), &raw mut found, SIGSET_BYTES)
         };
-        if asked == 0 && found.handler == libc::SIG_IGN {
+        if result == 0 && found.handler == libc::SIG_IGN {
             ignored.0 |= 1 << (signal - 1);
         }
     }
@@ -104,26 +104,26 @@ pub fn enter() -> Entry {
     for fault in FAULTS.iter().filter(|fault| ignored.has(*fault)) {
         set_default(fault);
     }
-    Entry { mask, ignored }
+    SignalState { mask, ignored }
 }
 
-/// Restores the signal mask from before [`enter`].
-pub fn restore(entry: Entry) {
-    set_mask(entry.mask);
+/// Restores the signal mask from before [`block_all`].
+pub fn restore(state: SignalState) {
+    set_mask(state.mask);
 }
 
 /// From now on the kernel reaps our children, and sends no SIGCHLD. An exec ends this, because the flag belongs to the
-/// program: the next program has to reap children that end after the exec.
-pub fn let_the_kernel_reap() {
-    dispose(libc::SIGCHLD, libc::SIG_DFL, libc::SA_NOCLDWAIT);
+/// program: the next program has to reap children that exit after the exec.
+pub fn enable_kernel_reaping() {
+    set_disposition(libc::SIGCHLD, libc::SIG_DFL, libc::SA_NOCLDWAIT);
     // A blocked SIGCHLD would stay pending, and wake us for every orphan. If it is not blocked, the kernel discards it
     // at once.
     set_mask(SignalSet(!FAULTS.0 & !SignalSet::of(&[libc::SIGCHLD]).0));
 }
 
-/// Ends [`let_the_kernel_reap`]: children that have ended stay until they are reaped, and SIGCHLD is blocked, as after
-/// [`enter`].
-pub fn keep_ended_children() {
+/// Ends [`enable_kernel_reaping`]: children that have exited stay until they are reaped, and SIGCHLD is blocked, as
+/// after [`block_all`].
+pub fn disable_kernel_reaping() {
     set_mask(SignalSet(!FAULTS.0));
     set_default(libc::SIGCHLD);
 }
@@ -134,16 +134,17 @@ pub(super) fn next(limit: Option<Duration>) -> Option<i32> {
     let limit = limit.map(|limit| [limit.as_secs(), limit.subsec_nanos().into()]);
     let limit = limit.as_ref().map_or(0, |limit| limit.as_ptr().expose_provenance());
     // SAFETY: the kernel reads a set of 8 bytes and a time of two numbers of 8 bytes.
-    let taken = unsafe { call(libc::SYS_rt_sigtimedwait, [(&raw const all).expose_provenance(), 0, limit, SET_SIZE]) };
+    let taken =
+        unsafe { call(libc::SYS_rt_sigtimedwait, [(&raw const all).expose_provenance(), 0, limit, SIGSET_BYTES]) };
     i32::try_from(taken).ok().filter(|signal| *signal > 0)
 }
 
 /// Replaces the signal mask. Returns the former one. Async-signal-safe.
 pub(super) fn set_mask(mask: SignalSet) -> SignalSet {
     let mut before = 0_u64;
-    let sets = [(&raw const mask.0).expose_provenance(), (&raw mut before).expose_provenance()];
+    let (new, old) = ((&raw const mask.0).expose_provenance(), (&raw mut before).expose_provenance());
     // SAFETY: both are kernel signal sets of 8 bytes.
-    unsafe { call(libc::SYS_rt_sigprocmask, [libc::SIG_SETMASK as usize, sets[0], sets[1], SET_SIZE]) };
+    unsafe { call(libc::SYS_rt_sigprocmask, [libc::SIG_SETMASK as usize, new, old, SIGSET_BYTES]) };
     SignalSet(before)
 }
 
@@ -151,18 +152,18 @@ pub(super) fn set_mask(mask: SignalSet) -> SignalSet {
 pub(super) fn pending() -> SignalSet {
     let mut found = SignalSet::EMPTY;
     // SAFETY: the kernel writes a signal set of 8 bytes.
-    unsafe { call(libc::SYS_rt_sigpending, [(&raw mut found.0).expose_provenance(), SET_SIZE]) };
+    unsafe { call(libc::SYS_rt_sigpending, [(&raw mut found.0).expose_provenance(), SIGSET_BYTES]) };
     found
 }
 
 /// Removes those signals of `wanted` that are blocked and pending. Returns them.
-pub(super) fn take_back(wanted: SignalSet) -> SignalSet {
+pub(super) fn consume_pending(wanted: SignalSet) -> SignalSet {
     let (now, mut taken) = (libc::timespec { tv_sec: 0, tv_nsec: 0 }, SignalSet::EMPTY);
     for signal in wanted.iter() {
         let one = SignalSet::of(&[signal]);
-        let places = [(&raw const one.0).expose_provenance(), 0, (&raw const now).expose_provenance(), SET_SIZE];
+        let arguments = [(&raw const one.0).expose_provenance(), 0, (&raw const now).expose_provenance(), SIGSET_BYTES];
         // SAFETY: a kernel signal set of 8 bytes, no siginfo, and a time.
-        if unsafe { call(libc::SYS_rt_sigtimedwait, places) } == signal as isize {
+        if unsafe { call(libc::SYS_rt_sigtimedwait, arguments) } == signal as isize {
             taken.0 |= one.0;
         }
     }
@@ -171,37 +172,37 @@ pub(super) fn take_back(wanted: SignalSet) -> SignalSet {
 
 /// Gives `signal` its default disposition. Async-signal-safe.
 pub(super) fn set_default(signal: i32) {
-    dispose(signal, libc::SIG_DFL, 0);
+    set_disposition(signal, libc::SIG_DFL, 0);
 }
 
 /// Ignores `signal`. Async-signal-safe.
 pub(super) fn set_ignored(signal: i32) {
-    dispose(signal, libc::SIG_IGN, 0);
+    set_disposition(signal, libc::SIG_IGN, 0);
 }
 
-/// Ignores SIGPIPE: a write to a pipe without a reader then returns EPIPE, and does not end the process.
+/// Ignores SIGPIPE: a write to a pipe without a reader then returns EPIPE, and does not kill the process.
 pub fn ignore_broken_pipes() {
     set_ignored(libc::SIGPIPE);
 }
 
 /// Sets the disposition of `signal`. Async-signal-safe.
-fn dispose(signal: i32, handler: libc::sighandler_t, flags: libc::c_int) {
+fn set_disposition(signal: i32, handler: libc::sighandler_t, flags: libc::c_int) {
     let wanted = Disposition { handler, flags: libc::c_ulong::from(flags.unsigned_abs()), restorer: 0, mask: 0 };
     let wanted = (&raw const wanted).expose_provenance();
     // SAFETY: `wanted` is a kernel sigaction without a handler of ours, so it needs no restorer.
-    unsafe { call(libc::SYS_rt_sigaction, [signal as usize, wanted, 0, SET_SIZE]) };
+    unsafe { call(libc::SYS_rt_sigaction, [signal as usize, wanted, 0, SIGSET_BYTES]) };
 }
 
 /// The signal that passes a signal of [`FAULTS`] from its handler to [`Signals`]. libc uses this number for threads,
 /// and we have only one.
-const RELAY: i32 = 33;
+const RELAY_SIGNAL: i32 = 33;
 
 /// Makes [`Signals`] return `signal`, which is one of [`FAULTS`]. Async-signal-safe.
 pub(super) fn relay(signal: i32) {
     // SAFETY: errno belongs to this thread. It is restored, because the interrupted code may be about to read it.
     unsafe {
         let errno = *libc::__errno_location();
-        let _ = queue(super::process::own_pid(), RELAY, signal);
+        let _ = queue(super::process::own_pid(), RELAY_SIGNAL, signal);
         *libc::__errno_location() = errno;
     }
 }
@@ -230,18 +231,18 @@ impl Signals {
         let mask = !FAULTS.0;
         let flags = libc::SFD_CLOEXEC | libc::SFD_NONBLOCK;
         // SAFETY: `mask` is a kernel signal set of 8 bytes, and nothing else owns the new descriptor.
-        let open = || unsafe { opened(libc::syscall(libc::SYS_signalfd4, -1, &raw const mask, SET_SIZE, flags)) };
+        let open = || unsafe { owned_fd(libc::syscall(libc::SYS_signalfd4, -1, &raw const mask, SIGSET_BYTES, flags)) };
         super::retry(open).map(Signals)
     }
 
     /// Reads the next pending signal, without blocking.
     pub fn next(&self) -> Option<Received> {
-        const SIZE: usize = size_of::<libc::signalfd_siginfo>();
+        const SIGINFO_BYTES: usize = size_of::<libc::signalfd_siginfo>();
         // SAFETY: all-zero is a valid signalfd_siginfo, and the kernel writes only complete ones.
         unsafe {
             let mut info: libc::signalfd_siginfo = std::mem::zeroed();
-            let got = libc::read(self.0.as_raw_fd(), (&raw mut info).cast(), SIZE);
-            (usize::try_from(got) == Ok(SIZE)).then(|| {
+            let got = libc::read(self.0.as_raw_fd(), (&raw mut info).cast(), SIGINFO_BYTES);
+            (usize::try_from(got) == Ok(SIGINFO_BYTES)).then(|| {
                 let received = Received {
                     signal: i32::try_from(info.ssi_signo).unwrap_or(0),
                     pid: i32::try_from(info.ssi_pid).unwrap_or(0),
@@ -249,7 +250,7 @@ impl Signals {
                     value: (info.ssi_code == libc::SI_QUEUE).then_some(info.ssi_int),
                     kernel: info.ssi_code > 0,
                 };
-                let relayed = received.signal == RELAY && received.pid == super::process::own_pid();
+                let relayed = received.signal == RELAY_SIGNAL && received.pid == super::process::own_pid();
                 match received.value.filter(|signal| relayed && FAULTS.has(*signal)) {
                     Some(signal) => Received { signal, value: None, ..received },
                     None => received,
@@ -287,7 +288,7 @@ pub fn queue(pid: i32, signal: i32, value: i32) -> Result<(), Errno> {
     }
     // The receiver gets the first four bytes of the union as `ssi_int`.
     let mut bytes = [0; size_of::<usize>()];
-    bytes[..4].copy_from_slice(&value.to_ne_bytes());
+    bytes.iter_mut().zip(value.to_ne_bytes()).for_each(|(to, from)| *to = from);
     let sival_ptr = std::ptr::without_provenance_mut(usize::from_ne_bytes(bytes));
     // SAFETY: sigqueue passes the value on, and never uses it as a pointer.
     check(unsafe { libc::sigqueue(pid, signal, libc::sigval { sival_ptr }) }.into()).map(drop)

@@ -10,7 +10,7 @@ use nix::sys::socket::{UnixAddr, bind, getsockname, setsockopt};
 use std::os::unix::fs::PermissionsExt;
 
 use super::Errno;
-use super::release::{self, Next};
+use super::received_fds::{self, PeekedMessage};
 
 /// The notify socket of a unit.
 pub struct NotifySocket(UnixDatagram);
@@ -22,32 +22,32 @@ impl NotifySocket {
     pub fn bind(path: &Path) -> io::Result<NotifySocket> {
         let socket = UnixDatagram::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
-        NotifySocket::telling(socket)
+        NotifySocket::with_credentials(socket)
     }
 
     /// Binds a socket under an abstract name that the kernel chooses. Also returns that name, after an `@`. Every
     /// process in the network namespace can reach it.
-    pub fn bind_nameless() -> io::Result<(NotifySocket, String)> {
+    pub fn bind_abstract() -> io::Result<(NotifySocket, String)> {
         let socket = UnixDatagram::unbound()?;
         // If the address has no name, the kernel chooses a free one (unix(7), autobind).
         bind(socket.as_raw_fd(), &UnixAddr::new_unnamed())?;
         let address: UnixAddr = getsockname(socket.as_raw_fd())?;
         let name = address.as_abstract().ok_or(Errno::EADDRNOTAVAIL)?;
         let name = format!("@{}", String::from_utf8_lossy(name));
-        Ok((NotifySocket::telling(socket)?, name))
+        Ok((NotifySocket::with_credentials(socket)?, name))
     }
 
     /// Makes the socket non-blocking, and makes it report the sender of each message.
-    fn telling(socket: UnixDatagram) -> io::Result<NotifySocket> {
+    fn with_credentials(socket: UnixDatagram) -> io::Result<NotifySocket> {
         socket.set_nonblocking(true)?;
         setsockopt(&socket, PassCred, &true)?;
         Ok(NotifySocket(socket))
     }
 
     /// Receives the next datagram without waiting, and cuts off what does not fit into `into`. A datagram with
-    /// descriptors stays in the socket, for [`NotifySocket::relieve`].
-    pub fn receive(&self, into: &mut [u8]) -> Result<Next, Errno> {
-        let next = release::look(&self.0, into, true)?;
+    /// descriptors stays in the socket, for [`NotifySocket::discard_in_child`].
+    pub fn receive(&self, into: &mut [u8]) -> Result<PeekedMessage, Errno> {
+        let next = received_fds::peek(&self.0, into, true)?;
         if !next.has_descriptors {
             // SAFETY: no memory is passed, so the datagram is discarded.
             unsafe { libc::recv(self.0.as_raw_fd(), std::ptr::null_mut(), 0, libc::MSG_DONTWAIT) };
@@ -57,13 +57,13 @@ impl NotifySocket {
 
     /// Makes another process take the next datagram. Returns the pid of that process, and a descriptor that hangs up
     /// when the datagram is taken.
-    pub fn relieve(&self) -> Result<(i32, OwnedFd), Errno> {
-        release::receive_in_child(&self.0)
+    pub fn discard_in_child(&self) -> Result<(i32, OwnedFd), Errno> {
+        received_fds::receive_in_child(&self.0)
     }
 
     /// Closes the socket, with all unread datagrams, in another process.
     pub fn close(self) {
-        release::close_in_child(self.0.into());
+        received_fds::close_in_child(self.0.into());
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn descriptors_that_come_along_never_are_ours() {
         let (ours, theirs) = UnixDatagram::pair().expect("a pair");
-        let socket = NotifySocket::telling(ours).expect("a socket");
+        let socket = NotifySocket::with_credentials(ours).expect("a socket");
         let pid = i32::try_from(std::process::id()).expect("a pid");
         let user = Some(crate::sys::process::own_user());
         for count in [0, 1, 17, 253] {
@@ -102,14 +102,15 @@ mod tests {
             sendmsg::<()>(theirs.as_raw_fd(), &message, rights, MsgFlags::empty(), None).expect("sent");
             theirs.send(b"next").expect("sent");
             let mut into = [0; 99];
-            let next = Next { length: 7, pid, user, has_descriptors: count > 0 };
+            let next = PeekedMessage { length: 7, pid, user, has_descriptors: count > 0 };
             assert_eq!(socket.receive(&mut into).as_ref(), Ok(&next));
             if next.has_descriptors {
                 assert_eq!(socket.receive(&mut into), Ok(next), "it is still there");
-                let (_, mut told) = socket.relieve().map(|(pid, told)| (pid, fs::File::from(told))).expect("a process");
-                assert_eq!(told.read(&mut into).ok(), Some(0));
+                let (_, mut done) =
+                    socket.discard_in_child().map(|(pid, done)| (pid, fs::File::from(done))).expect("a process");
+                assert_eq!(done.read(&mut into).ok(), Some(0));
             }
-            assert_eq!(socket.receive(&mut into), Ok(Next { length: 4, pid, user, has_descriptors: false }));
+            assert_eq!(socket.receive(&mut into), Ok(PeekedMessage { length: 4, pid, user, has_descriptors: false }));
         }
         assert_eq!(socket.receive(&mut [0; 9]), Err(Errno::EAGAIN));
     }

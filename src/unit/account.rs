@@ -20,7 +20,7 @@ pub fn user<'a>(text: &'a [u8], name: &[u8]) -> Option<Account<'a>> {
         if fields.next()? != name {
             return None;
         }
-        let (user, group) = (number(fields.nth(1)?)?, number(fields.next()?)?);
+        let (user, group) = (parse_id(fields.nth(1)?)?, parse_id(fields.next()?)?);
         Some(Account { user, group, home: fields.nth(1).unwrap_or_default() })
     })
 }
@@ -30,7 +30,7 @@ pub fn name(text: &[u8], user: u32) -> Option<&[u8]> {
     lines(text).find_map(|line| {
         let mut fields = line.split(|byte| *byte == b':');
         let name = fields.next().filter(|name| !name.is_empty())?;
-        (number(fields.nth(1)?)? == user).then_some(name)
+        (parse_id(fields.nth(1)?)? == user).then_some(name)
     })
 }
 
@@ -38,7 +38,7 @@ pub fn name(text: &[u8], user: u32) -> Option<&[u8]> {
 pub fn groups_of<'a>(text: &'a [u8], user: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
     lines(text).filter_map(move |line| {
         let mut fields = line.split(|byte| *byte == b':');
-        let group = number(fields.nth(2)?)?;
+        let group = parse_id(fields.nth(2)?)?;
         let mut members = fields.next()?.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         members.any(|member| !member.is_empty() && member == user).then_some(group)
     })
@@ -48,7 +48,7 @@ pub fn groups_of<'a>(text: &'a [u8], user: &'a [u8]) -> impl Iterator<Item = u32
 pub fn group(text: &[u8], name: &[u8]) -> Option<u32> {
     lines(text).find_map(|line| {
         let mut fields = line.split(|byte| *byte == b':');
-        if fields.next()? == name { number(fields.nth(1)?) } else { None }
+        if fields.next()? == name { parse_id(fields.nth(1)?) } else { None }
     })
 }
 
@@ -58,7 +58,7 @@ fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Parses a uid or gid. Refuses `u32::MAX`, which tells the kernel to leave the id unchanged.
-fn number(text: &[u8]) -> Option<u32> {
+fn parse_id(text: &[u8]) -> Option<u32> {
     text::number(text).filter(|number| *number != u32::MAX)
 }
 

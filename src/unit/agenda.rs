@@ -1,38 +1,39 @@
-//! The units that the machine has to evaluate: those that changed, those that refer to them or that they refer to, and
-//! those whose deadline has passed. So the cost does not depend on the number of units.
+//! The units that the state machine has to evaluate: those that changed, those that refer to them or that they refer
+//! to, and those whose deadline has passed. So the cost does not depend on the number of units.
 
-use super::cells::BitSet;
-use super::links::edges;
+use super::dependency_index::edges;
 use super::machine::Machine;
+use super::runtimes::BitSet;
 use super::state::UnitRuntime;
 use super::table::UnitId;
 use super::time::Time;
 
 /// The order of the units and the phase of the shutdown. If either changes, every unit is evaluated.
-type Ground = (u64, (u8, bool, bool));
+type Epoch = (u64, (u8, bool, bool));
 
 /// No deadline.
 const NEVER: Time = Time::from_nanos(u64::MAX);
 
-/// Which units to evaluate, and when. A unit is named by its place in the order of [`super::links::Links`].
+/// Which units to evaluate, and when. A unit is named by its position in the order of
+/// [`super::dependency_index::DependencyIndex`].
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     /// Units to evaluate now.
     due: BitSet,
     /// Units whose flag in `leaving` may be out of date.
-    doubtful: BitSet,
+    recheck_leaving: BitSet,
     /// When to evaluate the other units.
     alarms: Alarms,
     /// The order and the phase for which the agenda is valid.
-    ground: Option<Ground>,
-    /// The unit for which the shutdown waited at its last check, where the next one begins.
+    epoch: Option<Epoch>,
+    /// The unit for which the shutdown waited at its last check, where the next check begins.
     pub(super) awaited: usize,
 }
 
 impl Agenda {
     /// Whether no unit is due. The first alarm is then the next deadline.
-    fn rests(&self, ground: Ground) -> bool {
-        self.ground == Some(ground) && self.due.next(0).is_none() && self.doubtful.next(0).is_none()
+    fn is_idle(&self, epoch: Epoch) -> bool {
+        self.epoch == Some(epoch) && self.due.next(0).is_none() && self.recheck_leaving.next(0).is_none()
     }
 
     /// Removes and returns the next unit. It is always the first in the order, so that the result depends only on the
@@ -43,9 +44,9 @@ impl Agenda {
         Some(next)
     }
 
-    /// The unit at `place` needs no evaluation before `until`; `None`: before its next change.
-    pub fn rest(&mut self, place: usize, until: Option<Time>) {
-        self.alarms.set(place, until.unwrap_or(NEVER));
+    /// The unit at `position` needs no evaluation before `until`; `None`: before its next change.
+    pub fn set_alarm(&mut self, position: usize, until: Option<Time>) {
+        self.alarms.set(position, until.unwrap_or(NEVER));
     }
 }
 
@@ -65,9 +66,9 @@ impl Alarms {
         self.0.get(node).copied().unwrap_or(NEVER)
     }
 
-    /// Sets the time of the unit at `place`.
-    fn set(&mut self, place: usize, time: Time) {
-        let mut node = self.0.len() / 2 + place;
+    /// Sets the time of the unit at `position`.
+    fn set(&mut self, position: usize, time: Time) {
+        let mut node = self.0.len() / 2 + position;
         let mut first = time;
         while let Some(known) = self.0.get_mut(node)
             && node > 0
@@ -96,56 +97,68 @@ impl Alarms {
 
 impl Machine {
     /// The current order and phase.
-    fn ground(&self) -> Ground {
-        (self.cells.order(), self.life.rank())
+    fn epoch(&self) -> Epoch {
+        (self.runtimes.order(), self.phase.rank())
     }
 
     /// Queues the units whose next transition may have changed since they were last evaluated.
     pub(super) fn update_agenda(&mut self, now: Time) {
-        let ground = self.ground();
-        if self.agenda.ground != Some(ground) {
-            self.agenda = Agenda { alarms: Alarms::of(self.cells.len()), ground: Some(ground), ..Agenda::default() };
-            self.cells.mark_all_changed();
+        let epoch = self.epoch();
+        if self.agenda.epoch != Some(epoch) {
+            self.agenda = Agenda { alarms: Alarms::of(self.runtimes.len()), epoch: Some(epoch), ..Agenda::default() };
+            self.runtimes.mark_all_changed();
         }
-        let Agenda { due, doubtful, alarms, .. } = &mut self.agenda;
-        while let Some(unit) = self.cells.next_stirred() {
-            let place = self.links.place(unit);
-            due.add(place);
-            doubtful.add(place);
+        let Agenda { due, recheck_leaving, alarms, .. } = &mut self.agenda;
+        while let Some(unit) = self.runtimes.next_unevaluated() {
+            let position = self.dependency_index.position(unit);
+            due.add(position);
+            recheck_leaving.add(position);
             if let Some(unit) = self.table.units.get(unit.index()) {
-                edges(unit).for_each(|near| due.add(self.links.place(near)));
+                edges(unit).for_each(|near| due.add(self.dependency_index.position(near)));
             }
-            self.links.dependents(unit).iter().for_each(|near| due.add(self.links.place(*near)));
-            self.links.bound(unit).iter().for_each(|bound| doubtful.add(self.links.place(*bound)));
+            self.dependency_index
+                .dependents(unit)
+                .iter()
+                .for_each(|near| due.add(self.dependency_index.position(*near)));
+            self.dependency_index
+                .bound(unit)
+                .iter()
+                .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
         }
         // Bound units come later in the order, so that one pass is enough.
         let mut from = 0;
-        while let Some(place) = doubtful.next(from) {
-            doubtful.remove(place);
-            from = place + 1;
-            let Some(id) = self.links.order.get(place).copied() else { continue };
-            let must_go = must_go(&self.table.units, &self.cells, &self.leaving, id);
+        while let Some(position) = recheck_leaving.next(from) {
+            recheck_leaving.remove(position);
+            from = position + 1;
+            let Some(id) = self.dependency_index.order.get(position).copied() else { continue };
+            let must_stop = must_stop(&self.table.units, &self.runtimes, &self.leaving, id);
             let Some(flag) = self.leaving.get_mut(id.index()) else { continue };
-            if *flag != must_go {
-                *flag = must_go;
-                due.add(place);
-                self.links.dependents(id).iter().for_each(|near| due.add(self.links.place(*near)));
-                self.links.bound(id).iter().for_each(|bound| doubtful.add(self.links.place(*bound)));
+            if *flag != must_stop {
+                *flag = must_stop;
+                due.add(position);
+                self.dependency_index
+                    .dependents(id)
+                    .iter()
+                    .for_each(|near| due.add(self.dependency_index.position(*near)));
+                self.dependency_index
+                    .bound(id)
+                    .iter()
+                    .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
             }
         }
-        while let Some(place) = alarms.due_unit(now) {
-            alarms.set(place, NEVER);
-            due.add(place);
+        while let Some(position) = alarms.due_unit(now) {
+            alarms.set(position, NEVER);
+            due.add(position);
         }
     }
 
     /// Computes `leaving` for every unit. Dependencies come first, because a unit that must leave takes along the units
     /// that are bound to it.
     pub(super) fn mark_leaving(&mut self) {
-        for id in &self.links.order {
-            let must_go = must_go(&self.table.units, &self.cells, &self.leaving, *id);
+        for id in &self.dependency_index.order {
+            let must_stop = must_stop(&self.table.units, &self.runtimes, &self.leaving, *id);
             if let Some(flag) = self.leaving.get_mut(id.index()) {
-                *flag = must_go;
+                *flag = must_stop;
             }
         }
     }
@@ -155,32 +168,32 @@ impl Machine {
         if self.verdict().is_some() {
             return None;
         }
-        if self.agenda.rests(self.ground()) && !self.cells.changed() {
+        if self.agenda.is_idle(self.epoch()) && !self.runtimes.changed() {
             return self.agenda.alarms.first();
         }
-        self.links.order.iter().filter_map(|id| self.deadline_of(*id)).min()
+        self.dependency_index.order.iter().filter_map(|id| self.deadline_of(*id)).min()
     }
 
     /// When this unit must be evaluated again.
     pub(super) fn deadline_of(&self, id: UnitId) -> Option<Time> {
-        let (unit, cell) = (self.unit(id)?, self.cell(id)?);
-        self.unit_deadline(id, cell, unit).into_iter().chain(self.probe_deadline(id)).min()
+        let (unit, runtime) = (self.unit(id)?, self.runtime(id)?);
+        self.unit_deadline(id, runtime, unit).into_iter().chain(self.probe_deadline(id)).min()
     }
 
     /// For tests. Evaluates every unit, and describes the first change that the agenda has missed. There must be none
     /// once [`Machine::next`] has returned `None`.
     pub fn missed_change(&self, now: Time) -> Option<String> {
         let wrong = |id: &UnitId| {
-            let must_go = must_go(&self.table.units, &self.cells, &self.leaving, *id);
-            must_go != self.must_leave(*id) || self.decide(now, *id).is_some()
+            let must_stop = must_stop(&self.table.units, &self.runtimes, &self.leaving, *id);
+            must_stop != self.must_leave(*id) || self.decide(now, *id).is_some()
         };
         if self.verdict().is_some() {
             return None;
         }
-        if let Some(id) = self.links.order.iter().find(|id| wrong(id)) {
-            return Some(format!("{id:?} was to be looked at: {:?}", self.cell(*id)));
+        if let Some(id) = self.dependency_index.order.iter().find(|id| wrong(id)) {
+            return Some(format!("{id:?} was to be looked at: {:?}", self.runtime(*id)));
         }
-        let deadline = self.links.order.iter().filter_map(|id| self.deadline_of(*id)).min();
+        let deadline = self.dependency_index.order.iter().filter_map(|id| self.deadline_of(*id)).min();
         let (said, known) = (self.units_deadline(), deadline.filter(|deadline| *deadline < NEVER));
         (said != known).then(|| format!("the deadline is {known:?} and not {said:?}"))
     }
@@ -188,13 +201,13 @@ impl Machine {
 
 /// Whether the unit must stop: it is not wanted, is to be restarted or skipped, or a unit to which it is bound is not
 /// up or must stop, too.
-fn must_go(units: &[super::table::Unit], cells: &[UnitRuntime], leaving: &[bool], id: UnitId) -> bool {
-    let (Some(unit), Some(cell)) = (units.get(id.index()), cells.get(id.index())) else { return true };
+fn must_stop(units: &[super::table::Unit], runtimes: &[UnitRuntime], leaving: &[bool], id: UnitId) -> bool {
+    let (Some(unit), Some(runtime)) = (units.get(id.index()), runtimes.get(id.index())) else { return true };
     let lost = |bind: &UnitId| {
-        !cells.get(bind.index()).is_some_and(UnitRuntime::satisfied)
+        !runtimes.get(bind.index()).is_some_and(UnitRuntime::satisfied)
             || leaving.get(bind.index()).copied().unwrap_or(true)
     };
-    !cell.wanted || cell.restart_pending || cell.skip.is_some() || unit.binds.iter().any(lost)
+    !runtime.wanted || runtime.restart_pending || runtime.skip.is_some() || unit.binds.iter().any(lost)
 }
 
 #[cfg(test)]
@@ -206,17 +219,17 @@ mod tests {
         for count in 0..20 {
             let mut alarms = Alarms::of(count);
             assert_eq!((alarms.first(), alarms.due_unit(Time::from_nanos(99))), (None, None));
-            let time = |place: usize| Time::from_nanos((place as u64 * 7 + 3) % 10);
-            (0..count).for_each(|place| alarms.set(place, time(place)));
+            let time = |position: usize| Time::from_nanos((position as u64 * 7 + 3) % 10);
+            (0..count).for_each(|position| alarms.set(position, time(position)));
             for now in 0..10 {
                 let mut rung = Vec::new();
                 assert_eq!(alarms.first(), (0..count).map(time).filter(|time| time.nanos() >= now).min());
-                while let Some(place) = alarms.due_unit(Time::from_nanos(now)) {
-                    alarms.set(place, NEVER);
-                    rung.push(place);
+                while let Some(position) = alarms.due_unit(Time::from_nanos(now)) {
+                    alarms.set(position, NEVER);
+                    rung.push(position);
                 }
                 rung.sort_unstable();
-                let wanted: Vec<usize> = (0..count).filter(|place| time(*place).nanos() == now).collect();
+                let wanted: Vec<usize> = (0..count).filter(|position| time(*position).nanos() == now).collect();
                 assert_eq!(rung, wanted);
             }
         }

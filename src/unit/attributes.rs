@@ -33,7 +33,7 @@ pub struct Attributes {
     /// `secrets`: the path of the file with the value of each variable.
     pub secrets: BTreeMap<String, String>,
     /// `folders`.
-    pub folders: Vec<Folder>,
+    pub folders: Vec<Directory>,
     /// `pid-file`.
     pub pid_file: Option<String>,
     /// `clear-env`: the process gets only the variables of `pass-env` from PID 1's environment.
@@ -46,7 +46,7 @@ pub struct Attributes {
 
 /// A variable of PID 1's environment that only some units get: those of root, and those that name it in `pass-env`. A
 /// process that has it can join the cluster as any node.
-pub const SECRET: &str = "CLUSTER_AUTH_KEY";
+pub const AUTH_KEY_VARIABLE: &str = "CLUSTER_AUTH_KEY";
 
 impl Attributes {
     /// Whether the process changes its user or its groups.
@@ -102,10 +102,10 @@ pub struct EnvFile {
 
 /// One entry of `folders`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Folder<P = String> {
+pub struct Directory<P = String> {
     /// Its path.
     pub path: P,
-    /// Its mode; `None`: 0755 for a new folder, and no change of an existing one.
+    /// Its mode; `None`: 0755 for a new directory, and no change of an existing one.
     pub mode: Option<u32>,
 }
 
@@ -196,7 +196,7 @@ pub enum Stage {
     Secret = 18,
     /// Creates one of the `folders`.
     Folder = 17,
-    /// `oom-score-adj`. Snapshots store these numbers: 6 was another step.
+    /// `oom-score-adj`. Snapshots store the discriminants, and 6 belonged to a removed stage.
     OomScoreAdj = 7,
     /// `nice`.
     Nice,
@@ -247,16 +247,16 @@ impl Stage {
     }
 }
 
-/// An attribute that the kernel refused to a new process. The program was executed all the same.
+/// An attribute that the kernel denied to a new process, which then executed its program without it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shortfall {
+pub struct DeniedAttribute {
     /// [`Stage::OomScoreAdj`], [`Stage::Nice`], [`Stage::Rlimits`] or [`Stage::Groups`].
     pub stage: Stage,
     /// The error of the kernel.
     pub errno: i32,
     /// The index of the limit in `rlimits`.
     pub detail: u8,
-    /// The value that the process has instead, for a limit the bits of the hard one; `None`: it is unchanged.
+    /// The value that the process got instead (for an rlimit: the hard limit, cast to `i64`); `None`: it is unchanged.
     pub granted: Option<i64>,
 }
 

@@ -1,16 +1,16 @@
-//! How long to wait between two starts.
+//! Exponential backoff with jitter between the starts of a unit.
 
 use std::time::Duration;
 
 use super::table::Backoff;
-use crate::text;
+use crate::{rng, text};
 
 /// After this uptime, or twice the last delay if that is longer, a unit has recovered: its failures are forgotten.
 pub const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
-/// A unit that ends successfully after at least this time has not failed, and restarts at once. One that ends sooner
-/// counts as failed, since it would otherwise restart again and again without a pause.
-pub const WORKED_AFTER: Duration = Duration::from_secs(1);
+/// A unit that exits successfully after at least this time has not failed, and restarts at once. One that exits sooner
+/// counts as failed, since it would otherwise restart in a tight loop.
+pub const MIN_SUCCESSFUL_RUN: Duration = Duration::from_secs(1);
 
 impl Backoff {
     /// The time from a start to the next one after `failures` failures in a row (1 and up): `first` doubled for each
@@ -29,10 +29,7 @@ impl Backoff {
 
 /// FNV-1a of the arguments, then the mixer of SplitMix64, so that similar arguments give unrelated results.
 fn hash(seed: u64, name: &str, failures: u32) -> u64 {
-    let mut state = text::hash(seed.to_le_bytes().into_iter().chain(name.bytes()).chain(failures.to_le_bytes()));
-    state = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    state = (state ^ (state >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    state ^ (state >> 31)
+    rng::mix(text::hash(seed.to_le_bytes().into_iter().chain(name.bytes()).chain(failures.to_le_bytes())))
 }
 
 #[cfg(test)]

@@ -3,14 +3,14 @@
 use super::attributes::Attributes;
 use super::cgroup::{Knob, Setting};
 use super::log::Log;
-use super::named::named;
+use super::named_enum::named;
 use super::snapshot::ATTRIBUTES;
 use super::table::{Need, Table, Unit, UnitId};
 
 named! {
     /// The effect of a reload on a unit.
     #[derive(Default)]
-    pub enum Fate {
+    pub enum ReloadEffect {
         /// The unit is unchanged.
         #[default]
         Same = "unchanged",
@@ -39,7 +39,7 @@ pub struct Difference {
     /// Its name.
     pub unit: String,
     /// The effect.
-    pub fate: Fate,
+    pub fate: ReloadEffect,
     /// The keys that changed, in the order of the list of keys.
     pub keys: Vec<&'static str>,
     /// One of the keys affects the process: a process that already runs does not match the table.
@@ -48,10 +48,10 @@ pub struct Difference {
 
 impl Difference {
     /// Records `key` if its value has changed.
-    fn compare<T: PartialEq>(&mut self, key: &'static str, effect: Effect, old: &T, new: &T) {
+    fn compare<T: PartialEq>(&mut self, key: &'static str, effect: KeyEffect, old: &T, new: &T) {
         if old != new {
             self.keys.push(key);
-            self.stale |= effect == Effect::Restart;
+            self.stale |= effect == KeyEffect::Restart;
         }
     }
 }
@@ -63,34 +63,34 @@ pub fn difference(old: &Table, new: &Table) -> Vec<Difference> {
     let (before, after) = (old.index(), new.index());
     let kept = new.units.iter().filter(|unit| !own(unit)).map(|unit| {
         let before = before.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !own(unit));
-        before.map_or_else(|| of(unit, Fate::Added), |before| between(old, before, new, unit))
+        before.map_or_else(|| of(unit, ReloadEffect::Added), |before| between(old, before, new, unit))
     });
     let gone = old.units.iter().filter(|unit| !own(unit) && !after.contains_key(unit.name.as_str()));
-    kept.chain(gone.map(|unit| of(unit, Fate::Removed))).collect()
+    kept.chain(gone.map(|unit| of(unit, ReloadEffect::Removed))).collect()
 }
 
 /// A difference without changed keys.
-fn of(unit: &Unit, fate: Fate) -> Difference {
+fn of(unit: &Unit, fate: ReloadEffect) -> Difference {
     Difference { unit: unit.name.clone(), fate, keys: Vec::new(), stale: false }
 }
 
 /// Whether a changed key takes effect in place or needs a restart.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+enum KeyEffect {
     InPlace,
     Restart,
 }
 
 /// The difference of a unit that is in both tables.
 fn between(old_table: &Table, old: &Unit, new_table: &Table, new: &Unit) -> Difference {
-    let mut found = of(new, Fate::Same);
+    let mut found = of(new, ReloadEffect::Same);
     compare(&mut found, old_table, old, new_table, new);
     found.fate = match (old.enabled, new.enabled) {
-        (true, false) => Fate::SwitchedOff,
-        (false, true) => Fate::SwitchedOn,
-        _ if found.stale => Fate::Restarted,
-        _ if found.keys.is_empty() => Fate::Same,
-        _ => Fate::Changed,
+        (true, false) => ReloadEffect::SwitchedOff,
+        (false, true) => ReloadEffect::SwitchedOn,
+        _ if found.stale => ReloadEffect::Restarted,
+        _ if found.keys.is_empty() => ReloadEffect::Same,
+        _ => ReloadEffect::Changed,
     };
     found
 }
@@ -98,7 +98,7 @@ fn between(old_table: &Table, old: &Unit, new_table: &Table, new: &Unit) -> Diff
 /// Compares every key, in the order of the list of keys. The pattern names every field of [`Unit`]: a new key does not
 /// compile until it is handled here.
 fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Table, new: &Unit) {
-    use Effect::{InPlace, Restart};
+    use KeyEffect::{InPlace, Restart};
     let Unit {
         name: _,
         kind,
@@ -166,7 +166,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("watchdog", Restart, watchdog, &new.watchdog);
     found.compare("env", Restart, env, &new.env);
     process(found, attributes, &new.attributes);
-    // `logd` applies a new size or number of files. The output of a process is fixed when the process is created.
+    // `logd` applies a new size or number of files. The stdout of a running process cannot be changed.
     let kept = |log: &Log| matches!(log, Log::File { .. });
     let effect = if kept(log) && kept(&new.log) { InPlace } else { Restart };
     found.compare("log", effect, log, &new.log);
@@ -182,7 +182,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
 
 /// Compares the keys that are applied between fork and exec. All of them need a restart.
 fn process(found: &mut Difference, old: &Attributes, new: &Attributes) {
-    use Effect::Restart;
+    use KeyEffect::Restart;
     for attribute in ATTRIBUTES.iter().filter(|attribute| attribute.key != "cgroup") {
         found.compare(attribute.key, Restart, &false, &(attribute.differs)(old, new));
     }
@@ -202,11 +202,11 @@ fn name(table: &Table, id: UnitId) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::super::keys::KEYS;
-    use super::super::read;
+    use super::super::parse_table;
     use super::*;
 
     fn table(text: &str) -> Table {
-        read(&[("t".to_owned(), text.to_owned())]).unwrap_or_else(|mistakes| panic!("{mistakes:?}"))
+        parse_table(&[("t".to_owned(), text.to_owned())]).unwrap_or_else(|mistakes| panic!("{mistakes:?}"))
     }
 
     fn told(old: &str, new: &str) -> String {
@@ -285,8 +285,8 @@ mod tests {
             let all = difference(&unit("a", ""), &new);
             assert!(all[0].keys.contains(&key.name), "{} is not seen: {all:?}", key.name);
             assert_eq!(all[0].stale, *stale, "{}", key.name);
-            assert_eq!(all[1].fate, Fate::Same, "{}", key.name);
-            assert!(difference(&new, &new).iter().all(|one| one.fate == Fate::Same), "{}", key.name);
+            assert_eq!(all[1].fate, ReloadEffect::Same, "{}", key.name);
+            assert!(difference(&new, &new).iter().all(|one| one.fate == ReloadEffect::Same), "{}", key.name);
         }
         assert_eq!(OTHER.len(), KEYS.len());
     }
@@ -321,6 +321,6 @@ mod tests {
         let plain = || table("[unit.a]\nexec = [\"a\"]\n");
         let all = difference(&own(plain()), &plain());
         assert_eq!(all.len(), 1);
-        assert_eq!(all[0].fate, Fate::Same);
+        assert_eq!(all[0].fate, ReloadEffect::Same);
     }
 }

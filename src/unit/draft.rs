@@ -1,54 +1,54 @@
-//! One unit while the files are read: its references are still names, and it is known which keys were set.
+//! A unit during parsing: its references are still names, and the position of each key is recorded.
 
 use std::collections::BTreeMap;
 
-use super::attributes::{SECRET, UserOrGroup};
+use super::attributes::{AUTH_KEY_VARIABLE, UserOrGroup};
+use super::diagnostic::{Position, RawDiagnostic, quoted};
 use super::duration::short;
-use super::mistake::{Found, Place, quoted};
 use super::readiness::Ready;
-use super::rewrite;
+use super::signal_forwarding;
 use super::table::{Kind, Restart, Unit};
 
 /// A reference to a unit in `needs`, `binds` or `wants`.
 #[derive(Clone, Debug)]
-pub(crate) struct Mention {
+pub(crate) struct Reference {
     pub name: String,
     pub optional: bool,
-    pub place: Place,
+    pub position: Position,
 }
 
-/// A unit that is not read completely yet.
+/// A partly parsed unit.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub unit: Unit,
-    pub needs: Vec<Mention>,
-    pub binds: Vec<Mention>,
-    pub wants: Vec<Mention>,
+    pub needs: Vec<Reference>,
+    pub binds: Vec<Reference>,
+    pub wants: Vec<Reference>,
     /// Where each key was last set, to a valid value or not.
-    pub said: BTreeMap<&'static str, Place>,
+    pub key_positions: BTreeMap<&'static str, Position>,
     /// Where the unit was first named.
-    pub named: Place,
+    pub name_position: Position,
 }
 
 impl Draft {
-    pub fn new(name: &str, named: Place) -> Draft {
+    pub fn new(name: &str, name_position: Position) -> Draft {
         Draft {
             unit: Unit::new(name, Vec::new()),
             needs: Vec::new(),
             binds: Vec::new(),
             wants: Vec::new(),
-            said: BTreeMap::new(),
-            named,
+            key_positions: BTreeMap::new(),
+            name_position,
         }
     }
 
     /// The three lists of references, each with its key.
-    pub fn mentions(&self) -> [(&'static str, &[Mention]); 3] {
+    pub fn references(&self) -> [(&'static str, &[Reference]); 3] {
         [("needs", &self.needs), ("binds", &self.binds), ("wants", &self.wants)]
     }
 
     /// Sets the defaults that depend on other keys, and reports keys that contradict each other.
-    pub fn finish(&mut self, found: &mut Vec<Found>) {
+    pub fn finish(&mut self, found: &mut Vec<RawDiagnostic>) {
         self.check_process(found);
         self.check_restarts(found);
         self.check_job(found);
@@ -58,15 +58,15 @@ impl Draft {
                     let next = "remove it, or keep the program in the foreground, without pid-file";
                     self.refuse(found, "watchdog", "a program that goes into the background cannot answer it", next);
                 }
-                // The process that reads the file reports readiness.
+                // The process that waits for the `pid-file` reports readiness by sd_notify.
                 if self.unit.ready == Ready::Exec {
                     self.unit.ready = Ready::Notify;
                 }
             }
             return;
         }
-        if !self.said.contains_key("restart") {
-            // The next run of a job is its next try.
+        if !self.key_positions.contains_key("restart") {
+            // A failed job is not restarted: its next scheduled run is the retry.
             self.unit.restart = if self.unit.schedule.is_some() { Restart::Never } else { Restart::OnFailure };
         }
         if self.unit.restart == Restart::Always {
@@ -77,14 +77,14 @@ impl Draft {
                 "write \"on-failure\" or \"never\"",
             );
         }
-        for (key, said) in [
+        for (key, is_set) in [
             ("watchdog", self.unit.watchdog.is_some()),
             ("pid-file", self.unit.attributes.pid_file.is_some()),
             ("health", self.unit.health.is_some()),
             ("reload-signal", self.unit.reload_signal.is_some()),
             ("forward", !self.unit.forward.is_empty()),
         ] {
-            if said {
+            if is_set {
                 self.refuse(found, key, "a oneshot is never up", "remove it, or write type = \"service\"");
             }
         }
@@ -94,19 +94,18 @@ impl Draft {
     }
 
     /// Reports contradictions in the keys for the process: its user, group and environment.
-    fn check_process(&self, found: &mut Vec<Found>) {
+    fn check_process(&self, found: &mut Vec<RawDiagnostic>) {
         let attributes = &self.unit.attributes;
         // By default a process keeps the group of PID 1, which is root's.
-        if matches!(attributes.user, Some(UserOrGroup::Number(_))) && !self.said.contains_key("group") {
+        if matches!(attributes.user, Some(UserOrGroup::Number(_))) && !self.key_positions.contains_key("group") {
             self.refuse(found, "user", "a number is not looked up, so its group is not known", "write group, too");
         }
         if let Some(name) = attributes.secrets.keys().find(|name| self.unit.env.contains_key(*name)) {
             self.refuse(found, "secrets", &format!("{} is in env, too", quoted(name)), "remove it from one of them");
         }
-        // Processes of other users do not get this variable with the others, so `pass-env` may name it without
-        // `clear-env`.
-        let secret = |name: &String| name == SECRET && !attributes.is_root();
-        if self.said.contains_key("pass-env")
+        // Non-root units do not inherit this variable by default, so `pass-env` may name it without `clear-env`.
+        let secret = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
+        if self.key_positions.contains_key("pass-env")
             && !attributes.clear_env
             && (attributes.pass_env.is_empty() || !attributes.pass_env.iter().all(secret))
         {
@@ -120,9 +119,9 @@ impl Draft {
     }
 
     /// Reports keys that a job cannot have, and `catch-up` without a `schedule`.
-    fn check_job(&self, found: &mut Vec<Found>) {
+    fn check_job(&self, found: &mut Vec<RawDiagnostic>) {
         if self.unit.schedule.is_none() {
-            if self.unit.catch_up && !self.said.contains_key("schedule") {
+            if self.unit.catch_up && !self.key_positions.contains_key("schedule") {
                 self.refuse(found, "catch-up", "it has no schedule", "write schedule = \"@daily\", or remove it");
             }
         } else if self.unit.kind == Kind::Service {
@@ -133,29 +132,29 @@ impl Draft {
     }
 
     /// Reports entries of `rewrite`, and a `give-up`, that can never have an effect.
-    fn check_restarts(&self, found: &mut Vec<Found>) {
+    fn check_restarts(&self, found: &mut Vec<RawDiagnostic>) {
         for rule in &self.unit.rewrite {
-            if let Some((cause, next)) = rewrite::pointless(&self.unit, rule.from) {
+            if let Some((cause, next)) = signal_forwarding::pointless(&self.unit, rule.from) {
                 self.refuse(found, "rewrite", &cause, &next);
             }
         }
         let Some(rule) = self.unit.give_up else { return };
-        let soonest = rule.soonest(self.unit.backoff);
-        if soonest > rule.within {
+        let min_duration = rule.min_duration(self.unit.backoff);
+        if min_duration > rule.within {
             let cause = format!(
                 "{} failures take {} with this backoff, so there are never so many within {}",
                 rule.after,
-                short(soonest),
+                short(min_duration),
                 short(rule.within)
             );
             self.refuse(found, "give-up", &cause, "write a longer within, a smaller after, or a shorter backoff");
         }
     }
 
-    /// Reports a mistake at the place of `key`: its `cause`, and what to do `next`.
-    fn refuse(&self, found: &mut Vec<Found>, key: &str, cause: &str, next: &str) {
-        let place = self.said.get(key).copied().unwrap_or(self.named);
+    /// Reports an error at the position of `key`: its `cause`, and what to do `next`.
+    fn refuse(&self, found: &mut Vec<RawDiagnostic>, key: &str, cause: &str, next: &str) {
+        let position = self.key_positions.get(key).copied().unwrap_or(self.name_position);
         let text = format!("unable to read {key} of unit {}: {cause}", self.unit.name);
-        found.push(Found { place, text, suggestion: Some(next.to_owned()) });
+        found.push(RawDiagnostic { position, text, suggestion: Some(next.to_owned()) });
     }
 }

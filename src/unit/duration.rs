@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 /// How to write a duration, for the end of a message.
-pub const HOW: &str = "a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"";
+pub const SYNTAX_HINT: &str = "a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"";
 
 /// The units, the largest first, with their milliseconds.
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// The longest duration that is accepted: a year. Anything longer is a typing error, and sums cannot overflow.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The longest duration that is accepted: a year. Anything longer is a typo, and sums cannot overflow.
+const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Parses a duration: `250ms`, `10s`, `1m30s`, `1h`, up to a year. Each unit may occur once, the largest first. `None`
 /// for any other text.
@@ -18,12 +18,12 @@ pub fn parse(text: &str) -> Option<Duration> {
     loop {
         let (number, after) = rest.split_at_checked(rest.bytes().take_while(u8::is_ascii_digit).count())?;
         let (unit, after) = after.split_at_checked(after.bytes().take_while(u8::is_ascii_alphabetic).count())?;
-        let place = units.iter().position(|(name, _)| *name == unit)?;
-        let (_, factor) = units.get(place)?;
+        let index = units.iter().position(|(name, _)| *name == unit)?;
+        let (_, factor) = units.get(index)?;
         millis = number.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(millis)?;
-        (rest, units) = (after, units.get(place + 1..)?);
+        (rest, units) = (after, units.get(index + 1..)?);
         if rest.is_empty() {
-            return Some(Duration::from_millis(millis)).filter(|span| *span <= LONGEST);
+            return Some(Duration::from_millis(millis)).filter(|span| *span <= MAX_DURATION);
         }
     }
 }

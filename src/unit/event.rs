@@ -1,13 +1,13 @@
-//! The events that the machine receives, and the actions that it returns.
+//! The events that the state machine receives, and the actions that it returns.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::attributes::Stage;
-use super::bonds::Bonds;
+use super::dependency_names::DependencyNames;
 use super::history::History;
-use super::named::named;
+use super::named_enum::named;
 use super::state::UnitState;
 use super::table::{Signal, UnitId};
 use super::time::Time;
@@ -20,7 +20,7 @@ pub struct Pid(pub i32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
-/// How a process ended.
+/// How a process exited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExitReason {
     /// It exited with this code.
@@ -70,7 +70,7 @@ pub struct SpawnError {
 }
 
 impl SpawnError {
-    /// The error that exec failed.
+    /// The error for a failed exec.
     pub fn exec(errno: Errno) -> SpawnError {
         SpawnError { stage: Stage::Exec, errno, detail: 0, runner: None }
     }
@@ -113,7 +113,7 @@ named! {
         Exit = "exit",
         /// The machine powers off.
         PowerOff = "power-off",
-        /// The machine restarts.
+        /// The machine reboots.
         Reboot = "reboot",
         /// The machine halts.
         Halt = "halt",
@@ -122,7 +122,7 @@ named! {
 
 named! {
     /// What a request asks of a unit.
-    pub enum Wish {
+    pub enum Operation {
         /// Start it, whatever its backoff.
         Start = "start",
         /// Stop it and keep it stopped.
@@ -139,22 +139,22 @@ named! {
 pub struct Request {
     /// The unit.
     pub unit: UnitId,
-    /// The wish.
-    pub wish: Wish,
+    /// The operation.
+    pub wish: Operation,
 }
 
 /// The number of accepted and refused requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
-pub struct Tally {
+pub struct RequestCounts {
     /// Accepted requests.
     pub taken: u64,
     /// Refused requests.
     pub refused: u64,
-    /// Why the last refused request was refused. In the tally of one unit: `None` if the last request was accepted.
+    /// Why the last refused request was refused. In the counts of one unit: `None` if the last request was accepted.
     pub refusal: Option<String>,
 }
 
-impl Tally {
+impl RequestCounts {
     /// The number of all requests.
     pub fn count(&self) -> u64 {
         self.taken.saturating_add(self.refused)
@@ -172,7 +172,7 @@ impl Tally {
     }
 }
 
-/// An event for the machine. It contains a pid only while that process is not yet reaped.
+/// An event for the state machine. It contains a pid only while that process is not yet reaped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The result of [`Action::Spawn`]. It is the next event after that action.
@@ -184,7 +184,7 @@ pub enum Event {
         /// Its pid, or the error of fork.
         outcome: Result<Pid, Errno>,
     },
-    /// The exec pipe closed: exec succeeded. (If the process died before, its end follows as another event.)
+    /// The exec pipe closed: exec succeeded. (If the process died before, its exit follows as another event.)
     Execed {
         /// The process.
         pid: Pid,
@@ -196,12 +196,13 @@ pub enum Event {
         /// The cause.
         error: SpawnError,
     },
-    /// A child has ended and is *still a zombie*. The caller reaps it after the resulting actions, so these can still
-    /// signal its pid and its process group. After that, only [`Action::KillRest`] can signal the rest of the group.
+    /// A child has exited and is *still a zombie*. The caller reaps it after the resulting actions, so these can still
+    /// signal its pid and its process group. After that, only [`Action::KillLeftovers`] can signal the rest of the
+    /// group.
     Exited {
         /// Any child of PID 1, also one that belongs to no unit.
         pid: Pid,
-        /// How it ended.
+        /// How it exited.
         how: ExitReason,
     },
     /// A datagram on the notify socket of `unit`. The kernel names `pid` as its sender.
@@ -222,7 +223,7 @@ pub enum Event {
     },
     /// A user requests something of a unit.
     Request(Request),
-    /// A signal that PID 1 does not handle itself. It is passed on to the units that have it in `forward`.
+    /// A signal that PID 1 does not handle itself. It is forwarded to the units that have it in `forward`.
     Forwarded(Signal),
     /// Shut down. A second request limits every timeout to a second, a third one kills.
     Shutdown(Goal),
@@ -231,15 +232,15 @@ pub enum Event {
         /// The number of live children that belong to no unit with `last`. Zombies do not count.
         left: usize,
     },
-    /// The result of [`Action::Look`]. It follows at once; while a child is being reaped, it follows after that.
-    Looked {
+    /// The result of [`Action::FindLeftovers`]. It follows at once, or after the caller has reaped the child whose exit
+    /// it is handling.
+    LeftoversFound {
         /// The unit.
         unit: UnitId,
         /// Whether any process is left.
         left: bool,
-        /// The process as which the service continues in the background. Only set after a look that sent no stop
-        /// signal.
-        heir: Option<Heir>,
+        /// The daemon that becomes the main process of the service. Only set after a scan that sent no stop signal.
+        new_main: Option<NewMainProcess>,
     },
     /// Time has passed; nothing else.
     Tick,
@@ -247,7 +248,7 @@ pub enum Event {
 
 /// Which of the processes that a main process has left behind get the stop signal. Each gets it once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ask {
+pub enum SignalScope {
     /// Those outside of its process group. The group got the signal before.
     #[default]
     Others,
@@ -257,9 +258,9 @@ pub enum Ask {
     None,
 }
 
-/// The process as which a service continues in the background.
+/// A daemon that becomes the main process of its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heir {
+pub struct NewMainProcess {
     /// The process, a child of PID 1.
     pub pid: Pid,
     /// Its process group.
@@ -277,7 +278,7 @@ pub enum Target {
     Joined {
         /// The process. It is not reaped yet.
         pid: Pid,
-        /// The number of the group. The leader of the group may be gone.
+        /// The process group id. The leader of the group may be gone.
         group: Pid,
     },
 }
@@ -305,7 +306,7 @@ named! {
     }
 }
 
-/// How the node ends.
+/// The result of a shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Whether PID 1 exits, or the machine powers off, reboots or halts.
@@ -337,21 +338,21 @@ pub enum Action {
         /// The unit.
         unit: UnitId,
     },
-    /// Look for remaining processes of `group`, the process group of a main process that has ended, or, with `kill =
-    /// "cgroup"`, of the whole unit. The answer is [`Event::Looked`].
-    Look {
+    /// Look for remaining processes of `group`, the process group of a main process that has exited, or, with `kill =
+    /// "cgroup"`, of the whole unit. The answer is [`Event::LeftoversFound`].
+    FindLeftovers {
         /// The unit.
         unit: UnitId,
-        /// The number of the group. Once the group is empty, the kernel may reuse the number.
+        /// The process group id. Once the group is empty, the kernel may reuse the id.
         group: Pid,
         /// Which of the processes get the unit's stop signal.
-        ask: Ask,
+        scope: SignalScope,
     },
-    /// Kill the remaining processes of such a group, unless its number was reused.
-    KillRest {
+    /// Kill the remaining processes of such a group, unless its id was reused.
+    KillLeftovers {
         /// The unit.
         unit: UnitId,
-        /// The number of the group.
+        /// The process group id.
         group: Pid,
     },
     /// Send `signal` to every child that belongs to no unit with `last`. Each child gets a signal only once. The answer
@@ -360,7 +361,7 @@ pub enum Action {
         /// The signal.
         signal: Signal,
     },
-    /// Close PID 1's own ends of the log pipes, so that `logd` reads their end and exits.
+    /// Close PID 1's write ends of the log pipes, so that `logd` reads EOF and exits.
     #[default]
     CloseLogs,
     /// The unit was removed from the table and is down: delete all data about it.
@@ -369,21 +370,21 @@ pub enum Action {
         unit: UnitId,
     },
     /// Log a line. The text follows `program: level: `.
-    Say(Level, String),
-    /// End the node. This is always the last action.
+    Log(Level, String),
+    /// Exit, power off, reboot or halt. This is always the last action.
     Halt(Verdict),
 }
 
 /// The status of one unit.
 #[derive(Clone, Debug, PartialEq)]
-pub struct View<'a> {
+pub struct UnitView<'a> {
     /// Its name.
     pub name: &'a str,
     /// Its description.
     pub description: &'a str,
     /// Its state.
     pub state: UnitState,
-    /// The reason for the state, if there is one: what it waits for, how it ended.
+    /// The reason for the state, if there is one: what it waits for, how it exited.
     pub why: Option<String>,
     /// Its main process.
     pub pid: Option<Pid>,
@@ -393,13 +394,13 @@ pub struct View<'a> {
     pub until: Option<Time>,
     /// The number of starts after the first one.
     pub restarts: u32,
-    /// How its main process last ended.
+    /// How its main process last exited.
     pub last_exit: Option<ExitReason>,
     /// The time from the last start until it was ready.
     pub ready_after: Option<Duration>,
     /// The number of probes of its `health` that have failed in a row; `None` without `health`, or if it is not up.
     pub failed_probes: Option<u32>,
-    /// The times at which it runs, if it is a job that is not switched off.
+    /// The times at which it runs, if it is a job that is not disabled.
     pub schedule: Option<&'a str>,
     /// Whether that job makes up for a missed run.
     pub catch_up: bool,
@@ -410,11 +411,11 @@ pub struct View<'a> {
     /// Why the last `stop` command has failed, if there was no main process to stop.
     pub stop_failed: Option<&'a str>,
     /// The requests for it.
-    pub asked: &'a Tally,
+    pub requests: &'a RequestCounts,
     /// The request that is not completed yet.
-    pub pending: Option<Wish>,
+    pub pending: Option<Operation>,
     /// Its last transitions.
     pub history: &'a History,
     /// Its relations to other units.
-    pub bonds: Bonds<'a>,
+    pub dependencies: DependencyNames<'a>,
 }

@@ -1,21 +1,21 @@
-//! `finish`: the command that runs after each end of a unit's main process, and the variables that describe this end.
+//! `finish`: the command that runs after each exit of a unit's main process, and the variables that describe this exit.
 
-use super::event::{Action, Ask, Errno, ExitReason, Level, Pid, Role};
+use super::event::{Action, Errno, ExitReason, Level, Pid, Role, SignalScope};
 use super::machine::{Machine, SIGKILL};
-use super::named::named;
-use super::shutdown::Life;
+use super::messages;
+use super::named_enum::named;
+use super::shutdown::NodePhase;
 use super::signal;
-use super::state::{Sequel, State, Step, Stop, UnitRuntime, Why};
+use super::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
 use super::table::{Unit, UnitId};
 use super::time::Time;
-use super::words;
 
 named! {
     /// The result of a main process, for its `finish` command. `SERVICE_RESULT` has the same words as in systemd's
     /// `ExecStopPost=`.
     #[derive(Default)]
-    pub enum Aftermath {
-        /// It ended successfully, or as requested.
+    pub enum ServiceResult {
+        /// It exited successfully, or as requested.
         #[default]
         Success = "success",
         /// It exited with a status that does not count as success.
@@ -24,7 +24,7 @@ named! {
         Signal = "signal",
         /// A signal ended it, with a core dump.
         CoreDump = "core-dump",
-        /// The kernel killed it because memory was short.
+        /// The OOM killer killed it.
         OutOfMemory = "oom-kill",
         /// Its start or its stop took too long.
         Timeout = "timeout",
@@ -35,7 +35,7 @@ named! {
 
 /// The variables for the `finish` command: the unit, its result, and `EXIT_CODE` (`exited`, `killed`, `dumped`) with
 /// `EXIT_STATUS` (a number, or the name of a signal without SIG).
-pub fn variables(unit: &Unit, aftermath: Aftermath, how: ExitReason) -> [(&'static str, String); 4] {
+pub fn variables(unit: &Unit, service_result: ServiceResult, how: ExitReason) -> [(&'static str, String); 4] {
     let (code, status) = match how {
         ExitReason::Code(code) => ("exited", code.to_string()),
         ExitReason::Signal { signal, core } => (if core { "dumped" } else { "killed" }, signal::name(signal)),
@@ -44,69 +44,83 @@ pub fn variables(unit: &Unit, aftermath: Aftermath, how: ExitReason) -> [(&'stat
     };
     [
         ("UNIT", unit.name.clone()),
-        ("SERVICE_RESULT", aftermath.word().to_owned()),
+        ("SERVICE_RESULT", service_result.word().to_owned()),
         ("EXIT_CODE", code.to_owned()),
         ("EXIT_STATUS", status),
     ]
 }
 
-/// Determines the result of a main process from its end. `stop`: the stop in progress, if there is one, and whether the
-/// stop signal ended the process.
-fn aftermath(unit: &Unit, how: ExitReason, stop: Option<(&Stop, bool)>) -> Aftermath {
-    let why = stop.and_then(|(stop, _)| stop.sequel.as_ref()).map(|sequel| &sequel.why);
+/// Determines the result of a main process from its exit. `stop`: the stop in progress, if there is one, and whether
+/// the stop signal ended the process.
+fn service_result(unit: &Unit, how: ExitReason, stop: Option<(&Stop, bool)>) -> ServiceResult {
+    let why = stop.and_then(|(stop, _)| stop.after_stop.as_ref()).map(|after_stop| &after_stop.why);
     let asked = stop.is_some_and(|(_, asked)| asked);
     match (how, stop.map(|(stop, _)| stop.step)) {
-        (ExitReason::OutOfMemory, _) => Aftermath::OutOfMemory,
-        (_, Some(Step::Killed(_) | Step::GroupLeftovers { killed: true, .. })) => Aftermath::Timeout,
-        (ExitReason::Signal { signal: SIGKILL, .. }, Some(_)) if !asked => Aftermath::Timeout,
-        (_, Some(_)) if matches!(why, Some(Why::StartTimeout(_))) => Aftermath::Timeout,
-        (_, Some(_)) if matches!(why, Some(Why::Watchdog(_) | Why::Unhealthy(_))) => Aftermath::Watchdog,
-        (_, Some(_)) if asked => Aftermath::Success,
-        _ if unit.succeeded(how) => Aftermath::Success,
-        (ExitReason::Code(_), _) => Aftermath::ExitCode,
-        (ExitReason::Signal { core: true, .. }, _) => Aftermath::CoreDump,
-        (ExitReason::Signal { core: false, .. } | ExitReason::Lost, _) => Aftermath::Signal,
+        (ExitReason::OutOfMemory, _) => ServiceResult::OutOfMemory,
+        (_, Some(StopStep::Killed(_) | StopStep::GroupLeftovers { killed: true, .. })) => ServiceResult::Timeout,
+        (ExitReason::Signal { signal: SIGKILL, .. }, Some(_)) if !asked => ServiceResult::Timeout,
+        (_, Some(_)) if matches!(why, Some(DownReason::StartTimeout(_))) => ServiceResult::Timeout,
+        (_, Some(_)) if matches!(why, Some(DownReason::Watchdog(_) | DownReason::Unhealthy(_))) => {
+            ServiceResult::Watchdog
+        }
+        (_, Some(_)) if asked => ServiceResult::Success,
+        _ if unit.succeeded(how) => ServiceResult::Success,
+        (ExitReason::Code(_), _) => ServiceResult::ExitCode,
+        (ExitReason::Signal { core: true, .. }, _) => ServiceResult::CoreDump,
+        (ExitReason::Signal { core: false, .. } | ExitReason::Lost, _) => ServiceResult::Signal,
     }
 }
 
 impl Machine {
-    /// The result and the end of the unit's last main process, for the `finish` command; `None` if none has ended.
-    pub fn aftermath(&self, id: UnitId) -> Option<(Aftermath, ExitReason)> {
-        let cell = self.cell(id)?;
-        Some((cell.aftermath?, cell.last_exit?))
+    /// The result and the exit of the unit's last main process, for the `finish` command; `None` if none has exited.
+    pub fn service_result(&self, id: UnitId) -> Option<(ServiceResult, ExitReason)> {
+        let runtime = self.runtime(id)?;
+        Some((runtime.service_result?, runtime.last_exit?))
     }
 
-    /// Starts the `finish` command for the main process that has just ended. `sequel` follows the command, unless a
-    /// stop in progress has a sequel. Returns false if there is no command, or no time for it: a shutdown that kills
+    /// Starts the `finish` command for the main process that has just exited. `after_stop` follows the command, unless
+    /// the stop in progress has one already. Returns false if there is no command, or no time for it: a forced shutdown
     /// does not wait.
-    pub(super) fn begin_finish(&mut self, now: Time, id: UnitId, how: ExitReason, sequel: Option<Sequel>) -> bool {
+    pub(super) fn begin_finish(
+        &mut self,
+        now: Time,
+        id: UnitId,
+        how: ExitReason,
+        after_stop: Option<AfterStop>,
+    ) -> bool {
         let Some(unit) = self.table.units.get(id.index()) else { return false };
         let deadline = now + self.time_limit(now, id, unit.stop_timeout);
-        let open = match self.life {
-            Life::Running => true,
-            Life::Stopping(ending) => !ending.forced && ending.until > now,
-            Life::Sweeping { .. } | Life::Logs { .. } | Life::Halted(_) => false,
+        let open = match self.phase {
+            NodePhase::Running => true,
+            NodePhase::Stopping(progress) => !progress.forced && progress.until > now,
+            NodePhase::Sweeping { .. } | NodePhase::Logs { .. } | NodePhase::Halted(_) => false,
         };
-        let owed = self.cell(id).is_some_and(|cell| cell.finish_command(unit).is_some());
+        let owed = self.runtime(id).is_some_and(|runtime| runtime.finish_command(unit).is_some());
         if !open || !owed {
             return false;
         }
-        let Some(cell) = self.cells.touch(id) else { return false };
-        let asked = how == ExitReason::Signal { signal: cell.stop_signal(unit), core: false };
-        let step = Step::Finish(None);
-        match &mut cell.state {
+        let Some(runtime) = self.runtimes.touch(id) else { return false };
+        let asked = how == ExitReason::Signal { signal: runtime.stop_signal(unit), core: false };
+        let step = StopStep::Finish(None);
+        match &mut runtime.state {
             State::Stopping(stop) => {
-                let by_itself = stop.is_by_itself();
-                cell.aftermath = Some(aftermath(unit, how, Some((&*stop, asked)).filter(|_| !by_itself)));
-                *stop = Stop { step, deadline, sequel: stop.sequel.take(), ..Stop::default() };
-                cell.deadline_extended = false;
+                let unrequested = stop.is_unrequested();
+                runtime.service_result =
+                    Some(service_result(unit, how, Some((&*stop, asked)).filter(|_| !unrequested)));
+                *stop = Stop { step, deadline, after_stop: stop.after_stop.take(), ..Stop::default() };
+                runtime.deadline_extended = false;
             }
             state => {
                 let stuck = matches!(state, State::Stuck { .. });
-                cell.aftermath = Some(if stuck { Aftermath::Timeout } else { aftermath(unit, how, None) });
-                let stop = Stop { step, deadline, sequel, ..Stop::default() };
-                let because = stop.sequel.as_ref().map(|sequel| words::cause(unit, &sequel.why)).unwrap_or_default();
-                cell.enter_because(State::Stopping(stop), now, &because);
+                runtime.service_result =
+                    Some(if stuck { ServiceResult::Timeout } else { service_result(unit, how, None) });
+                let stop = Stop { step, deadline, after_stop, ..Stop::default() };
+                let because = stop
+                    .after_stop
+                    .as_ref()
+                    .map(|after_stop| messages::cause(unit, &after_stop.why))
+                    .unwrap_or_default();
+                runtime.enter_because(State::Stopping(stop), now, &because);
             }
         }
         self.queue.push_back(Action::Spawn { unit: id, role: Role::Finish });
@@ -114,39 +128,42 @@ impl Machine {
     }
 
     /// Handles a `finish` command that could not be forked: logs the error, and completes the stop without it.
-    pub(super) fn finish_not_forked(&mut self, now: Time, id: UnitId, errno: Errno) {
-        let Some((unit, cell)) = self.pair(id) else { return };
-        if !matches!(cell.state, State::Stopping(Stop { step: Step::Finish(None), .. })) {
+    pub(super) fn finish_fork_failed(&mut self, now: Time, id: UnitId, errno: Errno) {
+        let Some((unit, runtime)) = self.unit_mut(id) else { return };
+        if !matches!(runtime.state, State::Stopping(Stop { step: StopStep::Finish(None), .. })) {
             return;
         }
-        let text = words::finish_failed(unit, &words::cause(unit, &Why::Fork(errno)));
-        self.say(Level::Warning, text);
+        let text = messages::finish_failed(unit, &messages::cause(unit, &DownReason::Fork(errno)));
+        self.log(Level::Warning, text);
         self.finish_stop(now, id);
     }
 
-    /// Handles the end of the `finish` command: logs a failure, and ends the processes that it has left behind.
+    /// Handles the exit of the `finish` command: logs a failure, and ends the processes that it has left behind.
     pub(super) fn finish_ended(&mut self, now: Time, id: UnitId, pid: Pid, how: ExitReason) {
-        let (patience, forced) = (self.time_limit_of(now, id), self.life.forced());
-        let Some((unit, cell)) = self.pair(id) else { return };
-        let killed = matches!(cell.state, State::Stopping(Stop { step: Step::FinishKilled(_), .. }));
-        if !std::mem::take(&mut cell.command_said) && how != ExitReason::Code(0) && !killed {
-            let text = words::finish_failed(unit, &format!("it {}", words::ending(how)));
-            self.say(Level::Warning, text);
+        let (timeout, forced) = (self.stop_step_timeout(now, id), self.phase.forced());
+        let Some((unit, runtime)) = self.unit_mut(id) else { return };
+        let killed = matches!(runtime.state, State::Stopping(Stop { step: StopStep::FinishKilled(_), .. }));
+        if !std::mem::take(&mut runtime.command_error_logged) && how != ExitReason::Code(0) && !killed {
+            let text = messages::finish_failed(unit, &format!("it {}", messages::describe_exit(how)));
+            self.log(Level::Warning, text);
         }
         // The processes that the command has left behind also belong to the unit.
-        let all = self.unit(id).is_some_and(Unit::ends_all);
-        if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) = self.pair(id).filter(|_| all && !forced) {
-            (stop.step, stop.deadline, stop.left) = (Step::Signalled(None), now + patience, Some((pid, Ask::All)));
+        let all = self.unit(id).is_some_and(Unit::kills_cgroup);
+        if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) =
+            self.unit_mut(id).filter(|_| all && !forced)
+        {
+            (stop.step, stop.deadline, stop.left) =
+                (StopStep::Signalled(None), now + timeout, Some((pid, SignalScope::All)));
             return self.stop_leftovers(now, id);
         }
-        self.kill_leftovers(id);
+        self.kill_cgroup(id);
         self.finish_stop(now, id);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::policy::Policy;
+    use super::super::restart_policy::Policy;
     use super::super::table::Signal;
     use super::*;
 
@@ -155,20 +172,20 @@ mod tests {
         let mut unit = Unit::new("web", vec!["web".to_owned()]);
         unit.success_exit = Some(vec![super::super::table::ExitRule::Code(3)]);
         let signal = |number, core| ExitReason::Signal { signal: Signal(number), core };
-        let stop = |step, why: Option<Why>| Stop {
+        let stop = |step, why: Option<DownReason>| Stop {
             main: None,
             step,
             deadline: Time::ZERO,
-            sequel: why.map(|why| Sequel { policy: Policy::Retry, why }),
+            after_stop: why.map(|why| AfterStop { policy: Policy::Retry, why }),
             ended: None,
             left: None,
             quiet: false,
-            asked: false,
+            group_signalled: false,
         };
-        let asked = stop(Step::Signalled(None), None);
-        let late = stop(Step::Signalled(None), Some(Why::StartTimeout(std::time::Duration::ZERO)));
-        let silent = stop(Step::Signalled(None), Some(Why::Watchdog(None)));
-        let killed = stop(Step::Killed(None), None);
+        let asked = stop(StopStep::Signalled(None), None);
+        let late = stop(StopStep::Signalled(None), Some(DownReason::StartTimeout(std::time::Duration::ZERO)));
+        let silent = stop(StopStep::Signalled(None), Some(DownReason::Watchdog(None)));
+        let killed = stop(StopStep::Killed(None), None);
         for (how, stop, expected) in [
             (ExitReason::Code(0), None, "success exited 0"),
             (ExitReason::Code(3), None, "success exited 3"),
@@ -185,7 +202,7 @@ mod tests {
             (ExitReason::Lost, None, "signal killed "),
         ] {
             let stop = stop.map(|stop: &Stop| (stop, how == signal(15, false)));
-            let [name, told @ ..] = variables(&unit, aftermath(&unit, how, stop), how);
+            let [name, told @ ..] = variables(&unit, service_result(&unit, how, stop), how);
             assert_eq!(name, ("UNIT", "web".to_owned()));
             assert_eq!(told.map(|(_, value)| value).join(" "), expected);
         }

@@ -6,10 +6,10 @@ use toml::de::DeValue;
 
 use super::draft::Draft;
 use super::duration;
-use super::named::named;
+use super::named_enum::named;
 use super::table::Backoff;
 use super::time::Time;
-use super::value::{Field, whole};
+use super::value::{Field, integer};
 
 /// `give-up`: the unit is not restarted after this many failures within this time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,12 +19,12 @@ pub struct GiveUp {
     /// The time in which they occur.
     pub within: Duration,
     /// What the node does then.
-    pub then: Then,
+    pub then: GiveUpAction,
 }
 
 named! {
     /// What the node does when a unit gives up.
-    pub enum Then {
+    pub enum GiveUpAction {
         /// Nothing: the unit is failed, the other units continue.
         Stay = "stay",
         /// It shuts down: a container exits, a machine powers off.
@@ -37,14 +37,14 @@ named! {
 impl Default for GiveUp {
     /// Ten failures within five minutes; the other units continue.
     fn default() -> GiveUp {
-        GiveUp { after: 10, within: Duration::from_secs(300), then: Then::Stay }
+        GiveUp { after: 10, within: Duration::from_secs(300), then: GiveUpAction::Stay }
     }
 }
 
 impl GiveUp {
     /// The shortest time in which a unit with this backoff can fail `after` times. The first restart of a unit that was
     /// up has no delay. Each later delay may be up to an eighth shorter because of the jitter.
-    pub(super) fn soonest(&self, backoff: Backoff) -> Duration {
+    pub(super) fn min_duration(&self, backoff: Backoff) -> Duration {
         let plain = |failures: u32| backoff.first.saturating_mul(1 << failures.saturating_sub(1).min(31));
         let delays = (2..self.after).map(|failures| plain(failures).min(backoff.cap));
         delays.fold(Duration::ZERO, Duration::saturating_add) * 7 / 8
@@ -58,12 +58,12 @@ pub(super) struct Failures(pub Vec<Time>);
 impl Failures {
     /// Records a failure at `now`. Returns whether the unit must give up.
     pub fn count(&mut self, now: Time, rule: &GiveUp) -> bool {
-        let most = usize::try_from(rule.after).unwrap_or(usize::MAX);
-        while self.0.len() >= most.max(1) || self.0.first().is_some_and(|first| now.since(*first) > rule.within) {
+        let limit = usize::try_from(rule.after).unwrap_or(usize::MAX);
+        while self.0.len() >= limit.max(1) || self.0.first().is_some_and(|first| now.since(*first) > rule.within) {
             self.0.remove(0);
         }
         self.0.push(now);
-        self.0.len() >= most
+        self.0.len() >= limit
     }
 
     /// Deletes all recorded failures.
@@ -73,9 +73,9 @@ impl Failures {
 }
 
 /// The largest value of `after`. The time of each failure is stored.
-const MOST: u32 = 100;
+const MAX_FAILURES: u32 = 100;
 
-/// Reads `give-up`: a table, or `never`.
+/// Parses `give-up`: a table, or `never`.
 pub(super) fn give_up(field: &mut Field<'_>, draft: &mut Draft) {
     if field.value.get_ref().as_str() == Some("never") {
         draft.unit.give_up = None;
@@ -85,15 +85,15 @@ pub(super) fn give_up(field: &mut Field<'_>, draft: &mut Draft) {
     let mut rule = GiveUp::default();
     for (name, value) in parts {
         match name.get_ref().as_ref() {
-            "after" => match whole(value).filter(|number| (1..=MOST).contains(number)) {
+            "after" => match integer(value).filter(|number| (1..=MAX_FAILURES).contains(number)) {
                 Some(number) => rule.after = number,
                 None => field.refuse(value, "after is not a number of failures", "write a number from 1 to 100"),
             },
             "within" => match value.get_ref().as_str().and_then(duration::parse).filter(|span| !span.is_zero()) {
                 Some(span) => rule.within = span,
-                None => field.refuse(value, "within is not a duration", format!("write {}", duration::HOW)),
+                None => field.refuse(value, "within is not a duration", format!("write {}", duration::SYNTAX_HINT)),
             },
-            "then" => match value.get_ref().as_str().and_then(Then::named) {
+            "then" => match value.get_ref().as_str().and_then(GiveUpAction::named) {
                 Some(then) => rule.then = then,
                 None => field.refuse(value, "then is none of its values", "write \"stay\", \"shutdown\" or \"reboot\""),
             },
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn failures_count_within_the_window_and_take_no_more_room_than_that() {
-        let rule = GiveUp { after: 3, within: Duration::from_secs(10), then: Then::Stay };
+        let rule = GiveUp { after: 3, within: Duration::from_secs(10), then: GiveUpAction::Stay };
         let mut failures = Failures::default();
         let told: Vec<bool> = [0, 5, 11, 12, 15].into_iter().map(|time| failures.count(at(time), &rule)).collect();
         assert_eq!(told, [false, false, false, true, true]);
@@ -130,7 +130,7 @@ mod tests {
     fn the_soonest_end_of_ten_failures() {
         let rule = GiveUp::default();
         // 0.5 + 1 + 2 + 4 + 8 + 16 + 30 + 30 s, less an eighth.
-        assert_eq!(rule.soonest(Backoff::default()), Duration::from_millis(91_500) * 7 / 8);
-        assert_eq!(GiveUp { after: 1, ..rule }.soonest(Backoff::default()), Duration::ZERO);
+        assert_eq!(rule.min_duration(Backoff::default()), Duration::from_millis(91_500) * 7 / 8);
+        assert_eq!(GiveUp { after: 1, ..rule }.min_duration(Backoff::default()), Duration::ZERO);
     }
 }

@@ -1,8 +1,8 @@
-//! Sorts units by their references, and finds cycles, which make an order impossible.
+//! Topological sort of the dependency graph, with cycle detection. A node is the index of a unit.
 
-/// Returns `0..after.len()` in an order in which each number comes after all numbers that `after` lists for it;
-/// otherwise the smaller number is first. Fails with the cycles, each as a path that begins with its smallest number.
-/// Numbers out of range are ignored.
+/// Returns `0..after.len()` in an order in which each node comes after all nodes that `after` lists for it; otherwise
+/// the smaller node is first. Fails with the cycles, each as a path that begins with its smallest node. Nodes out of
+/// range are ignored.
 pub fn order(after: &[Vec<usize>]) -> Result<Vec<usize>, Vec<Vec<usize>>> {
     let mut settled = vec![false; after.len()];
     let mut order = Vec::with_capacity(after.len());
@@ -25,12 +25,12 @@ pub fn order(after: &[Vec<usize>]) -> Result<Vec<usize>, Vec<Vec<usize>>> {
     }
 }
 
-/// Whether no number has to wait for this one: it is settled, or out of range.
+/// Whether no node has to wait for this one: it is settled, or out of range.
 fn does_not_block(settled: &[bool], number: usize) -> bool {
     settled.get(number).copied().unwrap_or(true)
 }
 
-/// Appends to `order` the first number that waits for no other, until there is none.
+/// Appends to `order` the first node that waits for no other, until there is none.
 fn settle(after: &[Vec<usize>], settled: &mut [bool], order: &mut Vec<usize>) {
     let mut first = 0;
     loop {
@@ -48,8 +48,7 @@ fn settle(after: &[Vec<usize>], settled: &mut [bool], order: &mut Vec<usize>) {
     }
 }
 
-/// Finds a cycle among the numbers that are not settled. Each of them waits for another, so a walk returns to its
-/// path.
+/// Finds a cycle among the nodes that are not settled. Each of them waits for another, so a walk returns to its path.
 fn find_cycle(after: &[Vec<usize>], settled: &[bool]) -> Option<Vec<usize>> {
     let mut number = settled.iter().position(|settled| !settled)?;
     let mut path: Vec<usize> = Vec::new();

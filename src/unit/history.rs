@@ -5,12 +5,12 @@ use super::state::UnitState;
 use super::time::Time;
 
 /// The number of transitions that are kept: two full rounds of waiting, starting, up and backoff.
-pub const KEPT: usize = 8;
+pub const MAX_TRANSITIONS: usize = 8;
 
 /// The length in bytes at which a reason is cut. A sentence fits, unless it contains a long path or name.
-const REASON: usize = 160;
+const MAX_REASON_BYTES: usize = 160;
 
-/// The last transitions of a unit, oldest first, never more than [`KEPT`], and its [`Milestones`].
+/// The last transitions of a unit, oldest first, never more than [`MAX_TRANSITIONS`], and its [`Milestones`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
     pub(super) last: Vec<Transition>,
@@ -42,7 +42,7 @@ pub struct Milestones {
 }
 
 impl History {
-    /// Adds a transition. Deletes the oldest one if there are more than [`KEPT`].
+    /// Adds a transition. Deletes the oldest one if there are more than [`MAX_TRANSITIONS`].
     pub fn record(&mut self, at: Time, state: UnitState, pid: Option<Pid>) {
         let first = match state {
             UnitState::Waiting => Some(&mut self.milestones.waiting),
@@ -58,7 +58,7 @@ impl History {
         if let Some(first) = first {
             first.get_or_insert(at);
         }
-        if self.last.len() >= KEPT {
+        if self.last.len() >= MAX_TRANSITIONS {
             self.last.remove(0);
         }
         self.last.push(Transition { at, state, pid, why: None });
@@ -87,9 +87,9 @@ impl History {
     }
 }
 
-/// Cuts `text` to at most [`REASON`] bytes, and marks the cut with `…`.
+/// Cuts `text` to at most [`MAX_REASON_BYTES`] bytes, and marks the cut with `…`.
 fn shortened(text: &str) -> String {
-    match text.get(..text.floor_char_boundary(REASON)) {
+    match text.get(..text.floor_char_boundary(MAX_REASON_BYTES)) {
         Some(short) if short.len() < text.len() => format!("{short}…"),
         _ => text.to_owned(),
     }
@@ -113,7 +113,7 @@ mod tests {
             history.explain(&second.to_string());
         }
         let kept: Vec<(Time, Option<&str>)> = history.transitions().map(|one| (one.at, one.why.as_deref())).collect();
-        assert_eq!(kept.len(), KEPT);
+        assert_eq!(kept.len(), MAX_TRANSITIONS);
         assert_eq!(kept.first(), Some(&(at(12), Some("12"))));
         assert_eq!(kept.last(), Some(&(at(19), Some("19"))));
     }
@@ -136,6 +136,6 @@ mod tests {
         history.record(at(0), UnitState::Failed, None);
         history.explain(&"ä".repeat(200));
         let why = history.transitions().next().and_then(|one| one.why.clone()).unwrap_or_default();
-        assert_eq!(&*why, format!("{}…", "ä".repeat(REASON / 2)));
+        assert_eq!(&*why, format!("{}…", "ä".repeat(MAX_REASON_BYTES / 2)));
     }
 }

@@ -2,10 +2,10 @@
 
 use toml::de::DeValue;
 
+use super::diagnostic::quoted;
 use super::draft::Draft;
-use super::mistake::quoted;
 use super::size;
-use super::value::{Field, whole};
+use super::value::{Field, integer};
 
 /// `log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Log {
         size: u64,
         /// The number of rotated files that are kept.
         keep: u16,
-        /// On standard output its lines are as they are, without the name of the unit.
+        /// Its lines go to standard output without the name of the unit as a prefix.
         bare: bool,
     },
     /// To the standard output and error of PID 1.
@@ -33,13 +33,13 @@ impl Default for Log {
 }
 
 /// The smallest size. `logd` writes up to this much at once, so a smaller file would be rotated at every write.
-const SMALLEST: u64 = 64 << 10;
-/// The largest size. A larger one is a typing error.
-const LARGEST: u64 = 1 << 30;
-/// The largest number of rotated files.
-const MOST: u16 = 99;
+const MIN_FILE_BYTES: u64 = 64 << 10;
+/// The largest size. A larger one is a typo.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+/// The maximum number of rotated files.
+const MAX_ROTATED_FILES: u16 = 99;
 
-/// Reads `log`: a word, or a table with the size and the number of files, and whether lines have a prefix.
+/// Parses `log`: a word, or a table with the size and the number of files, and whether lines have a prefix.
 pub(super) fn log(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(parts) = field.value.get_ref() else {
         match field.value.get_ref().as_str() {
@@ -54,7 +54,7 @@ pub(super) fn log(field: &mut Field<'_>, draft: &mut Draft) {
     for (name, value) in parts {
         match name.get_ref().as_ref() {
             "size" => match value.get_ref().as_str().map(|text| (text, size::parse(text))) {
-                Some((_, Some(bytes))) if (SMALLEST..=LARGEST).contains(&bytes) => size = bytes,
+                Some((_, Some(bytes))) if (MIN_FILE_BYTES..=MAX_FILE_BYTES).contains(&bytes) => size = bytes,
                 Some((text, Some(_))) => {
                     field.refuse(
                         value,
@@ -63,11 +63,15 @@ pub(super) fn log(field: &mut Field<'_>, draft: &mut Draft) {
                     );
                 }
                 Some((text, None)) => {
-                    field.refuse(value, format!("{} is not a size", quoted(text)), format!("write {}", size::HOW));
+                    field.refuse(
+                        value,
+                        format!("{} is not a size", quoted(text)),
+                        format!("write {}", size::SYNTAX_HINT),
+                    );
                 }
-                None => field.refuse(value, "size is not a text", format!("write {}", size::HOW)),
+                None => field.refuse(value, "size is not a text", format!("write {}", size::SYNTAX_HINT)),
             },
-            "keep" => match whole(value).filter(|number| *number <= MOST) {
+            "keep" => match integer(value).filter(|number| *number <= MAX_ROTATED_FILES) {
                 Some(number) => keep = number,
                 None => field.refuse(value, "keep is not a number of files", "write a number from 0 to 99"),
             },

@@ -1,84 +1,84 @@
-//! Units: what to run, in which order, and how to react when a process ends. Pure: the caller passes the time and the
+//! Units: what to run, in which order, and how to react when a process exits. Pure: the caller passes the time and the
 //! events, and performs the actions. There is no clock, file, socket, thread, randomness or `unsafe`.
 //!
-//! [`table`] is the configuration, [`machine`] the present state. The caller waits in one place, passes each [`Event`]
+//! [`Table`] is the configuration, [`Machine`] the current state. The caller waits in one place, passes each [`Event`]
 //! to `Machine::handle`, performs every [`Action`] that `Machine::next` returns, and sleeps until `Machine::deadline`.
 
 pub mod account;
 mod agenda;
-pub mod assignment;
+mod attribute_keys;
 pub mod attributes;
 mod backoff;
-mod bonds;
 mod builtin_units;
-mod cells;
-pub mod cgroup;
-pub mod difference;
+pub(crate) mod cgroup;
+mod daemon_detection;
+mod dependency_index;
+mod dependency_names;
+pub(crate) mod diagnostic;
+pub(crate) mod difference;
 pub(crate) mod draft;
+pub(crate) mod drop_in;
 pub mod duration;
-mod ends;
-pub mod event;
-pub mod finish;
-mod foreground;
-pub mod foreign;
-pub mod give_up;
-pub mod graph;
+pub mod env_file;
+mod event;
+pub(crate) mod finish;
+pub(crate) mod foreign_formats;
+mod give_up;
+mod graph;
 pub mod history;
 pub mod keys;
-mod links;
-pub mod log;
-pub mod machine;
-pub(crate) mod mistake;
-pub mod named;
-mod noticed;
+mod leftover_processes;
+mod log;
+mod machine;
+pub mod messages;
+pub(crate) mod named_enum;
 pub mod notify;
-mod owners;
-pub mod part;
-mod policy;
+mod notify_handling;
+pub mod parser;
+mod pid_index;
 mod probing;
-mod process;
-pub mod read;
-pub mod readiness;
+mod process_exit;
+mod readiness;
 mod reload;
-mod requests;
-mod rest;
-pub mod rewrite;
-mod settings;
+mod request_handling;
+mod restart_policy;
+mod runtimes;
+mod service_keys;
 mod shutdown;
 pub mod signal;
+mod signal_forwarding;
 pub mod size;
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod state;
-pub mod stopping;
-pub mod suggest;
-mod syntax;
-pub mod table;
-pub mod time;
-mod undoing;
+pub mod stop_env;
+mod stop_settings;
+pub(crate) mod suggest;
+mod syntax_hints;
+pub(crate) mod table;
+mod time;
+mod transitions;
 pub(crate) mod value;
-mod walk;
 mod watchdog;
-pub mod words;
 
 pub use attributes::{Attributes, Stage};
 pub use backoff::RECOVERED_AFTER;
-pub use bonds::Bonds;
-pub use difference::{Difference, Fate, difference};
+pub use daemon_detection::{Evidence, Leftover, advice};
+pub use dependency_names::DependencyNames;
+pub use diagnostic::{Diagnostic, literal};
+pub use difference::{Difference, ReloadEffect, difference};
 pub use event::{
-    Action, Ask, Errno, Event, ExitReason, Goal, Heir, Level, Notice, Pid, Request, Role, SpawnError, Tally, Target,
-    Verdict, View, Wish,
+    Action, Errno, Event, ExitReason, Goal, Level, NewMainProcess, Notice, Operation, Pid, Request, RequestCounts,
+    Role, SignalScope, SpawnError, Target, UnitView, Verdict,
 };
-pub use finish::Aftermath;
-pub use foreground::{Evidence, Leftover, advice};
-pub use give_up::{GiveUp, Then};
+pub use finish::ServiceResult;
+pub use give_up::{GiveUp, GiveUpAction};
 pub use history::{History, Milestones, Transition};
 pub use log::Log;
 pub use machine::{Machine, Options};
-pub use mistake::{Mistake, literal};
-pub use read::{nameable, read};
+pub use parser::{is_valid_name, parse_table};
 pub use readiness::{Health, Probe, Ready};
-pub use reload::{Moves, Reloaded};
-pub use rewrite::Rewrite;
+pub use reload::{IdMap, ReloadResult};
+pub use signal_forwarding::Rewrite;
 pub use snapshot::Snapshot;
 pub use state::UnitState;
 pub use table::{Backoff, ExitRule, Kill, Kind, Need, NotifyFrom, Restart, Signal, Table, Unit, UnitId, When};

@@ -6,15 +6,15 @@ use std::time::Duration;
 use super::event::{Notice, Pid};
 use crate::text::number;
 
-/// The largest number of lines that are read from a datagram. Real senders use fewer than ten.
-const LINES: usize = 64;
+/// The maximum number of lines that are read from a datagram. Real senders use fewer than ten.
+const MAX_LINES: usize = 64;
 
 /// The length in bytes at which `STATUS=` is cut: one line of a status table.
-const STATUS: usize = 256;
+const MAX_STATUS_BYTES: usize = 256;
 
 /// Parses the lines of `datagram` that PID 1 understands, in their order.
 pub fn parse(datagram: &[u8]) -> Vec<Notice> {
-    datagram.split(|byte| *byte == b'\n').take(LINES).filter_map(line).collect()
+    datagram.split(|byte| *byte == b'\n').take(MAX_LINES).filter_map(line).collect()
 }
 
 /// Parses one line of a datagram.
@@ -44,13 +44,13 @@ fn micros(digits: &[u8]) -> Option<Duration> {
     number(digits).map(Duration::from_micros)
 }
 
-/// Cuts `text` to at most [`STATUS`] bytes, and replaces control characters, because terminals show it.
+/// Cuts `text` to at most [`MAX_STATUS_BYTES`] bytes, and replaces control characters, because terminals show it.
 fn status(text: &[u8]) -> String {
-    let near = text.get(..STATUS).unwrap_or(text);
+    let near = text.get(..MAX_STATUS_BYTES).unwrap_or(text);
     let shown = |letter: char| if letter.is_control() { '?' } else { letter };
     let mut kept: String = String::from_utf8_lossy(near).chars().map(shown).collect();
-    kept.truncate(kept.floor_char_boundary(STATUS));
-    // A letter that was cut in two has become a replacement character, which was not in the datagram.
+    kept.truncate(kept.floor_char_boundary(MAX_STATUS_BYTES));
+    // A multi-byte character that was truncated has become a replacement character, which was not in the datagram.
     if near.len() < text.len() && kept.ends_with(char::REPLACEMENT_CHARACTER) {
         kept.pop();
     }

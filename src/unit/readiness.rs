@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use toml::de::{DeTable, DeValue};
 
+use super::diagnostic::quoted;
 use super::draft::Draft;
 use super::duration;
-use super::mistake::quoted;
-use super::value::{Field, Value, whole};
+use super::value::{Field, Value, integer};
 use crate::text::number;
 
 /// `ready`.
@@ -30,12 +30,12 @@ pub struct Probe {
     pub argv: Vec<String>,
     /// The pause between the end of one run and the start of the next.
     pub every: Duration,
-    /// The time limit of a run.
+    /// The timeout of a run.
     pub timeout: Duration,
 }
 
 impl Default for Probe {
-    /// Without a command. Several runs fit into a start timeout.
+    /// The default has no command. Several runs fit into a start timeout.
     fn default() -> Probe {
         Probe { argv: Vec::new(), every: Duration::from_secs(1), timeout: Duration::from_secs(5) }
     }
@@ -46,7 +46,7 @@ impl Default for Probe {
 pub struct Health {
     /// Runs while the service is up.
     pub probe: Probe,
-    /// The service is stopped and started again after so many failures in a row.
+    /// The service is stopped and started again after this many failures in a row.
     pub fails: u32,
 }
 
@@ -60,12 +60,12 @@ impl Ready {
     }
 }
 
-/// The shortest pause between two probes. Shorter pauses would be a load.
-const SHORTEST: Duration = Duration::from_millis(10);
-/// The default pause of `health`.
-const EVERY: Duration = Duration::from_secs(10);
+/// The minimum interval between two probes, which limits their CPU load.
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// The default interval of `health`.
+const DEFAULT_HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reads `ready`: a word, or a table with a probe.
+/// Parses `ready`: a word, or a table with a probe.
 pub(super) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
     if let DeValue::Table(parts) = field.value.get_ref() {
         if let Some(probe) = probe(field, parts, Probe::default(), None) {
@@ -89,29 +89,31 @@ pub(super) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
     }
 }
 
-/// Reads `health`.
+/// Parses `health`.
 pub(super) fn health(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut fails = 3;
-    if let Some(probe) = probe(field, parts, Probe { every: EVERY, ..Probe::default() }, Some(&mut fails)) {
+    if let Some(probe) =
+        probe(field, parts, Probe { every: DEFAULT_HEALTH_INTERVAL, ..Probe::default() }, Some(&mut fails))
+    {
         draft.unit.health = Some(Health { probe, fails });
     }
 }
 
-/// Reads a table with a probe. `usual` has the defaults. Only `health` has `fails`.
+/// Parses a table with a probe. `defaults` fills in missing keys. Only `health` has `fails`.
 fn probe<'a>(
     field: &mut Field<'a>,
     parts: &'a DeTable<'a>,
-    usual: Probe,
+    defaults: Probe,
     mut fails: Option<&mut u32>,
 ) -> Option<Probe> {
-    let (mut argv, mut probe) = (None, usual);
+    let (mut argv, mut probe) = (None, defaults);
     for (name, value) in parts {
         let name = name.get_ref().as_ref();
         match (name, &mut fails) {
             ("probe", _) => argv = command(field, value),
             ("every" | "timeout", _) => {
-                match value.get_ref().as_str().and_then(duration::parse).filter(|span| *span >= SHORTEST) {
+                match value.get_ref().as_str().and_then(duration::parse).filter(|span| *span >= MIN_PROBE_INTERVAL) {
                     Some(span) if name == "every" => probe.every = span,
                     Some(span) => probe.timeout = span,
                     None => {
@@ -120,7 +122,7 @@ fn probe<'a>(
                     }
                 }
             }
-            ("fails", Some(fails)) => match whole(value).filter(|count| (1..=100).contains(count)) {
+            ("fails", Some(fails)) => match integer(value).filter(|count| (1..=100).contains(count)) {
                 Some(count) => **fails = count,
                 None => field.refuse(value, "fails is not a number from 1 to 100", "write one such as 3"),
             },
@@ -134,7 +136,7 @@ fn probe<'a>(
     Some(Probe { argv: argv?, ..probe })
 }
 
-/// Reads the command of a probe.
+/// Parses the command of a probe.
 fn command<'a>(field: &mut Field<'a>, value: &'a Value<'a>) -> Option<Vec<String>> {
     let DeValue::Array(items) = value.get_ref() else {
         field.refuse(

@@ -1,24 +1,24 @@
 //! Replaces the running table by another one.
 //!
-//! Every unit that is in both tables keeps its state and its process, but may get another id. A removed unit is kept
-//! behind the others until it is down, and then forgotten.
+//! Every unit that is in both tables keeps its state and its process, but may get another id. A removed unit stays at
+//! the end of the table until it is down, and then forgotten.
 
-use super::difference::{Difference, Fate, difference};
+use super::dependency_index::DependencyIndex;
+use super::difference::{Difference, ReloadEffect, difference};
 use super::event::Action;
-use super::links::Links;
 use super::machine::Machine;
-use super::read::MOST;
-use super::shutdown::Life;
-use super::state::{Sequel, State, Stop, UnitRuntime};
+use super::messages;
+use super::parser::MAX_UNITS;
+use super::shutdown::NodePhase;
+use super::state::{AfterStop, State, Stop, UnitRuntime};
 use super::table::{Table, Unit, UnitId};
 use super::time::Time;
-use super::words;
 
 /// The new id of each unit of the old table. Everything else that is stored by [`UnitId`] must be renumbered by it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Moves(Vec<Option<UnitId>>);
+pub struct IdMap(Vec<Option<UnitId>>);
 
-impl Moves {
+impl IdMap {
     /// The new id of the unit that had the id `old`; `None` if it is forgotten.
     pub fn of(&self, old: UnitId) -> Option<UnitId> {
         self.0.get(old.index()).copied().flatten()
@@ -27,121 +27,128 @@ impl Moves {
 
 /// The result of a reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reloaded {
+pub struct ReloadResult {
     /// The new ids of the units.
-    pub moves: Moves,
+    pub moves: IdMap,
     /// The effect on each unit.
     pub differences: Vec<Difference>,
 }
 
 impl Machine {
-    /// Replaces the running table by `table`, which must not contain PID 1's own units: these continue unchanged.
+    /// Replaces the running table by `table`, which must not contain the built-in units: these continue unchanged.
     /// `skips`: for each unit of `table`, the reason if its `when` does not hold. [`Machine::next`] returns the
     /// resulting actions.
     ///
     /// # Errors
     /// The reason why nothing was changed.
-    pub fn reload(&mut self, now: Time, table: Table, skips: Vec<Option<String>>) -> Result<Reloaded, &'static str> {
-        if self.life != Life::Running {
+    pub fn reload(
+        &mut self,
+        now: Time,
+        table: Table,
+        skips: Vec<Option<String>>,
+    ) -> Result<ReloadResult, &'static str> {
+        if self.phase != NodePhase::Running {
             return Err("the node is shutting down");
         }
-        let still_there = self.cells.iter().filter(|cell| cell.removed && !cell.forgotten).count();
-        if still_there > MOST {
+        let still_there = self.runtimes.iter().filter(|runtime| runtime.removed && !runtime.forgotten).count();
+        if still_there > MAX_UNITS {
             return Err("too many units that were removed before are still stopping");
         }
         let mut differences = difference(&self.table, &table);
         let known = self.table.index();
         differences.retain_mut(|found| match known.get(found.unit.as_str()) {
             // An earlier reload has removed the unit. Report it only if it comes back.
-            Some(at) if self.cells.get(*at).is_some_and(|cell| cell.removed) => {
-                let back = found.fate != Fate::Removed;
-                found.fate = Fate::Added;
+            Some(at) if self.runtimes.get(*at).is_some_and(|runtime| runtime.removed) => {
+                let back = found.fate != ReloadEffect::Removed;
+                found.fate = ReloadEffect::Added;
                 found.keys.clear();
                 back
             }
             Some(_) | None => true,
         });
         let mut skips = skips.into_iter().chain(std::iter::repeat(None));
-        let table = self.with_own(table);
+        let table = self.with_builtin_units(table);
         let moves = self.moves(&table);
-        let places: Vec<Option<usize>> =
+        let old_indices: Vec<Option<usize>> =
             table.units.iter().map(|unit| known.get(unit.name.as_str()).copied()).collect();
         let mut old: Vec<Option<(Unit, UnitRuntime)>> =
-            std::mem::take(&mut self.table.units).into_iter().zip(self.cells.take()).map(Some).collect();
-        let mut cells = Vec::with_capacity(table.units.len());
-        // The differences are in the order of the table, and without PID 1's own units.
+            std::mem::take(&mut self.table.units).into_iter().zip(self.runtimes.take()).map(Some).collect();
+        let mut runtimes = Vec::with_capacity(table.units.len());
+        // The differences are in the order of the table, and without the built-in units.
         let mut found = differences.iter_mut();
-        for (unit, place) in table.units.iter().zip(places) {
+        for (unit, index) in table.units.iter().zip(old_indices) {
             let skip = skips.next().flatten();
             let before =
-                place.and_then(|at| old.get_mut(at)).and_then(|pair| pair.take_if(|(_, cell)| !cell.forgotten));
+                index.and_then(|at| old.get_mut(at)).and_then(|pair| pair.take_if(|(_, runtime)| !runtime.forgotten));
             let found = if unit.main || unit.last { None } else { found.next() };
-            cells.push(match (before, found) {
-                (Some((old, mut cell)), Some(found)) => {
-                    cell.keep_stop_keys(&old, unit);
-                    let skipped = matches!(cell.state, State::Skipped(_));
-                    let idle = skipped || matches!(cell.state, State::Off | State::Waiting);
-                    let wanted = cell.wanted;
-                    cell.adopt(unit, found, skip, now);
+            runtimes.push(match (before, found) {
+                (Some((old, mut runtime)), Some(found)) => {
+                    runtime.save_stop_settings(&old, unit);
+                    let skipped = matches!(runtime.state, State::Skipped(_));
+                    let idle = skipped || matches!(runtime.state, State::Off | State::Waiting);
+                    let wanted = runtime.wanted;
+                    runtime.adopt(unit, found, skip, now);
                     if old.health != unit.health {
-                        self.queue.extend(cell.probe_anew(unit, now));
+                        self.queue.extend(runtime.restart_health_probe(unit, now));
                     }
-                    if found.fate == Fate::Restarted && !idle && wanted && !cell.wanted {
+                    if found.fate == ReloadEffect::Restarted && !idle && wanted && !runtime.wanted {
                         // It became a job.
-                        found.fate = Fate::SwitchedOff;
-                    } else if found.fate == Fate::Restarted && (idle || !cell.wanted || unit.schedule.is_some()) {
-                        found.fate = Fate::Changed;
+                        found.fate = ReloadEffect::SwitchedOff;
+                    } else if found.fate == ReloadEffect::Restarted
+                        && (idle || !runtime.wanted || unit.schedule.is_some())
+                    {
+                        found.fate = ReloadEffect::Changed;
                     }
-                    if cell.skip.is_some() {
-                        found.fate = Fate::Skipped;
-                    } else if skipped && !matches!(cell.state, State::Skipped(_)) && cell.wanted {
-                        found.fate = Fate::Unskipped;
+                    if runtime.skip.is_some() {
+                        found.fate = ReloadEffect::Skipped;
+                    } else if skipped && !matches!(runtime.state, State::Skipped(_)) && runtime.wanted {
+                        found.fate = ReloadEffect::Unskipped;
                     }
-                    cell
+                    runtime
                 }
-                // One of PID 1's own units.
-                (Some((_, cell)), None) => cell,
-                (None, _) => UnitRuntime::new(unit.starts_by_itself(), skip, now),
+                // One of the built-in units.
+                (Some((_, runtime)), None) => runtime,
+                (None, _) => UnitRuntime::new(unit.starts_automatically(), skip, now),
             });
         }
         self.table = table;
-        for (mut unit, cell) in old.into_iter().flatten() {
-            if !cell.forgotten {
+        for (mut unit, runtime) in old.into_iter().flatten() {
+            if !runtime.forgotten {
                 unit.renumber(|id| moves.of(id));
                 self.table.units.push(unit);
-                cells.push(cell.left_behind(now));
+                runtimes.push(runtime.left_behind(now));
             }
         }
-        self.cells.replace(cells);
+        self.runtimes.replace(runtimes);
         self.leaving = vec![false; self.table.units.len()];
-        self.links = Links::new(&self.table);
-        self.find_owners();
+        self.dependency_index = DependencyIndex::new(&self.table);
+        self.rebuild_pid_index();
         // Actions for a unit that is now forgotten are dropped. The others get its new id.
         self.queue.retain_mut(|action| match action {
             Action::Spawn { unit, .. }
             | Action::KillCgroup { unit }
-            | Action::Look { unit, .. }
-            | Action::KillRest { unit, .. }
+            | Action::FindLeftovers { unit, .. }
+            | Action::KillLeftovers { unit, .. }
             | Action::Forget { unit } => moves.of(*unit).inspect(|now| *unit = *now).is_some(),
-            Action::Signal { .. } | Action::Sweep { .. } | Action::CloseLogs | Action::Say(..) | Action::Halt(_) => {
+            Action::Signal { .. } | Action::Sweep { .. } | Action::CloseLogs | Action::Log(..) | Action::Halt(_) => {
                 true
             }
         });
-        Ok(Reloaded { moves, differences })
+        Ok(ReloadResult { moves, differences })
     }
 
-    /// Restarts PID 1's own units, because the arguments of their start have changed. Does nothing in a shutdown, or if
-    /// they do not run: then their next start uses the new arguments.
-    pub fn renew_own(&mut self) {
-        for (unit, cell) in self.table.units.iter().zip(self.cells.touch_all()) {
-            if unit.last && matches!(cell.state, State::Starting { .. } | State::Up { .. }) {
-                cell.restart_pending = matches!(self.life, Life::Running);
+    /// Restarts the built-in units, because the arguments of their start have changed. Does nothing in a shutdown, or
+    /// if they do not run: then their next start uses the new arguments.
+    pub fn restart_builtin_units(&mut self) {
+        for (unit, runtime) in self.table.units.iter().zip(self.runtimes.touch_all()) {
+            if unit.last && matches!(runtime.state, State::Starting { .. } | State::Up { .. }) {
+                runtime.restart_pending = matches!(self.phase, NodePhase::Running);
             }
         }
     }
 
-    /// Adds PID 1's own units to `table`, as they are in the running one.
-    fn with_own(&self, table: Table) -> Table {
+    /// Adds the built-in units to `table`, as they are in the running one.
+    fn with_builtin_units(&self, table: Table) -> Table {
         let own = |wanted: fn(&Unit) -> bool| self.table.units.iter().find(|unit| wanted(unit));
         let table = match own(|unit| unit.last) {
             Some(logd) => table.with_logd(logd.exec.clone()),
@@ -154,30 +161,30 @@ impl Machine {
     }
 
     /// The new id of each unit of the running table after `table` has replaced it.
-    fn moves(&self, table: &Table) -> Moves {
+    fn moves(&self, table: &Table) -> IdMap {
         let mut behind = (0..=u16::MAX).skip(table.units.len()).map(UnitId);
         let known = table.index();
-        let of = |(unit, cell): (&Unit, &UnitRuntime)| {
-            if cell.forgotten {
+        let of = |(unit, runtime): (&Unit, &UnitRuntime)| {
+            if runtime.forgotten {
                 return None;
             }
             let kept = known.get(unit.name.as_str()).and_then(|at| u16::try_from(*at).ok()).map(UnitId);
             kept.or_else(|| behind.next())
         };
-        Moves(self.table.units.iter().zip(&*self.cells).map(of).collect())
+        IdMap(self.table.units.iter().zip(&*self.runtimes).map(of).collect())
     }
 
     /// Deletes forgotten units at the end of the table. Others stay until they are at the end, since no id may change.
     pub(super) fn clear_forgotten(&mut self) {
         let mut cleared = false;
-        while self.cells.last().is_some_and(|cell| cell.forgotten) {
-            self.cells.pop();
+        while self.runtimes.last().is_some_and(|runtime| runtime.forgotten) {
+            self.runtimes.pop();
             self.table.units.pop();
             self.leaving.pop();
             cleared = true;
         }
         if cleared {
-            self.links = Links::new(&self.table);
+            self.dependency_index = DependencyIndex::new(&self.table);
         }
     }
 }
@@ -188,28 +195,28 @@ impl UnitRuntime {
     fn adopt(&mut self, unit: &Unit, found: &Difference, skip: Option<String>, now: Time) {
         let back = std::mem::take(&mut self.removed);
         match found.fate {
-            Fate::SwitchedOff => {
+            ReloadEffect::SwitchedOff => {
                 self.wanted = false;
                 self.restart_pending = false;
                 self.switched_off = true;
                 if let State::Failed(_) = self.state {
-                    self.enter_because(State::Off, now, words::SWITCHED_OFF);
+                    self.enter_because(State::Off, now, messages::SWITCHED_OFF);
                 }
             }
-            Fate::SwitchedOn if unit.schedule.is_none() => self.want(now),
-            Fate::SwitchedOn => self.switched_off = false,
-            Fate::Added if back && unit.starts_by_itself() => self.want(now),
-            // It is no job any more.
-            _ if found.keys.contains(&"schedule") && unit.starts_by_itself() => self.want(now),
-            Fate::Same
-            | Fate::Changed
-            | Fate::Restarted
-            | Fate::Added
-            | Fate::Removed
-            | Fate::Skipped
-            | Fate::Unskipped => {}
+            ReloadEffect::SwitchedOn if unit.schedule.is_none() => self.want(now),
+            ReloadEffect::SwitchedOn => self.switched_off = false,
+            ReloadEffect::Added if back && unit.starts_automatically() => self.want(now),
+            // The unit is no longer a job.
+            _ if found.keys.contains(&"schedule") && unit.starts_automatically() => self.want(now),
+            ReloadEffect::Same
+            | ReloadEffect::Changed
+            | ReloadEffect::Restarted
+            | ReloadEffect::Added
+            | ReloadEffect::Removed
+            | ReloadEffect::Skipped
+            | ReloadEffect::Unskipped => {}
         }
-        // A job uses its new keys at its next run. A service that became a job ends.
+        // A job uses its new keys at its next run. A service that became a job stops.
         if unit.schedule.is_none() {
             if found.stale {
                 self.renew(now);
@@ -229,14 +236,14 @@ impl UnitRuntime {
             (State::Skipped(_), None) => {
                 self.wanted_since = now;
                 self.wants_over = false;
-                self.enter_because(State::Off, now, words::NOT_SKIPPED);
+                self.enter_because(State::Off, now, messages::NOT_SKIPPED);
             }
             // While a unit runs, a new result of `when` only counts if the key has changed, if an earlier result is not
             // applied yet, or if the unit is added again or enabled.
             (_, skip)
                 if back
                     || self.skip.is_some()
-                    || found.fate == Fate::SwitchedOn && down
+                    || found.fate == ReloadEffect::SwitchedOn && down
                     || found.keys.contains(&"when") =>
             {
                 self.skip = skip;
@@ -245,13 +252,13 @@ impl UnitRuntime {
         }
     }
 
-    /// Whether a start request needs a new process: the present one does not match the table, or the unit is being
+    /// Whether a start request needs a new process: the current one does not match the table, or the unit is being
     /// stopped after a failure.
-    pub(super) fn must_begin_anew(&self) -> bool {
+    pub(super) fn needs_new_process(&self) -> bool {
         match &self.state {
             State::Starting { .. } | State::Up { .. } | State::Done => self.stale,
-            State::Stopping(Stop { sequel, .. }) | State::Stuck { sequel, .. } => {
-                self.stale || sequel.as_ref().is_some_and(Sequel::failed)
+            State::Stopping(Stop { after_stop, .. }) | State::Stuck { after_stop, .. } => {
+                self.stale || after_stop.as_ref().is_some_and(AfterStop::failed)
             }
             State::Off | State::Skipped(_) | State::Waiting | State::Backoff { .. } | State::Failed(_) => false,
         }
@@ -264,9 +271,9 @@ impl UnitRuntime {
         self.wants_over = false;
         self.failures = 0;
         self.failed.forget();
-        self.restart_pending |= self.must_begin_anew();
+        self.restart_pending |= self.needs_new_process();
         if let State::Failed(_) = self.state {
-            self.enter_because(State::Waiting, now, words::SWITCHED_ON);
+            self.enter_because(State::Waiting, now, messages::SWITCHED_ON);
         }
     }
 
@@ -286,7 +293,7 @@ impl UnitRuntime {
             State::Backoff { .. } | State::Failed(_) => {
                 self.failures = 0;
                 self.failed.forget();
-                self.enter_because(State::Waiting, now, words::CHANGED);
+                self.enter_because(State::Waiting, now, messages::CHANGED);
             }
             State::Off | State::Skipped(_) | State::Waiting => {}
         }
@@ -299,7 +306,7 @@ impl UnitRuntime {
         self.restart_pending = false;
         self.skip = None;
         if let State::Skipped(_) | State::Failed(_) = self.state {
-            self.enter_because(State::Off, now, words::REMOVED);
+            self.enter_because(State::Off, now, messages::REMOVED);
         }
         self
     }
@@ -339,7 +346,7 @@ mod tests {
         drain(&mut machine, now);
         for unit in [0, 1] {
             machine.handle(now, Event::Exited { pid: Pid(20 + unit), how: ExitReason::Code(0) });
-            machine.handle(now, Event::Looked { unit: UnitId(1 + unit as u16), left: false, heir: None });
+            machine.handle(now, Event::LeftoversFound { unit: UnitId(1 + unit as u16), left: false, new_main: None });
         }
         while machine.next(now) != Some(Action::Forget { unit: UnitId(1) }) {}
         let reloaded = machine.reload(now, table(&["top", "a", "b"]), Vec::new()).unwrap();

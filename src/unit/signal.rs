@@ -47,9 +47,9 @@ pub const SIGNALS: &[(&str, i32)] = &[
     ("SYS", 31),
 ];
 
-/// Signals that PID 1 never passes on. With a unit table it handles them itself (see `control`), they are caused by a
-/// fault of PID 1, or no process can catch them. HUP is passed on if a unit has it in its `forward`.
-pub const KEPT: &[i32] =
+/// Signals that PID 1 never forwards to the units of a table: those that it handles itself (see `control`), those of
+/// its own faults, and those that cannot be caught. HUP is forwarded if a unit has it in its `forward`.
+pub const NEVER_FORWARDED: &[i32] =
     &[2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 15, 17, 19, 30, 31, RTMIN + 3, RTMIN + 4, RTMIN + 5, RTMIN + 8];
 
 /// Parses the name of a signal: `TERM`, `SIGTERM`, `RTMIN`, `RTMIN+3`, `SIGRTMAX-1`, in upper or lower case. `None` for

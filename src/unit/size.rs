@@ -1,7 +1,7 @@
 //! Parses sizes in the unit table.
 
 /// How to write a size, for the end of a message.
-pub const HOW: &str = "a whole number and K, M or G, such as \"4M\"";
+pub const SYNTAX_HINT: &str = "a whole number and K, M or G, such as \"4M\"";
 
 /// Parses a size: `64K`, `4M`, `1G` (K is 1,024 bytes), also as `4m`, `4MB` and `4MiB`, which mean the same in compose
 /// files and in supervisord. `None` for any other text.

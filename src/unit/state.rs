@@ -1,20 +1,20 @@
-//! The state of one unit, and everything that the machine remembers about it.
+//! The state of one unit, and everything that the state machine remembers about it.
 
 use std::time::Duration;
 
-use super::event::{Ask, Errno, ExitReason, Pid, Role, SpawnError, Tally, Wish};
-use super::finish::Aftermath;
+use super::event::{Errno, ExitReason, Operation, Pid, RequestCounts, Role, SignalScope, SpawnError};
+use super::finish::ServiceResult;
 use super::give_up::Failures;
 use super::history::History;
 use super::machine::SIGKILL;
-use super::named::named;
-use super::noticed::Reloading;
-use super::policy::Policy;
+use super::named_enum::named;
+use super::notify_handling::Reloading;
 use super::probing::Probing;
 use super::readiness::Ready;
-use super::table::{CLEAN_ENDS, Kind, Signal, Unit};
+use super::restart_policy::Policy;
+use super::stop_settings::StopSettings;
+use super::table::{CLEAN_EXIT_SIGNALS, Kind, Signal, Unit};
 use super::time::Time;
-use super::undoing::StopKeys;
 use super::watchdog::Watchdog;
 use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
 
@@ -35,13 +35,13 @@ named! {
         Starting = "starting",
         /// Ready.
         Up = "up",
-        /// Ended successfully. Its dependents treat it as `up`.
+        /// Exited successfully. Its dependents treat it as `up`.
         Done = "done",
         /// It is being stopped.
         Stopping = "stopping",
         /// SIGKILL did not help: the process is in an uninterruptible sleep.
         Stuck = "stuck",
-        /// Ended, and is not restarted.
+        /// Exited, and is not restarted.
         Failed = "failed",
     }
 }
@@ -56,7 +56,7 @@ pub(super) enum State {
     Waiting,
     Backoff {
         until: Time,
-        why: Why,
+        why: DownReason,
     },
     /// `pid` is `None` until the process is forked.
     Starting {
@@ -68,46 +68,46 @@ pub(super) enum State {
     },
     Done,
     Stopping(Stop),
-    /// `sequel` is that of the stop before.
+    /// `after_stop` is carried over from the stop that got stuck.
     Stuck {
         pid: Pid,
-        sequel: Option<Sequel>,
+        after_stop: Option<AfterStop>,
     },
-    Failed(Why),
+    Failed(DownReason),
 }
 
 /// A stop in progress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Stop {
-    /// The main process, until it has ended.
+    /// The main process, until it has exited.
     pub main: Option<Pid>,
-    pub step: Step,
-    /// The time limit of the step.
+    pub step: StopStep,
+    /// The timeout of the step.
     pub deadline: Time,
-    /// What follows the stop, if the unit failed or ended by itself.
-    pub sequel: Option<Sequel>,
-    /// How the main process ended during this stop, until `finish` is started for that end.
+    /// What follows the stop, if the unit failed or exited by itself.
+    pub after_stop: Option<AfterStop>,
+    /// How the main process exited during this stop, until `finish` is started for that exit.
     pub ended: Option<ExitReason>,
-    /// A process group whose leader has ended but which may have other processes, and which of these still get the stop
-    /// signal.
-    pub left: Option<(Pid, Ask)>,
-    /// The main process ended by itself, and no process that it left behind was found: the history does not show this
+    /// A process group whose leader has exited but which may have other processes, and which of these still get the
+    /// stop signal.
+    pub left: Option<(Pid, SignalScope)>,
+    /// The main process exited by itself, and no process that it left behind was found: the history does not show this
     /// stop.
     pub quiet: bool,
     /// The whole process group of the main process got the stop signal.
-    pub asked: bool,
+    pub group_signalled: bool,
 }
 
 /// What follows a stop, and the reason.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Sequel {
+pub(super) struct AfterStop {
     pub policy: Policy,
-    pub why: Why,
+    pub why: DownReason,
 }
 
-impl Sequel {
-    /// Whether the unit starts again or enters `failed` after the stop. A start request does not wait for that, but
-    /// starts the unit anew.
+impl AfterStop {
+    /// Whether the unit starts again or enters `failed` after the stop. A start request overrides both, and restarts
+    /// the unit at once.
     pub fn failed(&self) -> bool {
         self.policy != Policy::Done
     }
@@ -115,35 +115,35 @@ impl Sequel {
 
 /// The progress of a stop.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Step {
+pub(super) enum StopStep {
     /// The `stop` command runs; `None` until it is forked.
     Command(Option<Pid>),
     /// The stop signal was sent. A `stop` command that took too long may not be reaped yet.
     Signalled(Option<Pid>),
-    /// The main process has ended, but others in its `group` or in the unit may be left. The next look for them is at
-    /// `look`, and sends the stop signal to those that `ask` selects. `killed`: they got SIGKILL. A killed `stop`
-    /// command may not be reaped yet.
-    GroupLeftovers { group: Pid, look: Time, command: Option<Pid>, ask: Ask, killed: bool },
+    /// The main process has exited, but others in its `group` or in the unit may be left. The next scan for them is at
+    /// `next_poll`, and sends the stop signal to those that `scope` selects. `killed`: they got SIGKILL. A killed
+    /// `stop` command may not be reaped yet.
+    GroupLeftovers { group: Pid, next_poll: Time, command: Option<Pid>, scope: SignalScope, killed: bool },
     /// SIGKILL was sent. The `stop` command may not be reaped yet.
     Killed(Option<Pid>),
-    /// The main process has ended, and the `finish` command runs; `None` until it is forked.
+    /// The main process has exited, and the `finish` command runs; `None` until it is forked.
     Finish(Option<Pid>),
     /// The `finish` command got SIGKILL.
     FinishKilled(Pid),
 }
 
-impl Default for Step {
-    fn default() -> Step {
-        Step::Signalled(None)
+impl Default for StopStep {
+    fn default() -> StopStep {
+        StopStep::Signalled(None)
     }
 }
 
 /// Why a unit is down.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Why {
-    /// It ended after it was ready.
+pub(super) enum DownReason {
+    /// It exited after it was ready.
     Ended(ExitReason),
-    /// It ended before it was ready.
+    /// It exited before it was ready.
     EarlyEnd(ExitReason),
     /// Its process could not be forked.
     Fork(Errno),
@@ -151,19 +151,19 @@ pub(super) enum Why {
     Exec(SpawnError),
     /// It was not ready within this long.
     StartTimeout(Duration),
-    /// It sent no `WATCHDOG=1` for this long, or (`None`) requested its end with `WATCHDOG=trigger`.
+    /// It sent no `WATCHDOG=1` for this long, or (`None`) reported a failure with `WATCHDOG=trigger`.
     Watchdog(Option<Duration>),
-    /// It sent `STOPPING=1`, but had not ended after this time.
+    /// It sent `STOPPING=1`, but had not exited after this time.
     Lingered(Duration),
-    /// So many probes of its `health` have failed in a row.
+    /// This many probes of its `health` have failed in a row.
     Unhealthy(u32),
     /// It failed too often. `last` is the last failure.
-    GaveUp { after: u32, within: Duration, last: Box<Why> },
+    GaveUp { after: u32, within: Duration, last: Box<DownReason> },
 }
 
-impl Default for Why {
-    fn default() -> Why {
-        Why::Ended(ExitReason::Lost)
+impl Default for DownReason {
+    fn default() -> DownReason {
+        DownReason::Ended(ExitReason::Lost)
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) struct UnitRuntime {
     pub wanted_since: Time,
     /// It does not wait for its `wants` any longer.
     pub wants_over: bool,
-    /// It must stop once, and then start again.
+    /// A restart is pending.
     pub restart_pending: bool,
     /// Its process does not match the table any more.
     pub stale: bool,
@@ -187,11 +187,11 @@ pub(super) struct UnitRuntime {
     pub switched_off: bool,
     /// The `stop` command and the other keys of its last start, if a reload has changed them. `None`: those of the
     /// table apply.
-    pub undoing: Option<Box<StopKeys>>,
+    pub stop_settings: Option<Box<StopSettings>>,
     /// The reason why its `when` does not hold any more. It enters `skipped` once it is down.
     pub skip: Option<String>,
     /// The deadline of this state was extended once, because PID 1 and all other processes could not run for a while
-    /// (`Machine::slept`).
+    /// (`Machine::extend_deadlines_after_suspend`).
     pub deadline_extended: bool,
     /// It was removed from the table: it stops, and is then forgotten.
     pub removed: bool,
@@ -209,37 +209,38 @@ pub(super) struct UnitRuntime {
     pub last_exit: Option<ExitReason>,
     /// The error that the exec pipe of the running main process reported.
     pub exec_error: Option<SpawnError>,
-    /// It was logged that its start takes long.
+    /// PID 1 has logged that its start takes long.
     pub slow: bool,
     /// The text of its last `STATUS=`.
     pub status: Option<String>,
-    /// Since the last start, it was logged that a foreign process sent a notification.
-    pub foreign_said: bool,
+    /// Since the last start, PID 1 has logged that a foreign process sent a notification.
+    pub foreign_notice_logged: bool,
     /// The last process other than the main process that sent `READY=1`. This counts once it is the main process.
     pub other_ready: Option<Pid>,
     /// The result of its last main process, for the `finish` command.
-    pub aftermath: Option<Aftermath>,
+    pub service_result: Option<ServiceResult>,
     pub watchdog: Watchdog,
     /// The process group of its main process, if the main process does not lead it.
     pub group: Option<Pid>,
     pub reloading: Reloading,
     /// Its main process went into the background. For a oneshot that is done: it left a service there.
     pub background: bool,
-    /// It sent `STOPPING=1`, and must have ended by this time.
-    pub leaves: Option<Time>,
+    /// It sent `STOPPING=1`, and must have exited by this time.
+    pub stopping_deadline: Option<Time>,
     pub probing: Probing,
     /// The number of probes of its `health` that have failed in a row.
     pub failed_probes: u32,
     /// Why the last probe of its `health` was not executed.
     pub probe_error: Option<SpawnError>,
-    /// Since the last start, it was logged that its probe has a problem.
-    pub probe_said: bool,
-    /// It was logged that its `stop` or `finish` command was not executed. The exit of that process is not logged, too.
-    pub command_said: bool,
+    /// Since the last start, PID 1 has logged that its probe has a problem.
+    pub probe_error_logged: bool,
+    /// PID 1 has logged that its `stop` or `finish` command was not executed. This suppresses a second message at the
+    /// exit of that process.
+    pub command_error_logged: bool,
     /// Why the last `stop` command of a unit without a main process has failed.
     pub stop_failed: Option<String>,
     /// The requests for it.
-    pub asked: Tally,
+    pub requests: RequestCounts,
     /// Its last transitions.
     pub history: History,
 }
@@ -260,8 +261,8 @@ impl UnitRuntime {
     /// Enters `state`, and records the transition.
     pub fn enter(&mut self, state: State, now: Time) {
         self.state = state;
-        if !self.is_to_be_undone() {
-            self.undoing = None;
+        if !self.start_has_effects() {
+            self.stop_settings = None;
         }
         self.deadline_extended = false;
         self.since = now;
@@ -307,8 +308,8 @@ impl UnitRuntime {
     /// The process of the `finish` command, if it runs.
     pub fn finish_pid(&self) -> Option<Pid> {
         match &self.state {
-            State::Stopping(Stop { step: Step::Finish(pid), .. }) => *pid,
-            State::Stopping(Stop { step: Step::FinishKilled(pid), .. }) => Some(*pid),
+            State::Stopping(Stop { step: StopStep::Finish(pid), .. }) => *pid,
+            State::Stopping(Stop { step: StopStep::FinishKilled(pid), .. }) => Some(*pid),
             _ => None,
         }
     }
@@ -334,18 +335,18 @@ impl UnitRuntime {
         match &self.state {
             State::Up { .. } | State::Done => true,
             State::Stopping(Stop {
-                step: Step::Finish(_) | Step::FinishKilled(_) | Step::GroupLeftovers { .. },
-                sequel: Some(sequel),
+                step: StopStep::Finish(_) | StopStep::FinishKilled(_) | StopStep::GroupLeftovers { .. },
+                after_stop: Some(after_stop),
                 ..
             }) => {
-                matches!(sequel, Sequel { policy: Policy::Done, why: Why::Ended(_) })
+                matches!(after_stop, AfterStop { policy: Policy::Done, why: DownReason::Ended(_) })
             }
             _ => false,
         }
     }
 
     /// Whether nothing runs, and no effect of the start is left to undo. `Stuck` counts as down: a unit that waits for
-    /// it must not wait for ever.
+    /// it must not wait forever.
     pub fn down(&self) -> bool {
         match self.state() {
             Off | Skipped | Waiting | Backoff | Stuck | Failed => true,
@@ -355,7 +356,7 @@ impl UnitRuntime {
 
     /// Whether the state will not change by itself. Units that want this one then stop waiting for it.
     pub fn settled(&self) -> bool {
-        // Not by `state()`: every unit is asked at once, and that takes two instructions more for each.
+        // This runs for every unit, and `state()` would cost two more instructions each time.
         match self.state {
             State::Up { .. } | State::Done | State::Failed(_) | State::Skipped(_) | State::Stuck { .. } => true,
             State::Off => !self.wanted,
@@ -389,14 +390,14 @@ impl UnitRuntime {
     }
 
     /// The request that is not completed yet.
-    pub fn pending(&self) -> Option<Wish> {
+    pub fn pending(&self) -> Option<Operation> {
         match self.state() {
-            _ if self.restart_pending => Some(Wish::Restart),
-            Off if self.wanted => Some(Wish::Start),
+            _ if self.restart_pending => Some(Operation::Restart),
+            Off if self.wanted => Some(Operation::Start),
             Off | Skipped | Failed => None,
-            Waiting | Backoff | Starting | Done | Stopping | Stuck => (!self.wanted).then_some(Wish::Stop),
-            Up if !self.wanted => Some(Wish::Stop),
-            Up => (self.reloading != Reloading::No).then_some(Wish::Reload),
+            Waiting | Backoff | Starting | Done | Stopping | Stuck => (!self.wanted).then_some(Operation::Stop),
+            Up if !self.wanted => Some(Operation::Stop),
+            Up => (self.reloading != Reloading::No).then_some(Operation::Reload),
         }
     }
 
@@ -406,7 +407,7 @@ impl UnitRuntime {
             State::Backoff { until, .. } => Some(*until),
             State::Starting { deadline, .. } => *deadline,
             State::Stopping(stop) => Some(stop.deadline),
-            State::Up { .. } => self.leaves,
+            State::Up { .. } => self.stopping_deadline,
             State::Off | State::Skipped(_) | State::Waiting | State::Done | State::Stuck { .. } | State::Failed(_) => {
                 None
             }
@@ -415,31 +416,31 @@ impl UnitRuntime {
 }
 
 impl Unit {
-    /// Whether this end counts as success: exit 0, or an end that `success-exit` lists.
+    /// Whether this exit counts as success: exit 0, or an exit that `success-exit` lists.
     pub(super) fn succeeded(&self, how: ExitReason) -> bool {
         let listed = match &self.success_exit {
             Some(rules) => rules.iter().any(|rule| rule.matches(how)),
             None => {
                 self.kind == Kind::Service
-                    && matches!(how, ExitReason::Signal { signal, core: false } if CLEAN_ENDS.contains(&signal))
+                    && matches!(how, ExitReason::Signal { signal, core: false } if CLEAN_EXIT_SIGNALS.contains(&signal))
             }
         };
         how == ExitReason::Code(0) || listed
     }
 
-    /// Whether `sign` makes the unit ready. A oneshot is only ready when it has ended successfully.
+    /// Whether `sign` makes the unit ready. A oneshot is only ready when it has exited successfully.
     pub(super) fn readied_by(&self, sign: &Ready) -> bool {
         self.kind == Kind::Service && self.ready == *sign
     }
 
-    /// Whether `permanent-exit` lists this end, so that the unit is not restarted.
+    /// Whether `permanent-exit` lists this exit, so that the unit is not restarted.
     pub(super) fn permanent(&self, how: ExitReason) -> bool {
         self.permanent_exit.iter().any(|rule| rule.matches(how))
     }
 }
 
 impl super::table::ExitRule {
-    /// Whether `how` is an end that this rule describes.
+    /// Whether `how` is an exit that this rule describes.
     fn matches(self, how: ExitReason) -> bool {
         match (self, how) {
             (Self::Code(code), ExitReason::Code(exited)) => code == exited,

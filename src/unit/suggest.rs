@@ -1,15 +1,15 @@
 //! Finds the name that was probably meant by a misspelt word.
 
 /// Longer words are not compared: no name in a table is that long, and the cost grows with the square of the length.
-const LONGEST: usize = 64;
+const MAX_WORD_CHARS: usize = 64;
 
-/// The shortest beginning of a name that is taken for the name.
-const SHORTEST: usize = 3;
+/// The minimum length of a prefix that matches a name.
+const MIN_PREFIX_CHARS: usize = 3;
 
 /// The candidate that begins with `word`, or else the nearest one, if at most a third of the letters differ.
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let word: Vec<char> = word.chars().map(plain).take(LONGEST + 1).collect();
-    if word.len() > LONGEST {
+    let word: Vec<char> = word.chars().map(plain).take(MAX_WORD_CHARS + 1).collect();
+    if word.len() > MAX_WORD_CHARS {
         return None;
     }
     candidates
@@ -18,7 +18,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
             let other: Vec<char> = candidate.chars().map(plain).collect();
             let allowed = word.len().max(other.len()).div_ceil(3);
             let apart = distance(&word, &other);
-            let begins = word.len() >= SHORTEST && other.starts_with(&word);
+            let begins = word.len() >= MIN_PREFIX_CHARS && other.starts_with(&word);
             (begins || apart <= allowed && apart < other.len()).then_some(((!begins, apart), candidate))
         })
         .min_by_key(|(apart, _)| *apart)
@@ -34,12 +34,13 @@ pub fn meant<'a>(
     nearest(word, candidates).map_or_else(else_text, |near| format!("did you mean \"{near}\"?"))
 }
 
-/// Treats `_` as `-`, and capitals as small letters.
+/// Treats `_` as `-`, and upper case as lower case.
 fn plain(letter: char) -> char {
     if letter == '_' { '-' } else { letter.to_ascii_lowercase() }
 }
 
-/// The number of insertions, deletions, replacements and swaps of neighbours that turn `left` into `right`.
+/// The edit distance: the number of insertions, deletions, substitutions and adjacent transpositions that turn `left`
+/// into `right`.
 fn distance(left: &[char], right: &[char]) -> usize {
     let mut before: Vec<usize> = Vec::new();
     let mut above: Vec<usize> = (0..=right.len()).collect();

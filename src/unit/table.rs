@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::attributes::Attributes;
 use super::give_up::GiveUp;
 use super::log::Log;
-use super::named::named;
+use super::named_enum::named;
 use super::readiness::{Health, Ready};
-use super::rewrite::Rewrite;
+use super::signal_forwarding::Rewrite;
 
 /// The unit table of a node of a cluster, for nodes that have no table of their own.
 pub const SHIPPED_TABLE: &str = include_str!("../../rootfs/etc/cluster-os/units.toml");
@@ -72,14 +72,14 @@ pub struct Unit {
     pub backoff: Backoff,
     /// `give-up`; `None`: the unit is always restarted.
     pub give_up: Option<GiveUp>,
-    /// `permanent-exit`: ends after which the unit is not restarted.
+    /// `permanent-exit`: exits after which the unit is not restarted.
     pub permanent_exit: Vec<ExitRule>,
-    /// `success-exit`: ends that count as success beside exit 0. `None`: [`CLEAN_ENDS`] for a service, no others for a
-    /// oneshot.
+    /// `success-exit`: exits that count as success beside exit 0. `None`: [`CLEAN_EXIT_SIGNALS`] for a service, no
+    /// others for a oneshot.
     pub success_exit: Option<Vec<ExitRule>>,
     /// `start-timeout`: from exec to ready; `None` for no limit.
     pub start_timeout: Option<Duration>,
-    /// `stop-timeout`: the time limit of the `stop` command, and again from the stop signal to SIGKILL.
+    /// `stop-timeout`: the timeout of the `stop` command, and again from the stop signal to SIGKILL.
     pub stop_timeout: Duration,
     /// `stop-signal`; SIGCONT follows it.
     pub stop_signal: Signal,
@@ -87,13 +87,13 @@ pub struct Unit {
     pub reload_signal: Option<Signal>,
     /// `stop`: a command that runs before the stop signal. It also runs when a unit that is done is stopped.
     pub stop: Option<Vec<String>>,
-    /// `finish`: a command that runs after each end of the main process.
+    /// `finish`: a command that runs after each exit of the main process.
     pub finish: Option<Vec<String>>,
     /// `kill`.
     pub kill: Kill,
     /// `notify-from`.
     pub notify_from: NotifyFrom,
-    /// `watchdog`: a unit that is up and sends no `WATCHDOG=1` for this long is ended.
+    /// `watchdog`: a unit that is up and sends no `WATCHDOG=1` for this long gets SIGABRT.
     pub watchdog: Option<Duration>,
     /// `env`: added to PID 1's environment.
     pub env: BTreeMap<String, String>,
@@ -101,7 +101,7 @@ pub struct Unit {
     pub attributes: Attributes,
     /// `log`.
     pub log: Log,
-    /// `forward`: signals to PID 1 that are passed on to this unit while it is up.
+    /// `forward`: signals to PID 1 that are forwarded to this unit while it is up.
     pub forward: Vec<Signal>,
     /// `rewrite`: replacements for some of these signals, each signal at most once.
     pub rewrite: Vec<Rewrite>,
@@ -113,7 +113,7 @@ pub struct Unit {
     pub enabled: bool,
     /// `description`.
     pub description: String,
-    /// Not a key: this unit is the command given on the command line. Its end ends the node.
+    /// Not a key: this unit is the command given on the command line. Its exit shuts the node down.
     pub main: bool,
     /// Not a key: this unit starts before and stops after all others (PID 1's own `logd`).
     pub last: bool,
@@ -138,7 +138,7 @@ impl Unit {
             permanent_exit: Vec::new(),
             success_exit: None,
             start_timeout: None,
-            stop_timeout: STOP_TIMEOUT,
+            stop_timeout: DEFAULT_STOP_TIMEOUT,
             stop_signal: Signal(15),
             reload_signal: None,
             stop: None,
@@ -161,7 +161,7 @@ impl Unit {
     }
 
     /// Whether it starts with the table, and not only on request.
-    pub(super) fn starts_by_itself(&self) -> bool {
+    pub(super) fn starts_automatically(&self) -> bool {
         self.enabled && self.schedule.is_none()
     }
 
@@ -188,7 +188,7 @@ named! {
     pub enum Kind {
         /// Runs until stopped.
         Service = "service",
-        /// Runs to its end; exit 0 makes it `done`.
+        /// Runs to completion; exit 0 makes it `done`.
         Oneshot = "oneshot",
     }
 }
@@ -196,11 +196,11 @@ named! {
 named! {
     /// `restart`.
     pub enum Restart {
-        /// After every end that was not requested.
+        /// After every exit that was not requested.
         Always = "always",
-        /// After every such end, except a success.
+        /// After every such exit, except a success.
         OnFailure = "on-failure",
-        /// Never. An end without success leads to `failed`.
+        /// Never. An exit without success leads to `failed`.
         Never = "never",
     }
 }
@@ -249,15 +249,15 @@ named! {
 pub enum ExitRule {
     /// An exit code.
     Code(u8),
-    /// An end by this signal.
+    /// An exit by this signal.
     Signal(Signal),
 }
 
 /// The default of `stop-timeout`.
-pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The signals that count as a clean end of a service, as in systemd: TERM, INT, HUP and PIPE.
-pub const CLEAN_ENDS: [Signal; 4] = [Signal(15), Signal(2), Signal(1), Signal(13)];
+/// The signals that count as a clean exit of a service, as in systemd: TERM, INT, HUP and PIPE.
+pub const CLEAN_EXIT_SIGNALS: [Signal; 4] = [Signal(15), Signal(2), Signal(1), Signal(13)];
 
 /// `when`: conditions. All that are given must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

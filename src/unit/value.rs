@@ -1,17 +1,17 @@
-//! Reads the value of a key: checks its type, and reports mistakes.
+//! Parses the value of a key: checks its type, and reports errors.
 
 use toml::Spanned;
 use toml::de::DeValue;
 
+use super::diagnostic::{Position, RawDiagnostic, literal, quoted};
 use super::keys::Key;
-use super::mistake::{Found, Place, literal, quoted};
-use super::snapshot::page::Entry;
+use super::snapshot::codec::Scalar;
 use super::suggest;
 
 /// Characters, beside letters and digits, that separate words or have no special meaning to a shell.
-const PLAIN: &str = " \t-_./:,@%+=";
+const SHELL_SAFE_CHARS: &str = " \t-_./:,@%+=";
 /// Built-in commands of a shell. There are no programs with these names, and `exec` must not precede them.
-const SHELLS_OWN: [&str; 16] = [
+const SHELL_BUILTINS: [&str; 16] = [
     "!", ".", ":", "cd", "command", "eval", "exec", "exit", "export", "read", "set", "source", "trap", "ulimit",
     "umask", "wait",
 ];
@@ -19,29 +19,29 @@ const SHELLS_OWN: [&str; 16] = [
 /// A value from the TOML parser, with its position.
 pub(crate) type Value<'a> = Spanned<DeValue<'a>>;
 
-/// The value of `key` in `unit`, and the list to which its mistakes are added.
+/// The value of `key` in `unit`, and the list to which its errors are added.
 pub(super) struct Field<'a> {
     pub key: &'static Key,
     pub unit: &'a str,
     pub file: usize,
     pub value: &'a Value<'a>,
-    pub found: &'a mut Vec<Found>,
+    pub found: &'a mut Vec<RawDiagnostic>,
 }
 
 impl<'a> Field<'a> {
     /// The position of `value`.
-    pub fn place(&self, value: &Value<'_>) -> Place {
-        Place { file: self.file, byte: value.span().start }
+    pub fn position(&self, value: &Value<'_>) -> Position {
+        Position { file: self.file, byte: value.span().start }
     }
 
-    /// Reports a mistake at `value`. `next` says what to do.
+    /// Reports an error at `value`. `next` says what to do.
     pub fn refuse(&mut self, value: &Value<'_>, cause: impl Into<String>, next: impl Into<String>) {
-        let place = self.place(value);
+        let position = self.position(value);
         let text = format!("unable to read {} of unit {}: {}", self.key.name, self.unit, cause.into());
-        self.found.push(Found { place, text, suggestion: Some(next.into()) });
+        self.found.push(RawDiagnostic { position, text, suggestion: Some(next.into()) });
     }
 
-    /// Reports a mistake at `value`, and the accepted values of the key.
+    /// Reports an error at `value`, and the accepted values of the key.
     pub fn reject(&mut self, value: &Value<'_>, cause: impl Into<String>) {
         self.refuse(value, cause, format!("write {}", self.key.values));
     }
@@ -57,34 +57,33 @@ impl<'a> Field<'a> {
         self.refuse(value, format!("unknown {what} {}", quoted(word)), next);
     }
 
-    /// Reads the value as a text without NUL.
+    /// Parses the value as a string without NUL.
     pub fn text(&mut self) -> Option<&'a str> {
         self.text_at(self.value)
     }
 
-    /// Reads the value and stores it in `to`. Reports a value of the wrong type.
-    pub fn set<T: Entry>(&mut self, to: &mut T) {
+    /// Parses the value and stores it in `to`. Reports a value of the wrong type.
+    pub fn set<T: Scalar>(&mut self, to: &mut T) {
         match T::read(self.value.get_ref()) {
             Some(read) => *to = read,
             None => self.wrong(self.value),
         }
     }
 
-    /// Reads the value as a whole number between `least` and `most`.
-    pub fn between<T: TryFrom<i64>>(&mut self, least: i64, most: i64) -> Option<T> {
+    /// Parses the value as an integer between `min` and `max`.
+    pub fn between<T: TryFrom<i64>>(&mut self, min: i64, max: i64) -> Option<T> {
         let DeValue::Integer(number) = self.value.get_ref() else {
             self.wrong(self.value);
             return None;
         };
-        let value =
-            whole(self.value).filter(|value| (least..=most).contains(value)).and_then(|it| T::try_from(it).ok());
+        let value = integer(self.value).filter(|value| (min..=max).contains(value)).and_then(|it| T::try_from(it).ok());
         if value.is_none() {
-            self.reject(self.value, format!("{number} is not between {least} and {most}"));
+            self.reject(self.value, format!("{number} is not between {min} and {max}"));
         }
         value
     }
 
-    /// Reads the value as a list, with items of any type.
+    /// Parses the value as a list, with items of any type.
     pub fn list(&mut self) -> Option<&'a [Value<'a>]> {
         match self.value.get_ref() {
             DeValue::Array(items) => Some(items),
@@ -95,17 +94,17 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Reads the value as a list of texts. Reports every other item, and then returns `None`.
+    /// Parses the value as a list of strings. Reports every other item, and then returns `None`.
     pub fn texts(&mut self) -> Option<Vec<(&'a str, &'a Value<'a>)>> {
         let items = self.list()?;
         let texts: Vec<_> = items.iter().filter_map(|item| Some((self.text_at(item)?, item))).collect();
         (texts.len() == items.len()).then_some(texts)
     }
 
-    /// Reads the value as a command: a list of texts, the first not empty.
+    /// Parses the value as a command: a list of strings, the first not empty.
     pub fn argv(&mut self) -> Option<Vec<String>> {
         if self.value.get_ref().is_str() {
-            let next = match listed(self.text()?) {
+            let next = match shell_line_to_argv(self.text()?) {
                 Some(words) => format!("write a list: {} = [{}]", self.key.name, words.join(", ")),
                 None => "write a list of the program and its arguments".to_owned(),
             };
@@ -126,7 +125,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Reads `value` as a text without NUL.
+    /// Parses `value` as a string without NUL.
     pub fn text_at(&mut self, value: &'a Value<'a>) -> Option<&'a str> {
         match value.get_ref().as_str() {
             Some(text) if text.contains('\0') => {
@@ -142,13 +141,13 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Reads `value` as a whole number; `None` if it has another type or is out of range.
-pub(super) fn whole<T: TryFrom<i64>>(value: &Value<'_>) -> Option<T> {
+/// Parses `value` as an integer; `None` if it has another type or is out of range.
+pub(super) fn integer<T: TryFrom<i64>>(value: &Value<'_>) -> Option<T> {
     let DeValue::Integer(number) = value.get_ref() else { return None };
     T::try_from(i64::from_str_radix(number.as_str(), number.radix()).ok()?).ok()
 }
 
-/// Describes a wrong value, for a message.
+/// Describes an invalid value, for a message.
 pub(super) fn described(value: &Value<'_>) -> String {
     match value.get_ref() {
         DeValue::String(text) => format!("{} is not one of its values", quoted(text)),
@@ -163,13 +162,13 @@ pub(super) fn described(value: &Value<'_>) -> String {
 
 /// The words, in TOML syntax, of a command that does the same as `line` in a shell. `None` if `line` is not valid input
 /// for a shell.
-pub(crate) fn listed(line: &str) -> Option<Vec<String>> {
+pub(crate) fn shell_line_to_argv(line: &str) -> Option<Vec<String>> {
     let line = line.trim_matches([' ', '\t', '\n']);
     let one = is_one_command(line)?;
     let first = line.split_ascii_whitespace().next()?;
     // Assignments and built-in commands of a shell are not programs.
-    let runs = one && !first.contains('=') && !SHELLS_OWN.contains(&first);
-    if runs && line.chars().all(|letter| letter.is_alphanumeric() || PLAIN.contains(letter)) {
+    let runs = one && !first.contains('=') && !SHELL_BUILTINS.contains(&first);
+    if runs && line.chars().all(|letter| letter.is_alphanumeric() || SHELL_SAFE_CHARS.contains(letter)) {
         return Some(line.split_ascii_whitespace().map(literal).collect());
     }
     // With `exec` the program replaces the shell, so that it gets the signals.

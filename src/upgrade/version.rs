@@ -1,13 +1,14 @@
-//! The version of a system: that of the programs, and the date of the newest part, as in `0.1.0-20261223.034700`.
+//! The version of an image: that of the programs, followed by the date of its newest component, as in
+//! `0.1.0-20261223.034700`.
 
 use std::cmp::Ordering;
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
 /// Maximum length. The version is part of file names.
-const LONGEST: usize = 64;
+const MAX_VERSION_BYTES: usize = 64;
 
-/// A version, ordered as the loader orders it: by its numbers, the first of which counts most.
+/// A version. As in systemd-boot, versions are compared number by number, from the left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     text: String,
@@ -22,7 +23,7 @@ impl FromStr for Version {
             let digits = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
             number.parse().ok().filter(|_| digits)
         });
-        let numbers = numbers.collect::<Option<_>>().filter(|_| text.len() <= LONGEST);
+        let numbers = numbers.collect::<Option<_>>().filter(|_| text.len() <= MAX_VERSION_BYTES);
         let numbers = numbers.ok_or("a version has numbers, '.' and '-', as in 0.1.0-20261223.034700")?;
         Ok(Version { text: text.to_owned(), numbers })
     }

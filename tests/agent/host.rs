@@ -9,8 +9,8 @@ fn gossip_is_announced_where_it_listens() {
     let node = Node::new("bind");
     let announced = |discovery: &str| {
         node.write(YAML, &format!("discovery:\n  node_name: node1\n{discovery}"));
-        let said = node.run(&["init"], &[("CLUSTER_AUTH_KEY", KEY)]);
-        assert_eq!(said.code, Some(0), "{}", said.err);
+        let result = node.run(&["init"], &[("CLUSTER_AUTH_KEY", KEY)]);
+        assert_eq!(result.code, Some(0), "{}", result.err);
         let serf: Value = serde_json::from_str(&node.text(SERF)).expect("JSON");
         let text = |key: &str| serf[key].as_str().expect("text").to_owned();
         (text("bind"), text("advertise"))
@@ -22,8 +22,8 @@ fn gossip_is_announced_where_it_listens() {
     assert_eq!(announced(&format!("{bind}  advertise: 203.0.113.7\n")), pair("198.51.100.7", "203.0.113.7"));
     // Other hosts cannot reach a loopback address. The host that runs this test may have no other address.
     node.write(YAML, "discovery:\n  node_name: node1\n  bind_addr: 127.0.0.1\n");
-    let said = node.run(&["init"], &[("CLUSTER_AUTH_KEY", KEY)]);
-    assert!(!said.err.contains("announcing 127."), "{}", said.err);
+    let result = node.run(&["init"], &[("CLUSTER_AUTH_KEY", KEY)]);
+    assert!(!result.err.contains("announcing 127."), "{}", result.err);
 }
 
 #[test]
@@ -31,11 +31,9 @@ fn a_node_keeps_its_name_until_the_next_init() {
     let node = Node::new("name");
     node.write(YAML, "discovery:\n  advertise: 10.0.0.1\n");
     let run = |command: &str| node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY)]);
-    let said = run("init");
-    if said.code == Some(78) {
-        let text = format!("skipped: a_node_keeps_its_name_until_the_next_init: {}", said.err);
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        return eprintln!("{text}");
+    let result = run("init");
+    if result.code == Some(78) {
+        return crate::skip::skip("a_node_keeps_its_name_until_the_next_init", &result.err);
     }
     let name = || run("info").out.lines().next().and_then(|line| line.split_whitespace().nth(1).map(str::to_owned));
     let host = name().expect("a name");

@@ -4,15 +4,15 @@ use std::process::Command;
 
 use crate::{KEY, KEYRING, Node, YAML};
 
-/// A key that a rotation has put in place of [`KEY`].
+/// The key that replaces [`KEY`] in a rotation.
 const ROTATED: &str = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
 const SEEDS: &str = "var/lib/cluster-os/seeds";
 
 /// The variables that `invite --env` prints on `node`, and its stderr.
 fn invited(node: &Node) -> (String, String) {
-    let said = node.run(&["invite", "--env"], &[]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    (said.out, said.err)
+    let result = node.run(&["invite", "--env"], &[]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    (result.out, result.err)
 }
 
 fn value(variables: &str, name: &str) -> String {
@@ -59,8 +59,8 @@ fn a_join_key_gives_the_key_in_use_and_is_passed_on() {
     assert!(yaml.contains(&format!("\n  auth_key: {key}\n")), "{yaml}");
     new.write(YAML, &yaml);
     assert_eq!(new.run(&["config"], &[]).code, Some(0));
-    let said = new.run(&["init"], &[("NODE_NAME", "node2"), ("NODE_ADVERTISE", "10.0.0.2")]);
-    assert!(said.code == Some(0) && !said.err.contains(&key), "{}", said.err);
+    let result = new.run(&["init"], &[("NODE_NAME", "node2"), ("NODE_ADVERTISE", "10.0.0.2")]);
+    assert!(result.code == Some(0) && !result.err.contains(&key), "{}", result.err);
     assert_eq!(serde_json::from_str::<Vec<String>>(&new.text(KEYRING)).expect("JSON"), [ROTATED]);
     assert_eq!(value(&invited(&new).0, "CLUSTER_AUTH_KEY"), key);
 }
@@ -71,13 +71,13 @@ fn a_damaged_join_key_is_refused_and_not_shown() {
     let (new, cut) = (Node::new("invite-cut"), &key[..80]);
     let cause = "the join key is cut off or mistyped; copy the whole word again from 'node-agent invite' on a node of the \
                  cluster; correct it and start the node again\n";
-    let said = new.init(&[("CLUSTER_AUTH_KEY", cut)]);
+    let result = new.init(&[("CLUSTER_AUTH_KEY", cut)]);
     let expected = format!("node-agent: error: unable to use the environment: CLUSTER_AUTH_KEY: {cause}");
-    assert_eq!((said.code, said.err), (Some(78), expected));
+    assert_eq!((result.code, result.err), (Some(78), expected));
     new.write(YAML, &format!("cluster:\n  auth_key: {cut}\n"));
-    let said = new.run(&["config"], &[]);
+    let result = new.run(&["config"], &[]);
     let expected = format!("node-agent: error: unable to use /{YAML}: line 2: cluster.auth_key: {cause}");
-    assert_eq!((said.code, said.err), (Some(78), expected));
+    assert_eq!((result.code, result.err), (Some(78), expected));
     assert!(!new.path(KEYRING).exists());
 }
 
@@ -111,9 +111,9 @@ fn a_token_that_k3s_has_rotated_alone_is_noticed() {
 fn no_invitation_is_printed_that_would_not_join() {
     let node = Node::new("invite-refused");
     let refused = |code: i32, cause: &str| {
-        let said = node.run(&["invite"], &[]);
-        assert!(said.err.contains(cause), "{}", said.err);
-        assert_eq!((said.code, said.out.as_str()), (Some(code), ""));
+        let result = node.run(&["invite"], &[]);
+        assert!(result.err.contains(cause), "{}", result.err);
+        assert_eq!((result.code, result.out.as_str()), (Some(code), ""));
     };
     refused(78, "keyring: no such file; run 'node-agent init' first");
     node.write(YAML, &format!("discovery: {{encrypt_key: {KEY}}}\n"));

@@ -4,6 +4,8 @@ mod host;
 mod invite;
 mod refusals;
 mod shells;
+#[path = "../kit/skip.rs"]
+mod skip;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,13 +13,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
-const ADVICE: &str = "make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster the same";
+const KEY_ADVICE: &str = "make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster the same";
 
 /// The root directory of a node, for `--root`.
 struct Node(PathBuf);
 
 /// The exit code and output of a command.
-struct Said {
+struct CommandResult {
     code: Option<i32>,
     out: String,
     err: String,
@@ -32,7 +34,7 @@ impl Node {
     }
 
     /// Runs `node-agent` with only `variables` in its environment.
-    fn run(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Said {
+    fn run(&self, arguments: &[&str], variables: &[(&str, &str)]) -> CommandResult {
         let output = Command::new(env!("CARGO_BIN_EXE_node-agent"))
             .arg("--root")
             .arg(&self.0)
@@ -43,11 +45,11 @@ impl Node {
             .expect("node-agent runs");
         // Removes the directory from the output: its name differs in each run.
         let text = |bytes| String::from_utf8_lossy(bytes).replace(&*self.0.to_string_lossy(), "");
-        Said { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+        CommandResult { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
     }
 
     /// Runs `node-agent init` with the usual variables; `variables` override them.
-    fn init(&self, variables: &[(&str, &str)]) -> Said {
+    fn init(&self, variables: &[(&str, &str)]) -> CommandResult {
         let given = [("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "node1"), ("NODE_ADVERTISE", "10.0.0.1")];
         self.run(&["init"], &[&given, variables].concat())
     }
@@ -115,45 +117,47 @@ fn the_environment_wins_and_that_is_said() {
         serde_json::from_str::<serde_json::Value>(&node.text(ADDRESS)).unwrap()["generation"].as_u64().unwrap()
     };
     let before = generation(&node);
-    let said = node.init(&[("WIREGUARD_PORT", "51999")]);
+    let result = node.init(&[("WIREGUARD_PORT", "51999")]);
     assert!(
-        said.err.contains("info: /etc/cluster-os/node.yaml: networking.listen_port is now what WIREGUARD_PORT says\n")
+        result
+            .err
+            .contains("info: /etc/cluster-os/node.yaml: networking.listen_port is now what WIREGUARD_PORT says\n")
     );
     assert!(node.text(YAML).contains("listen_port: 51999"));
     assert!(generation(&node) > before);
-    assert!(!said.err.contains(KEY) && !said.out.contains(KEY));
+    assert!(!result.err.contains(KEY) && !result.out.contains(KEY));
 }
 
 #[test]
 fn what_is_missing_or_wrong_is_said_with_what_to_do() {
     let node = Node::new("missing");
-    let said = node.run(&["init"], &[("NODE_NAME", "node1")]);
+    let result = node.run(&["init"], &[("NODE_NAME", "node1")]);
     let expected = format!(
-        "node-agent: error: unable to make the configuration of gossip: CLUSTER_AUTH_KEY is not set; {ADVICE}\n"
+        "node-agent: error: unable to make the configuration of gossip: CLUSTER_AUTH_KEY is not set; {KEY_ADVICE}\n"
     );
-    assert_eq!((said.code, said.err), (Some(78), expected));
+    assert_eq!((result.code, result.err), (Some(78), expected));
     assert!(!node.path(IDENTITY).exists());
 
-    let said = node.init(&[("SERF_BIND_PORT", "many"), ("NODE_BOOTSTRAP", "perhaps")]);
+    let result = node.init(&[("SERF_BIND_PORT", "many"), ("NODE_BOOTSTRAP", "perhaps")]);
     let expected = "node-agent: error: unable to use the environment: NODE_BOOTSTRAP: \"perhaps\" is neither true nor \
                     false; SERF_BIND_PORT: \"many\" is not a port (1 to 65535); correct it and start the node again\n";
-    assert_eq!((said.code, said.err.as_str()), (Some(78), expected));
+    assert_eq!((result.code, result.err.as_str()), (Some(78), expected));
 
     node.write(YAML, "discovery:\n  bind_prot: 7946\n");
-    let said = node.init(&[]);
+    let result = node.init(&[]);
     let expected = "node-agent: error: unable to use /etc/cluster-os/node.yaml: line 2, column 3: unknown field `bind_prot`, \
                     expected one of bind_addr, bind_port, advertise, bootstrap_peers, lan, bootstrap, expect, node_name, encrypt_key; \
                     correct it and start the node again\n";
-    assert_eq!((said.code, said.err.as_str()), (Some(78), expected));
+    assert_eq!((result.code, result.err.as_str()), (Some(78), expected));
     assert_eq!(node.text(YAML), "discovery:\n  bind_prot: 7946\n");
 
     node.write(YAML, "cluster:\n  auth_key: c2hvcnQ=\n");
-    let said = node.run(&["init"], &[("NODE_NAME", "node1")]);
+    let result = node.run(&["init"], &[("NODE_NAME", "node1")]);
     let expected = format!(
         "node-agent: error: unable to use /etc/cluster-os/node.yaml: cluster.auth_key: 5 bytes, and at least 32 are needed; \
-         {ADVICE}; correct it and start the node again\n"
+         {KEY_ADVICE}; correct it and start the node again\n"
     );
-    assert_eq!((said.code, said.err), (Some(78), expected));
+    assert_eq!((result.code, result.err), (Some(78), expected));
 }
 
 #[test]
@@ -164,12 +168,12 @@ fn a_node_with_an_unwritable_disk_keeps_its_identity() {
     // A directory in place of the file makes every write fail.
     fs::remove_file(node.path(ADDRESS)).unwrap();
     node.write(&format!("{ADDRESS}/file"), "");
-    let said = node.init(&[("WIREGUARD_PORT", "51999")]);
-    assert_eq!((said.code, node.run(&["info"], &[]).out), (Some(0), before), "{}", said.err);
+    let result = node.init(&[("WIREGUARD_PORT", "51999")]);
+    assert_eq!((result.code, node.run(&["info"], &[]).out), (Some(0), before), "{}", result.err);
     assert!(
-        said.err.contains("unable to keep the record's generation in /var/lib/cluster-os/address.json: "),
+        result.err.contains("unable to keep the record's generation in /var/lib/cluster-os/address.json: "),
         "{}",
-        said.err
+        result.err
     );
 }
 
@@ -180,11 +184,11 @@ fn a_damaged_identity_is_never_replaced() {
     let half = node.text(IDENTITY)[..40].to_owned();
     node.write(IDENTITY, &half);
     for command in ["init", "info", "start", "wg0"] {
-        let said = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "node1")]);
+        let result = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "node1")]);
         let expected = "node-agent: error: unable to read /var/lib/cluster-os/identity.json: line 2, column 38: EOF \
                         while parsing a string; restore the file from a backup, or move it away to give this node a \
                         new identity (nothing was changed)\n";
-        assert_eq!((said.code, said.err.as_str()), (Some(78), expected), "{command}");
+        assert_eq!((result.code, result.err.as_str()), (Some(78), expected), "{command}");
         assert_eq!(node.text(IDENTITY), half);
     }
 }
@@ -194,13 +198,13 @@ fn an_identity_that_others_could_read_is_closed() {
     let node = Node::new("open");
     node.init(&[]);
     fs::set_permissions(node.path(IDENTITY), fs::Permissions::from_mode(0o644)).unwrap();
-    let said = node.init(&[]);
+    let result = node.init(&[]);
     assert!(
-        said.err.contains(
+        result.err.contains(
             "warning: /var/lib/cluster-os/identity.json holds this node's private key, and other users could read it"
         ),
         "{}",
-        said.err
+        result.err
     );
     assert_eq!(node.mode(IDENTITY), 0o600);
 }
@@ -212,10 +216,10 @@ fn a_key_in_the_configuration_that_others_could_read_is_closed() {
     let key = format!("cluster:\n  auth_key: {KEY}\n");
     node.write(YAML, &(node.text(YAML) + &key));
     fs::set_permissions(node.path(YAML), fs::Permissions::from_mode(0o644)).unwrap();
-    let said = node.run(&["init"], &[]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let result = node.run(&["init"], &[]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
     let line = "warning: /etc/cluster-os/node.yaml holds the cluster's key, and other users could read it; its mode is 0600 now\n";
-    assert!(said.err.contains(line), "{}", said.err);
+    assert!(result.err.contains(line), "{}", result.err);
     assert_eq!((node.mode(YAML), node.text(YAML).ends_with(&key)), (0o600, true));
     assert!(!node.run(&["init"], &[]).err.contains("could be read"));
 }
@@ -225,7 +229,7 @@ fn info_prints_the_identity_and_no_secret() {
     let node = Node::new("info");
     node.write(IDENTITY, &clusteros_init::mesh::Identity::from_seed(&[0; 32]).text());
     assert_eq!(node.init(&[]).code, Some(0));
-    let said = node.run(&["info"], &[]);
+    let result = node.run(&["info"], &[]);
     let expected = format!(
         "node          node1\n\
          node id       4zvwRjXUKGfvwnParsHAS3HuSVzV5cA4McphgmoCtajS\n\
@@ -236,8 +240,8 @@ fn info_prints_the_identity_and_no_secret() {
          versions      node-agent {}, member record 1\n",
         env!("CARGO_PKG_VERSION")
     );
-    assert_eq!((said.code, said.out), (Some(0), expected));
-    let said = node.run(&["info", "--json"], &[]);
+    assert_eq!((result.code, result.out), (Some(0), expected));
+    let result = node.run(&["info", "--json"], &[]);
     let expected = serde_json::json!({
         "version": 1,
         "name": "node1",
@@ -250,18 +254,19 @@ fn info_prints_the_identity_and_no_secret() {
         "program": env!("CARGO_PKG_VERSION"),
         "record": "1",
     });
-    assert_eq!(serde_json::from_str::<serde_json::Value>(&said.out).expect("JSON"), expected);
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&result.out).expect("JSON"), expected);
 }
 
 #[test]
 fn the_keyring_is_made_once_and_counts_from_then_on() {
     let node = Node::new("keyring");
-    let said = node.init(&[]);
+    let result = node.init(&[]);
     assert!(
-        said.err
+        result
+            .err
             .contains("info: made /var/lib/cluster-os/keyring from the configured key: gossip keeps it from now on\n"),
         "{}",
-        said.err
+        result.err
     );
     assert_eq!((node.text(KEYRING), node.mode(KEYRING)), (format!("[\n  \"{KEY}\"\n]"), 0o600));
     let serf = node.text(SERF);
@@ -273,22 +278,22 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
     let new = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
     let rotated = format!("[\n  \"{new}\",\n  \"{KEY}\"\n]");
     node.write(KEYRING, &rotated);
-    let said = node.init(&[]);
-    assert_eq!((said.code, node.text(KEYRING)), (Some(0), rotated), "{}", said.err);
-    assert!(!said.err.contains("keyring holds"), "{}", said.err);
+    let result = node.init(&[]);
+    assert_eq!((result.code, node.text(KEYRING)), (Some(0), rotated), "{}", result.err);
+    assert!(!result.err.contains("keyring holds"), "{}", result.err);
     assert!(node.run(&["info"], &[]).out.contains("\ncluster keys  45e4cf33, d33459ed\n"));
     let tags: serde_json::Value = serde_json::from_str(&node.text(SERF)).unwrap();
     assert_eq!(tags["tags"]["keys"], "45e4cf33d33459ed");
 
     node.write(KEYRING, &format!("[\n  \"{new}\"\n]"));
-    let said = node.init(&[]);
+    let result = node.init(&[]);
     assert!(
-        said.err.contains(
+        result.err.contains(
             "info: the cluster's key was changed: /var/lib/cluster-os/keyring holds 45e4cf33, and counts before the configured \
              d33459ed\n"
         ),
         "{}",
-        said.err
+        result.err
     );
 }
 
@@ -297,17 +302,17 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     let node = Node::new("another-key");
     node.init(&[]);
     let new = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
-    let said = node.init(&[("CLUSTER_AUTH_KEY", new)]);
+    let result = node.init(&[("CLUSTER_AUTH_KEY", new)]);
     assert!(
-        said.err.contains(
+        result.err.contains(
             "warning: the configured key is 45e4cf33 now and was d33459ed: /var/lib/cluster-os/keyring held d33459ed, and is made \
              anew from it\n"
         ),
         "{}",
-        said.err
+        result.err
     );
     assert_eq!(node.text(KEYRING), format!("[\n  \"{new}\"\n]"));
-    assert!(!said.err.contains(new) && !said.err.contains(KEY));
+    assert!(!result.err.contains(new) && !result.err.contains(KEY));
 
     // A newly configured key also replaces a keyring that was changed through gossip since. This locks out a thief of
     // the old key.
@@ -320,26 +325,30 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     let both = format!("[\n  \"{new}\",\n  \"{KEY}\"\n]");
     node.write(KEYRING, &both);
     for key in [KEY, KEY, new] {
-        let said = node.init(&[("CLUSTER_AUTH_KEY", key)]);
-        assert_eq!(node.text(KEYRING), both, "{}", said.err);
+        let result = node.init(&[("CLUSTER_AUTH_KEY", key)]);
+        assert_eq!(node.text(KEYRING), both, "{}", result.err);
     }
 
     // It also stays if the configured key comes after the maximum number of keys that are used.
     let others = (1..=4).map(|at| format!("{}A=", char::from(b'A' + at).to_string().repeat(42)));
     let five = others.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
     node.write(KEYRING, &format!("[{five}]"));
-    let said = node.init(&[("CLUSTER_AUTH_KEY", KEY)]);
-    assert_eq!(node.text(KEYRING), format!("[{five}]"), "{}", said.err);
+    let result = node.init(&[("CLUSTER_AUTH_KEY", KEY)]);
+    assert_eq!(node.text(KEYRING), format!("[{five}]"), "{}", result.err);
 
     for (text, cause) in [("", "the file is empty"), ("[]", "it holds no key")] {
         node.write(KEYRING, text);
         for command in ["init", "info", "start", "wg0"] {
-            let said = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY)]);
+            let result = node.run(&[command], &[("CLUSTER_AUTH_KEY", KEY)]);
             let expected = format!(
                 "node-agent: error: unable to read /var/lib/cluster-os/keyring: {cause}; move it away, and it is \
                  made anew from the last key of the cluster (nothing was changed)\n"
             );
-            assert_eq!((said.code, said.err, node.text(KEYRING)), (Some(78), expected, text.to_owned()), "{command}");
+            assert_eq!(
+                (result.code, result.err, node.text(KEYRING)),
+                (Some(78), expected, text.to_owned()),
+                "{command}"
+            );
         }
     }
 }
@@ -353,14 +362,14 @@ fn the_command_line_is_read_strictly() {
         (&["init", "now"], "unable to read the command line: one argument too many after init; run 'node-agent help'"),
         (&["frob"], "unable to read the command line: there is no command \"frob\"; run 'node-agent help'"),
     ] {
-        let said = node.run(arguments, &[]);
-        assert_eq!((said.code, said.err), (Some(64), format!("node-agent: error: {error}\n")));
+        let result = node.run(arguments, &[]);
+        assert_eq!((result.code, result.err), (Some(64), format!("node-agent: error: {error}\n")));
     }
     for command in ["peers", "status"] {
-        let said = node.run(&[command], &[]);
+        let result = node.run(&[command], &[]);
         let expected = "node-agent: error: unable to read /run/cluster-os/peers.json: no such file; is 'node-agent start' \
                         running?\n";
-        assert_eq!((said.code, said.err.as_str()), (Some(1), expected));
+        assert_eq!((result.code, result.err.as_str()), (Some(1), expected));
     }
     assert_eq!(node.run(&["--version"], &[]).out, format!("node-agent {} (static)\n", env!("CARGO_PKG_VERSION")));
     assert_eq!(node.run(&["help"], &[]).code, Some(0));

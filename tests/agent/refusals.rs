@@ -4,22 +4,22 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use clusteros_init::cluster::{Original, Refusal};
-use clusteros_init::mesh::record::Flaw;
+use clusteros_init::mesh::record::RecordError;
 use clusteros_init::mesh::{Identity, Subnet};
 
-const PAGE: &str = include_str!("../../src/docs/cluster.md");
+const PAGE: &str = include_str!("../../src/docs/reference/cluster.md");
 
 /// Each kind of refusal with its name in the source. Kinds with two messages are listed twice.
 fn all() -> Vec<(&'static str, Refusal)> {
     let id = Identity::from_seed(&[1; 32]).node_id().clone();
     let (address, name) = (Ipv4Addr::new(10, 42, 0, 1), "node2".to_owned());
     vec![
-        ("None", Refusal::Record(Flaw::None)),
-        ("Version", Refusal::Record(Flaw::Version("2".to_owned()))),
-        ("Missing", Refusal::Record(Flaw::Missing("sig"))),
-        ("Malformed", Refusal::Record(Flaw::Malformed("sig"))),
-        ("Forged", Refusal::Record(Flaw::Forged(id))),
-        ("Foreign", Refusal::Record(Flaw::Foreign(Vec::new()))),
+        ("None", Refusal::Record(RecordError::None)),
+        ("Version", Refusal::Record(RecordError::Version("2".to_owned()))),
+        ("Missing", Refusal::Record(RecordError::Missing("sig"))),
+        ("Malformed", Refusal::Record(RecordError::Malformed("sig"))),
+        ("Forged", Refusal::Record(RecordError::Forged(id))),
+        ("Foreign", Refusal::Record(RecordError::Foreign(Vec::new()))),
         ("Copied", Refusal::Copied { signed_for: name.clone() }),
         ("Own", Refusal::Own { settled: false }),
         ("Copy", Refusal::Copy(Original { name: name.clone(), addr: address.into() })),
@@ -51,7 +51,7 @@ fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
 #[test]
 fn the_docs_have_every_refusal() {
     let refusals = variants(include_str!("../../src/cluster/member.rs"), "Refusal");
-    let flaws = variants(include_str!("../../src/mesh/record.rs"), "Flaw");
+    let flaws = variants(include_str!("../../src/mesh/record.rs"), "RecordError");
     let named: BTreeSet<&str> = all().iter().map(|(name, _)| *name).chain(["Record"]).collect();
     assert_eq!(named, refusals.union(&flaws).copied().collect(), "a refusal is missing in this test");
 
@@ -64,15 +64,15 @@ fn the_docs_have_every_refusal() {
         assert!(row.len() == 3 && row.iter().all(|cell| !cell.is_empty()), "{row:?}");
     }
     for (name, refusal) in all() {
-        let said = refusal.to_string();
+        let result = refusal.to_string();
         // The table has `...` in place of the variable parts of a message.
-        let has = |row: &&Vec<&str>| row[0].split("...").all(|part| said.contains(part));
-        assert_eq!(cells.iter().filter(has).count(), 1, "{name}: {said}");
+        let has = |row: &&Vec<&str>| row[0].split("...").all(|part| result.contains(part));
+        assert_eq!(cells.iter().filter(has).count(), 1, "{name}: {result}");
     }
     for row in &cells {
         let says = |(_, refusal): &(&str, Refusal)| {
-            let said = refusal.to_string();
-            row[0].split("...").all(|part| said.contains(part))
+            let result = refusal.to_string();
+            row[0].split("...").all(|part| result.contains(part))
         };
         assert!(all().iter().any(says), "nothing says {:?}", row[0]);
     }

@@ -13,10 +13,8 @@ fn script(shell: &str) -> String {
 /// Runs `text` in a shell and returns its output. Skips the test `test` if the shell is not installed.
 fn answer(test: &str, shell: &[&str], text: &str) -> Option<String> {
     let path = std::env::var("PATH").unwrap_or_default();
-    if !path.split(':').any(|folder| Path::new(folder).join(shell[0]).exists()) {
-        let text = format!("skipped: {test}: there is no {}", shell[0]);
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        eprintln!("{text}");
+    if !path.split(':').any(|directory| Path::new(directory).join(shell[0]).exists()) {
+        crate::skip::skip(test, format!("there is no {}", shell[0]));
         return None;
     }
     let output = Command::new(shell[0]).args(&shell[1..]).arg(text).stdin(Stdio::null()).output().expect("a shell");
@@ -45,7 +43,7 @@ try completions ''
 try help ke
 try --root /et
 ";
-    let Some(said) = answer("shells::bash_completes", &["bash", "-c"], &(script("bash") + text)) else { return };
+    let Some(result) = answer("shells::bash_completes", &["bash", "-c"], &(script("bash") + text)) else { return };
     let expected = "\
 start status
 --root
@@ -59,7 +57,7 @@ bash zsh fish
 keys
 /etc
 ";
-    assert_eq!(said, expected);
+    assert_eq!(result, expected);
 }
 
 #[test]
@@ -71,10 +69,10 @@ _arguments() { if [[ $1 == -C ]]; then state=$STATE line=($LINE); else print -r 
 STATE=commands LINE=() _node_agent
 STATE=rest LINE=(keys) _node_agent
 ";
-    let said =
+    let result =
         answer("shells::zsh_completes", &["zsh", "-f", "-c"], &format!("compdef() {{ :; }}\n{}{text}", script("zsh")));
-    let Some(said) = said else { return };
-    let (commands, options) = said.split_once('\n').expect("two lines");
+    let Some(result) = result else { return };
+    let (commands, options) = result.split_once('\n').expect("two lines");
     assert!(commands.starts_with("init:create ") && commands.contains(" keys:manage the keys "), "{commands}");
     let json = "-s -S (--json)--json[as JSON] (--file)--file=[read the KEY from FILE]:FILE:_files ";
     assert!(options.starts_with(json), "{options}");
@@ -90,8 +88,8 @@ complete -C 'node-agent keys list --js'
 complete -C 'node-agent completions z'
 complete -C 'node-agent --root /r keys ro'
 ";
-    let said = answer("shells::fish_completes", &["fish", "--no-config", "-c"], &(script("fish") + text));
-    let Some(said) = said else { return };
-    let words: Vec<&str> = said.lines().filter_map(|line| line.split('\t').next()).collect();
+    let result = answer("shells::fish_completes", &["fish", "--no-config", "-c"], &(script("fish") + text));
+    let Some(result) = result else { return };
+    let words: Vec<&str> = result.lines().filter_map(|line| line.split('\t').next()).collect();
     assert_eq!(words, ["start", "status", "rotate", "--json", "zsh", "rotate"]);
 }

@@ -1,19 +1,23 @@
-//! Compares the measured values of two programs by their medians and spreads.
+//! Compares the samples of two programs by their medians and spreads. `src/docs/figures.md` states the rule.
 
-/// On a noisy machine, or with fewer runs than [`RUNS`], a smaller ratio of the medians is ignored.
-const PLAIN: f64 = 1.25;
+/// On a noisy machine, or with fewer than [`RELIABLE_RUNS`], a smaller ratio of the medians is ignored.
+const MIN_NOISY_RATIO: f64 = 1.25;
 /// The number of runs below which the spread is unreliable.
-const RUNS: usize = 5;
-/// The number of runs below which nothing is compared.
-const LEAST: usize = 3;
-/// Medians with a smaller ratio are equal.
-const LEVEL: f64 = 1.05;
+const RELIABLE_RUNS: usize = 5;
+/// The number of runs below which times are not compared.
+const MIN_RUNS: usize = 3;
+/// Medians with a smaller ratio count as equal.
+const MAX_LEVEL_RATIO: f64 = 1.05;
 
-/// The rule of [`beside`] in words.
-pub const RULE: &str = "Another one is ahead of ours or behind it where the spreads (10 to 90 % of the runs) do not overlap, and level where the
-medians are less than 5 % apart; else it is too noisy to tell. With less than five runs, or while others used more than 10 % of the processors
-(looked at before and after each round) or the machine's host took more than 1 % of them, they must be a quarter apart, too, and nothing is level;
-less than three runs tell nothing. Calls, wake-ups, memory and sizes are counted, not timed, and always told.";
+/// How our program compares with another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Better,
+    Worse,
+    Level,
+    /// The spreads overlap, or there are too few runs.
+    Unclear,
+}
 
 /// The distribution of one program's runs.
 #[derive(Clone, Copy, Debug)]
@@ -32,50 +36,51 @@ impl Spread {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
         let last = sorted.len().saturating_sub(1);
-        let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
-        let part = |part: f64| at((part * last as f64).round() as usize);
+        let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);
+        let quantile = |fraction: f64| at((fraction * last as f64).round() as usize);
         let median = f64::midpoint(at(last / 2), at(last.div_ceil(2)));
-        Spread { low: part(0.1), median, high: part(0.9), runs: sorted.len() }
+        Spread { low: quantile(0.1), median, high: quantile(0.9), runs: sorted.len() }
     }
 }
 
-/// The result for `theirs` compared with `ours`, where a lower value is better. `counted`: the values
-/// are counts and not times.
-pub fn beside(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> &'static str {
+/// Compares `ours` with `theirs`, where a lower value is better. `counted` is true for counts and sizes, whose medians
+/// decide whatever the noise.
+pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Verdict {
     let (low, high) = (ours.median.min(theirs.median), ours.median.max(theirs.median));
-    let word = if theirs.median < ours.median { "ahead" } else { "behind" };
-    let (runs, near) = (ours.runs.min(theirs.runs), high <= low * LEVEL);
+    let (runs, near) = (ours.runs.min(theirs.runs), high <= low * MAX_LEVEL_RATIO);
     let apart = theirs.high < ours.low || ours.high < theirs.low;
-    let clear = runs >= RUNS && !noisy;
-    if near && (counted || clear) {
-        "level"
-    } else if counted || (!near && apart && runs >= LEAST && (clear || high >= low * PLAIN)) {
-        word
+    let reliable = runs >= RELIABLE_RUNS && !noisy;
+    if near && (counted || reliable) {
+        Verdict::Level
+    } else if counted || (!near && apart && runs >= MIN_RUNS && (reliable || high >= low * MIN_NOISY_RATIO)) {
+        if ours.median < theirs.median { Verdict::Better } else { Verdict::Worse }
     } else {
-        "too noisy to tell"
+        Verdict::Unclear
     }
 }
 
-/// Tests [`beside`] with planted values. `Err` describes the first wrong result.
-pub fn prove() -> Result<(), String> {
+/// Tests [`compare`] with known values. `Err` describes the first wrong result.
+pub fn self_test() -> Result<(), String> {
     let spread = |low, median, high, runs| Spread { low, median, high, runs };
     let ours = Spread::of(&[11.0, 9.0, 10.0, 10.0, 10.0, 9.5, 10.5, 9.0, 11.0]);
     let cases = [
-        (spread(11.5, 12.0, 13.0, 9), false, false, "behind"),
-        (spread(11.5, 12.0, 13.0, 9), true, false, "too noisy to tell"),
-        (spread(11.5, 12.0, 13.0, 3), false, false, "too noisy to tell"),
-        (spread(13.5, 14.0, 15.0, 3), true, false, "behind"),
-        (spread(10.5, 12.0, 13.0, 9), false, false, "too noisy to tell"),
-        (spread(7.0, 8.0, 8.5, 9), false, false, "ahead"),
-        (spread(8.0, 10.2, 13.0, 9), false, false, "level"),
-        (spread(8.0, 10.2, 13.0, 9), true, false, "too noisy to tell"),
-        (spread(20.0, 20.0, 20.0, 2), false, false, "too noisy to tell"),
-        (spread(12.0, 12.0, 12.0, 1), true, true, "behind"),
+        (spread(11.5, 12.0, 13.0, 9), false, false, Verdict::Better),
+        (spread(11.5, 12.0, 13.0, 9), true, false, Verdict::Unclear),
+        (spread(11.5, 12.0, 13.0, 3), false, false, Verdict::Unclear),
+        (spread(13.5, 14.0, 15.0, 3), true, false, Verdict::Better),
+        (spread(10.5, 12.0, 13.0, 9), false, false, Verdict::Unclear),
+        (spread(7.0, 8.0, 8.5, 9), false, false, Verdict::Worse),
+        (spread(8.0, 10.2, 13.0, 9), false, false, Verdict::Level),
+        (spread(8.0, 10.2, 13.0, 9), true, false, Verdict::Unclear),
+        (spread(20.0, 20.0, 20.0, 2), false, false, Verdict::Unclear),
+        (spread(12.0, 12.0, 12.0, 1), true, true, Verdict::Better),
     ];
     for (theirs, noisy, counted, expected) in cases {
-        let found = beside(&ours, &theirs, noisy, counted);
+        let found = compare(&ours, &theirs, noisy, counted);
         if found != expected {
-            return Err(format!("unable to judge {theirs:?}: {found}, not {expected}; see tests/bench/verdict.rs"));
+            return Err(format!(
+                "the verdict on {theirs:?} is {found:?}, not {expected:?}; see tests/bench/verdict.rs"
+            ));
         }
     }
     Ok(())

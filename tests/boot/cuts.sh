@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Pulls the plug of a machine that boots from a disk, at random moments: of its first start, a later start, its run, the
-# keeping of a new system, an upgrade, and its end. Each time its data must be whole, and the same node must come back.
+# Cuts the power of a machine at random moments: of its first boot, a later boot, its run, the marking of a new image as
+# good, an upgrade, and its shutdown. Each time its data must be intact, and the same node must come back.
 #
 #   tests/boot/cuts.sh [ROUNDS]     a round has a new disk and these six cuts; 9 by default, about 3 minutes each
 #
@@ -20,8 +20,8 @@ cut_within() {
     sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
     power_off
 }
-# On a copy, so that the machine finds what the cut has left. For the data the journal alone must be enough. The boot
-# partition has none: it may be marked as in use, and have clusters that no file has.
+# This checks a copy, so that the machine finds what the cut has left. For the data, replaying the journal must be
+# enough. The ESP has no journal: it may be marked dirty, and have lost clusters.
 is_whole() {
     local copy=$run/copy
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
@@ -30,7 +30,7 @@ is_whole() {
     grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
-    # A first start may be cut before it has made the data.
+    # A first boot may be cut before it has made the data partition.
     [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
     copy+="?offset=$(data_offset)"
     e2fsck -p -E journal_only "$copy"
@@ -40,11 +40,11 @@ start() {
     local began=$SECONDS
     appliance 1 || because "the node does not come back" || return
     starting=$((SECONDS - began + 1))
-    ! inside test -s /run/disk || because "the start complains: $(inside cat /run/disk)"
+    inside test ! -s /run/disk || because "the start complains: $(inside cat /run/disk)"
 }
 comes_back() { is_whole && start && same_node; }
 
-# In turn: while it makes its partition, and while it makes its identity.
+# The cuts alternate: while the machine makes its partition, and while it makes its identity.
 first_start() {
     local made signs=('making the partition' 'dhcp is up')
     appliance stop && rm -rf "$run/disks" && power_on && within 120 shows "${signs[round % 2]}" && cut_within 3 || return
@@ -56,9 +56,9 @@ later_start() { appliance stop && power_on && cut_within "$starting" && comes_ba
 running() {
     inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' && cut_within 10 && comes_back
 }
-# VERSION: the node runs it, and has kept it.
+# VERSION: whether the node runs that image, and has marked it good.
 keeps() { within 120 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
-# While it writes that the new system stays. That takes about two seconds on a disk that is so slow.
+# Cuts while the node marks the new image good, which takes about two seconds on this throttled disk.
 keeping() {
     local began=$SECONDS
     offer second && inside node-agent upgrade "$url" || return
@@ -67,7 +67,7 @@ keeping() {
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -qx "[0-9.-]*" /run/cluster-os/system; do sleep 0.05; done'
     cut_within 2 && comes_back && keeps 0.1.0-20270102.000000
 }
-# Afterwards the node has the new system, or takes it.
+# After the cut the node has the new image, or accepts the upgrade again.
 upgrade() {
     offer third && inside sh -c "node-agent upgrade $url >/dev/null &" && cut_within "$upgrading" && comes_back || return
     status_has 'system     0.1.0-20270103.000000' || inside node-agent upgrade "$url"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Three machines that boot from copies of one disk, in QEMU with a UEFI firmware. They get their addresses by DHCP, find
-# each other, lose their power, and are the same nodes again. One takes a system that panics, and has the old one back
-# after three tries; it keeps a good one, which brings k3s and which one command then installs on all machines. What is
-# not signed, changed or old is refused. A machine whose data is damaged makes no new identity.
+# Three machines boot from copies of one disk, in QEMU with UEFI firmware. They get their addresses by DHCP, find each
+# other, lose power, and are the same nodes again. One gets an image that panics, and rolls back after three boot
+# attempts. It then marks a good image with k3s, which one command installs on all machines. Unsigned, changed and old
+# upgrades are refused. A machine whose data is damaged makes no new identity.
 #
 #   tests/boot/disk.sh              LAB_BIN names built programs; else cargo builds release ones
 #
@@ -14,7 +14,7 @@ set -uo pipefail
 old=0.1.0-20270101.000000 bad=0.1.0-20270102.000000 good=0.1.0-20270103.000000
 
 later() {
-    # No program is called so, and no disk is named as the root.
+    # The bad image panics: its init does not exist, and it names no root device.
     build bad 1 'rdinit=/none panic=1' && build good 2 '' --k3s "$run/k3s"
 }
 
@@ -35,8 +35,8 @@ cluster() {
 }
 
 install() { inside node-agent upgrade "$url" || because "the node does not take the upgrade"; }
-# The plugs are pulled while all write, and node1 has just got a system that panics. Then node1 has a second disk with the
-# same labels, that of node2, and the router is late.
+# The power is cut while all machines write, just after node1 has installed the image that panics. At the next boot
+# node1 has a second disk with the same labels (that of node2), and the DHCP server is late.
 power_cut() {
     local k router
     wait "$builds" && offer bad && install || return
@@ -44,7 +44,7 @@ power_cut() {
         appliance exec "$k" sh -c 'while :; do date >>/var/log/dates; done & sync' || return
     done
     appliance stop && rm "$run/node0/pid" && cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
-    # In the place of k3s: it notes the state of the system in which it starts.
+    # This unit replaces k3s, and records the state of the upgrade when it starts.
     mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
 [unit.k3s]
 exec = ["sh", "-c", "cp /run/cluster-os/system /run/k3s-saw; exec sleep 1d"]
@@ -63,7 +63,7 @@ TOML
     rm "$run/disks/node1.second"
     same
 }
-# The router answers only once the screen of node2 has said that it does not.
+# The DHCP server answers only after the screen of node2 has reported its absence.
 late_router() {
     local pid ended=0
     within 60 test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
@@ -88,7 +88,7 @@ stays() {
     same
 }
 
-# FILE CAUSE: the node does not take it, and says why.
+# FILE CAUSE: the node refuses that upgrade, and names the cause.
 refuses() {
     local said
     ! said=$(inside node-agent upgrade "$1") || because "it takes $1: $said" || return
@@ -96,7 +96,7 @@ refuses() {
 }
 refusals() {
     refuses "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
-    # One byte of the system, and all of the head.
+    # The files have one changed byte in the image, no header, and a changed header.
     inside sh -c 'cp /var/good /var/changed && printf x | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
         tail -n +7 /var/good >/var/unsigned &&
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
@@ -105,7 +105,7 @@ refusals() {
     [ "$(inside sh -c 'rm /var/good /var/changed /var/unsigned /var/newer; cat /run/cluster-os/system')" = "$good" ] ||
         because "the status has another system"
 }
-# The file is on node2, which is the last one: its restart ends the command.
+# The file is on node2, which upgrades last: its reboot ends the command.
 all() {
     local said
     appliance exec 2 wget -q -O /var/good "$url" || return
@@ -118,11 +118,11 @@ all() {
 finds_nothing_to_do() {
     said=$(appliance exec 2 node-agent upgrade /var/good --all) && [[ $said == *'done: 3 machines have '* ]]
 }
-# The program is a stand-in. What the real one needs of the machine is there.
+# The k3s is a stand-in. This checks that the machine has what the real one needs.
 fits_k3s() {
     local said
     said=$(inside node-agent k3s --check) || because "k3s would not start: $said" || return
-    # The root of a pod takes the place of the machine's.
+    # A pod needs pivot_root, which fails in an initramfs.
     inside unshare -m sh -c \
         'mkdir /run/pod && mount -t tmpfs pod /run/pod && mkdir /run/pod/old && pivot_root /run/pod /run/pod/old' ||
         because "no pod can start there"
@@ -131,12 +131,12 @@ fits_k3s() {
 fails() { [[ $(inside initctl status identity) == *failed* ]]; }
 damaged() {
     appliance stop || return
-    # The first group, with its descriptors and the table of the first files.
+    # This overwrites the first block group of ext4, with its descriptors and inode table.
     dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
     ! APPLIANCE_WAIT=1 appliance 1 || because "it counts as a cluster" || return
     within 120 fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
     status_has 'the data on /dev/vda3 is damaged' || because "it does not say why: $(inside node-agent status)" || return
-    ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
+    inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 reproducible() { build again 0 && cmp "$run/image" "$run/again"; }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# A machine that boots from a disk, in QEMU with a UEFI firmware, and what may go wrong with it: its disk is full, fails,
-# loses its partition, is read-only or damaged; its PID 1 hangs; its start hangs. It never becomes another node, and says
-# what is wrong. Also its serial port, the router of IPv6, and a larger disk.
+# The faults of a machine that boots from a disk, in QEMU with UEFI firmware: its disk is full, fails, loses its
+# partition, is read-only or damaged; its PID 1 hangs; its boot hangs. It never becomes another node, and says what is
+# wrong. This also checks its serial console, IPv6 router advertisements, and a larger disk.
 #
 #   tests/boot/faults.sh            LAB_BIN names built programs; else cargo builds release ones
 #
@@ -14,9 +14,9 @@ image=$run/disks/node1.img
 
 start() { appliance 1 || because "the node does not start: $(tail -n 5 "$APPLIANCE_RUN/node1/console.log")"; }
 first_start() { start && inside node-agent info >"$run/before"; }
-# FILE: becomes that file of the partition config.
+# FILE: writes standard input to that file on the partition config.
 configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
-# TEXT: the status has it as something wrong, and the console, too.
+# TEXT: the status and the console both report it as a problem.
 complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
     ! is_healthy >"$run/said" && grep -q 'unable to use the disk' "$run/said" || because "its check says: $(<"$run/said")" || return
@@ -36,7 +36,7 @@ has_ipv6() {
     [[ $(inside ip -6 -o address show dev eth0) == *' fd99::5054:ff:fe99:1/64 '* ]] &&
         [[ $(inside ip -6 route show default) == *'via fe80::'* ]]
 }
-# With forwarding, which k3s switches on.
+# Router advertisements must work with forwarding, which k3s switches on.
 ipv6() {
     inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' && (as_router ip address add fd99::1/64 dev lan nodad) || return
     as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
@@ -45,7 +45,8 @@ ipv6() {
 }
 
 megabytes() { inside df -m /var | awk 'END { print $2 }'; }
-# With a second key for upgrades, as PowerShell saves it. An upgrade that is refused for its version was signed well.
+# The disk grows, and gets a second upgrade key in PowerShell's encoding. An upgrade that is refused for its version has
+# passed the check of its signature.
 larger() {
     local key=$run/other.pem
     appliance stop && truncate -s +1001M "$image" && openssl genpkey -algorithm ed25519 -out "$key" || return
@@ -61,14 +62,14 @@ full() {
         cat /dev/zero >/var/rest; sync'
     complains '/var is full'
 }
-# As a tool for partitions does it. The disk is still full.
+# The data partition is deleted from the GPT. Its file system is still full.
 missing() {
     appliance stop && sfdisk --quiet --delete "$image" 3 && start && same_node || return
     shows 'the partition for data was missing' || because "the console does not say so" || return
     complains '/var is full' && inside sh -c 'rm /var/large /var/rest && sync' && is_healthy
 }
 failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && complains '/var cannot be written any more'; }
-# PID 1 takes no SIGSTOP. The start then repairs the disk of the check before.
+# PID 1 ignores SIGSTOP, so its cgroup is frozen. The next boot repairs the disk that the check before has damaged.
 frozen() {
     inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
     within 300 has_started 2 || because "the machine does not restart" || return
@@ -81,7 +82,7 @@ read_only() {
     [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
     [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
 }
-# The folder of the logs has lost its entries.
+# The directory of the logs has lost its entries.
 damaged() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
@@ -90,7 +91,7 @@ damaged() {
         complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
 }
 
-# `e2fsck -p` deletes such a file, and reports success. The table disables the unit `watchdog`.
+# `e2fsck -p` deletes a file whose inode is cleared, and reports success. The table disables the unit `watchdog`.
 repaired() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
@@ -98,19 +99,19 @@ repaired() {
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
     printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml && power_on || return
     within 240 shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
-    ! inside test -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
+    inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
-# TEXT: the console shows it at the next start.
+# TEXT: the console shows it at the next boot.
 explains() { power_off && power_on && { within 240 shows "$1" || because "it does not say \"$1\""; }; }
 mistake() {
     APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6, column 1: unknown'
 }
 no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
 
-# On a machine of its own, beside the other checks. /init writes the name into a pipe that has no reader.
+# This runs on a second machine, beside the other checks. /init blocks when it writes the name into a FIFO.
 hang() {
     export APPLIANCE_RUN=$run/hang
     start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return

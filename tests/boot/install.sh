@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A machine that boots from a stick, in QEMU with a UEFI firmware: it has the address and the time server that node.yaml
-# names, and allows the logins there and no other. It moves to a disk, and is the same node there when the stick is out.
+# A machine boots from a stick, in QEMU with UEFI firmware. It uses the address and the time server in node.yaml, and
+# allows only the logins there. It is installed on a disk, and is the same node without the stick.
 #
 #   tests/boot/install.sh           LAB_BIN names built programs; else cargo builds release ones
 #
@@ -10,7 +10,8 @@ set -uo pipefail
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 
-# A time server on the wire of the machines, which is an hour ahead. It starts after the machine has given it up once.
+# An NTP server on the machines' network, which is an hour ahead. It starts after the machine's first attempt has
+# failed.
 serve_time() {
     within 300 shows 'no time server answers yet: 10.99.0.254' || return
     # shellcheck disable=SC2016 # perl's variables
@@ -25,11 +26,11 @@ serve_time() {
 is_ahead() { [ "$(inside date +%s)" -gt $(($(date +%s) + 3000)) ]; }
 time_of_network() { within 120 is_ahead || because "its clock says $(inside date): $(inside initctl logs -n 5 time)"; }
 
-# By the file alone: the machine has one cable. dnsmasq would give it another address.
+# The address comes from node.yaml, which names no interface. dnsmasq would give the machine another address.
 static() {
     local said
     mkdir -p "$run/disks" && truncate -s 3G "$run/disks/node1.second" || return
-    # A disk of something else.
+    # The second disk has a foreign file system.
     mke2fs -q -F -t ext4 "$run/disks/node1.second" 100M || return
     serve_time &
     said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\n'
@@ -54,7 +55,7 @@ by_ssh() {
     local pid key=$1
     shift
     read -r pid _ <"$run/node0/pid"
-    # It would ask for a password.
+    # With a terminal, dbclient would ask for a password.
     setsid nsenter -t "$pid" -n dbclient -y -y -i "$key" root@10.99.0.77 "$@" </dev/null
 }
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
@@ -87,26 +88,26 @@ install() {
     [[ $(refuses /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
     [[ $(refuses /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
     [[ $(refuses /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
-    # In the background: a shell whose machine restarts never answers.
+    # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
-    # The firmware and the loader would take a command for the shell as keys.
+    # This waits on the console, since the firmware and the loader would read a shell command as key presses.
     within 300 has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
     said=$(inside cat /run/disk)
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
-    # The next start would be from the stick again.
+    # An upgrade is refused, since the next boot would be from the stick again.
     said=$(inside node-agent upgrade /none 2>&1)
     [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return
     within 60 same_node
 }
 
-# The stick is out. The address is that of a VLAN on the link with this hardware address.
+# The stick is removed. The address is on a VLAN of the interface with this MAC address.
 alone() {
     local said tagged=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
     appliance stop
     mv "$run/disks/node1.img" "$run/stick" && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
-    # As Windows saves files, and as a browser does beside one that is there.
+    # The unit table has Windows line endings, and node.yaml has a newer copy that a browser has renamed.
     printf '[unit.own]\r\nexec = ["sleep", "1d"]\r\n' |
         LC_ALL=C.UTF-8 mcopy -i "$run/disks/node1.img@@513M" - ::units.d/küche.toml &&
         touch -d tomorrow "$run/node (1).yaml" && mcopy -m -i "$run/disks/node1.img@@513M" "$run/node (1).yaml" :: || return
@@ -114,16 +115,16 @@ alone() {
     same_node || return
     said=$(inside cat /run/disk)
     [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return
-    said=$(inside initctl status own)
-    [[ $said == *up* ]] || because "a unit of the partition config is not up: $said" || return
+    said=$(inside initctl status own) && grep -qE '^own: .*\<up for ' <<<"$said" ||
+        because "a unit of the partition config is not up: $said" || return
     said=$(inside ip -4 -o address show scope global)
     [[ $said == *"eth0.20 "*" 10.99.20.7/24 "* && $said != *" eth0 "* ]] || because "its addresses are: $said" || return
     # node.yaml allows no login any more.
-    said=$(inside netstat -ltn)
+    said=$(inside netstat -ltn) || because "netstat fails: $said" || return
     [[ $said != *:22\ * ]] || because "a port for logins is open: $said" || return
     said=$(inside initctl status ssh)
     grep -q '^ssh: .*skipped' <<<"$said" || because "SSH is there: $said" || return
-    ! inside test -e /etc/shadow || because "the password is still there"
+    inside test ! -e /etc/shadow || because "the password is still there"
 }
 
 check disk first

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The addresses of a machine that boots from a disk: its DHCP client and `lease`, in network namespaces instead of a
-# machine. The router is switched off, and comes back as another one.
+# Tests the appliance's DHCP client and its hook `lease`, in network namespaces. The router is switched off, and
+# replaced by another one.
 #
 #   tests/boot/lease.sh
 #
@@ -16,7 +16,7 @@ if [ "$(id -u)" != 0 ] || ! type -P dnsmasq busybox ip unshare >/dev/null; then
     summary
     exit
 fi
-# Namespaces of its own for the network, and for /run and /etc/resolv.conf, which `lease` writes.
+# The test needs its own network, and its own /run and /etc/resolv.conf, which `lease` writes.
 if [ "${1:-}" != inside ]; then
     rm -rf "$checks"
     exec unshare --net --mount --pid --fork --kill-child "$0" inside
@@ -40,7 +40,7 @@ router() {
 }
 has() { [[ $(ip -4 -o address show dev eth0) == *" $1 "* ]]; }
 said() { ip -4 -o address show dev eth0 && ip route && cat /run/said; }
-# The cable was out: that is what `dhcp` tells the client then.
+# `dhcp` sends this signal to the client when the carrier returns.
 replug() { kill -USR1 "$client"; }
 
 first() {
@@ -51,7 +51,7 @@ first() {
     within 5 grep -qx 'nameserver 10.99.1.1' /etc/resolv.conf || because "no name server: $(cat /etc/resolv.conf)" || return
     [[ $(ip route show default) == 'default via 10.99.1.1 dev eth0 '* ]] || because "no default route: $(said)"
 }
-# Such as one that k3s has added. `lease` writes the name servers at each renewal.
+# A renewal keeps the addresses that others have added, as k3s does. `lease` writes the name servers at each renewal.
 others_stay() {
     ip address add 10.99.1.200/32 dev eth0 && rm /run/cluster-os/dns-eth0 && replug
     within 30 test -e /run/cluster-os/dns-eth0 || because "no renewal: $(said)" || return

@@ -1,5 +1,5 @@
-# What the tests of machines that boot from a disk share: a folder $run with their image and their disks, which goes at the
-# end. Sourced, not run. Where they cannot run, it says so and ends the caller.
+# Functions for the tests of machines that boot from a disk. Their image and disks are in $run, which is removed at the
+# exit. Sourced, not run. On a host that cannot run them, it reports a skip and exits.
 # shellcheck shell=bash
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -29,9 +29,10 @@ clean() {
 }
 trap clean EXIT
 
-# FILE DAY [WORDS [ARGUMENT...]]: writes a system of that day of January 2027 into FILE, with more words for its kernel.
+# FILE DAY [WORDS [ARGUMENT...]]: builds an image of that day of January 2027 into FILE, with more kernel arguments.
+# tests/kit/guest.sh has the reason for norandmaps.
 build() {
-    APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=${3:-} \
+    APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=norandmaps${3:+ $3} \
         "$repo/images/appliance/disk/build" "${@:4}"
 }
 # [ARGUMENT...]: the image that the disks are copies of. Also $run/k3s, a stand-in for --k3s.
@@ -40,7 +41,7 @@ first() {
     printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
     openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
 }
-# FILE: the machines find the system of that build at $url from now on.
+# FILE: serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
 
 # Switches node1 on, and does not wait for a node.
@@ -60,20 +61,20 @@ power_off() {
 
 # TEXT: the console of node1 shows it.
 shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
-# TEXT: typed at that console, with Enter.
+# TEXT: types it at that console, with Enter.
 types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
 # TEXT: the status of node1 has it.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
-# NUMBER: node1 has come up so often since its power came on.
+# NUMBER: whether node1 has booted that often since its power came on.
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
 # node1 has the identity that $run/before has.
 same_node() {
     inside node-agent info >"$run/after"
     cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
 }
-# The first byte of the data on the disk of node1.
+# Prints the offset of the data partition on the disk of node1, in bytes.
 data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiontable.partitions[2].start') * 512)); }
-# COMMAND...: becomes COMMAND, on the wire of the machines as their router.
+# COMMAND...: executes it in the network namespace of the machines' router.
 as_router() {
     local pid
     read -r pid _ <"$run/node0/pid" && exec nsenter -t "$pid" -n "$@"

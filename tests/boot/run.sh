@@ -56,7 +56,7 @@ guest() {
             exec 3>&- 4>&-
             return "${line##*"$mark"=}"
         fi
-        # What comes before is the late answer to a command that was given up.
+        # Earlier lines are the late output of a command that timed out.
         [ -z "$ours" ] || printf '%s\n' "$line"
         [[ $line != *"begin.$mark" ]] || ours=yes
     done
@@ -70,7 +70,7 @@ key() { guest "$1" 10 'wg show wg0 public-key'; }
 other() { echo $((3 - $1)); }
 console() { echo "$run/node$1/console.log"; }
 
-# It gives the prompt back when the machines, which know the cluster's key alone, are a cluster; and they stay.
+# The command returns when the machines, which know only the cluster's key, are a cluster. They keep running.
 cluster() {
     local said
     said=$(APPLIANCE_WORDS=-b appliance 2 2>&1) || because "no cluster: $(tail -n 1 <<<"$said")" || return
@@ -85,7 +85,7 @@ machines() { pgrep -f "qemu-system-x86_64 .*$run/initramfs.cpio"; }
 # Ctrl-C while the machines are waited for ends them.
 interrupted() {
     local runner ended=0
-    # A shell without job control has what is in the background ignore INT.
+    # A shell without job control makes background commands ignore SIGINT.
     env --default-signal=INT "$repo/images/appliance/run" --initramfs 1 &
     runner=$!
     within 30 machines || because "there is no machine to end" || return
@@ -153,7 +153,7 @@ tunnel() {
     done
 }
 
-# PID 1 goes by the time since boot: a step of the wall clock does not change its timers.
+# PID 1 uses the time since boot, so a step of the wall clock does not change its timers.
 clock_jumps() {
     local to
     for to in '1970-01-01 00:01:00' '2100-01-01 00:00:00'; do
@@ -165,16 +165,16 @@ clock_jumps() {
     done
 }
 
-# The kernel has passed a word to PID 1 that neither understands: that must not come between it and its next program.
+# The kernel has passed an unknown argument to PID 1, which must not break `initctl reexec`.
 renewal() {
     guest 1 10 'tr "\0" "\n" </proc/1/cmdline' | grep -x -e -b || because "the kernel passed no -b" || return
     guest 1 20 'initctl reexec' || because "PID 1 does not go on: $(guest 1 10 'initctl reexec' | tail -n 1)"
 }
 
 is_off() { [ -e "$run/node$1/exit" ]; }
-# K SIGNAL: machine K goes off by itself
+# K SIGNAL: machine K powers off at that signal.
 power_off() {
-    # What has a disk behind it is known by its name alone.
+    # PID 1 recognises the mount of a disk by the name of its source alone.
     guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' || because "no disk can be mounted" || return
     guest "$1" 1 "kill -$2 1" >/dev/null
     within 30 is_off "$1" || because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return

@@ -3,12 +3,12 @@
 
 use std::fs;
 
-use clusteros_init::unit::Wish;
+use clusteros_init::unit::Operation;
 
 use crate::kit::{self, SOON, lives, wait_until};
 use crate::need;
-use crate::speaker;
-use crate::tree::{EMPTY, Tree, ask, no_ground, read, wait_restarted};
+use crate::notify_service;
+use crate::tree::{EMPTY, Tree, ask, no_cgroup2, read, wait_restarted};
 
 const WEB: &str = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
 
@@ -18,7 +18,7 @@ const STRAYS: &str = "[unit.web]\nexec = [\"sh\", \"-c\", \"setsid sh -c 'trap :
 
 #[test]
 fn the_root_is_emptied_and_units_are_inside() {
-    need!("the_root_is_emptied", no_ground());
+    need!("the_root_is_emptied", no_cgroup2());
     let tree = Tree::new("root");
     let node = tree.node("root", WEB, "sleep 1000 &\nsleep 1000 &");
     node.wait_state("web", "up");
@@ -39,7 +39,7 @@ fn the_root_is_emptied_and_units_are_inside() {
 
 #[test]
 fn nothing_of_a_unit_survives_its_stop_or_its_end() {
-    need!("nothing_of_a_unit_survives", no_ground());
+    need!("nothing_of_a_unit_survives", no_cgroup2());
     let tree = Tree::new("strays");
     let node = tree.node("strays", STRAYS, "");
     node.wait_state("web", "up");
@@ -54,7 +54,7 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
     assert!(all().contains(&again));
 
     let before = all();
-    ask(&node, 0, Wish::Stop);
+    ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
     wait_until("nothing is left", SOON, || !before.iter().any(|pid| lives(*pid)));
     wait_until("its cgroup is gone", SOON, || !tree.has("web.service"));
@@ -65,18 +65,18 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
 
 #[test]
 fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
-    need!("a_restart_goes_into", no_ground());
+    need!("a_restart_goes_into", no_cgroup2());
     let tree = Tree::new("kept");
     let mut node = tree.node("kept", &format!("{STRAYS}kill = \"main\"\n"), "");
     node.wait_state("web", "up");
     wait_until("all of it is there", SOON, || tree.procs("web.service").len() == 5);
     let main = node.unit_pid("web").expect("its pid");
     let kept: Vec<i32> = tree.procs("web.service").into_iter().filter(|pid| *pid != main).collect();
-    ask(&node, 0, Wish::Restart);
+    ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "web", main);
     wait_until("old and new are there", SOON, || tree.procs("web.service").len() == 9);
     assert!(kept.iter().all(|pid| lives(*pid)));
-    ask(&node, 0, Wish::Stop);
+    ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
     assert!(kept.iter().all(|pid| lives(*pid)));
     node.signal(15);
@@ -86,8 +86,8 @@ fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
 }
 
 #[test]
-fn what_an_earlier_life_left_is_taken_over_or_removed() {
-    need!("what_an_earlier_life_left", no_ground());
+fn cgroups_of_an_earlier_run_are_reused_or_removed() {
+    need!("cgroups_of_an_earlier_run_are_reused_or_removed", no_cgroup2());
     let tree = Tree::new("life");
     for name in ["web.service/below", "old.service/deep/below", "init.scope", "other"] {
         fs::create_dir_all(tree.path.join(name)).expect("a cgroup");
@@ -107,13 +107,16 @@ fn what_an_earlier_life_left_is_taken_over_or_removed() {
 }
 
 #[test]
-fn all_that_is_in_its_cgroup_may_speak_for_a_unit() {
-    need!("all_that_is_in_its_cgroup", no_ground());
+fn every_process_in_its_cgroup_may_notify_for_a_unit() {
+    need!("every_process_in_its_cgroup_may_notify_for_a_unit", no_cgroup2());
     let tree = Tree::new("kin");
     // The process is in its own session, so it belongs to the unit only by its cgroup.
     let unit = |name: &str, from: &str| {
-        let exec =
-            speaker::exec().replacen('[', "[\"sh\", \"-c\", 'setsid \"$0\" \"$1\" \"$2\" \"$3\" & sleep 1000', ", 1);
+        let exec = notify_service::exec().replacen(
+            '[',
+            "[\"sh\", \"-c\", 'setsid \"$0\" \"$1\" \"$2\" \"$3\" \"$4\" & sleep 1000', ",
+            1,
+        );
         format!("[unit.{name}]\nexec = {exec}\nready = \"notify\"\n{from}env = {{ SPEAK = \"READY=1\" }}\n")
     };
     let node = tree.node("kin", &[unit("open", "notify-from = \"cgroup\"\n"), unit("shut", "")].concat(), "");
@@ -124,16 +127,16 @@ fn all_that_is_in_its_cgroup_may_speak_for_a_unit() {
 
 #[test]
 fn a_unit_starts_in_a_cgroup_that_was_killed() {
-    need!("a_unit_starts_in_a_cgroup", no_ground());
+    need!("a_unit_starts_in_a_cgroup", no_cgroup2());
     let tree = Tree::new("killed");
-    let folder = tree.path.join("web.service");
-    fs::create_dir(&folder).expect("a cgroup");
-    let kill = folder.join("cgroup.kill");
+    let directory = tree.path.join("web.service");
+    fs::create_dir(&directory).expect("a cgroup");
+    let kill = directory.join("cgroup.kill");
     need!("a_unit_starts_in_a_cgroup", (!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
     fs::write(kill, "1").expect("it is killed");
     // With this process the cgroup cannot be removed and created again.
     let mut guest = std::process::Command::new("sleep").arg("1000").spawn().expect("sleep");
-    fs::write(folder.join("cgroup.procs"), guest.id().to_string()).expect("it takes a process");
+    fs::write(directory.join("cgroup.procs"), guest.id().to_string()).expect("it takes a process");
     let node = tree.node("killed", WEB, "");
     node.wait_state("web", "up");
     let main = node.unit_pid("web").expect("its pid");
@@ -150,9 +153,9 @@ fn guest_is(tree: &Tree, pid: u32) -> bool {
 
 #[test]
 fn a_root_cgroup_is_emptied_during_a_fork_storm() {
-    need!("a_root_cgroup_is_emptied", no_ground());
+    need!("a_root_cgroup_is_emptied", no_cgroup2());
     let tree = Tree::new("storm");
-    // The storm ends by itself, since an emulated processor is slow enough without it.
+    // The storm exits by itself, since an emulated processor is slow enough without it.
     let storm = "for one in 1 2; do (for two in $(seq 100); do sleep 0.1 & sleep 0.02; done) & done";
     let node = tree.node("storm", WEB, storm);
     node.wait_state("web", "up");
@@ -170,17 +173,17 @@ fn no_strace() -> Option<String> {
 
 #[test]
 fn a_kernel_that_cannot_make_a_process_inside_is_helped() {
-    need!("a_kernel_that_cannot", no_ground().or_else(no_strace));
+    need!("a_kernel_that_cannot", no_cgroup2().or_else(no_strace));
     let tree = Tree::new("old");
-    let folder = kit::directory("old-enter");
-    let script = folder.join("strace");
+    let directory = kit::directory("old-enter");
+    let script = directory.join("strace");
     // With `-D` strace runs as a detached process, so the init keeps its pid.
     fs::write(&script, "exec strace -D -o /dev/null -e trace=clone3 -e inject=clone3:error=ENOSYS \"$@\"\n")
         .expect("a script");
     let node = tree.node("old", WEB, &format!("set -- sh {} \"$@\"", script.display()));
     node.wait_state("web", "up");
     assert_eq!(tree.procs("web.service"), [node.unit_pid("web").expect("its pid")]);
-    ask(&node, 0, Wish::Stop);
+    ask(&node, 0, Operation::Stop);
     node.wait_state("web", "off");
     wait_until("its cgroup is gone", SOON, || !tree.has("web.service"));
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clusteros_init::unit::Wish;
+use clusteros_init::unit::Operation;
 
 use crate::kit::{self, SOON, wait_until};
 use crate::need;
-use crate::tree::{Tree, ask, no_controllers, no_ground, read, wait_restarted};
+use crate::tree::{Tree, ask, no_cgroup2, no_controllers, read, wait_restarted};
 
 #[test]
 fn a_unit_over_its_memory_limit_is_reported_as_out_of_memory() {
@@ -30,8 +30,8 @@ fn a_unit_over_its_memory_limit_is_reported_as_out_of_memory() {
 }
 
 #[test]
-fn knobs_are_turned_before_the_program_runs() {
-    need!("knobs_are_turned", no_controllers());
+fn limits_are_set_before_the_program_runs() {
+    need!("limits_are_set_before_the_program_runs", no_controllers());
     let tree = Tree::new("knobs");
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"cd /sys/fs/cgroup/web.service && cat memory.max memory.high cpu.max \
                  cpu.weight pids.max; exec sleep 1000\"]\nmemory-max = \"64M\"\nmemory-high = \"32M\"\ncpu-max = \"25%\"\n\
@@ -53,7 +53,7 @@ fn knobs_are_turned_before_the_program_runs() {
 }
 
 #[test]
-fn a_share_of_the_disks_is_set() {
+fn the_io_weight_is_set() {
     let no_weight = || {
         let tree = Tree::new("probe");
         fs::create_dir(tree.path.join("below")).ok();
@@ -78,24 +78,24 @@ fn no_more_processes_than_allowed() {
     let bomb =
         "[unit.bomb]\nexec = [\"sh\", \"-c\", \"while :; do sleep 1000 & done\"]\npids-max = 10\nrestart = \"never\"\n";
     let node = tree.node("pids", bomb, "");
-    let full = || read(&tree.path.join("bomb.service"), "pids.events").contains("max ");
+    let full = || read(&tree.path.join("bomb.service"), "pids.events").lines().any(|line| line != "max 0");
     wait_until("it has come up against its limit", SOON, || full() || node.unit("bomb").contains("failed"));
     assert!(tree.procs("bomb.service").len() <= 10);
-    ask(&node, 0, Wish::Stop);
+    ask(&node, 0, Operation::Stop);
     node.wait_state("bomb", "off");
     wait_until("its cgroup is gone", SOON, || !tree.has("bomb.service"));
 }
 
 #[test]
-fn a_unit_that_divides_its_own_cgroup_starts_again() {
-    need!("a_unit_that_divides", no_controllers());
+fn a_unit_that_creates_child_cgroups_starts_again() {
+    need!("a_unit_that_creates_child_cgroups_starts_again", no_controllers());
     let tree = Tree::new("own");
-    let divides = "cd /sys/fs/cgroup/web.service && mkdir -p leaf && echo $$ > leaf/cgroup.procs && \
+    let creates_children = "cd /sys/fs/cgroup/web.service && mkdir -p leaf && echo $$ > leaf/cgroup.procs && \
                    echo +memory +pids > cgroup.subtree_control; setsid sleep 1000 & exec sleep 1000";
-    let node = tree.node("own", &format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{divides}\"]\n"), "");
+    let node = tree.node("own", &format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{creates_children}\"]\n"), "");
     node.wait_state("web", "up");
-    let divided = || read(&tree.path.join("web.service"), "cgroup.subtree_control").contains("pids");
-    wait_until("it has divided its cgroup", SOON, divided);
+    let has_children = || read(&tree.path.join("web.service"), "cgroup.subtree_control").contains("pids");
+    wait_until("it has divided its cgroup", SOON, has_children);
     let pid = node.unit_pid("web").expect("its pid");
     kit::kill(pid, 9);
     wait_restarted(&node, "web", pid);
@@ -126,17 +126,17 @@ fn the_status_says_what_is_used() {
 }
 
 /// Sets the flag when it is dropped, so also if the test panics.
-struct Over<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn visitors_from_outside_delay_it_and_no_more() {
-    need!("visitors_from_outside", no_controllers());
+fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
+    need!("foreign_processes_in_the_root_cgroup_only_delay_the_start", no_controllers());
     let tree = Tree::new("visitors");
     let (procs, over) = (tree.path.join("cgroup.procs"), AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -151,7 +151,7 @@ fn visitors_from_outside_delay_it_and_no_more() {
                 drop(visitor.wait());
             }
         });
-        let ends = Over(&over);
+        let ends = SetOnDrop(&over);
         let node = tree.node("visitors", "[unit.web]\nexec = [\"sleep\", \"1000\"]\n", "");
         node.wait_state("web", "up");
         drop(ends);
@@ -171,19 +171,19 @@ fn visitors_from_outside_delay_it_and_no_more() {
 }
 
 #[test]
-fn a_unit_that_leaves_divided_cgroups_behind_starts_again() {
-    need!("a_unit_that_leaves", no_controllers());
+fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
+    need!("a_unit_that_leaves_child_cgroups_behind_starts_again", no_controllers());
     // Like a container engine whose containers survive it.
-    let divides = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup) && mkdir -p own pod && echo $$ >own/cgroup.procs && \
+    let creates_children = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup) && mkdir -p own pod && echo $$ >own/cgroup.procs && \
                    echo +memory +pids >cgroup.subtree_control && echo 77 >pod/pids.max; \
                    sh -c 'echo $$ >pod/cgroup.procs; exec setsid sleep 1000' & exec sleep 1000";
     for kill in ["main", "group"] {
-        let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {divides:?}]\nkill = \"{kill}\"\n");
+        let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {creates_children:?}]\nkill = \"{kill}\"\n");
         let tree = Tree::new(kill);
         let node = tree.node(kill, &table, "");
         node.wait_state("web", "up");
         let mut pods = vec!["web.service/pod".to_owned()];
-        for place in ["main-1", "main-2"] {
+        for main_cgroup in ["main-1", "main-2"] {
             // When `sleep` runs, the process has also left the process group.
             let sleeps =
                 |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
@@ -191,26 +191,26 @@ fn a_unit_that_leaves_divided_cgroups_behind_starts_again() {
             let kept = || pods.iter().all(|pod| one(pod) && tree.read(&format!("{pod}/pids.max")) == "77\n");
             wait_until("it has divided its cgroup", SOON, kept);
             let pid = node.unit_pid("web").expect("its pid");
-            ask(&node, 0, Wish::Restart);
+            ask(&node, 0, Operation::Restart);
             wait_restarted(&node, "web", pid);
             assert!(kept(), "what it left behind has no limits any more");
-            pods.push(format!("web.service/{place}/pod"));
+            pods.push(format!("web.service/{main_cgroup}/pod"));
         }
         assert!(!node.read("out").contains("could not be entered"), "{}", node.read("out"));
-        ask(&node, 0, Wish::Stop);
+        ask(&node, 0, Operation::Stop);
         node.wait_state("web", "off");
     }
 }
 
 #[test]
 fn a_restart_thaws_a_frozen_cgroup() {
-    need!("a_restart_thaws", no_ground());
+    need!("a_restart_thaws", no_cgroup2());
     let tree = Tree::new("frozen");
     let node = tree.node("frozen", "[unit.web]\nexec = [\"sleep\", \"1000\"]\nstop-timeout = \"100ms\"\n", "");
     node.wait_state("web", "up");
     let pid = node.unit_pid("web").expect("its pid");
     fs::write(tree.path.join("web.service/cgroup.freeze"), "1").expect("frozen");
     wait_until("it is frozen", SOON, || tree.read("web.service/cgroup.events").contains("frozen 1"));
-    ask(&node, 0, Wish::Restart);
+    ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "web", pid);
 }

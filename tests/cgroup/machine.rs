@@ -40,5 +40,5 @@ fn units_of_a_machine_have_what_services_have_elsewhere() {
     let locked = of("Max locked memory").nth(1).and_then(|most| most.parse::<u64>().ok());
     assert!(locked.is_some_and(|most| most >= 8 << 20), "{limits}");
     let path = std::env::var("PATH").unwrap_or_default();
-    assert!(path.split(':').any(|folder| folder == "/usr/local/bin"), "{path}");
+    assert!(path.split(':').any(|directory| directory == "/usr/local/bin"), "{path}");
 }

@@ -8,7 +8,7 @@ mod kit;
 mod container;
 mod limits;
 mod machine;
+#[path = "../ns/notify_service.rs"]
+mod notify_service;
 mod refusals;
-#[path = "../ns/speaker.rs"]
-mod speaker;
 mod tree;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Request, UnitId, Wish};
+use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::kit::{self, Node, Plan, SOON, wait_until, within};
 
@@ -20,24 +20,24 @@ pub struct CgroupBase {
 }
 
 /// Why this host cannot run tests of cgroups; `None` if it can.
-pub fn no_ground() -> Option<String> {
-    kit::no_namespaces().map(str::to_owned).or_else(|| ground().err())
+pub fn no_cgroup2() -> Option<String> {
+    kit::no_namespaces().map(str::to_owned).or_else(|| cgroup_base().err())
 }
 
 /// Why this host cannot test limits; `None` if it can.
 pub fn no_controllers() -> Option<String> {
-    no_ground().or_else(|| {
-        let base = ground().ok()?.base;
+    no_cgroup2().or_else(|| {
+        let base = cgroup_base().ok()?.base;
         let here = read(&base, "cgroup.subtree_control");
         let lacks = ["memory", "pids", "cpu"].into_iter().find(|name| !here.split_whitespace().any(|one| one == *name));
         lacks.map(|name| format!("the cgroup tree of version 2 has no controller {name} here"))
     })
 }
 
-/// The place for the cgroups of all tests, which is searched only once.
-pub fn ground() -> Result<CgroupBase, String> {
-    static GROUND: OnceLock<Result<CgroupBase, String>> = OnceLock::new();
-    GROUND.get_or_init(find).clone()
+/// The base for the cgroups of all tests, which is searched only once.
+pub fn cgroup_base() -> Result<CgroupBase, String> {
+    static BASE: OnceLock<Result<CgroupBase, String>> = OnceLock::new();
+    BASE.get_or_init(find).clone()
 }
 
 /// Searches the mount, and enables all controllers for the cgroups of the tests.
@@ -71,8 +71,8 @@ fn find() -> Result<CgroupBase, String> {
 }
 
 /// The contents of a file of a cgroup; empty if there is none.
-pub fn read(folder: &Path, file: &str) -> String {
-    fs::read_to_string(folder.join(file)).unwrap_or_default()
+pub fn read(directory: &Path, file: &str) -> String {
+    fs::read_to_string(directory.join(file)).unwrap_or_default()
 }
 
 /// The expected processes of an empty cgroup.
@@ -91,7 +91,7 @@ impl Tree {
     pub fn new(name: &str) -> Tree {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = ground().expect("asked before").base;
+        let base = cgroup_base().expect("asked before").base;
         let path = base.join(format!("clusteros-{}-{number}-{name}", std::process::id()));
         fs::create_dir(&path).expect("a cgroup");
         Tree { path }
@@ -111,8 +111,8 @@ impl Tree {
 
     /// A shell command that enters the cgroup and the namespaces in this way, and then executes `call`.
     pub fn entry(&self, namespaces: &str, before: &str, call: &str) -> String {
-        let folder = kit::directory("enter");
-        let [outer, inner] = ["outer", "inner"].map(|script| folder.join(script));
+        let directory = kit::directory("enter");
+        let [outer, inner] = ["outer", "inner"].map(|script| directory.join(script));
         let cgroup = self.path.display();
         let enter = format!(
             "echo 0 >{cgroup}/cgroup.procs || exit 1\nexec /usr/bin/unshare --mount {namespaces} sh {} \"$@\"\n",
@@ -157,17 +157,17 @@ impl Drop for Tree {
 }
 
 /// Removes a cgroup and all cgroups below it.
-fn remove(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path());
         }
     }
-    drop(fs::remove_dir(folder));
+    drop(fs::remove_dir(directory));
 }
 
 /// Queues a request for the unit with this index.
-pub fn ask(node: &Node, unit: u16, wish: Wish) {
+pub fn ask(node: &Node, unit: u16, wish: Operation) {
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(unit), wish }, 1));
     assert!(sent.is_ok(), "{wish:?} to unit {unit}: {sent:?}");
 }

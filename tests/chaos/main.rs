@@ -1,5 +1,5 @@
 //! Disturbs a node of 200 units for a while, with everything at once: SIGKILL, SIGSTOP and SIGCONT, valid and broken
-//! unit tables, requests, renewals of PID 1, a lack of descriptors and processes, orphans, and kills of logd. In the
+//! unit tables, requests, re-execs of PID 1, a lack of descriptors and processes, orphans, and kills of logd. In the
 //! end every unit must be up, without a zombie or an unknown process. Every numbered line must be in the log exactly
 //! once, and PID 1 must have as many descriptors as before.
 //!
@@ -15,8 +15,8 @@ mod dice;
 #[path = "../kit/mod.rs"]
 #[expect(dead_code, reason = "the rest is for the tests of PID 1 alone")]
 mod kit;
-#[path = "../ns/speaker.rs"]
-mod speaker;
+#[path = "../ns/notify_service.rs"]
+mod notify_service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::{queue, send};
-use clusteros_init::unit::{Request, UnitId, Wish};
+use clusteros_init::unit::{Operation, Request, UnitId};
 
 use dice::Dice;
 use kit::{Node, Plan, wait_until, within};
@@ -37,11 +37,11 @@ const USR2: i32 = 12;
 const CONT: i32 = 18;
 const STOP: i32 = 19;
 /// The time between two disturbances.
-const PACE: Duration = Duration::from_millis(12);
-/// The time limit for the recovery of the node after the last disturbance.
-fn calm() -> Duration {
-    let patience = std::env::var("CHAOS_PATIENCE").ok().and_then(|text| text.parse().ok());
-    Duration::from_secs(120) * patience.unwrap_or(1)
+const DISTURBANCE_INTERVAL: Duration = Duration::from_millis(12);
+/// The timeout for the recovery of the node after the last disturbance.
+fn recovery_timeout() -> Duration {
+    let factor = std::env::var("CHAOS_PATIENCE").ok().and_then(|text| text.parse().ok());
+    Duration::from_secs(120) * factor.unwrap_or(1)
 }
 
 /// The unit table. With `dice` it has random changes.
@@ -65,7 +65,7 @@ fn table(dice: Option<&mut Dice>) -> String {
         units.push(format!("[unit.parent{at}]\nexec = [\"sh\", \"-c\", \"{parent}\"]\n{often}"));
     }
     for at in 0..5 {
-        let exec = speaker::exec();
+        let exec = notify_service::exec();
         units.push(format!(
             "[unit.speaker{at}]\nexec = {exec}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n{often}"
         ));
@@ -94,13 +94,13 @@ fn table(dice: Option<&mut Dice>) -> String {
 }
 
 /// The generation in the status document, and the name, state and pid of each unit.
-struct Seen {
+struct Status {
     generation: u64,
     units: Vec<(String, String, i32)>,
 }
 
 /// Reads the status document.
-fn seen(node: &Node) -> Seen {
+fn read_status(node: &Node) -> Status {
     let text = node.read("run/cluster-os/status.json");
     let part = |text: &str, key: &str| {
         let rest = text.split(&format!("\"{key}\":")).nth(1).unwrap_or_default();
@@ -108,44 +108,44 @@ fn seen(node: &Node) -> Seen {
     };
     let lines = text.lines().filter(|line| line.trim_start_matches(',').starts_with("{\"name\":\""));
     let units = lines.map(|line| (part(line, "name"), part(line, "state"), part(line, "pid").parse().unwrap_or(0)));
-    Seen { generation: part(&text, "generation").parse().unwrap_or(0), units: units.collect() }
+    Status { generation: part(&text, "generation").parse().unwrap_or(0), units: units.collect() }
 }
 
 /// A cgroup that contains the node and limits its number of processes; `None` if it cannot be created.
-struct Squeeze(Option<PathBuf>);
+struct PidsCgroup(Option<PathBuf>);
 
-impl Squeeze {
+impl PidsCgroup {
     /// Moves the node into a new cgroup.
-    fn new(node: &Node) -> Squeeze {
+    fn new(node: &Node) -> PidsCgroup {
         let root = Path::new("/sys/fs/cgroup");
         // Version 1 has a separate tree for this controller. In version 2 the root enables it.
         let base = if root.join("pids").exists() { root.join("pids") } else { root.to_owned() };
         drop(fs::write(base.join("cgroup.subtree_control"), "+pids"));
-        let folder = base.join(format!("clusteros-chaos-{}", node.pid));
-        let made = fs::create_dir(&folder).is_ok()
-            && folder.join("pids.max").exists()
-            && fs::write(folder.join("cgroup.procs"), node.pid.to_string()).is_ok();
+        let directory = base.join(format!("clusteros-chaos-{}", node.pid));
+        let made = fs::create_dir(&directory).is_ok()
+            && directory.join("pids.max").exists()
+            && fs::write(directory.join("cgroup.procs"), node.pid.to_string()).is_ok();
         if !made {
-            drop(fs::remove_dir(&folder));
+            drop(fs::remove_dir(&directory));
             eprintln!("chaos: no pids cgroup can be made here: what too few processes do is not shown");
         }
-        Squeeze(made.then_some(folder))
+        PidsCgroup(made.then_some(directory))
     }
 
     /// Allows `spare` more processes than now, or any number. Returns whether the limit was set.
     fn limit(&self, spare: Option<u64>) -> bool {
-        let Some(folder) = &self.0 else { return false };
-        let current = fs::read_to_string(folder.join("pids.current")).unwrap_or_default();
+        let Some(directory) = &self.0 else { return false };
+        let current = fs::read_to_string(directory.join("pids.current")).unwrap_or_default();
         let current: u64 = current.trim().parse().unwrap_or(0);
         let limit = spare.map_or("max".to_owned(), |spare| (current + spare).to_string());
-        fs::write(folder.join("pids.max"), limit).is_ok()
+        fs::write(directory.join("pids.max"), limit).is_ok()
     }
 }
 
-impl Drop for Squeeze {
+impl Drop for PidsCgroup {
     fn drop(&mut self) {
-        if let Some(folder) = &self.0 {
-            within(Duration::from_secs(5), || fs::remove_dir(folder).is_ok());
+        if let Some(directory) = &self.0 {
+            within(Duration::from_secs(5), || fs::remove_dir(directory).is_ok());
         }
     }
 }
@@ -167,9 +167,9 @@ fn open(node: &Node) -> String {
     found.join(", ")
 }
 
-/// The smallest number of open descriptors of PID 1 within a second. While it reads a table it has two more: the exec pipe
-/// of the reader, and the file for the result.
-fn at_rest(node: &Node) -> usize {
+/// The smallest number of open descriptors of PID 1 within a second. While it reads a table it has two more: the exec
+/// pipe of the reader, and the file for the result.
+fn min_descriptors(node: &Node) -> usize {
     let mut least = usize::MAX;
     within(Duration::from_secs(1), || {
         least = least.min(descriptors(node));
@@ -180,21 +180,21 @@ fn at_rest(node: &Node) -> usize {
 
 /// The number of descriptors of PID 1 with the first table. It reloads that table until the number is constant, since
 /// later reloads close the pipes of removed units.
-fn settled(node: &Node) -> usize {
+fn stable_descriptors(node: &Node) -> usize {
     let mut counts = Vec::new();
     while counts.len() < 4 || counts[counts.len() - 4..].iter().any(|count| *count != counts[counts.len() - 1]) {
         assert!(counts.len() < 30, "descriptors: {counts:?}: {}", open(node));
-        let generation = seen(node).generation;
+        let generation = read_status(node).generation;
         reload(node, &table(None));
-        wait_until("the table is read again", calm(), || seen(node).generation > generation);
-        wait_whole(node);
-        counts.push(at_rest(node));
+        wait_until("the table is read again", recovery_timeout(), || read_status(node).generation > generation);
+        wait_healthy(node);
+        counts.push(min_descriptors(node));
     }
     counts[counts.len() - 1]
 }
 
 /// Limits PID 1 to `spare` more open files than now; `None` restores the old limit.
-fn few_descriptors(node: &Node, spare: Option<usize>) {
+fn limit_descriptors(node: &Node, spare: Option<usize>) {
     let limit = spare.map_or("1024".to_owned(), |spare| (descriptors(node) + spare).to_string());
     let done = Command::new("prlimit").args(["--pid", &node.pid.to_string(), &format!("--nofile={limit}:")]).status();
     assert!(done.is_ok_and(|status| status.success()), "prlimit");
@@ -209,13 +209,13 @@ fn reload(node: &Node, text: &str) {
 }
 
 /// Queues a request for a unit.
-fn ask(node: &Node, seen: &Seen, unit: usize, wish: Wish) {
+fn queue_request(node: &Node, status: &Status, unit: usize, wish: Operation) {
     let request = Request { unit: UnitId(u16::try_from(unit).unwrap_or(u16::MAX)), wish };
-    let _ = queue(node.pid, SIGNAL, number(request, seen.generation));
+    let _ = queue(node.pid, SIGNAL, number(request, status.generation));
 }
 
 /// Sets the wall clock to a random time within ten years of 2027.
-fn jump(dice: &mut Dice) {
+fn jump_clock(dice: &mut Dice) {
     const TEN_YEARS: u64 = 315_360_000;
     let then = 1_800_000_000 - TEN_YEARS + dice.below(2 * TEN_YEARS);
     let done = Command::new("date").args(["-u", "-s", &format!("@{then}")]).output();
@@ -223,13 +223,13 @@ fn jump(dice: &mut Dice) {
 }
 
 /// Causes one random disturbance, and returns its name.
-fn strike(node: &Node, dice: &mut Dice, squeeze: &Squeeze, stopped: &mut BTreeSet<i32>) -> &'static str {
+fn disturb(node: &Node, dice: &mut Dice, pids_cgroup: &PidsCgroup, stopped: &mut BTreeSet<i32>) -> &'static str {
     let children = kit::children(node.pid);
     let victim = if children.is_empty() { 0 } else { children[dice.below(children.len() as u64) as usize] };
     let logd = |pid: &i32| kit::fact(*pid, "Name") == "logd";
     // With `CHAOS_CLOCK` one disturbance in seven is a jump of the clock.
-    let most = if std::env::var_os("CHAOS_CLOCK").is_some() { 233 } else { 200 };
-    match dice.below(most) {
+    let choices = if std::env::var_os("CHAOS_CLOCK").is_some() { 233 } else { 200 };
+    match dice.below(choices) {
         0..80 if victim > 1 && !logd(&victim) => {
             let _ = send(victim, KILL);
             "killed"
@@ -256,10 +256,16 @@ fn strike(node: &Node, dice: &mut Dice, squeeze: &Squeeze, stopped: &mut BTreeSe
             "tables"
         }
         141..170 => {
-            let seen = seen(node);
-            let wish = dice.pick(&[Wish::Start, Wish::Stop, Wish::Restart, Wish::Start, Wish::Reload]);
-            if !seen.units.is_empty() {
-                ask(node, &seen, dice.below(seen.units.len() as u64) as usize, wish);
+            let status = read_status(node);
+            let wish = dice.pick(&[
+                Operation::Start,
+                Operation::Stop,
+                Operation::Restart,
+                Operation::Start,
+                Operation::Reload,
+            ]);
+            if !status.units.is_empty() {
+                queue_request(node, &read_status, dice.below(status.units.len() as u64) as usize, wish);
             }
             "requests"
         }
@@ -268,21 +274,21 @@ fn strike(node: &Node, dice: &mut Dice, squeeze: &Squeeze, stopped: &mut BTreeSe
             "re-execs"
         }
         176..180 => {
-            few_descriptors(node, Some(dice.below(3) as usize));
+            limit_descriptors(node, Some(dice.below(3) as usize));
             "descriptor squeezes"
         }
         180..184 => {
-            few_descriptors(node, None);
+            limit_descriptors(node, None);
             "descriptor reliefs"
         }
-        184..188 if squeeze.limit(Some(dice.below(3))) => "process squeezes",
-        188..193 if squeeze.limit(None) => "process reliefs",
+        184..188 if pids_cgroup.limit(Some(dice.below(3))) => "process squeezes",
+        188..193 if pids_cgroup.limit(None) => "process reliefs",
         193..197 => {
             let _ = queue(node.pid, 10, 1);
             "status asked"
         }
         200.. => {
-            jump(dice);
+            jump_clock(dice);
             "clock jumps"
         }
         _ => {
@@ -300,7 +306,7 @@ fn lines(node: &Node) -> usize {
         let files = [3, 2, 1].map(|number| format!("log/cluster-os/talk{at}.log.{number}"));
         let text: String = files.iter().map(|file| node.read(file)).collect::<String>()
             + &node.read(&format!("log/cluster-os/talk{at}.log"));
-        // These lines are from the shell itself: about a lack of processes, and about an ended child.
+        // These lines are from the shell itself: about a lack of processes, and about an exited child.
         for line in text.lines().filter(|line| !line.contains(" sh: ") && !line.ends_with("Z Terminated")) {
             let words: Vec<&str> = line.split(' ').collect();
             let [_, pid, number] = words[..] else { panic!("talk{at}: a torn line: {line:?}") };
@@ -314,12 +320,13 @@ fn lines(node: &Node) -> usize {
 }
 
 /// Checks that every unit is up or done, and that PID 1 has no other child.
-fn whole(node: &Node) -> Result<(), String> {
-    let seen = seen(node);
-    if let Some((name, state, _)) = seen.units.iter().find(|(_, state, _)| !["up", "done"].contains(&state.as_str())) {
+fn check_healthy(node: &Node) -> Result<(), String> {
+    let status = read_status(node);
+    if let Some((name, state, _)) = status.units.iter().find(|(_, state, _)| !["up", "done"].contains(&state.as_str()))
+    {
         return Err(format!("{name} is {state}: {}", node.unit(name)));
     }
-    let known: BTreeSet<i32> = seen.units.iter().map(|(_, _, pid)| *pid).collect();
+    let known: BTreeSet<i32> = status.units.iter().map(|(_, _, pid)| *pid).collect();
     for child in kit::children(node.pid) {
         let inner: i32 =
             kit::fact(child, "NSpid").split_ascii_whitespace().last().and_then(|pid| pid.parse().ok()).unwrap_or(0);
@@ -331,14 +338,14 @@ fn whole(node: &Node) -> Result<(), String> {
             ));
         }
     }
-    if seen.units.len() == 201 { Ok(()) } else { Err(format!("{} units", seen.units.len())) }
+    if status.units.len() == 201 { Ok(()) } else { Err(format!("{} units", status.units.len())) }
 }
 
-/// Waits until that is the case.
-fn wait_whole(node: &Node) {
+/// Waits until [`check_healthy`] succeeds.
+fn wait_healthy(node: &Node) {
     let mut wrong = String::new();
-    let held = within(calm(), || whole(node).map_err(|why| wrong = why).is_ok());
-    assert!(held, "not whole within {:?}: {wrong}\n{}", calm(), tail(node));
+    let held = within(recovery_timeout(), || check_healthy(node).map_err(|why| wrong = why).is_ok());
+    assert!(held, "not whole within {:?}: {wrong}\n{}", recovery_timeout(), tail(node));
 }
 
 /// The last lines of the node's log.
@@ -358,52 +365,52 @@ fn nothing_is_lost_in_chaos() {
     eprintln!("chaos: CHAOS={seconds} CHAOS_SEED={seed}");
     let mut dice = Dice::new(seed);
     let mut node = Plan::new("chaos").table(&table(None)).start();
-    wait_whole(&node);
-    let squeeze = Squeeze::new(&node);
+    wait_healthy(&node);
+    let pids_cgroup = PidsCgroup::new(&node);
     let resident = |node: &Node| node.fact("VmRSS");
     // A first change of everything, so that buffers that grow only once have grown.
     reload(&node, &table(Some(&mut dice)));
     within(Duration::from_secs(2), || false);
-    let before = (settled(&node), resident(&node));
+    let before = (stable_descriptors(&node), resident(&node));
 
     let end = Instant::now() + Duration::from_secs(seconds);
     let (mut counts, mut stopped) = (BTreeMap::new(), BTreeSet::new());
     while Instant::now() < end {
-        *counts.entry(strike(&node, &mut dice, &squeeze, &mut stopped)).or_insert(0) += 1;
-        let over = within(PACE, || node.over().is_some());
+        *counts.entry(disturb(&node, &mut dice, &pids_cgroup, &mut stopped)).or_insert(0) += 1;
+        let over = within(DISTURBANCE_INTERVAL, || node.over().is_some());
         assert!(!over, "PID 1 ended with {:?} after {counts:?}\n{}", node.over(), tail(&node));
     }
 
-    few_descriptors(&node, None);
-    squeeze.limit(None);
+    limit_descriptors(&node, None);
+    pids_cgroup.limit(None);
     for pid in kit::children(node.pid) {
         let _ = send(pid, CONT);
     }
     reload(&node, &table(None));
-    wait_until("the first table runs again", calm(), || seen(&node).units.len() == 201);
+    wait_until("the first table runs again", recovery_timeout(), || read_status(&node).units.len() == 201);
     let mut wrong = String::new();
     let mut last = Instant::now();
-    let held = within(calm(), || {
+    let held = within(recovery_timeout(), || {
         // Units that a request has stopped are started again, until they run.
         if last.elapsed() > Duration::from_secs(1) {
             last = Instant::now();
-            let seen = seen(&node);
-            for (at, _) in seen.units.iter().enumerate().filter(|(_, (_, state, _))| state == "off") {
-                ask(&node, &seen, at, Wish::Start);
+            let status = read_status(&node);
+            for (at, _) in status.units.iter().enumerate().filter(|(_, (_, state, _))| state == "off") {
+                queue_request(&node, &status, at, Operation::Start);
             }
         }
-        whole(&node).map_err(|why| wrong = why).is_ok()
+        check_healthy(&node).map_err(|why| wrong = why).is_ok()
     });
     assert!(held, "not whole after {counts:?}: {wrong}\n{}", tail(&node));
     let call = fs::read_to_string(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
     let broke = call.contains("--rescue") || node.read("log/cluster-os/init.log").contains("unable to go on:");
     assert!(!broke, "PID 1 broke:\n{}", tail(&node));
-    let after = (settled(&node), resident(&node));
+    let after = (stable_descriptors(&node), resident(&node));
     eprintln!("chaos: {counts:?}");
     eprintln!("chaos: descriptors {} before, {} after; RSS {} before, {} after", before.0, after.0, before.1, after.1);
     assert!(after.0 == before.0, "descriptors: {} before, {} after: {}", before.0, after.0, open(&node));
     // New orphans appear all the time, so the test waits for a moment without a zombie.
-    wait_until("no zombie is left", calm(), || kit::zombies(node.pid) == 0);
+    wait_until("no zombie is left", recovery_timeout(), || kit::zombies(node.pid) == 0);
     node.signal(15);
     let mut status = None;
     wait_until("the node ends", Duration::from_secs(60), || {

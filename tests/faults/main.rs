@@ -20,13 +20,13 @@ mod calls;
 #[path = "../sim/dice.rs"]
 #[expect(dead_code, reason = "the rest is for the simulation")]
 mod dice;
-mod further;
 #[path = "../kit/mod.rs"]
 #[expect(dead_code, reason = "the rest is for the tests of PID 1 alone")]
 mod kit;
+mod more_scenarios;
+#[path = "../ns/notify_service.rs"]
+mod notify_service;
 mod scenario;
-#[path = "../ns/speaker.rs"]
-mod speaker;
 mod tracer;
 #[path = "../cgroup/tree.rs"]
 #[expect(dead_code, reason = "the rest is for the tests of cgroups")]
@@ -41,8 +41,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 
 use dice::Dice;
-use further::FURTHER;
-use scenario::{End, Ground, Life, SCENARIOS, Scenario};
+use more_scenarios::MORE_SCENARIOS;
+use scenario::{Deviation, Environment, Run, SCENARIOS, Scenario};
 use tracer::{Fault, Trace};
 use tree::Tree;
 
@@ -59,7 +59,7 @@ const ERRORS: [(&str, Errno); 7] = [
 /// An allowed result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// It went as planned.
+    /// The run went as planned.
     Done,
     /// PID 1 made fewer system calls than the number of the failing one.
     NotReached,
@@ -70,9 +70,9 @@ enum Outcome {
 }
 
 /// Runs `scenario` with `fault`. Returns the trace, and the result or what was wrong.
-fn live(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, String>) {
+fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, String>) {
     let gate = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
-    let tree = (scenario.ground == Ground::Cgroup).then(|| Tree::new("faults"));
+    let tree = (scenario.environment == Environment::Cgroup).then(|| Tree::new("faults"));
     let call = tree.as_ref().map_or(gate.clone(), |tree| tree.entry("--cgroup", tree::MOUNTED, &gate));
     let node = (scenario.plan)().started_as(&call).launch();
     let mut first = 0;
@@ -90,12 +90,12 @@ fn live(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, St
             });
         })
     });
-    let mut life = Life { node };
-    life.node.wait_for_program();
-    let lived = (scenario.live)(&mut life);
-    let Life { node } = life;
-    let mut said = node.read("out");
-    said.push_str(&node.read("log/cluster-os/init.log"));
+    let mut run = Run { node };
+    run.node.wait_for_program();
+    let result = (scenario.execute)(&mut run);
+    let Run { node } = run;
+    let mut log = node.read("out");
+    log.push_str(&node.read("log/cluster-os/init.log"));
     let started = node.dir.join("events").exists();
     drop(node);
     drop(tree);
@@ -103,37 +103,37 @@ fn live(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, St
         Ok(trace) => trace,
         Err(errno) => return (Trace::default(), Err(format!("unable to trace: {errno}"))),
     };
-    let judged = judge(scenario, fault, &trace, &lived, &said, started);
-    let judged = judged.map_err(|wrong| format!("{wrong}\n{}", indented(&said)));
-    (trace, judged)
+    let outcome_or_error = evaluate(scenario, fault, &trace, &result, &log, started);
+    let outcome_or_error = outcome_or_error.map_err(|wrong| format!("{wrong}\n{}", indented(&log)));
+    (trace, outcome_or_error)
 }
 
 /// Decides whether the run had an allowed result.
-fn judge(
+fn evaluate(
     scenario: &Scenario,
     fault: Option<Fault>,
     trace: &Trace,
-    lived: &Result<i32, End>,
-    said: &str,
+    result: &Result<i32, Deviation>,
+    log: &str,
     started: bool,
 ) -> Result<Outcome, String> {
     let no_memory = trace.failed.is_some_and(|call| [libc::SYS_brk, libc::SYS_mmap, libc::SYS_mremap].contains(&call));
-    let breaks = said.matches("unable to go on: ").count();
-    let meant = scenario.name == "renewal" || scenario.drills > 0;
-    let broke = trace.renewed && (!meant || breaks > scenario.drills);
-    match lived {
-        _ if broke && no_memory && said.contains("unable to go on") => Ok(Outcome::Rescued),
+    let breaks = log.matches("unable to go on: ").count();
+    let meant = scenario.name == "renewal" || scenario.injected_faults > 0;
+    let broke = trace.reexeced && (!meant || breaks > scenario.injected_faults);
+    match result {
+        _ if broke && no_memory && log.contains("unable to go on") => Ok(Outcome::Rescued),
         _ if broke => Err("PID 1 broke".to_owned()),
         Ok(status) if scenario.statuses.contains(status) => {
             Ok(if fault.is_some() && trace.failed.is_none() { Outcome::NotReached } else { Outcome::Done })
         }
-        Ok(status) | Err(End::Over(status))
-            if !started && [70, 78].contains(status) && said.contains("clusteros-init: error: unable to ") =>
+        Ok(status) | Err(Deviation::Exited(status))
+            if !started && [70, 78].contains(status) && log.contains("clusteros-init: error: unable to ") =>
         {
             Ok(Outcome::Refused)
         }
-        Ok(status) | Err(End::Over(status)) => Err(format!("it ended with {status}")),
-        Err(End::Not(what)) => Err(format!("not seen: {what}")),
+        Ok(status) | Err(Deviation::Exited(status)) => Err(format!("it ended with {status}")),
+        Err(Deviation::TimedOut(what)) => Err(format!("not seen: {what}")),
     }
 }
 
@@ -144,7 +144,7 @@ fn indented(text: &str) -> String {
 
 /// All scenarios.
 fn scenarios() -> impl Iterator<Item = &'static Scenario> {
-    SCENARIOS.iter().chain(FURTHER)
+    SCENARIOS.iter().chain(MORE_SCENARIOS)
 }
 
 /// A scenario with one failing system call.
@@ -161,7 +161,7 @@ impl std::fmt::Display for Case {
 }
 
 /// Runs `cases` until `end`. Returns the errors, and the number of runs of each scenario by result.
-fn run(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'static str, Outcome), usize>) {
+fn run_cases(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'static str, Outcome), usize>) {
     let next = AtomicUsize::new(0);
     let (wrong, counts) = (Mutex::new(Vec::new()), Mutex::new(BTreeMap::new()));
     let work = || {
@@ -172,9 +172,9 @@ fn run(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'static
             if at > 0 && at.is_multiple_of(1000) {
                 eprintln!("faults: {at} lives of {}", cases.len());
             }
-            let (trace, judged) = catch_unwind(AssertUnwindSafe(|| live(case.scenario, Some(case.fault))))
+            let (trace, outcome_or_error) = catch_unwind(AssertUnwindSafe(|| execute(case.scenario, Some(case.fault))))
                 .unwrap_or_else(|_| (Trace::default(), Err("the test itself broke".to_owned())));
-            match judged {
+            match outcome_or_error {
                 Ok(outcome) => {
                     *counts.lock().expect("counts").entry((case.scenario.name, outcome)).or_default() += 1;
                 }
@@ -210,27 +210,28 @@ fn whatever_call_fails_nothing_is_lost() {
     need!("faults", kit::no_namespaces());
     let asked = std::env::var("FAULTS").unwrap_or_default();
     if let Some(case) = one(&asked) {
-        let (trace, judged) = live(case.scenario, Some(case.fault));
+        let (trace, outcome_or_error) = execute(case.scenario, Some(case.fault));
         for (at, call) in (1..).zip(&trace.calls) {
             eprintln!("{at:5} {}{}", calls::name(*call), if at == case.fault.at { "    <-- fails" } else { "" });
         }
-        eprintln!("faults: {case}: {judged:?}");
-        assert!(judged.is_ok(), "{}", judged.unwrap_err());
+        eprintln!("faults: {case}: {outcome_or_error:?}");
+        assert!(outcome_or_error.is_ok(), "{}", outcome_or_error.unwrap_err());
         return;
     }
     let mut cases = Vec::new();
-    let possible = |scenario: &&Scenario| match scenario.ground {
-        Ground::Namespace => true,
-        Ground::Cgroup => tree::no_ground().is_none(),
+    let possible = |scenario: &&Scenario| match scenario.environment {
+        Environment::Namespace => true,
+        Environment::Cgroup => tree::no_cgroup2().inspect(|reason| kit::skip::skip(scenario.name, reason)).is_none(),
     };
     let wanted = |scenario: &&Scenario| ["", "all", scenario.name].contains(&asked.as_str());
     for scenario in scenarios().filter(wanted).filter(possible) {
-        let (trace, judged) = live(scenario, None);
-        assert_eq!(judged, Ok(Outcome::Done), "{} without any fault", scenario.name);
+        let (trace, outcome_or_error) = execute(scenario, None);
+        assert_eq!(outcome_or_error, Ok(Outcome::Done), "{} without any fault", scenario.name);
         eprintln!("faults: {}: {} calls", scenario.name, trace.calls.len());
         let faults = (1..=trace.calls.len()).flat_map(|at| ERRORS.map(|(_, errno)| Fault { at, errno }));
         cases.extend(faults.map(|fault| Case { scenario, fault }));
     }
+    assert!(scenarios().any(|scenario| wanted(&scenario)), "FAULTS={asked} names no scenario and no case");
     let end = if asked.is_empty() {
         let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -244,11 +245,11 @@ fn whatever_call_fails_nothing_is_lost() {
     } else {
         None
     };
-    let (wrong, counts) = run(&cases, end);
+    let (wrong, counts) = run_cases(&cases, end);
     for ((name, outcome), count) in &counts {
         eprintln!("faults: {name}: {count} {outcome:?}");
     }
-    let lives: usize = counts.values().sum::<usize>() + wrong.len();
-    eprintln!("faults: {lives} lives of {}, {} wrong", cases.len(), wrong.len());
-    assert!(wrong.is_empty(), "{} of {lives} lives went wrong:\n{}", wrong.len(), wrong.join("\n"));
+    let runs: usize = counts.values().sum::<usize>() + wrong.len();
+    eprintln!("faults: {runs} lives of {}, {} wrong", cases.len(), wrong.len());
+    assert!(wrong.is_empty(), "{} of {runs} lives went wrong:\n{}", wrong.len(), wrong.join("\n"));
 }

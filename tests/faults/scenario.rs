@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::{queue, send};
-use clusteros_init::unit::{Request, UnitId, Wish};
+use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::kit::{self, Node, Plan};
-use crate::speaker;
+use crate::notify_service;
 
-/// The time limit of each step. It is longer than any time limit in the tables, also on a busy host.
-const LIMIT: Duration = Duration::from_secs(8);
+/// The timeout of each step. It is longer than any timeout in the tables, also on a busy host.
+const STEP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Why a scenario did not go as planned.
 #[derive(Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Deviation {
     /// PID 1 has exited with this status.
-    Over(i32),
-    /// This condition did not become true within the time limit.
-    Not(String),
+    Exited(i32),
+    /// This condition did not become true within the timeout.
+    TimedOut(String),
 }
 
 /// A scenario and its expected result.
@@ -27,15 +27,15 @@ pub struct Scenario {
     pub name: &'static str,
     pub plan: fn() -> Plan,
     /// Runs the scenario to its end, and returns the exit status of the node.
-    pub live: fn(&mut Life) -> Result<i32, End>,
+    pub execute: fn(&mut Run) -> Result<i32, Deviation>,
     /// The allowed exit statuses.
     pub statuses: &'static [i32],
     /// What the node needs besides namespaces.
-    pub ground: Ground,
+    pub environment: Environment,
     /// A shell command that starts the program. `{}` stands for the program with its arguments.
     pub entry: &'static str,
     /// The number of faults that the scenario causes in PID 1.
-    pub drills: usize,
+    pub injected_faults: usize,
 }
 
 impl Scenario {
@@ -43,36 +43,36 @@ impl Scenario {
     pub const PLAIN: Scenario = Scenario {
         name: "",
         plan: || Plan::new("plain"),
-        live: |life| life.end(),
+        execute: |run| run.end(),
         statuses: &[0],
-        ground: Ground::Namespace,
+        environment: Environment::Namespace,
         entry: "{}",
-        drills: 0,
+        injected_faults: 0,
     };
 }
 
 /// The environment of the node.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Ground {
+pub enum Environment {
     Namespace,
     /// The node also has its own cgroup.
     Cgroup,
 }
 
 /// A running node in a scenario.
-pub struct Life {
+pub struct Run {
     pub node: Node,
 }
 
-impl Life {
-    /// Waits until `holds`. Fails after the time limit, or if PID 1 exits.
-    pub fn until(&mut self, what: &str, mut holds: impl FnMut(&Node) -> bool) -> Result<(), End> {
-        let mut end = Err(End::Not(what.to_owned()));
-        kit::within(LIMIT, || {
+impl Run {
+    /// Waits until `holds`. Fails after the timeout, or if PID 1 exits.
+    pub fn until(&mut self, what: &str, mut holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
+        let mut end = Err(Deviation::TimedOut(what.to_owned()));
+        kit::within(STEP_TIMEOUT, || {
             if holds(&self.node) {
                 end = Ok(());
             } else if let Some(status) = self.node.over() {
-                end = Err(End::Over(status));
+                end = Err(Deviation::Exited(status));
             } else {
                 return false;
             }
@@ -82,14 +82,14 @@ impl Life {
     }
 
     /// Waits until the units have written `word` this many times, and not more often.
-    pub fn events(&mut self, word: &str, times: usize) -> Result<(), End> {
+    pub fn events(&mut self, word: &str, times: usize) -> Result<(), Deviation> {
         self.until(&format!("{word} {times} times"), |node| count(&node.read("events"), word) >= times)?;
         let seen = count(&self.node.read("events"), word);
-        if seen == times { Ok(()) } else { Err(End::Not(format!("{word} {times} times, but {seen}"))) }
+        if seen == times { Ok(()) } else { Err(Deviation::TimedOut(format!("{word} {times} times, but {seen}"))) }
     }
 
     /// Whether the node has logged `text`.
-    pub fn said(&self, text: &str) -> bool {
+    pub fn has_logged(&self, text: &str) -> bool {
         self.node.read("out").contains(text) || self.node.read("log/cluster-os/init.log").contains(text)
     }
 
@@ -99,7 +99,7 @@ impl Life {
     }
 
     /// Kills a child of PID 1 with this name, and waits until it is reaped.
-    pub fn kill_one(&mut self, name: &str) -> Result<(), End> {
+    pub fn kill_one(&mut self, name: &str) -> Result<(), Deviation> {
         let mut found = 0;
         self.until(&format!("{name} runs"), |node| {
             found = kit::children(node.pid).into_iter().find(|pid| kit::fact(*pid, "Name") == name).unwrap_or(0);
@@ -110,12 +110,17 @@ impl Life {
     }
 
     /// Queues a request for the first unit.
-    pub fn ask(&self, wish: Wish) {
+    pub fn ask(&self, wish: Operation) {
         let _ = queue(self.node.pid, SIGNAL, number(Request { unit: UnitId(0), wish }, 1));
     }
 
     /// Sends `signal` until `done` holds. It is sent again only if PID 1 has logged `refused`, and at most four times.
-    pub fn insist(&mut self, signal: i32, refused: &str, done: impl Fn(&Node) -> bool) -> Result<(), End> {
+    pub fn signal_with_retry(
+        &mut self,
+        signal: i32,
+        refused: &str,
+        done: impl Fn(&Node) -> bool,
+    ) -> Result<(), Deviation> {
         let times = |node: &Node| node.read("out").matches(refused).count();
         for _ in 0..4 {
             let before = times(&self.node);
@@ -125,12 +130,12 @@ impl Life {
                 return Ok(());
             }
         }
-        Err(End::Not(format!("done, but four times {refused}")))
+        Err(Deviation::TimedOut(format!("done, but four times {refused}")))
     }
 
     /// Waits until PID 1 has this many children and no zombie. logd does not count.
-    pub fn settled(&mut self, processes: usize) -> Result<(), End> {
-        let logd = usize::from(!self.said("units write to our output"));
+    pub fn settled(&mut self, processes: usize) -> Result<(), Deviation> {
+        let logd = usize::from(!self.has_logged("units write to our output"));
         self.until(&format!("{processes} processes beside logd and no zombie"), |node| {
             kit::zombies(node.pid) == 0 && kit::children(node.pid).len() == processes + logd
         })
@@ -138,8 +143,8 @@ impl Life {
 
     /// Waits until the status document shows these units as up. It is skipped if PID 1 has logged that it
     /// cannot write the document.
-    pub fn shown_up(&mut self, units: &[&str]) -> Result<(), End> {
-        if self.said("status is in the log alone") {
+    pub fn shown_up(&mut self, units: &[&str]) -> Result<(), Deviation> {
+        if self.has_logged("status is in the log alone") {
             return Ok(());
         }
         for unit in units {
@@ -150,23 +155,23 @@ impl Life {
         Ok(())
     }
 
-    /// Waits until the node has ended, and returns its exit status.
-    pub fn end(&mut self) -> Result<i32, End> {
+    /// Waits until the node has exited, and returns its exit status.
+    pub fn end(&mut self) -> Result<i32, Deviation> {
         match self.until("the end of the node", |_| false) {
-            Err(End::Over(status)) => Ok(status),
+            Err(Deviation::Exited(status)) => Ok(status),
             Err(end) => Err(end),
-            Ok(()) => Err(End::Not("the end of the node".to_owned())),
+            Ok(()) => Err(Deviation::TimedOut("the end of the node".to_owned())),
         }
     }
 
-    /// Sends a signal, and waits until the node has ended.
-    pub fn down(&mut self, signal: i32) -> Result<i32, End> {
+    /// Sends a signal, and waits until the node has exited.
+    pub fn down(&mut self, signal: i32) -> Result<i32, Deviation> {
         self.signal(signal);
         self.end()
     }
 
-    /// Checks that these units are up and no other process is left, and ends the node.
-    pub fn up_and_down(&mut self, units: &[&str]) -> Result<i32, End> {
+    /// Checks that these units are up and no other process is left, and shuts the node down.
+    pub fn up_and_down(&mut self, units: &[&str]) -> Result<i32, Deviation> {
         self.settled(units.len())?;
         self.shown_up(units)?;
         self.down(15)
@@ -198,36 +203,36 @@ pub const SCENARIOS: &[Scenario] = &[
             let table = once() + &service("a", "needs = [\"once\"]\n") + &service("b", "needs = [\"a\"]\n");
             Plan::new("start").table(&table)
         },
-        live: |life| {
-            life.events("b", 1)?;
-            life.events("once", 1)?;
-            life.events("a", 1)?;
-            life.up_and_down(&["a", "b"])
+        execute: |run| {
+            run.events("b", 1)?;
+            run.events("once", 1)?;
+            run.events("a", 1)?;
+            run.up_and_down(&["a", "b"])
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "crash",
         plan: || Plan::new("crash").table(&service("a", "")),
-        live: |life| {
-            life.events("a", 1)?;
-            life.kill_one("sleep")?;
-            life.events("a", 2)?;
-            life.up_and_down(&["a"])
+        execute: |run| {
+            run.events("a", 1)?;
+            run.kill_one("sleep")?;
+            run.events("a", 2)?;
+            run.up_and_down(&["a"])
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "request",
         plan: || Plan::new("request").table(&service("a", "")),
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(1)?;
-            life.ask(Wish::Stop);
-            life.settled(0)?;
-            life.ask(Wish::Start);
-            life.events("a", 2)?;
-            life.up_and_down(&["a"])
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(1)?;
+            run.ask(Operation::Stop);
+            run.settled(0)?;
+            run.ask(Operation::Start);
+            run.events("a", 2)?;
+            run.up_and_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -241,12 +246,12 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("orphans")
                 .table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\nstop-timeout = \"400ms\"\n"))
         },
-        live: |life| {
-            life.events("orphan", 1)?;
-            life.settled(2)?;
-            let status = life.down(15)?;
-            life.events("bye", 1).map_err(|end| match end {
-                End::Over(_) => End::Not("the orphan could not say bye".to_owned()),
+        execute: |run| {
+            run.events("orphan", 1)?;
+            run.settled(2)?;
+            let status = run.down(15)?;
+            run.events("bye", 1).map_err(|end| match end {
+                Deviation::Exited(_) => Deviation::TimedOut("the orphan could not say bye".to_owned()),
                 end => end,
             })?;
             Ok(status)
@@ -261,61 +266,61 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("logd")
                 .table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{talk}\"]\nstop-timeout = \"400ms\"\n"))
         },
-        live: |life| {
-            life.events("one", 1)?;
-            let kept = !life.said("units write to our output");
+        execute: |run| {
+            run.events("one", 1)?;
+            let kept = !run.has_logged("units write to our output");
             let file = if kept { "log/cluster-os/a.log" } else { "out" };
             let has = |node: &Node, word: &str| {
                 node.read(file).lines().filter(|line| line.ends_with(&format!(" {word}")) || *line == word).count()
             };
-            life.until("the first line", |node| has(node, "one") == 1)?;
+            run.until("the first line", |node| has(node, "one") == 1)?;
             if kept {
-                life.kill_one("logd")?;
+                run.kill_one("logd")?;
             }
-            drop(fs::write(life.node.dir.join("go"), ""));
-            life.until("the second line", |node| has(node, "two") == 1)?;
-            life.settled(1)?;
-            if has(&life.node, "one") != 1 {
-                return Err(End::Not("the first line once".to_owned()));
+            drop(fs::write(run.node.dir.join("go"), ""));
+            run.until("the second line", |node| has(node, "two") == 1)?;
+            run.settled(1)?;
+            if has(&run.node, "one") != 1 {
+                return Err(Deviation::TimedOut("the first line once".to_owned()));
             }
-            life.down(15)
+            run.down(15)
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "status",
         plan: || Plan::new("status").table(&service("a", "")),
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(1)?;
-            life.shown_up(&["a"])?;
-            drop(fs::remove_file(life.node.dir.join("run/cluster-os/status.json")));
-            life.signal(10);
-            life.until("the status table", |node| node.read("out").contains("units up"))?;
-            life.shown_up(&["a"])?;
-            life.down(15)
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(1)?;
+            run.shown_up(&["a"])?;
+            drop(fs::remove_file(run.node.dir.join("run/cluster-os/status.json")));
+            run.signal(10);
+            run.until("the status table", |node| node.read("out").contains("units up"))?;
+            run.shown_up(&["a"])?;
+            run.down(15)
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "notify",
         plan: || {
-            let said = format!(
+            let log = format!(
                 "[unit.a]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\nstop-timeout = \"400ms\"\nbackoff = \"10ms..80ms\"\n",
-                speaker::exec()
+                notify_service::exec()
             );
-            Plan::new("notify").table(&(said + &service("b", "needs = [\"a\"]\n")))
+            Plan::new("notify").table(&(log + &service("b", "needs = [\"a\"]\n")))
         },
-        live: |life| {
+        execute: |run| {
             let deaf = |node: &Node| {
-                ["cannot say that it is ready", "no unit can notify"].iter().any(|said| node.read("out").contains(said))
+                ["cannot say that it is ready", "no unit can notify"].iter().any(|log| node.read("out").contains(log))
             };
-            life.until("b has started", |node| deaf(node) || count(&node.read("events"), "b") == 1)?;
-            if !deaf(&life.node) {
-                life.settled(2)?;
-                life.shown_up(&["a", "b"])?;
+            run.until("b has started", |node| deaf(node) || count(&node.read("events"), "b") == 1)?;
+            if !deaf(&run.node) {
+                run.settled(2)?;
+                run.shown_up(&["a", "b"])?;
             }
-            life.down(15)
+            run.down(15)
         },
         ..Scenario::PLAIN
     },
@@ -325,7 +330,7 @@ pub const SCENARIOS: &[Scenario] = &[
             let script = "(sleep 0.03 &); echo ran >> @/events; exit 7";
             Plan::new("command").arguments(&["--", "sh", "-c", script])
         },
-        live: |life| life.end(),
+        execute: |run| run.end(),
         statuses: &[7],
         ..Scenario::PLAIN
     },
@@ -335,59 +340,59 @@ pub const SCENARIOS: &[Scenario] = &[
             let script = "while [ ! -e @/events ]; do sleep 0.01; done; exit 6";
             Plan::new("both").table(&service("a", "")).arguments(&["--", "sh", "-c", script])
         },
-        live: |life| life.end(),
+        execute: |run| run.end(),
         statuses: &[6],
         ..Scenario::PLAIN
     },
     Scenario {
         name: "pause",
         plan: || Plan::new("pause").arguments(&["-P"]),
-        live: |life| {
-            life.until("it waits", |node| node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S'))?;
-            life.down(15)
+        execute: |run| {
+            run.until("it waits", |node| node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S'))?;
+            run.down(15)
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "machine",
         plan: || Plan::new("machine").table(&service("a", "")).arguments(&["--mode", "appliance"]),
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(1)?;
-            life.down(38)
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(1)?;
+            run.down(38)
         },
-        // In a pid namespace, reboot(2) ends PID 1 by SIGINT for a power-off.
+        // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
         statuses: &[130],
         ..Scenario::PLAIN
     },
     Scenario {
         name: "reload",
         plan: || Plan::new("reload").table(&(service("a", "") + &service("b", ""))),
-        live: |life| {
-            life.events("a", 1)?;
-            life.events("b", 1)?;
-            life.settled(2)?;
-            let table = (service("a", "") + &service("c", "")).replace('@', &life.node.dir.display().to_string());
-            drop(fs::write(life.node.dir.join("units.toml"), table));
-            life.insist(1, "unable to reload the unit table", |node| count(&node.read("events"), "c") == 1)?;
-            life.settled(2)?;
-            life.events("a", 1)?;
-            life.up_and_down(&["a", "c"])
+        execute: |run| {
+            run.events("a", 1)?;
+            run.events("b", 1)?;
+            run.settled(2)?;
+            let table = (service("a", "") + &service("c", "")).replace('@', &run.node.dir.display().to_string());
+            drop(fs::write(run.node.dir.join("units.toml"), table));
+            run.signal_with_retry(1, "unable to reload the unit table", |node| count(&node.read("events"), "c") == 1)?;
+            run.settled(2)?;
+            run.events("a", 1)?;
+            run.up_and_down(&["a", "c"])
         },
         ..Scenario::PLAIN
     },
     Scenario {
         name: "renewal",
         plan: || Plan::new("renewal").table(&service("a", "")),
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(1)?;
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(1)?;
             let went_on = |node: &Node| node.read("out").contains("went on as version");
-            life.insist(12, "unable to go on as", went_on)?;
-            life.settled(1)?;
-            life.kill_one("sleep")?;
-            life.events("a", 2)?;
-            life.up_and_down(&["a"])
+            run.signal_with_retry(12, "unable to go on as", went_on)?;
+            run.settled(1)?;
+            run.kill_one("sleep")?;
+            run.events("a", 2)?;
+            run.up_and_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -398,21 +403,21 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("cgroup")
                 .table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\nstop-timeout = \"400ms\"\n"))
         },
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(2)?;
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(2)?;
             // A process in another session can only be found by its cgroup.
-            if !life.said("cgroup") {
-                life.ask(Wish::Stop);
-                life.settled(0)?;
-                life.ask(Wish::Start);
-                life.events("a", 2)?;
-                life.settled(2)?;
+            if !run.has_logged("cgroup") {
+                run.ask(Operation::Stop);
+                run.settled(0)?;
+                run.ask(Operation::Start);
+                run.events("a", 2)?;
+                run.settled(2)?;
             }
-            life.shown_up(&["a"])?;
-            life.down(15)
+            run.shown_up(&["a"])?;
+            run.down(15)
         },
-        ground: Ground::Cgroup,
+        environment: Environment::Cgroup,
         ..Scenario::PLAIN
     },
     Scenario {
@@ -421,21 +426,21 @@ pub const SCENARIOS: &[Scenario] = &[
             let more = "ready = { probe = [\"test\", \"-e\", \"@/go\"], every = \"20ms\" }\nfinish = [\"sh\", \"-c\", \"echo fin >> @/events\"]\n";
             Plan::new("upkeep").table(&service("a", more))
         },
-        live: |life| {
-            life.events("a", 1)?;
-            drop(fs::write(life.node.dir.join("go"), ""));
-            life.shown_up(&["a"])?;
-            life.settled(1)?;
-            life.kill_one("sleep")?;
-            life.events("a", 2)?;
+        execute: |run| {
+            run.events("a", 1)?;
+            drop(fs::write(run.node.dir.join("go"), ""));
+            run.shown_up(&["a"])?;
+            run.settled(1)?;
+            run.kill_one("sleep")?;
+            run.events("a", 2)?;
             // If there is no memory to fork the finish command, PID 1 skips it and logs that: a stop
             // must not wait for memory.
             let finished = |node: &Node| {
                 count(&node.read("events"), "fin") == 1
                     || node.read("out").contains("unable to run the finish command of a")
             };
-            life.until("fin, or that there is none", finished)?;
-            life.up_and_down(&["a"])
+            run.until("fin, or that there is none", finished)?;
+            run.up_and_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -447,19 +452,19 @@ pub const SCENARIOS: &[Scenario] = &[
                 "[unit.a]\nexec = [\"sh\", \"-c\", \"{hear}\"]\nforward = [\"WINCH\"]\nreload-signal = \"HUP\"\nstop-timeout = \"400ms\"\n"
             ))
         },
-        live: |life| {
-            life.events("a", 1)?;
-            life.settled(1)?;
+        execute: |run| {
+            run.events("a", 1)?;
+            run.settled(1)?;
             // PID 1 forwards signals only to units that are up. It may learn that long after the
             // unit has written its line.
             let up =
                 |node: &Node| node.unit("a").contains("\"state\":\"up\"") || node.read("out").contains("a is up after");
-            life.until("a is up", up)?;
-            life.signal(28);
-            life.events("winch", 1)?;
-            life.ask(Wish::Reload);
-            life.events("hup", 1)?;
-            life.up_and_down(&["a"])
+            run.until("a is up", up)?;
+            run.signal(28);
+            run.events("winch", 1)?;
+            run.ask(Operation::Reload);
+            run.events("hup", 1)?;
+            run.up_and_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -469,7 +474,7 @@ pub const SCENARIOS: &[Scenario] = &[
             let crash = "[unit.crash]\nexec = [\"sh\", \"-c\", \"echo crash >> @/events; exit 9\"]\nbackoff = \"10ms\"\ngive-up = { after = 2, then = \"shutdown\" }\n";
             Plan::new("give-up").table(&(crash.to_owned() + &service("a", "")))
         },
-        live: |life| life.end(),
+        execute: |run| run.end(),
         statuses: &[9],
         ..Scenario::PLAIN
     },
@@ -479,9 +484,9 @@ pub const SCENARIOS: &[Scenario] = &[
             let script = "trap '' TERM; echo deaf >> @/events; while :; do sleep 0.05; done";
             Plan::new("deaf").arguments(&["--kill-after", "300ms", "--", "sh", "-c", script])
         },
-        live: |life| {
-            life.events("deaf", 1)?;
-            life.down(15)
+        execute: |run| {
+            run.events("deaf", 1)?;
+            run.down(15)
         },
         statuses: &[137],
         ..Scenario::PLAIN

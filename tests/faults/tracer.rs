@@ -25,11 +25,11 @@ pub struct Trace {
     /// The call that was made to fail; `None` if PID 1 made fewer calls.
     pub failed: Option<i64>,
     /// Whether PID 1 executed its own program again, as it does after a fault.
-    pub renewed: bool,
+    pub reexeced: bool,
 }
 
 /// Calls that never fail.
-const CERTAIN: &[i64] = &[
+const INFALLIBLE_CALLS: &[i64] = &[
     libc::SYS_getpid,
     libc::SYS_getppid,
     libc::SYS_geteuid,
@@ -52,7 +52,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
     let mut trace = Trace::default();
     let (mut ours, mut inside, mut masks) = (false, false, 0);
     // The error that the current call will return.
-    let mut answer = None;
+    let mut injected_errno = None;
     loop {
         let mut signal = None;
         match waitpid(pid, Some(WaitPidFlag::__WALL)) {
@@ -63,13 +63,16 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 masks += usize::from(call == libc::SYS_rt_sigprocmask);
                 // The first change of the signal mask is the first instruction of the program. The second one is
                 // the first call of `main`.
-                if masks >= 2 && !CERTAIN.contains(&call) && !cannot_fail(pid, call, registers.rdi, registers.rsi) {
+                if masks >= 2
+                    && !INFALLIBLE_CALLS.contains(&call)
+                    && !cannot_fail(pid, call, registers.rdi, registers.rsi)
+                {
                     trace.calls.push(call);
                     if let Some(fault) = fault
                         && fault.at == trace.calls.len()
                     {
                         trace.failed = Some(call);
-                        answer = Some(fault.errno);
+                        injected_errno = Some(fault.errno);
                         // A close that fails has closed the descriptor nevertheless, so the call is performed.
                         if call != libc::SYS_close {
                             registers.orig_rax = u64::MAX;
@@ -80,7 +83,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
             }
             Ok(WaitStatus::PtraceSyscall(_)) => {
                 inside = false;
-                if let Some(errno) = answer.take() {
+                if let Some(errno) = injected_errno.take() {
                     let mut registers = ptrace::getregs(pid)?;
                     registers.rax = (-i64::from(errno as i32)).cast_unsigned();
                     ptrace::setregs(pid, registers)?;
@@ -88,7 +91,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
             }
             Ok(WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_EXEC)) => {
                 let here = std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
-                trace.renewed |= ours;
+                trace.reexeced |= ours;
                 // This stop is within exec. The calls of libc do not count this time either.
                 (ours, inside, masks) = (here, true, 0);
             }
@@ -97,23 +100,23 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
             Ok(_) => {}
             Err(errno) => return Err(errno),
         }
-        match go(pid, ours, signal) {
+        match resume(pid, ours, signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
             Err(errno) => return Err(errno),
         }
     }
 }
 
-/// Whether this call cannot fail. A close of a folder has no error on Linux: only `flush` can cause one,
-/// which folders do not have, and the standard library relies on that. The calls for the flags of a
-/// descriptor fail only if it is not open.
+/// Whether this call cannot fail. A close of a directory has no error on Linux: only `flush` can cause one, which
+/// directories do not have, and the standard library relies on that. The calls for the flags of a descriptor fail only
+/// if it is not open.
 fn cannot_fail(pid: Pid, call: i64, fd: u64, what: u64) -> bool {
-    let folder = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
+    let directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
     let flags = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(what));
-    (call == libc::SYS_close && folder()) || (call == libc::SYS_fcntl && flags())
+    (call == libc::SYS_close && directory()) || (call == libc::SYS_fcntl && flags())
 }
 
 /// Continues the process. It stops at system calls only while it runs `program`.
-fn go(pid: Pid, ours: bool, signal: Option<Signal>) -> Result<(), Errno> {
+fn resume(pid: Pid, ours: bool, signal: Option<Signal>) -> Result<(), Errno> {
     if ours { ptrace::syscall(pid, signal) } else { ptrace::cont(pid, signal) }
 }

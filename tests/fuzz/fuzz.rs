@@ -3,20 +3,20 @@
 
 #[path = "../sim/dice.rs"]
 mod dice;
-#[path = "../sim/life.rs"]
+#[path = "../sim/fake_kernel.rs"]
+mod fake_kernel;
+#[path = "../sim/lifetime.rs"]
 #[expect(dead_code, reason = "seeded lives are for tests/sim")]
-mod life;
-#[path = "../sim/memory.rs"]
-mod memory;
+mod lifetime;
+#[path = "../sim/random_events.rs"]
+mod random_events;
 #[path = "../sim/reload.rs"]
 mod reload;
-#[path = "../sim/soup.rs"]
-mod soup;
 #[path = "../sim/tables.rs"]
 mod tables;
 mod targets;
-#[path = "../sim/world.rs"]
-mod world;
+#[path = "../sim/unit_model.rs"]
+mod unit_model;
 
 use std::sync::OnceLock;
 

@@ -6,9 +6,9 @@ use clusteros_init::mesh::record::{TAGS, Tags};
 use clusteros_init::mesh::{Identity, Keyring, Record, Subnet, address};
 
 /// The keyring of the cluster, and a valid record with its tags.
-fn truth() -> &'static (Keyring, Record, Tags) {
-    static TRUTH: OnceLock<(Keyring, Record, Tags)> = OnceLock::new();
-    TRUTH.get_or_init(|| {
+fn valid_record() -> &'static (Keyring, Record, Tags) {
+    static VALID_RECORD: OnceLock<(Keyring, Record, Tags)> = OnceLock::new();
+    VALID_RECORD.get_or_init(|| {
         let (identity, keyring) = (Identity::from_seed(&[1; 32]), Keyring::new([&[7; 32][..], &[8; 16]]));
         let record = Record {
             node_id: identity.node_id().clone(),
@@ -19,7 +19,7 @@ fn truth() -> &'static (Keyring, Record, Tags) {
             generation: 1_795_000_000,
             keys: keyring.fingerprints(),
             settled: true,
-            run: Some(7),
+            boot_id: Some(7),
             mtu: Some(1420),
             endpoints: vec!["192.0.2.1:51820".parse().expect("one"), "[2001:db8::1]:51820".parse().expect("one")],
             first: None,
@@ -36,7 +36,7 @@ pub fn records(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let given: Tags = text.lines().filter_map(|line| line.split_once('=')).map(owned).collect();
     read("node1", &given);
-    let (_, _, mut tags) = truth().clone();
+    let (_, _, mut tags) = valid_record().clone();
     let before = tags.clone();
     tags.extend(given.into_iter().filter(|(tag, _)| TAGS.contains(&tag.as_str())));
     for gone in text.lines().filter_map(|line| line.strip_prefix('-')) {
@@ -55,8 +55,8 @@ fn owned((tag, value): (&str, &str)) -> (String, String) {
 
 /// Parses a record. It must be the valid one, or result in a short error.
 fn read(name: &str, tags: &Tags) {
-    let (keyring, record, _) = truth();
-    match Record::read(name, tags, keyring) {
+    let (keyring, record, _) = valid_record();
+    match Record::decode(name, tags, keyring) {
         // The first generation is not signed.
         Ok(read) => assert_eq!(Record { first: None, ..read }, *record),
         Err(flaw) => {

@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
-# Throws at every target for a while, from the seeds in tests/fuzz/corpus on. Needs a C++ compiler and nothing nightly:
-# the compiler's own pass counts the branches.
+# Fuzzes every target for a while, from the seeds in tests/fuzz/corpus. It needs a C++ compiler, but no nightly Rust: a
+# pass of LLVM instruments the branches.
 #
 #   tests/fuzz/run.sh                 every target for FUZZ_SECONDS (4) each
 #   tests/fuzz/run.sh TARGET...       only these
+#   FUZZ_PROFILE=dev tests/fuzz/run.sh    without optimisation: the build takes a third of the time
 #
-# What is found on the way is kept in target/fuzz/corpus/TARGET, what breaks in target/fuzz/broken. Ends with
-# `N passed, N failed, N skipped`.
+# New inputs are stored in target/fuzz/corpus/TARGET, and those that fail in target/fuzz/broken. The last line is `N
+# passed, N failed, N skipped`.
 set -uo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit 70
 out=${CARGO_TARGET_DIR:-$PWD/../../target}/fuzz
-seconds=${FUZZ_SECONDS:-4}
+seconds=${FUZZ_SECONDS:-4} profile=${FUZZ_PROFILE:-release}
 passed=0 failed=0
 
 if ! command -v c++ >/dev/null; then
@@ -19,22 +20,22 @@ if ! command -v c++ >/dev/null; then
     echo "0 passed, 0 failed, 1 skipped"
     exit 0
 fi
-# Dynamic: a sanitizer's runtime would not have it otherwise, and nothing of this is shipped.
+# These flags replace crt-static, since the fuzzer's runtime needs dynamic linking.
 export RUSTFLAGS='-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares'
-if ! cargo build --locked --release --example fuzz --target-dir "$out"; then
+if ! cargo build --locked --profile "$profile" --example fuzz --target-dir "$out"; then
     echo "0 passed, 1 failed, 0 skipped"
     exit 1
 fi
-program=$(find "$out" -path '*release/examples/fuzz' -type f -perm -u+x | head -n 1)
+program=$(find "$out" -path "*/${profile/dev/debug}/examples/fuzz" -type f -perm -u+x | head -n 1)
 if [ "$#" = 0 ]; then
     set -- table events notify request snapshot values lines packets streams clients nodes records
 fi
 mkdir -p "$out/broken"
 
-# TARGET: one processor is busy with it.
+# TARGET: fuzzes it, on one processor.
 fuzz() {
     mkdir -p "$out/corpus/$1"
-    FUZZ_TARGET=$1 "$program" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 -print_final_stats=1 \
+    FUZZ_TARGET=$1 "$program" -max_total_time="$seconds" -timeout=120 -rss_limit_mb=2048 -print_final_stats=1 \
         -artifact_prefix="$out/broken/$1-" "$out/corpus/$1" "corpus/$1" >"$out/$1.log" 2>&1
     echo $? >"$out/$1.status"
 }

@@ -1,6 +1,6 @@
-//! Functions that take arbitrary bytes, and the properties that must hold for all of them. tests/properties
-//! calls them with proptest, which reduces a failing input. tests/fuzz calls them with libFuzzer, which follows
-//! the branches of the code.
+//! Fuzz targets: functions that take arbitrary bytes, and check properties that must hold for all of them.
+//! tests/properties calls them with proptest, which shrinks a failing input. tests/fuzz calls them with libFuzzer,
+//! which is coverage-guided.
 
 #[cfg(feature = "gossip")]
 #[path = "node.rs"]
@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use clusteros_init::control::request;
 use clusteros_init::ctl::display::{calendar, excerpt, systemd};
-use clusteros_init::logd::line::{Item, LONGEST, Lines};
+use clusteros_init::logd::line::{Item, LineSplitter, MAX_LINE_BYTES};
 use clusteros_init::logs::line;
 use clusteros_init::text;
 use clusteros_init::unit::{
-    Event, Goal, Machine, Notice, Options, Snapshot, Table, Time, account, assignment, duration, notify, read, signal,
+    Event, Goal, Machine, Notice, Options, Snapshot, Table, Time, account, duration, env_file, notify, parser, signal,
     size,
 };
 
 use crate::dice::Dice;
-use crate::{life, soup};
+use crate::{lifetime, random_events};
 
 /// Processes these bytes, and panics if a property does not hold.
 pub type Target = fn(&[u8]);
@@ -51,8 +51,8 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("records", records::records),
 ];
 
-/// Parses the unit table; the files are separated by zero bytes. The result must be a valid table, or
-/// mistakes with their places.
+/// Parses the unit table; the files are separated by zero bytes. The result must be a valid table, or errors with valid
+/// positions.
 pub fn table(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let files: Vec<(String, String)> =
@@ -65,7 +65,7 @@ pub fn table(bytes: &[u8]) {
             );
         }
     }
-    match read::read(&files) {
+    match parser::parse_table(&files) {
         Ok(table) => {
             let units = table.units.len();
             let mut machine = machine(table);
@@ -99,7 +99,8 @@ pub fn events(bytes: &[u8]) {
     let Some((kind, words)) = bytes.split_first() else { return };
     let word = |chunk: &[u8]| chunk.iter().fold(0, |word: u64, byte| word << 8 | u64::from(*byte));
     let dice = Dice::from_numbers(words.chunks(2).map(word).collect());
-    let lived = if kind % 2 == 0 { soup::run_random_events(dice) } else { life::live_dice(dice, false).map(drop) };
+    let lived =
+        if kind % 2 == 0 { random_events::run_random_events(dice) } else { lifetime::live_dice(dice, false).map(drop) };
     lived.unwrap_or_else(|broken| panic!("{broken}"));
 }
 
@@ -152,9 +153,9 @@ pub fn values(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     const LAST: u64 = 253_402_300_799_999;
     if let Some(moment) = calendar::parse(&text, 1_795_411_991_500).filter(|moment| *moment <= LAST) {
-        assert_eq!(calendar::parse(&calendar::shown(moment), 0), Some(moment / 1000 * 1000));
+        assert_eq!(calendar::parse(&calendar::format_time(moment), 0), Some(moment / 1000 * 1000));
     }
-    let _ = systemd::End::of(&text);
+    let _ = systemd::MainExit::parse(&text);
     let (pattern, name) = text.split_once('\n').unwrap_or((&text, "web.service"));
     assert!(
         systemd::matches_pattern(&format!("*{name}*"), &format!("{pattern}{name}{pattern}"))
@@ -172,14 +173,14 @@ pub fn values(bytes: &[u8]) {
     let mut file = [bytes, &[0]].concat();
     let lines = bytes.split(|byte| *byte == b'\n').count();
     let (mut line, mut found) = (0, 0);
-    for read in assignment::Assignments::new(&mut file) {
+    for read in env_file::Assignments::new(&mut file) {
         let at = match read {
             Ok(set) => {
                 assert!(!set.name().is_empty() && set.name().len() < set.text.count_bytes(), "{set:?}");
                 set.line
             }
             Err(mistake) => {
-                assert_eq!(assignment::Mistake::from_number(mistake.number()), mistake);
+                assert_eq!(env_file::ParseError::from_number(mistake.number()), mistake);
                 mistake.line
             }
         };
@@ -199,13 +200,13 @@ pub fn values(bytes: &[u8]) {
 pub fn lines(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else { return };
     // The mark between two processes of a unit is not part of their output.
-    if bytes.windows(line::SEAM.len()).any(|part| part == line::SEAM) {
+    if bytes.windows(line::PROCESS_MARKER.len()).any(|part| part == line::PROCESS_MARKER) {
         return;
     }
-    let (mut lines, mut whole, mut shown) = (Lines::default(), Vec::new(), Vec::new());
+    let (mut lines, mut whole, mut shown) = (LineSplitter::default(), Vec::new(), Vec::new());
     let mut keep = |item: Item<'_>| {
         let Item::Line(line) = item else { panic!("a start without a seam") };
-        assert!(line.text.len() <= LONGEST);
+        assert!(line.text.len() <= MAX_LINE_BYTES);
         whole.extend_from_slice(line.text);
         if !line.goes_on {
             whole.push(b'\n');

@@ -1,17 +1,17 @@
 //! Decodes arbitrary bytes with gossip's decoders, and checks that encoding and decoding again gives the same result.
 
-use clusteros_init::gossip::Dice;
 use clusteros_init::gossip::wire::coordinate::Coordinate;
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
 use clusteros_init::gossip::wire::message::Message;
 use clusteros_init::gossip::wire::serf::SerfMessage;
 use clusteros_init::gossip::wire::stream::{Incoming, Reply, Request};
 use clusteros_init::gossip::wire::{Layers, Refusal, packet, tags};
+use clusteros_init::rng::Rng;
 
 /// Constant random numbers, used for nonces.
-struct Same;
+struct ConstantRng;
 
-impl Dice for Same {
+impl Rng for ConstantRng {
     fn next(&mut self) -> u64 {
         4
     }
@@ -20,7 +20,7 @@ impl Dice for Same {
 /// A keyring with one key.
 fn ring() -> Keyring {
     let key = Key::from_base64("Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=").expect("a key");
-    Keyring::new(key).expect("room for it")
+    Keyring::new(key).expect("a keyring")
 }
 
 /// Decodes a datagram, with a key or without. Encodes the messages again in all layers; decoding that must give the
@@ -28,7 +28,7 @@ fn ring() -> Keyring {
 pub fn packets(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let ring = ring();
-    let other = Keyring::new(Key::new(&[9; 32]).expect("a key")).expect("room for it");
+    let other = Keyring::new(Key::new(&[9; 32]).expect("a key")).expect("a keyring");
     let keyed = Layers { keyring: Some(&other), compress: true };
     let layers = Layers { keyring: (kind % 2 == 1).then_some(&ring), compress: false };
     let _ = (Coordinate::decode(bytes), tags::decode(&tags::encode(&tags::decode(bytes))), serf(bytes));
@@ -42,7 +42,7 @@ pub fn packets(bytes: &[u8]) {
         }
     }
     let parts: Vec<Vec<u8>> = packet.messages.iter().map(Message::encode).collect();
-    let sent = packet::encode(&parts, Some(5), &keyed, &mut Same);
+    let sent = packet::encode(&parts, Some(5), &keyed, &mut ConstantRng);
     let again = sent.iter().flat_map(|bytes| packet::decode(bytes, &keyed).expect("our own packet").messages);
     assert_eq!(again.collect::<Vec<_>>(), packet.messages);
 }
@@ -63,12 +63,12 @@ pub fn streams(bytes: &[u8]) {
     let keyed = Layers { keyring: Some(&ring), compress: true };
     let request = cut_or_whole(Incoming::<Request>::new, Incoming::feed, bytes, *cut);
     if let Ok(Some(request)) = request {
-        let sent = request.encode(&keyed, &mut Same);
+        let sent = request.encode(&keyed, &mut ConstantRng);
         assert_eq!(Incoming::<Request>::new().feed(&sent, &keyed), Ok(Some(request)));
     }
     let reply = cut_or_whole(Incoming::<Reply>::new, Incoming::feed, bytes, *cut);
     if let Ok(Some(reply)) = reply {
-        let sent = reply.encode(&keyed, &mut Same);
+        let sent = reply.encode(&keyed, &mut ConstantRng);
         assert_eq!(Incoming::<Reply>::new().feed(&sent, &keyed), Ok(Some(reply)));
     }
     let refused = Incoming::<Request>::new().feed(bytes, &keyed);
@@ -90,7 +90,7 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
     let came = feed(&mut whole, bytes, &Layers::default());
     let in_pieces = bytes.chunks(usize::from(cut) + 1).find_map(|piece| {
         let fed = feed(&mut pieces, piece, &Layers::default()).transpose();
-        assert!(pieces.held() <= (2 << 20) + 300 * bytes.len(), "{} bytes held", pieces.held());
+        assert!(pieces.buffered_bytes() <= (2 << 20) + 300 * bytes.len(), "{} bytes held", pieces.buffered_bytes());
         fed
     });
     // If the input has two errors, such as an excessive length and a missing end, the decoders may report different

@@ -1,5 +1,5 @@
-//! Starts agents on the loopback interface: `gossipd` and `serf agent`, with the same configuration
-//! files. They end with the test.
+//! Starts agents on the loopback interface: `gossipd` and `serf agent`, with the same configuration files. They are
+//! killed at the end of the test.
 //!
 //! With `UNDER_TEST=serf` every agent is a `serf agent`. That checks whether the tests follow the
 //! protocol, and not `gossipd`.
@@ -17,7 +17,7 @@ use crate::kit::{kill, wait_until};
 use crate::port::address;
 
 /// Long enough to detect a failed member on a busy machine.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why the tests cannot use `serf`; `None` if they can.
 pub fn no_serf() -> Option<&'static str> {
@@ -54,25 +54,25 @@ pub struct Agent {
 
 impl Agent {
     /// Starts an agent. `change` can change every part of its configuration.
-    pub fn start(folder: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
-        let mut agent = Agent::prepare(folder, program, name, change);
+    pub fn start(dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
+        let mut agent = Agent::prepare(dir, program, name, change);
         agent.restart();
         agent.wait();
         agent
     }
 
     /// Prepares an agent without starting it.
-    pub fn prepare(folder: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
-        Agent::on(Host { gossip: address(), rpc: address(), namespace: None }, folder, program, name, change)
+    pub fn prepare(dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
+        Agent::on(Host { gossip: address(), rpc: address(), namespace: None }, dir, program, name, change)
     }
 
     /// Prepares an agent on the given host.
-    pub fn on(host: Host, folder: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
+    pub fn on(host: Host, dir: &Path, program: Program, name: &str, change: impl FnOnce(&mut Json)) -> Agent {
         let Host { gossip, rpc, namespace } = host;
         let mut configuration =
             json!({ "node_name": name, "bind": gossip, "rpc_addr": rpc, "retry_interval": "1s", "log_level": "debug" });
         change(&mut configuration);
-        let file = folder.join(format!("{name}-{}.json", rpc.replace(':', "-")));
+        let file = dir.join(format!("{name}-{}.json", rpc.replace(':', "-")));
         fs::write(&file, configuration.to_string()).expect("a configuration");
         Agent { name: name.to_owned(), gossip, rpc, program, namespace, file, child: None }
     }
@@ -101,7 +101,7 @@ impl Agent {
 
     /// Waits until the agent answers.
     pub fn wait(&self) {
-        wait_until(&format!("{} answers", self.name), LIMIT, || client::members(&self.rpc).is_some());
+        wait_until(&format!("{} answers", self.name), TIMEOUT, || client::members(&self.rpc).is_some());
     }
 
     /// Kills the agent, so that it cannot leave the cluster.
@@ -117,7 +117,7 @@ impl Agent {
         kill(self.child.as_ref().expect("it runs").id().try_into().expect("a pid"), signal);
     }
 
-    /// The processor time that the agent has used.
+    /// The CPU time that the agent has used.
     pub fn processor_time(&self) -> Duration {
         let path = format!("/proc/{}/stat", self.child.as_ref().expect("it runs").id());
         let text = fs::read_to_string(path).expect("a process of our own");
@@ -127,16 +127,16 @@ impl Agent {
         Duration::from_millis(ticks * 1000 / 100)
     }
 
-    /// Whether the agent has ended by itself.
+    /// Whether the agent has exited by itself.
     pub fn has_ended(&mut self) -> bool {
         self.child.as_mut().is_none_or(|child| child.try_wait().expect("a process of our own").is_some())
     }
 
-    /// Waits until the agent ends.
+    /// Waits until the agent exits.
     pub fn end(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("it runs");
         let mut status = None;
-        wait_until(&format!("{} ends", self.name), LIMIT, || {
+        wait_until(&format!("{} ends", self.name), TIMEOUT, || {
             status = child.try_wait().expect("a process of our own");
             status.is_some()
         });
@@ -156,8 +156,9 @@ impl Agent {
         line.trim().trim_end_matches(" kB").parse().expect("a number")
     }
 
-    /// Runs a command of `serf` against this agent, and returns its output. The first word is the command.
-    pub fn try_ask(&self, words: &[&str]) -> (bool, String) {
+    /// Runs a `serf` command against this agent, and returns whether it succeeded and its output. The first word is the
+    /// subcommand.
+    pub fn try_serf(&self, words: &[&str]) -> (bool, String) {
         let (command, rest) = words.split_first().expect("a command");
         let output = Command::new("serf")
             .arg(command)
@@ -169,10 +170,10 @@ impl Agent {
         (output.status.success(), String::from_utf8_lossy(&text).into_owned())
     }
 
-    /// The same, but the command must succeed. Returns its output.
-    pub fn ask(&self, words: &[&str]) -> String {
-        let (well, text) = self.try_ask(words);
-        assert!(well, "{}: serf {words:?}: {text}\n{}", self.name, self.log());
+    /// Like [`Agent::try_serf`], but the command must succeed. Returns its output.
+    pub fn serf(&self, words: &[&str]) -> String {
+        let (success, text) = self.try_serf(words);
+        assert!(success, "{}: serf {words:?}: {text}\n{}", self.name, self.log());
         text
     }
 
@@ -188,9 +189,9 @@ impl Agent {
     }
 
     /// Waits until this agent shows the member with this status.
-    pub fn sees(&self, name: &str, status: &str) {
+    pub fn wait_for_status(&self, name: &str, status: &str) {
         let wanted = format!("{} sees {name} {status}", self.name);
-        wait_until(&wanted, LIMIT, || self.statuses().get(name).is_some_and(|seen| seen == status));
+        wait_until(&wanted, TIMEOUT, || self.statuses().get(name).is_some_and(|seen| seen == status));
     }
 }
 
@@ -204,12 +205,12 @@ impl Drop for Agent {
 }
 
 /// Starts an agent for each of these programs, and waits until each sees all others.
-pub fn cluster(folder: &Path, programs: &[Program], change: impl Fn(&mut Json)) -> Vec<Agent> {
+pub fn cluster(dir: &Path, programs: &[Program], change: impl Fn(&mut Json)) -> Vec<Agent> {
     let mut agents: Vec<Agent> = Vec::new();
     for (at, program) in programs.iter().enumerate() {
         let seed = agents.first().map(|agent| agent.gossip.clone());
         let name = format!("{}{at}", if *program == Program::Ours { "ours" } else { "serf" });
-        agents.push(Agent::start(folder, *program, &name, |configuration| {
+        agents.push(Agent::start(dir, *program, &name, |configuration| {
             if let Some(seed) = seed {
                 configuration["retry_join"] = json!([seed]);
             }
@@ -217,7 +218,7 @@ pub fn cluster(folder: &Path, programs: &[Program], change: impl Fn(&mut Json)) 
         }));
     }
     for agent in &agents {
-        agents.iter().for_each(|other| agent.sees(&other.name, "alive"));
+        agents.iter().for_each(|other| agent.wait_for_status(&other.name, "alive"));
     }
     agents
 }

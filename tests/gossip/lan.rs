@@ -1,19 +1,18 @@
 //! A network of namespaces with configurable faults.
 //!
-//! Every host has two links. The one for gossip leads to one of two switches, which are joined by one wire. The other
-//! one, for the RPC, loses no packet, so each agent's view can be read at any time.
+//! Every host has two interfaces. The one for gossip leads to one of two bridges, which are joined by a veth pair. The
+//! one for the RPC loses no packet, so each agent's view can be read at any time.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use crate::cluster::Host;
 
-/// The faults of gossip packets on their way to a host: one in five is lost, and one in fifty is duplicated. The delay
-/// is normally distributed around 100 ms, with a deviation of 50 ms. But one in four is not delayed, and so overtakes
-/// earlier ones.
-const FAULT: &str = "limit 10000 delay 100ms 50ms distribution normal loss 20% duplicate 2% reorder 25% 50%";
+/// The netem options for gossip packets to a host: 20 % are lost, and 2 % are duplicated. The delay is normally
+/// distributed around 100 ms, with a deviation of 50 ms. But 25 % are not delayed, and so overtake earlier ones.
+const NETEM_OPTIONS: &str = "limit 10000 delay 100ms 50ms distribution normal loss 20% duplicate 2% reorder 25% 50%";
 
-/// The network. Its interfaces and namespaces remain until the machine ends.
+/// The network. Its interfaces and namespaces remain until the machine shuts down.
 pub struct Lan {
     number: usize,
     hosts: usize,
@@ -56,7 +55,7 @@ impl Lan {
         format!("host{}x{host}", self.number)
     }
 
-    /// The switch's end of a host's link.
+    /// The name of the bridge port that leads to a host.
     fn port(&self, host: usize) -> String {
         format!("gossip{}x{host}", self.number)
     }
@@ -72,9 +71,10 @@ impl Lan {
 
     /// Starts the faults: from now on packets from the switches to the hosts are lost, delayed,
     /// duplicated and reordered.
-    pub fn harm(&self) {
-        let words: String =
-            (0..self.hosts).map(|host| format!("qdisc add dev {} root netem {FAULT}\n", self.port(host))).collect();
+    pub fn start_faults(&self) {
+        let words: String = (0..self.hosts)
+            .map(|host| format!("qdisc add dev {} root netem {NETEM_OPTIONS}\n", self.port(host)))
+            .collect();
         run(&["tc", "-batch", "-"], &words);
     }
 
@@ -82,16 +82,16 @@ impl Lan {
     pub fn lost(&self) -> (u64, u64) {
         let words: String = (0..self.hosts).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
         // A line of the output: Sent 1824 bytes 12 pkt (dropped 3, overlimits 0 requeues 0)
-        let said = run(&["tc", "-s", "-batch", "-"], &words);
+        let output = run(&["tc", "-s", "-batch", "-"], &words);
         let sum = |before: &str, after: &str| -> u64 {
-            let parts = said.split(before).skip(1).filter_map(|part| part.split(after).next());
-            parts.map(|number| number.parse::<u64>().unwrap_or_else(|_| panic!("{said}"))).sum()
+            let parts = output.split(before).skip(1).filter_map(|part| part.split(after).next());
+            parts.map(|number| number.parse::<u64>().unwrap_or_else(|_| panic!("{output}"))).sum()
         };
         let (sent, dropped) = (sum(" bytes ", " pkt"), sum("(dropped ", ","));
         (sent + dropped, dropped)
     }
 
-    /// Cuts the wire between the switches, or connects it again.
+    /// Partitions the network between the two bridges, or heals it.
     pub fn cut(&self, cut: bool) {
         run(&["ip", "link", "set", &format!("wire{}", self.number), if cut { "down" } else { "up" }], "");
     }

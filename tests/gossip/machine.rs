@@ -2,8 +2,8 @@
 //! has three agents of `gossipd` and three of `serf agent`. Another has six of `serf agent`, and shows how the protocol
 //! itself behaves there. Every packet is encrypted.
 //!
-//! `MINUTES` (1) sets for how long packets are lost. From 3 on, a network stays split for three minutes. Then there is
-//! also a cluster of six agents of `gossipd`, which is split, too.
+//! `MINUTES` (default 1) sets for how long packets are lost. From 3 on, a partition lasts three minutes, and a third
+//! cluster, of six `gossipd`, is partitioned too.
 
 use std::path::Path;
 use std::process::Command;
@@ -20,23 +20,23 @@ use crate::views::Views;
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The number of agents in a cluster.
-const SIZE: usize = 6;
+const CLUSTER_SIZE: usize = 6;
 
 /// The longest time for which a live member may be considered failed. Gossip tells the member, which refutes it at
-/// once. If an agent misses the refutation, the next exchange of the whole state corrects it. Exchanges start every 30
-/// s and take at most 10 s. One of them may fail, so there is time for two.
-const LASTING: Duration = Duration::from_secs(80);
+/// once. If an agent misses the refutation, the next push/pull corrects it. Push/pulls start every 30 s and take at
+/// most 10 s. One of them may fail, so there is time for two.
+const MAX_FALSE_FAILURE: Duration = Duration::from_secs(80);
 
-/// The time limit for a network to become one cluster again after a cut: every 30 s each agent tries to reach a failed
-/// member, and each try takes at most 10 s.
-const HEALING: Duration = Duration::from_secs(120);
+/// The timeout for the clusters to merge after a partition: every 30 s each agent tries to reconnect to a failed
+/// member, and each attempt takes at most 10 s.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The number of ordered pairs of agents. A cluster may have twice as many wrong failures as the `serf agent`s, and
-/// this many more, since the losses are random.
-const PAIRS: usize = SIZE * (SIZE - 1);
+/// The number of ordered pairs of agents. A cluster may have twice as many false failures as that of `serf agent`, plus
+/// this many, since the losses are random.
+const AGENT_PAIRS: usize = CLUSTER_SIZE * (CLUSTER_SIZE - 1);
 
 /// The index of the cluster with only `serf agent`s.
-const SERF: usize = 1;
+const SERF_CLUSTER_INDEX: usize = 1;
 
 struct Cluster {
     title: &'static str,
@@ -47,12 +47,12 @@ struct Cluster {
 
 impl Cluster {
     /// Starts the agents of a cluster, and records their views.
-    fn new(lan: Lan, title: &'static str, folder: &Path, programs: [Program; SIZE]) -> Cluster {
+    fn new(lan: Lan, title: &'static str, dir: &Path, programs: [Program; CLUSTER_SIZE]) -> Cluster {
         let seed = lan.host(0).gossip;
         let mut agents = Vec::new();
         for (at, program) in programs.into_iter().enumerate() {
             let name = format!("{}{at}", if program == Program::Ours { "ours" } else { "serf" });
-            let mut agent = Agent::on(lan.host(at), folder, program, &name, |configuration| {
+            let mut agent = Agent::on(lan.host(at), dir, program, &name, |configuration| {
                 configuration["encrypt_key"] = KEY.into();
                 configuration["tags"] = json!({ "of": name });
                 if at > 0 {
@@ -88,49 +88,49 @@ fn clusters(test: &str, first: usize, alone: bool) -> Vec<Cluster> {
     let began = Instant::now();
     let mut kinds = vec![
         ("3 gossipd + 3 serf", [Ours, Serf, Serf, Ours, Ours, Serf]),
-        ("6 serf", [Serf; SIZE]),
-        ("6 gossipd", [Ours; SIZE]),
+        ("6 serf", [Serf; CLUSTER_SIZE]),
+        ("6 gossipd", [Ours; CLUSTER_SIZE]),
     ];
     // An emulated processor cannot run more than two clusters.
     kinds.truncate(if alone { 3 } else { 2 });
     // Networks are created first, since that is slow once agents run.
-    let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first + at, SIZE)).collect();
+    let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first + at, CLUSTER_SIZE)).collect();
     let clusters: Vec<_> = lans
         .into_iter()
         .zip(kinds)
         .map(|(lan, (title, programs))| Cluster::new(lan, title, &directory(test), programs))
         .collect();
     for cluster in &clusters {
-        let whole = within(Duration::from_secs(120), || cluster.views.agree(SIZE));
+        let whole = within(Duration::from_secs(120), || cluster.views.agree(CLUSTER_SIZE));
         assert!(whole, "{} do not come together\n{}", cluster.title, cluster.log());
     }
-    eprintln!("{} clusters of {SIZE} after {} s", clusters.len(), began.elapsed().as_secs());
+    eprintln!("{} clusters of {CLUSTER_SIZE} after {} s", clusters.len(), began.elapsed().as_secs());
     clusters
 }
 
 /// Waits, and fails if an agent no longer answers.
 fn pass(time: Duration, clusters: &[Cluster]) {
-    let silent = within(time, || clusters.iter().any(|cluster| cluster.views.silence() > LASTING));
+    let silent = within(time, || clusters.iter().any(|cluster| cluster.views.silence() > MAX_FALSE_FAILURE));
     assert!(!silent, "an agent no longer answers\n{}", clusters.iter().map(Cluster::log).collect::<String>());
 }
 
 /// Why this machine cannot run the tests; `None` if it can.
 fn no_networks() -> Option<&'static str> {
-    let well = |words: &[&str]| Command::new("ip").args(words).output().is_ok_and(|output| output.status.success());
-    if !well(&["link", "add", "probe", "type", "bridge"]) {
+    let success = |words: &[&str]| Command::new("ip").args(words).output().is_ok_and(|output| output.status.success());
+    if !success(&["link", "add", "probe", "type", "bridge"]) {
         return Some("no right to make networks");
     }
-    assert!(well(&["link", "delete", "probe"]));
+    assert!(success(&["link", "delete", "probe"]));
     no_serf()
 }
 
-/// The same for tests that need packet loss.
+/// Like [`no_networks`], for tests that also need netem.
 fn no_netem() -> Option<&'static str> {
-    let well = |words: &[&str]| Command::new("tc").args(words).output().is_ok_and(|output| output.status.success());
-    if !well(&["qdisc", "add", "dev", "lo", "root", "netem"]) {
+    let success = |words: &[&str]| Command::new("tc").args(words).output().is_ok_and(|output| output.status.success());
+    if !success(&["qdisc", "add", "dev", "lo", "root", "netem"]) {
         return Some("no netem");
     }
-    assert!(well(&["qdisc", "delete", "dev", "lo", "root"]));
+    assert!(success(&["qdisc", "delete", "dev", "lo", "root"]));
     no_networks()
 }
 
@@ -140,7 +140,7 @@ fn minutes() -> u64 {
 }
 
 /// Whether the test has more time than in CI.
-fn at_length() -> bool {
+fn is_long_run() -> bool {
     minutes() >= 3
 }
 
@@ -149,44 +149,44 @@ fn loss_delay_and_reordering_split_no_cluster() {
     need!("machine::loss_delay_and_reordering", no_netem());
     let clusters = clusters("loss", 1, false);
     let began = Instant::now();
-    clusters.iter().for_each(|cluster| cluster.lan.harm());
+    clusters.iter().for_each(|cluster| cluster.lan.start_faults());
     pass(Duration::from_secs(60 * minutes()), &clusters);
     let mut counts = Vec::new();
     for cluster in &clusters {
-        let agreed = within(LASTING, || cluster.views.agree(SIZE));
-        let doubts = cluster.views.doubts(began);
-        let longest = doubts.iter().map(|doubt| doubt.lasted).max().unwrap_or_default();
+        let agreed = within(MAX_FALSE_FAILURE, || cluster.views.agree(CLUSTER_SIZE));
+        let false_failures = cluster.views.false_failures(began);
+        let longest = false_failures.iter().map(|failure| failure.lasted).max().unwrap_or_default();
         let (sent, lost) = cluster.lan.lost();
         eprintln!(
             "loss: {}: {} s, {lost} of {sent} packets lost, {} times a member seen as failed, {:.1} s at the longest; \
              the longest time between looks {:.1} s; {:.1} s of the processor for each agent",
             cluster.title,
             began.elapsed().as_secs(),
-            doubts.len(),
+            false_failures.len(),
             longest.as_secs_f64(),
             cluster.views.gap().as_secs_f64(),
-            cluster.agents.iter().map(|agent| agent.processor_time().as_secs_f64()).sum::<f64>() / SIZE as f64,
+            cluster.agents.iter().map(|agent| agent.processor_time().as_secs_f64()).sum::<f64>() / CLUSTER_SIZE as f64,
         );
-        for doubt in &doubts {
-            let at = (doubt.since - began).as_secs_f64();
-            eprintln!("  {at:.1} s: {} by {}, {:.1} s", doubt.of, doubt.by, doubt.lasted.as_secs_f64());
+        for failure in &false_failures {
+            let at = (failure.since - began).as_secs_f64();
+            eprintln!("  {at:.1} s: {} by {}, {:.1} s", failure.of, failure.by, failure.lasted.as_secs_f64());
         }
         assert!(lost * 100 > sent * 15 && lost * 100 < sent * 25, "{lost} of {sent}");
         // A cluster with only `serf agent`s may fail here: that says nothing about `gossipd`.
-        let well = agreed && longest < LASTING || !cluster.ours();
-        assert!(well, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
-        counts.push(doubts.len());
+        let success = agreed && longest < MAX_FALSE_FAILURE || !cluster.ours();
+        assert!(success, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
+        counts.push(false_failures.len());
     }
     for (cluster, count) in clusters.iter().zip(&counts) {
-        let most = 2 * counts[SERF] + PAIRS;
-        assert!(*count <= most, "{}: {count} times failed, of which {most} are serf's own", cluster.title);
+        let limit = 2 * counts[SERF_CLUSTER_INDEX] + AGENT_PAIRS;
+        assert!(*count <= limit, "{}: {count} times failed, of which {limit} are serf's own", cluster.title);
     }
 }
 
 #[test]
 fn a_split_network_becomes_one_cluster_again() {
     need!("machine::a_split_network", no_networks());
-    let clusters = clusters("split", 11, at_length());
+    let clusters = clusters("split", 11, is_long_run());
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.cut(true));
     let mut parted = Vec::new();
@@ -196,15 +196,20 @@ fn a_split_network_becomes_one_cluster_again() {
         assert!(apart, "{}: the halves still see each other\n{}", cluster.title, cluster.log());
         parted.push(began.elapsed());
     }
-    if at_length() {
+    if is_long_run() {
         pass(Duration::from_secs(180), &clusters);
     }
     let healed = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.cut(false));
     for (cluster, parted) in clusters.iter().zip(parted) {
-        let whole = within(HEALING, || cluster.views.agree(SIZE));
-        assert!(whole || !cluster.ours(), "{}: not one cluster after {HEALING:?}\n{}", cluster.title, cluster.log());
-        let last = cluster.views.doubts(began).iter().map(|doubt| doubt.since + doubt.lasted).max();
+        let whole = within(HEAL_TIMEOUT, || cluster.views.agree(CLUSTER_SIZE));
+        assert!(
+            whole || !cluster.ours(),
+            "{}: not one cluster after {HEAL_TIMEOUT:?}\n{}",
+            cluster.title,
+            cluster.log()
+        );
+        let last = cluster.views.false_failures(began).iter().map(|failure| failure.since + failure.lasted).max();
         eprintln!(
             "split: {}: apart after {:.1} s, whole {:.1} s after {} s of it",
             cluster.title,

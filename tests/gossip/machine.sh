@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of gossip on networks with loss, delay and reordering, under Debian's cloud kernel, which has netem, in
 # QEMU. clusteros-init is the machine's PID 1, and the tests are one of its units. MINUTES is described in
-# tests/gossip/machine.rs, and UNDER_TEST in tests/gossip/cluster.rs. LAB_BIN names a folder of release programs;
+# tests/gossip/machine.rs, and UNDER_TEST in tests/gossip/cluster.rs. LAB_BIN names a directory of release programs;
 # without it they are built. On an emulated processor a debug build encrypts so slowly that the other agents consider it
 # dead.
 #
@@ -28,4 +28,4 @@ cp "$table" "$root$table"
 modules veth bridge sch_netem virtio_pci virtio_rng
 unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip machine::${ONLY:-} --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
-GUEST_LIMIT=${GUEST_LIMIT:-$((600 + 180 * ${MINUTES:-1}))} boot -cpu max -smp 2 -append 'console=ttyS0 panic=-1 quiet rdinit=/init'
+GUEST_LIMIT=${GUEST_LIMIT:-$((600 + 180 * ${MINUTES:-1}))} boot /init -cpu max -smp 2

@@ -10,7 +10,7 @@ use crate::client::{Client, Member};
 use crate::cluster::Agent;
 
 /// How often each agent is polled.
-const INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type Members = BTreeMap<String, Member>;
 
@@ -25,7 +25,7 @@ struct View {
 }
 
 /// A time during which one agent did not consider another alive.
-pub struct Doubt {
+pub struct FalseFailure {
     pub of: String,
     pub by: String,
     pub since: Instant,
@@ -59,7 +59,7 @@ impl Views {
                         Some(members) => seen.lock().expect("whole").entry(name.clone()).or_default().add(members),
                         None => client = None,
                     }
-                    if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                    if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                         return;
                     }
                 }
@@ -84,13 +84,13 @@ impl Views {
         let seen = self.seen.lock().expect("whole");
         let mut last = seen.values().map(|view| view.changes.last().map(|(_, members)| members));
         let Some(Some(first)) = last.next() else { return false };
-        let well = first.len() == count && first.values().all(|member| member.status == "alive");
-        well && last.all(|members| members == Some(first))
+        let success = first.len() == count && first.values().all(|member| member.status == "alive");
+        success && last.all(|members| members == Some(first))
     }
 
     /// All times since `from` during which an agent did not consider another alive.
-    pub fn doubts(&self, from: Instant) -> Vec<Doubt> {
-        let mut doubts = Vec::new();
+    pub fn false_failures(&self, from: Instant) -> Vec<FalseFailure> {
+        let mut false_failures = Vec::new();
         let seen = self.seen.lock().expect("whole");
         for (by, view) in seen.iter() {
             for of in seen.keys() {
@@ -100,7 +100,12 @@ impl Views {
                     match (alive, since) {
                         (false, None) => since = Some(*at),
                         (true, Some(began)) => {
-                            doubts.push(Doubt { of: of.clone(), by: by.clone(), since: began, lasted: *at - began });
+                            false_failures.push(FalseFailure {
+                                of: of.clone(),
+                                by: by.clone(),
+                                since: began,
+                                lasted: *at - began,
+                            });
                             since = None;
                         }
                         (false, Some(_)) | (true, None) => {}
@@ -108,13 +113,13 @@ impl Views {
                 }
                 if let Some(since) = since {
                     let lasted = Instant::now() - since;
-                    doubts.push(Doubt { of: of.clone(), by: by.clone(), since, lasted });
+                    false_failures.push(FalseFailure { of: of.clone(), by: by.clone(), since, lasted });
                 }
             }
         }
-        doubts.retain(|doubt| doubt.since >= from);
-        doubts.sort_by_key(|doubt| doubt.since);
-        doubts
+        false_failures.retain(|failure| failure.since >= from);
+        false_failures.sort_by_key(|failure| failure.since);
+        false_failures
     }
 
     /// The longest time since an agent's last answer.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What images/ makes of a clone of an ordinary user: made under umask 077, built by sudo, on a Debian that speaks
-# German. Needs root, busybox and wg; what would be built or fetched is a stand-in.
+# Tests the build scripts in the clone of an ordinary user: made under umask 077, built with sudo, in a German locale.
+# It needs root, busybox and wg. Stand-ins replace cargo and apt-get.
 #
 #   tests/image/clone.sh
 #
@@ -30,15 +30,14 @@ clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
 cp -R "$repo"/{images,rootfs,Cargo.toml} "$clone"
 
-# FILE...: programs, each the script on standard input
+# FILE...: writes the script on standard input to each, as an executable.
 program() { tee "$@" >/dev/null && chmod 700 "$@"; }
 
 # --- modes ---------------------------------------------------------------------------------------------------------
 
 program "$programs"/{clusteros-init,logd,initctl,gossipd,node-agent} <<<'#!/bin/sh'
 
-# Others read all and run what is to be run, but for root's home, and tables and configuration, which were closed
-# before.
+# Other users can read all files and execute the programs, except root's home, the tables and the configuration.
 open_to_others() {
     local closed
     echo 'cluster: {auth_key: secret}' >"$clone/rootfs/etc/cluster-os/node.yaml"
@@ -67,7 +66,8 @@ if [ "$1" = --print-architecture ]; then echo amd64 && exit; fi
 mkdir -p "$3/boot" "$3/lib/modules/9" && touch "$3/boot/vmlinuz-9" "$3/lib/modules/9/modules.dep"
 END
 
-# COMMAND...: by sudo, in a clone of `nobody`. It comes as far as cargo, which fails, and leaves nothing that is root's.
+# COMMAND...: runs it as under sudo, in a clone of `nobody`. It must get as far as cargo, which fails, and leave no
+# files of root.
 by_sudo() {
     local said
     rm -rf "$clone/target"

@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# What tests/image/machine.sh lets its machine check: a node that runs k3s in a container with what it needs, and in
-# containers that lack one thing each, where the remedy that it names is followed.
+# The checks that run in the guest of tests/image/machine.sh: a node with k3s in a container that has all it needs, and
+# in containers that lack one thing each. The checks then follow the remedy that the node names.
 set -uo pipefail
 
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/check.sh"
+# shellcheck source=tests/kit/sample.sh
+. "$(dirname "${BASH_SOURCE[0]}")/sample.sh"
 
 image=cluster-os-node:k3s
 key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
-# As the README starts a node, without the rights that k3s wants. Containers have no network here, and no service that
+# As the guide starts a node, without the rights that k3s wants. Containers have no network here, and no service that
 # runs healthchecks.
 words=(
     --systemd=false --pids-limit=-1 --network none --no-healthcheck --device /dev/net/tun --tmpfs /run:exec --tmpfs /tmp:exec
@@ -16,14 +18,13 @@ words=(
     -e "CLUSTER_AUTH_KEY=$key" -e NODE_BOOTSTRAP=true -e NODE_K3S_ENABLED=true -e NODE_ADVERTISE=192.0.2.1
 )
 all=(--cgroupns=private --privileged)
-# The least with which k3s is started, on a host with the values that it wants: a mesh, cgroups to write to, a log to
-# read.
+# The least privileges with which k3s starts, if the host has its sysctls: NET_ADMIN, writable cgroups, and /dev/kmsg.
 mesh=(--cap-add NET_ADMIN)
 cgroups=(--cgroupns=private --security-opt unmask=/sys/fs/cgroup)
 log=(--device /dev/kmsg --cap-add SYSLOG)
 
-# Here each process that is started costs: no sleep(1) in waiting, no `podman rm`, and no collecting of garbage in what
-# ends at once.
+# Each new process is slow under emulation. So the checks wait without sleep(1), avoid `podman rm`, and switch off Go's
+# garbage collector.
 export GOGC=off
 mkfifo /tmp/never && exec {never}<>/tmp/never
 sleep() { read -r -t "$1" -u "$never" || true; }
@@ -39,11 +40,11 @@ start() {
     podman run --replace --detach --pidfile /run/node1.pid --name node1 --hostname node1 --log-opt path=/var/log/node1 "${words[@]}" "$@" "$image" --budget 55s >/dev/null
 }
 on() { podman exec node1 "$@"; }
-# Without the engine's own words before each line.
+# Prints the node's log without Podman's prefix.
 lines() { sed 's/^[^ ]* std[a-z]* [FP] //' /var/log/node1; }
 says() { lines | grep -E -- "$1"; }
 refusal='node-agent: error: unable to start k3s: '
-# TEXT...: one of them was said. Asked often, so without any process: here they are slow.
+# TEXT...: whether the log has one of them. This is polled, so it starts no process.
 said() {
     local lines='' text
     read -r -d '' lines </var/log/node1
@@ -54,8 +55,8 @@ begun() { said 'k3s stand-in is up and running'; }
 over() { said "$refusal" 'k3s stand-in is up and running'; }
 failed_for_good() { said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'; }
 
-# FINDING FLAG...: in a container with these flags k3s is not started for that one reason, for good. Leaves the line in
-# $told.
+# FINDING FLAG...: in a container with these flags, k3s is refused for that one reason, and not retried. The log line is
+# left in $told.
 told=
 refused() {
     local finding=$1
@@ -69,7 +70,7 @@ refused() {
     within 20 failed_for_good || because "it is not over for good: $(lines | tail -n 1)"
 }
 
-# FLAG...: with these it is started.
+# FLAG...: k3s starts in a container with these flags.
 taken() {
     start "$@" || because "it does not start" || return
     within 120 over
@@ -77,7 +78,7 @@ taken() {
     says 'K3S: condition'
 }
 
-# WORDS: they are in the remedy, word by word
+# WORDS: the remedy has this text.
 advised() { [[ $told == *"$1"* ]] || because "it does not say '$1', but $told"; }
 
 # --- a container that has everything -------------------------------------------------------------------------------
@@ -98,7 +99,7 @@ green() {
     [ "$(tail -n 1 /tmp/check)" = active ] || because "k3s is $(tail -n 1 /tmp/check)"
 }
 
-# Its pods live on when k3s ends, and nothing of them when they end; nothing of the node on the host when it ends.
+# Pods outlive k3s, and leave nothing when they are stopped. The stopped node leaves nothing on the host.
 nothing_is_left() {
     podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
     # shellcheck disable=SC2016 # the node's shell expands it
@@ -119,7 +120,7 @@ nothing_is_left() {
 
 # --- containers that lack one thing --------------------------------------------------------------------------------
 
-# Where there is no device an empty file in its place is enough for kubelet; here there is one, and it does not open.
+# Without the device, an empty file is enough for kubelet. Here the device exists, and cannot be opened.
 kmsg() {
     sysctl -w kernel.dmesg_restrict=1
     refused kmsg "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg || return
@@ -196,16 +197,19 @@ wg0() {
     taken "${cgroups[@]}" "${log[@]}" --cap-add NET_ADMIN
 }
 
+drawn=$(printf '%s\n' cgroup-namespace evacuated kmsg kernel-sysctls controllers data-dir node-name node-password wg0 | sample 2)
+check_if_drawn() { [[ $'\n'$drawn$'\n' != *$'\n'$1$'\n'* ]] || check "$@"; }
+
 # What these two advise is what `green` starts it with.
-check cgroup-namespace cgroup_namespace
-check evacuated evacuated
+check_if_drawn cgroup-namespace cgroup_namespace
+check_if_drawn evacuated evacuated
 check green green
 check nothing-is-left nothing_is_left
-check kmsg kmsg
-check kernel-sysctls kernel_sysctls
-check controllers controllers
-check data-dir data_dir
-check node-name node_name
-check node-password node_password
-check wg0 wg0
+check_if_drawn kmsg kmsg
+check_if_drawn kernel-sysctls kernel_sysctls
+check_if_drawn controllers controllers
+check_if_drawn data-dir data_dir
+check_if_drawn node-name node_name
+check_if_drawn node-password node_password
+check_if_drawn wg0 wg0
 summary

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# A node that runs k3s, in containers as the README starts them, where the cgroup tree is of version 2 alone and
-# --privileged is granted: Podman of Debian in a machine of its own, in QEMU under Debian's cloud kernel, with
-# clusteros-init as the machine's PID 1. The k3s in the image is a stand-in, tests/image/k3s. What is checked is in
-# tests/image/inside.sh.
+# Tests a node with k3s in the containers of the guide, with cgroup v2 only and with --privileged. They run in Debian's
+# Podman, under Debian's cloud kernel in QEMU, with clusteros-init as the machine's PID 1. The k3s is the stand-in
+# tests/image/k3s, and the checks are in tests/image/inside.sh.
 #
 #   images/appliance/build && tests/image/machine.sh
 #
 # LAB_BIN names built programs; else cargo builds them. CHECKS, a pattern, runs only the checks whose name matches.
+# With SAMPLE_SEED, only a sample of the containers that lack something is started.
 # Prints a line for each, and the sum as the last line. Needs root, for the file system of the machine.
 set -uo pipefail
 
@@ -34,7 +34,7 @@ for program in qemu-system-x86_64 mke2fs cpio busybox debootstrap "${programs[@]
 done
 [ -e "$built/vmlinuz" ] || leave "there is no kernel for the guest; run images/appliance/build"
 
-# A file system of its own: where the root is an overlay, Podman could keep no image on it.
+# Podman cannot store images on an overlay, which the host's root may be. So the work is done on a tmpfs.
 if [ "${IN_NAMESPACE:-}" != yes ]; then
     rm -rf "$checks"
     IN_NAMESPACE=yes exec unshare --mount -- "$0" "$@"
@@ -63,15 +63,15 @@ cp -R /usr/share/containers "$root/usr/share/"
 cp /etc/containers/policy.json "$root/etc/containers/"
 printf 'root:x:0:0:root:/root:/bin/sh\n' >"$root/etc/passwd"
 printf 'root:x:0:\n' >"$root/etc/group"
-# No systemd, and no journal.
+# The guest has no systemd and no journal.
 printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\nhelper_binaries_dir = ["/usr/bin"]\n[containers]\nlog_driver = "k8s-file"\n' >"$root/etc/containers/containers.conf"
 storage() { printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$1" "$2"; }
 storage /var/lib/containers/storage /run/containers/storage >"$root/etc/containers/storage.conf"
-cp "$repo/tests/kit/check.sh" "$repo/tests/image/inside.sh" "$root/test/"
+cp "$repo"/tests/kit/{check,sample}.sh "$repo/tests/image/inside.sh" "$root/test/"
 rm -rf "$root"/etc/cluster-os/*
 cat >"$root/etc/cluster-os/units.toml" <<TOML
 [unit.tests]
-exec = ["bash", "-c", "CHECKS='${CHECKS:-}' /test/inside.sh; echo ended: \$?; kill -38 1"]
+exec = ["bash", "-c", "CHECKS='${CHECKS:-}' SAMPLE_SEED='${SAMPLE_SEED:-}' /test/inside.sh; echo ended: \$?; kill -38 1"]
 log = "inherit"
 restart = "never"
 TOML
@@ -85,7 +85,7 @@ if ! CONTAINERS_STORAGE_CONF=$work/storage.conf BUILDAH_ISOLATION=chroot CLUSTER
     fail "unable to build the image; see above"
 fi
 echo "the image is there after $((SECONDS - began)) s"
-# It is started from another folder than it was made in.
+# Podman's database has the host's paths, which differ in the guest.
 rm -rf "$root"/var/lib/containers/storage/libpod "$root"/var/lib/containers/cache
 umount "$root/var/lib/containers/storage/overlay" 2>/dev/null
 
@@ -98,7 +98,7 @@ cp "$(command -v busybox)" "$work/first/bin/busybox"
 while read -r module; do
     from=$built/kernel/lib/modules/$release
     line=$(grep -E "(^|/)${module}\.ko[^ ]*:" "$from/modules.dep") || continue
-    # What it leans on stands behind it.
+    # modules.dep lists the dependencies after the module, so the line is reversed.
     for file in $(tac -s ' ' <<<"${line/:/} " | tr '\n' ' '); do
         name=$(basename "$file")
         [ -e "$work/first/modules/$name" ] || { cp "$from/$file" "$work/first/modules/" && echo "$name" >>"$work/first/modules/order"; }
@@ -113,4 +113,4 @@ until [ -b /dev/vda ]; do /bin/busybox sleep 0.1; done
 SH
 chmod +x "$work/first/init"
 pack "$work/first" >"$work/initramfs.cpio"
-GUEST_MEMORY=2048 boot -smp 2 -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" -append 'console=ttyS0 panic=-1 quiet mitigations=off rdinit=/init'
+GUEST_MEMORY=2048 boot /init -smp 1 -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe"

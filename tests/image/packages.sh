@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The files of images/release, as users install them: on two Debians with systemd, which become a cluster, are upgraded
-# and restarted, and lose the package again. Needs root and debootstrap.
+# Installs the files of images/release as users do, on two Debians with systemd. They become a cluster, are upgraded and
+# rebooted, and purge the package. It needs root and debootstrap.
 #
 #   tests/image/packages.sh                 LAB_BIN names built programs; else cargo builds them
 #   PACKAGES_ROOT=DIR tests/image/packages.sh   keeps the root of Debian in DIR, or takes the one that is there
@@ -123,14 +123,14 @@ reach() { on a ping -c 1 -W 2 b.mesh && on b ping -c 1 -W 2 a.mesh; }
 earlier=$repo/tests/golden/node
 become_a_cluster() {
     boot a 10.77.0.1 && boot b 10.77.0.2 && install_node a && install_node b || return
-    ! on a systemctl is-failed 'clusteros-*' || because "a service failed before the machine was a node" || return
+    on a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
     key=$(jq -r '.[0]' "$earlier/keyring")
     on a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init && on a systemctl start clusteros-node || return
     on b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init && on b systemctl start clusteros-node || return
     within 60 reach || because "the nodes do not reach each other: $(on b node-agent status)" || return
     healthy a && healthy b
 }
-# The process that carries the packets of b; 0 with the kernel's WireGuard.
+# Prints the pid of b's WireGuard in user space; 0 with the kernel's.
 carrier() { on b systemctl show --property MainPID --value clusteros-wg0; }
 answers() { grep -c 'bytes from' "$scratch/a/root/pings"; }
 more_answers() { [ "$(answers)" -gt "$1" ]; }
@@ -141,7 +141,7 @@ keep_the_tunnels() {
     { within 10 more_answers 2 && install_node b && within 60 healthy b && within 10 more_answers "$(answers)"; } || status=1
     on a sh -c "kill $ping"
     [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on b node-agent status)" || return
-    # They are numbered from 1.
+    # ping numbers its packets from 1.
     last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$scratch/a/root/pings" | tail -n 1)
     [ "$(answers)" = "$last" ] || because "an upgrade lost $((last - $(answers))) of $last pings" || return
     [ "$(carrier)" = "$before" ] || because "an upgrade ended wg0" || return
@@ -161,7 +161,7 @@ gone() { ! ip link show "$1" >/dev/null 2>&1; }
 leave_nothing() {
     on b dpkg --remove clusteros-node || return
     on b test -e /var/lib/cluster-os/identity.json || because "a removal deleted the identity" || return
-    ! on b sh -c 'pidof gossipd node-agent || ip link show wg0' || because "something still runs" || return
+    on b sh -c '! pidof gossipd node-agent && ! ip link show wg0' || because "something still runs" || return
     on b dpkg --purge clusteros-node || return
     local left
     left=$(on b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on b grep mesh /etc/hosts)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A node under Podman, without network but its own: comes up, is healthy, ends, and comes back with its identity. In
-# namespaces of its own; images/build has laid out what the image is made of. Ends with 1 and says why.
+# Runs a node under Podman, without a network: it comes up, is healthy, stops, and comes back with its identity. The
+# test has its own namespaces, and uses the context that images/build has made. A failure exits with 1.
 #
 #   tests/image/podman.sh DIR     everything of Podman is kept in DIR
 set -uo pipefail
@@ -28,7 +28,7 @@ healthy() { podman healthcheck run node; }
 id() { podman exec node node-agent info | grep -E '^(node id|mesh address)'; }
 
 CLUSTEROS_ENGINE=podman "$repo/images/build" node command || fail "unable to build the images"
-# Limits that every machine can give: Podman asks for more by itself.
+# Podman's default limits are higher than some hosts allow.
 limits=(--ulimit nofile=1024:1024 --ulimit nproc=1000:1000)
 
 said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busybox):/busybox:ro" clusteros-init:latest /busybox sh -c 'id -u; exit 7')

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What nodes as containers must show, in a Docker engine of the tests' own, and one of them under Podman. Needs root,
-# docker.io, docker-compose and debootstrap.
+# Tests nodes as containers, in a private Docker engine, and one node under Podman. It needs root, docker.io,
+# docker-compose and debootstrap.
 #
 #   tests/image/run.sh                 LAB_BIN names built programs; else cargo builds them
 #   CHECKS='stop*' tests/image/run.sh  only the checks whose name matches
@@ -50,7 +50,7 @@ on() {
     docker exec "cluster-os-node$k" "$@"
 }
 identity() { on "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
-# K: as the system before was asked
+# K: prints the node's mesh address, with the command that the tests of ClusterOS use.
 mesh() { on "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
 health() { docker inspect --format '{{.State.Health.Status}}' "cluster-os-node$1"; }
 health_is() { [ "$(health "$1")" = "$2" ]; }
@@ -64,7 +64,7 @@ all_become() {
     done
 }
 logs() { docker logs "cluster-os-node$1" 2>&1; }
-# No -q: docker would fail to write to a reader that has gone.
+# With grep -q, docker would fail with SIGPIPE.
 logs_say() { logs "$1" | grep -E -- "$2" >/dev/null; }
 
 # --- one command ---------------------------------------------------------------------------------------------------
@@ -182,8 +182,8 @@ restart_keeps() {
     full_mesh
 }
 
-# A unit that failed shows, and so does a node whose units are all up, but which is not of the cluster; the others stay
-# as they are.
+# A failed unit makes a node unhealthy, and so does being outside the cluster with all units up. The other nodes stay
+# healthy.
 healthcheck() {
     all_become 60 healthy "${nodes[@]}" || return
     docker run --detach --name cluster-os-node6 --hostname stranger --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
@@ -198,8 +198,8 @@ healthcheck() {
     on 2 sh -c 'rm /etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
     all_become 60 healthy 2
 }
-# A node that loses its network. Until gossip has noticed, or its tunnels are over, which takes three minutes, other
-# checks go on. Then it is unhealthy and the others are not; with its network it is healthy again, with its identity.
+# A node loses its network. Other checks run until gossip has noticed, or the sessions have expired after three minutes.
+# Then only that node is unhealthy. With its network it is healthy again, with the same identity.
 cut_off() {
     docker run --detach --name cluster-os-node7 --hostname node7 --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" \
@@ -240,7 +240,7 @@ down_keeps_and_purge_does_not() {
 missing=kmsg,kernel-sysctls,cgroup-v2
 k3s_mesh() {
     local said ended=0
-    # What this engine may not give is overridden by name: the stand-in needs none of it.
+    # The findings that this engine may cause are ignored by name, since the stand-in needs none of those privileges.
     [ -n "${K3S:-}" ] || export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
     said=$(lab --k3s "${K3S:-$repo/tests/image/k3s}" up 2>&1) || ended=$?
     echo "$said"
@@ -257,8 +257,8 @@ k3s_says() {
     all_become 120 healthy "${nodes[@]}"
 }
 
-# A mesh address that is another than before, as when two nodes had the same: k3s of an agent is started again with it,
-# and of a server whose etcd knows the old one it is said what to do.
+# The mesh address changes, as after a conflict. An agent's k3s restarts with the new one. A server whose etcd has the
+# old one logs what to do.
 next_address() { on "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'; }
 k3s_follows() {
     local agent server k
@@ -277,14 +277,14 @@ k3s_follows() {
     done
 }
 
-# FLAG...: what k3s would find of /dev/kmsg in a container with these flags
+# FLAG...: prints the finding on /dev/kmsg in a container with these flags.
 kmsg() {
-    # It ends with 1 where anything is missing.
+    # The check exits with 1 if anything is missing.
     { docker run --rm --env NODE_K3S_ENABLED=true --env NODE_BOOTSTRAP=true --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" "$@" \
         --entrypoint node-agent cluster-os-node:k3s k3s --check --json || true; } | jq -e '.findings[] | select(.name == "kmsg")'
 }
 
-# What the finding tells a person to do is enough.
+# The remedy that the finding names is sufficient.
 kmsg_remedy() {
     local told flags
     told=$(kmsg --device /dev/kmsg) || because "there is no such finding" || return
@@ -311,7 +311,7 @@ debian_tools() {
     done
 }
 
-# Of these images, where there is a podman.
+# Runs the same images under Podman.
 podman_node() { "$repo/tests/image/podman.sh" "$scratch/podman"; }
 
 nothing_is_left() {

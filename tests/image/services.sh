@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The services of src/docs/services.md, from Debian's packages, with the tables of that page, in a container of Podman:
-# each is asked what its users ask, reloaded, killed, stopped and started. Needs root, podman and debootstrap.
+# Runs the services of src/docs/guide/services.md from Debian's packages, with the tables of that page, under Podman.
+# Each gets requests, and is reloaded, killed, stopped and started. It needs root, podman and debootstrap.
 #
 #   tests/image/services.sh                 LAB_BIN names built programs; else cargo builds them
 #   CHECKS='@(services-start|postgres)' tests/image/services.sh
@@ -75,7 +75,7 @@ sed -i 's/^;*auth_type = .*/auth_type = any/' "$root/etc/pgbouncer/pgbouncer.ini
 start() {
     podman rm --force services >/dev/null 2>&1
     awk -v wanted="$1" '/^```toml/ { number++; inside = 1; next } /^```/ { inside = 0 } inside && number == wanted' \
-        "$repo/src/docs/services.md" >"$root/etc/cluster-os/units.toml"
+        "$repo/src/docs/guide/services.md" >"$root/etc/cluster-os/units.toml"
     rm -rf "${root:?}"/run/* "$root/etc/cluster-os/units.d"
     [ -z "${2:-}" ] || install -D /dev/stdin "$root/etc/cluster-os/units.d/changes.toml" <<<"$2"
     podman run --detach --name services --ulimit nofile=1024:1024 --ulimit nproc=1000:1000 --systemd=false --network none --tmpfs /run:exec \
@@ -106,7 +106,7 @@ ask_rsyslog() {
 ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
 ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
 
-# NAME JQ: of its unit in the status document. The exit status of `initctl status` is that of all units.
+# NAME JQ: applies the filter to that unit in the status document. The exit status of `initctl status` covers all units.
 known() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_it initctl status --json); }
 is_up() { [ "$(known "$1" .state)" = up ]; }
 other_process() { known "$1" "select(.state == \"up\" and .pid != $2)"; }
@@ -174,7 +174,7 @@ notice_a_hanging_worker() {
     within 20 other_process app "$process" || because "it is not started again: $(in_it initctl status app)" || return
     within 10 ask_gunicorn || because "it does not answer: $(in_it initctl status app)"
 }
-# NAME: one that goes into the background
+# NAME: checks that PID 1 follows this service, which daemonises.
 follow() {
     local name=$1 process
     within 10 "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return

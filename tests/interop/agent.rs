@@ -31,7 +31,7 @@ pub struct Agent {
 
 impl Agent {
     /// Starts an agent. `change` can change every part of its configuration.
-    pub fn start(program: Program, folder: &Path, name: &str, change: impl FnOnce(&mut serde_json::Value)) -> Agent {
+    pub fn start(program: Program, dir: &Path, name: &str, change: impl FnOnce(&mut serde_json::Value)) -> Agent {
         let (gossip, rpc) = (address(), address());
         let mut configuration = serde_json::json!({
             "node_name": name,
@@ -42,7 +42,7 @@ impl Agent {
             "retry_interval": "1s",
         });
         change(&mut configuration);
-        let file = folder.join(format!("{name}.json"));
+        let file = dir.join(format!("{name}.json"));
         fs::write(&file, configuration.to_string()).expect("a configuration");
         let rpc = configuration["rpc_addr"].as_str().expect("an address").to_owned();
         let gossip = configuration["bind"].as_str().expect("an address").to_owned();

@@ -8,8 +8,8 @@ use std::time::Duration;
 use clusteros_init::agent::gossip::{Own, follow, join};
 use clusteros_init::agent::rpc::{Client, Error};
 use clusteros_init::cluster::reconciler::Event;
-use clusteros_init::cluster::{Local, Member, Refusal, Status, verify};
-use clusteros_init::mesh::record::{Flaw, Tags};
+use clusteros_init::cluster::{LocalNode, Member, Refusal, Status, verify};
+use clusteros_init::mesh::record::{RecordError, Tags};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, timeout};
@@ -17,7 +17,7 @@ use tokio::time::{interval, timeout};
 use crate::agent::{Agent, Program};
 use crate::kit::directory;
 
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates each test twice: with `gossipd` and with `serf agent`.
 macro_rules! both {
@@ -49,13 +49,13 @@ both! {
     following_survives_every_restart_of_gossip,
     a_gossipd_that_moves_is_followed,
     a_record_survives_gossip_and_a_copy_of_it_does_not,
-    without_the_password_nothing_is_told,
+    without_the_password_requests_are_refused,
 }
 
-/// Runs a test on a new runtime, with a time limit.
+/// Runs a test on a new runtime, with a timeout.
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async { timeout(LIMIT * 2, test).await.expect("the test ends in time") });
+    runtime.block_on(async { timeout(TIMEOUT * 2, test).await.expect("the test ends in time") });
 }
 
 /// Connects as soon as the agent answers.
@@ -69,7 +69,7 @@ async fn connect(agent: &Agent) -> Client {
             }
         }
     };
-    timeout(LIMIT, patiently).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
+    timeout(TIMEOUT, patiently).await.unwrap_or_else(|_| panic!("no answer from {}:\n{}", agent.name, agent.log()))
 }
 
 fn tags(pairs: &[(&str, &str)]) -> Tags {
@@ -81,9 +81,9 @@ fn statuses(members: &[Member]) -> BTreeMap<String, Status> {
 }
 
 fn members_tags_joins_and_events(program: Program) {
-    let folder = directory(&format!("members-{program:?}"));
-    let one = Agent::start(program, &folder, "one", |_| {});
-    let mut two = Agent::start(program, &folder, "two", |_| {});
+    let dir = directory(&format!("members-{program:?}"));
+    let one = Agent::start(program, &dir, "one", |_| {});
+    let mut two = Agent::start(program, &dir, "two", |_| {});
     run(async {
         let mut client = connect(&one).await;
         connect(&two).await;
@@ -99,13 +99,13 @@ fn members_tags_joins_and_events(program: Program) {
 
         let mut other = connect(&one).await;
         let refused = other.join(&["127.0.0.1:1".to_owned()]).await;
-        assert!(matches!(&refused, Err(Error::Said(text)) if text.contains("127.0.0.1:1")), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::Rejected(text)) if text.contains("127.0.0.1:1")), "{refused:?}");
         other.join(&[two.gossip.clone()]).await.expect("a join after one that failed, on the same connection");
         until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
 
         let too_long = other.set_tags(&tags(&[("x", &"y".repeat(600))]), &[]).await;
         assert!(
-            matches!(&too_long, Err(Error::Said(text)) if text.contains("exceeds limit of 512 bytes")),
+            matches!(&too_long, Err(Error::Rejected(text)) if text.contains("exceeds limit of 512 bytes")),
             "{too_long:?}"
         );
 
@@ -115,7 +115,7 @@ fn members_tags_joins_and_events(program: Program) {
         connect(&two).await;
         other.join(&[two.gossip.clone()]).await.expect("a join");
         until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
-        connect(&two).await.leave(LIMIT).await.expect("a leave");
+        connect(&two).await.leave(TIMEOUT).await.expect("a leave");
         until(&mut client, |all| all.get("two") == Some(&Status::Left)).await;
     });
 }
@@ -128,17 +128,17 @@ async fn until(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) ->
             if holds(&members) {
                 return;
             }
-            client.stirred().await.expect("an event");
+            client.next_event().await.expect("an event");
         }
     };
-    timeout(LIMIT, waiting).await.expect("an event for every change");
+    timeout(TIMEOUT, waiting).await.expect("an event for every change");
 }
 
-/// A client can change the announced address of gossipd. A real agent does not support that, and returns an error.
+/// A client can change the advertised address of gossipd. `serf agent` does not support that, and returns an error.
 fn a_gossipd_that_moves_is_followed(others: Program) {
-    let folder = directory(&format!("moves-{others:?}"));
-    let two = [Agent::start(others, &folder, "one", |_| {}), Agent::start(others, &folder, "two", |_| {})];
-    let moving = Agent::start(Program::Gossipd, &folder, "moving", |configuration| {
+    let dir = directory(&format!("moves-{others:?}"));
+    let two = [Agent::start(others, &dir, "one", |_| {}), Agent::start(others, &dir, "two", |_| {})];
+    let moving = Agent::start(Program::Gossipd, &dir, "moving", |configuration| {
         let at = configuration["bind"].as_str().expect("an address").to_owned();
         configuration["bind"] = at.replace("127.0.0.1", "0.0.0.0").into();
         configuration["advertise"] = at.into();
@@ -161,10 +161,10 @@ fn a_gossipd_that_moves_is_followed(others: Program) {
         }
         assert!(!moving.log().contains("conflict"), "{}", moving.log());
         let refused = clients[0].advertise("0.0.0.0".parse().expect("an address")).await;
-        assert!(matches!(&refused, Err(Error::Said(text)) if text.contains("0.0.0.0")), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::Rejected(text)) if text.contains("0.0.0.0")), "{refused:?}");
         if others == Program::Serf {
             let refused = clients[1].advertise(here).await;
-            assert!(matches!(&refused, Err(Error::Said(_))), "{refused:?}");
+            assert!(matches!(&refused, Err(Error::Rejected(_))), "{refused:?}");
         }
     });
 }
@@ -182,14 +182,14 @@ async fn until_seen(client: &mut Client, name: &str, at: IpAddr) {
             }
         }
     };
-    timeout(LIMIT, seen).await.unwrap_or_else(|_| panic!("{name} is not seen at {at}"));
+    timeout(TIMEOUT, seen).await.unwrap_or_else(|_| panic!("{name} is not seen at {at}"));
 }
 
 fn following_survives_every_restart_of_gossip(program: Program) {
-    let folder = directory(&format!("follow-{program:?}"));
+    let dir = directory(&format!("follow-{program:?}"));
     let password = |configuration: &mut serde_json::Value| configuration["rpc_auth"] = "open sesame".into();
-    let mut one = Agent::start(program, &folder, "one", password);
-    let two = Agent::start(program, &folder, "two", |_| {});
+    let mut one = Agent::start(program, &dir, "one", password);
+    let two = Agent::start(program, &dir, "two", |_| {});
     run(async {
         connect(&two).await;
         let (out, mut memberships) = mpsc::channel(1);
@@ -198,7 +198,7 @@ fn following_survives_every_restart_of_gossip(program: Program) {
             password: zeroize::Zeroizing::new("open sesame".to_owned()),
             name: "one".to_owned(),
             tags: watch::channel(tags(&[("v", "1"), ("id", "me")])).1,
-            place: watch::channel(None).1,
+            advertise: watch::channel(None).1,
             port: 7946,
         };
         let following = tokio::spawn(follow(own.clone(), out.clone()));
@@ -207,7 +207,7 @@ fn following_survives_every_restart_of_gossip(program: Program) {
                 loop {
                     let members = match memberships.recv().await.expect("following goes on") {
                         Event::Members(members) => members,
-                        // The reconciler would ask for this join, since a gossip that has just started is alone.
+                        // The reconciler would request this join, since a gossip daemon that has just started is alone.
                         Event::GossipConnected => {
                             tokio::spawn(join(own.clone(), vec![two.gossip.clone()], out.clone()));
                             continue;
@@ -220,16 +220,16 @@ fn following_survives_every_restart_of_gossip(program: Program) {
                     }
                 }
             };
-            timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("round {round}: not joined, or no tags"));
+            timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("round {round}: not joined, or no tags"));
             one.restart();
         }
         drop(memberships);
-        timeout(LIMIT, following).await.expect("following ends when its receiver is dropped").expect("no panic");
+        timeout(TIMEOUT, following).await.expect("following ends when its receiver is dropped").expect("no panic");
     });
 }
 
 fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
-    let folder = directory(&format!("record-{program:?}"));
+    let dir = directory(&format!("record-{program:?}"));
     let identity = Identity::from_seed(&[2; 32]);
     let own = Identity::from_seed(&[1; 32]);
     let keyring = Keyring::new([&[1; 32][..], &[2; 32], &[3; 32], &[4; 32]]);
@@ -242,25 +242,25 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
         generation: u64::MAX,
         keys: keyring.fingerprints(),
         settled: true,
-        run: Some(u32::MAX),
+        boot_id: Some(u32::MAX),
         mtu: Some(u16::MAX),
         endpoints: vec!["[2001:2001:2001:2001:2001:2001:2001:2001]:65535".parse().expect("an address"); 3],
         first: None,
     };
     let signed = record(&identity, "two").tags(&identity, &keyring);
-    let one = Agent::start(program, &folder, "one", |_| {});
+    let one = Agent::start(program, &dir, "one", |_| {});
     let join = |configuration: &mut serde_json::Value| {
         configuration["tags"] = serde_json::json!(signed);
         configuration["retry_join"] = serde_json::json!([one.gossip]);
     };
-    let _two = Agent::start(program, &folder, "two", join);
-    let _copy = Agent::start(program, &folder, "copy", join);
+    let _two = Agent::start(program, &dir, "two", join);
+    let _copy = Agent::start(program, &dir, "copy", join);
     run(async {
         let mut client = connect(&one).await;
         client.subscribe().await.expect("a subscription");
         until(&mut client, |all| all.len() == 3).await;
         let members = client.members().await.expect("members");
-        let local = Local {
+        let local = LocalNode {
             barred: Default::default(),
             record: record(&own, "one"),
             subnet: Subnet::DEFAULT,
@@ -274,16 +274,16 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
         // The signed endpoint has priority over the address in gossip.
         let signed = "[2001:2001:2001:2001:2001:2001:2001:2001]:65535".to_owned();
         assert_eq!(judged("two"), Ok(Some(signed)));
-        assert_eq!(judged("copy"), Err(Refusal::Record(Flaw::Forged(identity.node_id().clone()))));
-        assert_eq!(judged("one"), Err(Refusal::Record(Flaw::None)));
+        assert_eq!(judged("copy"), Err(Refusal::Record(RecordError::Forged(identity.node_id().clone()))));
+        assert_eq!(judged("one"), Err(Refusal::Record(RecordError::None)));
     });
 }
 
-fn without_the_password_nothing_is_told(program: Program) {
-    let folder = directory(&format!("password-{program:?}"));
+fn without_the_password_requests_are_refused(program: Program) {
+    let dir = directory(&format!("password-{program:?}"));
     let password = |configuration: &mut serde_json::Value| configuration["rpc_auth"] = "open sesame".into();
-    let one = Agent::start(program, &folder, "one", password);
-    let open = Agent::start(program, &folder, "open", |_| {});
+    let one = Agent::start(program, &dir, "one", password);
+    let open = Agent::start(program, &dir, "open", |_| {});
     run(async {
         for (agent, given, told) in
             [(&one, "", false), (&one, "open", false), (&one, "open sesame", true), (&open, "open sesame", true)]

@@ -3,53 +3,53 @@
 
 use std::process::{Command, Stdio};
 
-use clusteros_init::unit::Wish;
+use clusteros_init::unit::Operation;
 
 use crate::kit::{Node, SOON, fact, kill, lives, wait_until};
 use crate::need;
-use crate::tree::{EMPTY, Tree, ask, no_controllers, no_ground, wait_restarted};
-use crate::{IGNORED, Scene};
+use crate::tree::{EMPTY, Tree, ask, no_cgroup2, no_controllers, wait_restarted};
+use crate::{IGNORED_FINDINGS, Sandbox};
 
-/// A scene, and a unit table that runs k3s with the settings of the shipped table. `by` is a
-/// command that starts node-agent.
-pub fn scene(name: &str, variables: &[(&str, &str)], by: &[&str]) -> (Scene, String) {
-    let mut scene = Scene::new(name, &[("NODE_BOOTSTRAP", "true")]);
-    scene.set("STAND_IN_STAYS", "1");
-    scene.set("NODE_K3S_IGNORE", if no_controllers().is_none() { "" } else { IGNORED });
-    variables.iter().for_each(|(name, value)| scene.set(name, value));
-    let root = scene.root.display().to_string();
+/// A sandbox, and a unit table that runs k3s with the settings of the shipped table. `by` is a command that starts
+/// node-agent.
+pub fn sandbox(name: &str, variables: &[(&str, &str)], by: &[&str]) -> (Sandbox, String) {
+    let mut sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.set("STAND_IN_STAYS", "1");
+    sandbox.set("NODE_K3S_IGNORE", if no_controllers().is_none() { "" } else { IGNORED_FINDINGS });
+    variables.iter().for_each(|(name, value)| sandbox.set(name, value));
+    let root = sandbox.root.display().to_string();
     let words: Vec<&str> =
         by.iter().copied().chain([env!("CARGO_BIN_EXE_node-agent"), "--root", &root, "k3s"]).collect();
-    let env: Vec<String> = scene.variables.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
+    let env: Vec<String> = sandbox.variables.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
     let table = format!(
         "[unit.k3s]\nexec = {words:?}\nready = \"notify\"\nkill = \"main\"\nstop-timeout = \"60s\"\npermanent-exit = [78]\n\
          log = \"inherit\"\nenv = {{ {} }}\n",
         env.join(", ")
     );
-    (scene, table)
+    (sandbox, table)
 }
 
 /// Shell commands to run before the node's init: they set up its cgroups and its wg0.
-pub fn before(scene: &Scene, more: &str) -> String {
-    format!("mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n{}{more}", scene.link())
+pub fn before(sandbox: &Sandbox, more: &str) -> String {
+    format!("mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n{}{more}", sandbox.link())
 }
 
 /// Starts a node with this unit table in the cgroup `tree`.
-pub fn node(scene: &Scene, tree: &Tree, name: &str, table: &str, more: &str) -> Node {
-    tree.start(name, table, "--cgroup --net", &before(scene, more))
+pub fn node(sandbox: &Sandbox, tree: &Tree, name: &str, table: &str, more: &str) -> Node {
+    tree.start(name, table, "--cgroup --net", &before(sandbox, more))
 }
 
 /// Waits until `file` has a pid, and returns it.
-fn pid(scene: &Scene, file: &str) -> i32 {
-    wait_until(&format!("{file} is written"), SOON, || !scene.text(file).is_empty());
-    scene.text(file).trim().parse().expect("a pid")
+fn pid(sandbox: &Sandbox, file: &str) -> i32 {
+    wait_until(&format!("{file} is written"), SOON, || !sandbox.text(file).is_empty());
+    sandbox.text(file).trim().parse().expect("a pid")
 }
 
 #[test]
 fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
-    need!("container::it_is_up_when_it_says_so", no_ground());
+    need!("container::it_is_up_when_it_says_so", no_cgroup2());
     let name = "ends";
-    let shell = Scene::new("ends-files", &[]);
+    let shell = Sandbox::new("ends-files", &[]);
     let at = |file: &str| shell.path(file).display().to_string();
     let files = [at("shim"), at("pod"), at("fail")];
     let variables = [
@@ -58,10 +58,10 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
         ("STAND_IN_POD", files[1].as_str()),
         ("STAND_IN_FAIL", files[2].as_str()),
     ];
-    let (scene, table) = scene(name, &variables, &[]);
+    let (sandbox, table) = sandbox(name, &variables, &[]);
     let tree = Tree::new(name);
-    let mut node = node(&scene, &tree, name, &table, "");
-    // k3s runs, but it is not up until it says so.
+    let mut node = node(&sandbox, &tree, name, &table, "");
+    // k3s runs, but the unit is not up until it sends READY=1.
     pid(&shell, "shim");
     assert!(node.unit("k3s").contains("\"state\":\"starting\""), "{}", node.unit("k3s"));
     node.wait_state("k3s", "up");
@@ -89,11 +89,11 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     assert!(containerd.len() == 1 && !lives(containerd[0]), "{containerd:?}");
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a crash killed pods");
     // The same for a restart on request.
-    ask(&node, 0, Wish::Restart);
+    ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "k3s", third);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
     // A stop leaves the pods running, as under systemd.
-    ask(&node, 0, Wish::Stop);
+    ask(&node, 0, Operation::Stop);
     node.wait_state("k3s", "off");
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a stop killed pods");
     // The shutdown of the node ends the pods.
@@ -107,10 +107,10 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
 
 #[test]
 fn a_slow_end_is_waited_for() {
-    need!("container::a_slow_end_is_waited_for", no_ground());
-    let (scene, table) = scene("slow", &[("STAND_IN_END", "1500")], &[]);
+    need!("container::a_slow_end_is_waited_for", no_cgroup2());
+    let (sandbox, table) = sandbox("slow", &[("STAND_IN_END", "1500")], &[]);
     let tree = Tree::new("slow");
-    let mut node = node(&scene, &tree, "slow", &table, "");
+    let mut node = node(&sandbox, &tree, "slow", &table, "");
     node.wait_state("k3s", "up");
     let main = node.unit_pid("k3s").expect("its pid");
     node.signal(15);
@@ -123,10 +123,10 @@ fn a_slow_end_is_waited_for() {
 /// A k3s that is switched off is not a failure, so there is no retry.
 #[test]
 fn a_node_that_runs_no_k3s_says_so_and_stays() {
-    need!("container::a_node_that_runs_no_k3s", no_ground());
-    let (scene, table) = scene("off", &[("NODE_K3S_ENABLED", "false")], &[]);
+    need!("container::a_node_that_runs_no_k3s", no_cgroup2());
+    let (sandbox, table) = sandbox("off", &[("NODE_K3S_ENABLED", "false")], &[]);
     let tree = Tree::new("off");
-    let mut node = node(&scene, &tree, "off", &table, "");
+    let mut node = node(&sandbox, &tree, "off", &table, "");
     node.wait_state("k3s", "up");
     assert!(node.unit("k3s").contains("skipped: NODE_K3S_ENABLED is false"), "{}", node.unit("k3s"));
     assert!(node.read("out").contains("info: K3S: skipped: NODE_K3S_ENABLED is false"), "{}", node.read("out"));
@@ -137,10 +137,10 @@ fn a_node_that_runs_no_k3s_says_so_and_stays() {
 /// Tests what `node-agent k3s --down` removes, and what it leaves: wg0, and leases of other networks.
 #[test]
 fn down_takes_away_what_pods_leave() {
-    need!("container::down_takes_away", no_ground());
-    let mut scene = Scene::new("down", &[("NODE_BOOTSTRAP", "true")]);
+    need!("container::down_takes_away", no_cgroup2());
+    let mut sandbox = Sandbox::new("down", &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new("down");
-    let root = scene.root.display().to_string();
+    let root = sandbox.root.display().to_string();
     std::fs::create_dir_all(tree.path.join("kubepods/burstable/pod")).expect("cgroups");
     // One pod handles TERM, the other does not. Each enters the cgroup itself before it starts other processes, so that
     // all are inside.
@@ -158,7 +158,7 @@ fn down_takes_away_what_pods_leave() {
     pod("trap - TERM; exec sleep 1000000");
     pod("while :; do sleep 1000; done");
     let shim = format!("{root}/var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2");
-    scene.write("inner", &format!(
+    sandbox.write("inner", &format!(
         "umount -l /sys/fs/cgroup; mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 98\n\
          cd {root} && mkdir -p run/k3s/a run/netns var/lib/kubelet/pods/p/v var/lib/kubelet/mine var/lib/cni/networks/cbr0 var/lib/cni/networks/mine var/lib/rancher/k3s/data/abc/bin || exit 98\n\
          for at in run/k3s run/k3s/a/b var/lib/kubelet/pods/p/v var/lib/kubelet/mine; do mkdir -p $at && mount -t tmpfs pods $at || exit 98; done\n\
@@ -167,22 +167,22 @@ fn down_takes_away_what_pods_leave() {
          mkfifo run/fifo && cp -L \"$(command -v sh)\" {shim} && {{ {shim} -c 'read -r line <run/fifo' & }}\n\
          \"$@\"; echo \"ended: $?\"; grep ' - tmpfs pods' /proc/self/mountinfo; ip -o link; ls run/netns; kill -0 $! 2>/dev/null && echo 'the shim lives'\n"
     ));
-    scene.before = format!("echo 0 >{}/cgroup.procs || exit 98\n", tree.path.display());
-    scene.by = format!("/usr/bin/unshare --cgroup sh {}", scene.path("inner").display());
-    let said = scene.run(&["k3s", "--down"]);
-    assert!(said.out.contains("ended: 0\n"), "{}{}", said.out, said.err);
+    sandbox.before = format!("echo 0 >{}/cgroup.procs || exit 98\n", tree.path.display());
+    sandbox.wrapper = format!("/usr/bin/unshare --cgroup sh {}", sandbox.path("inner").display());
+    let result = sandbox.run(&["k3s", "--down"]);
+    assert!(result.out.contains("ended: 0\n"), "{}{}", result.out, result.err);
     for line in ["unmounted 3 mounts of pods", "deleted the links cni0", "killed 1 shims of pods", "processes of pods"]
     {
-        assert!(said.err.contains(line), "{line}: {}", said.err);
+        assert!(result.err.contains(line), "{line}: {}", result.err);
     }
-    assert!(said.out.contains("/var/lib/kubelet/mine ") && !said.out.contains("/run/k3s"), "{}", said.out);
-    assert!(said.out.contains(" wg0@") && !said.out.contains(" cni0"), "{}", said.out);
+    assert!(result.out.contains("/var/lib/kubelet/mine ") && !result.out.contains("/run/k3s"), "{}", result.out);
+    assert!(result.out.contains(" wg0@") && !result.out.contains(" cni0"), "{}", result.out);
     assert!(
-        said.out.contains("\nmine\n") && !said.out.contains("cni-1") && !said.out.contains("the shim lives"),
+        result.out.contains("\nmine\n") && !result.out.contains("cni-1") && !result.out.contains("the shim lives"),
         "{}",
-        said.out
+        result.out
     );
     // The leases of other networks stay.
-    let lease = |name: &str| scene.path("var/lib/cni/networks").join(name).exists();
+    let lease = |name: &str| sandbox.path("var/lib/cni/networks").join(name).exists();
     assert!(!tree.has("kubepods") && !lease("cbr0") && lease("mine"));
 }

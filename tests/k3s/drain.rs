@@ -1,4 +1,4 @@
-//! Tests what a node asks and tells of itself in Kubernetes: the outcomes of a drain, its state, and other servers.
+//! Tests a node's use of Kubernetes: the outcomes of a drain, its condition, and the comparison with other servers.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::need;
-use crate::{Scene, kit, start};
+use crate::{Sandbox, kit, start};
 
 /// A server on which k3s has run, and whose kubectl is a stand-in.
-fn server(name: &str) -> Scene {
-    let mut scene = Scene::new(&format!("drain-{name}"), &[("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")]);
-    scene.write("etc/rancher/k3s/k3s.yaml", "");
-    scene.set("STAND_IN_KUBECTL", &scene.path("kubectl").display().to_string());
-    scene
+fn server(name: &str) -> Sandbox {
+    let mut sandbox =
+        Sandbox::new(&format!("drain-{name}"), &[("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")]);
+    sandbox.write("etc/rancher/k3s/k3s.yaml", "");
+    sandbox.set("STAND_IN_KUBECTL", &sandbox.path("kubectl").display().to_string());
+    sandbox
 }
 
 const MOVED: &str = "default/web-1|2026-12-01T00:00:00Z|ReplicaSet|Running\nkube-system/svclb|||Succeeded\n";
@@ -22,102 +23,103 @@ const MOVED: &str = "default/web-1|2026-12-01T00:00:00Z|ReplicaSet|Running\nkube
 #[test]
 fn the_outcomes_of_a_drain_are_told_apart() {
     need!("drain::the_outcomes_of_a_drain", kit::no_namespaces());
-    let mut scene = server("outcomes");
+    let mut sandbox = server("outcomes");
     let drained = "var/lib/cluster-os/k3s-drained";
     // No other node could run the pods. A drain would delete their data, and they would only start here again.
-    scene.set("STAND_IN_ALONE", "1");
-    let said = scene.run(&["k3s", "--drain"]);
-    assert_eq!(said.err, "node-agent: info: no other node accepts pods: those of node1 stay\n");
-    assert!(said.code == Some(0) && !scene.text("kubectl").contains("drain "));
-    scene.set("STAND_IN_ALONE", "");
+    sandbox.set("STAND_IN_ALONE", "1");
+    let result = sandbox.run(&["k3s", "--drain"]);
+    assert_eq!(result.err, "node-agent: info: no other node accepts pods: those of node1 stay\n");
+    assert!(result.code == Some(0) && !sandbox.text("kubectl").contains("drain "));
+    sandbox.set("STAND_IN_ALONE", "");
 
-    let said = scene.run(&["k3s", "--drain"]);
+    let result = sandbox.run(&["k3s", "--drain"]);
     let line = "moved the pods of node1 to other nodes";
-    assert_eq!((said.code, said.err), (Some(0), format!("node-agent: info: {line}\n")));
-    assert_eq!(scene.text(drained), line);
+    assert_eq!((result.code, result.err), (Some(0), format!("node-agent: info: {line}\n")));
+    assert_eq!(sandbox.text(drained), line);
     let deletes = || {
-        let calls = scene.text("kubectl");
+        let calls = sandbox.text("kubectl");
         let drains = calls.lines().filter(|call| call.starts_with("drain "));
         drains.map(|call| call.contains("--disable-eviction")).collect::<Vec<_>>()
     };
     assert_eq!(deletes(), [false]);
 
-    // kubectl fails, since a pod takes long to end. Another one runs in its place already.
-    scene.write("kubectl.refused", "error when waiting for pod \"web-1\" terminating: global timeout reached: 1s\n");
-    scene.write("kubectl.pods", MOVED);
-    let said = scene.run(&["k3s", "--drain"]);
+    // kubectl fails because a pod is slow to terminate, although its replacement already runs.
+    sandbox.write("kubectl.refused", "error when waiting for pod \"web-1\" terminating: global timeout reached: 1s\n");
+    sandbox.write("kubectl.pods", MOVED);
+    let result = sandbox.run(&["k3s", "--drain"]);
     let ending = "unable to wait for the end of default/web-1: the time is over; the cluster has replaced them\n";
-    assert_eq!((said.code, said.err), (Some(3), format!("node-agent: error: {ending}")));
-    assert_eq!(scene.text(drained), format!("{line}; still ending here: default/web-1"));
-    // A PodDisruptionBudget may hold pods back, but not the end of the node.
+    assert_eq!((result.code, result.err), (Some(3), format!("node-agent: error: {ending}")));
+    assert_eq!(sandbox.text(drained), format!("{line}; still ending here: default/web-1"));
+    // A PodDisruptionBudget may delay the eviction, but not the shutdown.
     assert_eq!(deletes(), [false, false, true]);
-    // PID 1 takes every other code for a failure.
-    scene.set("CLUSTEROS_STOP", "stop");
-    let said = scene.run(&["k3s", "--drain"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(said.err.ends_with("still ending here: default/web-1\n"), "{}", said.err);
+    // PID 1 treats every nonzero exit code as a failure.
+    sandbox.set("CLUSTEROS_STOP", "stop");
+    let result = sandbox.run(&["k3s", "--drain"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(result.err.ends_with("still ending here: default/web-1\n"), "{}", result.err);
 
-    scene.write("kubectl.refused", "error: cannot delete Pods that declare no controller: default/solo\n");
-    scene.write("kubectl.pods", &format!("{MOVED}default/solo|||Running\n"));
-    let said = scene.run(&["k3s", "--drain"]);
+    sandbox.write("kubectl.refused", "error: cannot delete Pods that declare no controller: default/solo\n");
+    sandbox.write("kubectl.pods", &format!("{MOVED}default/solo|||Running\n"));
+    let result = sandbox.run(&["k3s", "--drain"]);
     let stays = "unable to move the pods of node1 to other nodes: error: cannot delete Pods that declare no controller: \
                  default/solo (left here: default/solo); they stay";
-    assert_eq!((said.code, said.err), (Some(1), format!("node-agent: error: {stays}\n")));
-    assert_eq!(scene.text(drained), stays);
+    assert_eq!((result.code, result.err), (Some(1), format!("node-agent: error: {stays}\n")));
+    assert_eq!(sandbox.text(drained), stays);
 }
 
-/// Another server that leaves out less of k3s brings it back. k3s itself does not compare that.
+/// A server that disables fewer components of k3s deploys them again. k3s itself does not check for that.
 #[test]
 fn servers_that_leave_out_different_parts_are_named() {
     need!("drain::servers_that_leave_out_different_parts", kit::no_namespaces());
-    let scene = server("packaged");
-    let yaml = scene.text("etc/cluster-os/node.yaml");
-    scene.write("etc/cluster-os/node.yaml", &format!("{yaml}k3s:\n  server:\n    disable: [traefik]\n"));
-    scene.write("kubectl.args", "node1|[\"server\"]\nnode2|[\"server\",\"--disable\",\"coredns\"]\n");
-    let said = scene.run(&["k3s", "--uncordon"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let sandbox = server("packaged");
+    let yaml = sandbox.text("etc/cluster-os/node.yaml");
+    sandbox.write("etc/cluster-os/node.yaml", &format!("{yaml}k3s:\n  server:\n    disable: [traefik]\n"));
+    sandbox.write("kubectl.args", "node1|[\"server\"]\nnode2|[\"server\",\"--disable\",\"coredns\"]\n");
+    let result = sandbox.run(&["k3s", "--uncordon"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
     let line = "node-agent: warning: node2 has disable: [coredns], and this server disable: [traefik]; ";
-    assert!(said.err.starts_with(line), "{}", said.err);
+    assert!(result.err.starts_with(line), "{}", result.err);
 }
 
 #[test]
 fn the_status_has_the_state_in_kubernetes() {
     need!("drain::the_status_has_the_state", kit::no_namespaces());
-    let scene = server("state");
+    let sandbox = server("state");
     let state = || {
-        let said = scene.run(&["status", "--json"]);
-        let document: Value = serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{}{}", said.out, said.err));
+        let result = sandbox.run(&["status", "--json"]);
+        let document: Value =
+            serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{}{}", result.out, result.err));
         document["kubernetes"].clone()
     };
-    scene.write("run/cluster-os/peers.json", &start::peers("10.42.0.7"));
+    sandbox.write("run/cluster-os/peers.json", &start::peers("10.42.0.7"));
     // k3s has not started yet.
     assert_eq!(state(), Value::Null);
-    scene.write("var/lib/rancher/k3s/agent/kubelet.kubeconfig", "");
-    scene.write("kubectl.node", "True|KubeletReady: kubelet is posting ready status\n");
+    sandbox.write("var/lib/rancher/k3s/agent/kubelet.kubeconfig", "");
+    sandbox.write("kubectl.node", "True|KubeletReady: kubelet is posting ready status\n");
     assert_eq!(state(), json!({"ready": true}));
-    scene.write("kubectl.node", "False|KubeletNotReady: cni plugin not initialized\n");
+    sandbox.write("kubectl.node", "False|KubeletNotReady: cni plugin not initialized\n");
     assert_eq!(state(), json!({"ready": false, "why": "KubeletNotReady: cni plugin not initialized"}));
-    // A healthcheck comes often, and kubectl takes much processor time. Only that the node is ready is kept.
-    let asked = || scene.text("kubectl").lines().count();
+    // Health checks are frequent, and kubectl takes much CPU time. Only the answer "ready" is cached.
+    let asked = || sandbox.text("kubectl").lines().count();
     let before = asked();
-    scene.write("kubectl.node", "True|KubeletReady: kubelet is posting ready status\n");
-    (0..3).for_each(|_| drop(scene.run(&["status", "--check"])));
+    sandbox.write("kubectl.node", "True|KubeletReady: kubelet is posting ready status\n");
+    (0..3).for_each(|_| drop(sandbox.run(&["status", "--check"])));
     assert_eq!(asked(), before + 1);
-    scene.write("kubectl.node", "False|KubeletNotReady: cni plugin not initialized\n");
+    sandbox.write("kubectl.node", "False|KubeletNotReady: cni plugin not initialized\n");
     assert_eq!((state()["ready"].as_bool(), asked()), (Some(false), before + 2));
-    let said = scene.run(&["status", "--check"]);
-    assert_eq!((said.code, asked()), (Some(1), before + 3), "{}", said.err);
-    // An operator has stopped k3s, or its pods and so k3s. PID 1 says so.
+    let result = sandbox.run(&["status", "--check"]);
+    assert_eq!((result.code, asked()), (Some(1), before + 3), "{}", result.err);
+    // PID 1 reports that an operator has stopped k3s, or k3s-pods and with it k3s.
     for unit in ["k3s", "k3s-pods"] {
         let answer =
             format!("#!/bin/sh\n[ \"$2\" != {unit}.service ] || {{ echo inactive && exit 3; }}\necho activating\n");
-        scene.write("bin/initctl", &answer);
-        std::fs::set_permissions(scene.path("bin/initctl"), Permissions::from_mode(0o755)).expect("its mode");
+        sandbox.write("bin/initctl", &answer);
+        std::fs::set_permissions(sandbox.path("bin/initctl"), Permissions::from_mode(0o755)).expect("its mode");
         assert_eq!(state(), json!({"ready": null, "off": true}), "{unit}");
     }
-    std::fs::remove_file(scene.path("bin/initctl")).expect("taken away");
+    std::fs::remove_file(sandbox.path("bin/initctl")).expect("taken away");
     // k3s does not answer: nothing writes to the pipe.
-    let pipe = scene.path("kubectl.node");
+    let pipe = sandbox.path("kubectl.node");
     std::fs::remove_file(&pipe).expect("taken away");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
     let began = Instant::now();

@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 
 use clusteros_init::cluster::k3s::election::{Ballot, Server, Step, step};
-use clusteros_init::gossip::Dice;
+use clusteros_init::rng::{Rng, SplitMix64};
 
-use crate::seeded::Seeded;
-use crate::{Scene, kit, need};
+use crate::{Sandbox, kit, need};
 
 /// One server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -183,16 +182,16 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
     for (expect, count) in [(3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (2, 3), (3, 4), (3, 5), (4, 7)] {
         let mut began = 0;
         for seed in 0..200 {
-            let (mut world, mut dice) = (World::new(expect, count), Seeded(seed));
+            let (mut world, mut rng) = (World::new(expect, count), SplitMix64(seed));
             // The number of disconnections and power failures differs from seed to seed.
-            let calm = dice.below(400);
+            let calm = rng.below(400);
             for _ in 0..60 * count * count {
-                let at = dice.below(count);
+                let at = rng.below(count);
                 let events = world.events(at);
-                let looks = world.nodes[at].up && dice.below(3) == 0;
-                let event = if looks { Event::Look } else { events[dice.below(events.len())] };
+                let looks = world.nodes[at].up && rng.below(3) == 0;
+                let event = if looks { Event::Look } else { events[rng.below(events.len())] };
                 let harms = !matches!(event, Event::Start | Event::Look | Event::Hear(_));
-                if !harms || dice.below(calm + 1) == 0 {
+                if !harms || rng.below(calm + 1) == 0 {
                     world.happen(at, event);
                 }
             }
@@ -224,35 +223,35 @@ fn peers(says: &str) -> String {
 #[test]
 fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     need!("election::a_server_votes_once", kit::no_namespaces());
-    let scene = Scene::new("expect", &[("NODE_EXPECT", "3")]);
+    let sandbox = Sandbox::new("expect", &[("NODE_EXPECT", "3")]);
     let (vote, tag) = ("var/lib/cluster-os/k3s-vote", "var/lib/cluster-os/k3s-tag");
-    let mut child = scene.start(&["k3s"]);
-    let waits = |text: &str| kit::wait_until(text, kit::SOON, || scene.text("err").contains(text));
+    let mut child = sandbox.start(&["k3s"]);
+    let waits = |text: &str| kit::wait_until(text, kit::SOON, || sandbox.text("err").contains(text));
     waits("gossip has not shown the other nodes yet");
-    assert_eq!(scene.text(tag), "3\n");
-    scene.write("run/cluster-os/peers.json", &peers("3"));
+    assert_eq!(sandbox.text(tag), "3\n");
+    sandbox.write("run/cluster-os/peers.json", &peers("3"));
     waits("node1 has 1 of 3 votes; missing: node2, node3");
-    let mark = scene.text(vote).trim().to_owned();
-    assert!(scene.text("var/lib/cluster-os/identity.json").contains(&format!("\"{mark}")), "{mark}");
-    assert_eq!(scene.text(tag), format!("3{mark}\n"));
+    let mark = sandbox.text(vote).trim().to_owned();
+    assert!(sandbox.text("var/lib/cluster-os/identity.json").contains(&format!("\"{mark}")), "{mark}");
+    assert_eq!(sandbox.text(tag), format!("3{mark}\n"));
     // After a restart the server keeps its vote.
     kit::kill(child.id().try_into().expect("a pid"), libc::SIGKILL);
     child.wait().expect("it ends");
-    let mut child = scene.start(&["k3s"]);
+    let mut child = sandbox.start(&["k3s"]);
     waits("node1 has 1 of 3 votes");
-    scene.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
-    assert!(scene.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true"));
-    assert_eq!((scene.text(vote).trim(), scene.text(tag).as_str()), (&*mark, "server\n"));
+    sandbox.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true"));
+    assert_eq!((sandbox.text(vote).trim(), sandbox.text(tag).as_str()), (&*mark, "server\n"));
 }
 
 #[test]
 fn a_server_joins_the_cluster_that_there_is() {
     need!("election::a_server_joins", kit::no_namespaces());
-    let scene = Scene::new("expect-late", &[("NODE_EXPECT", "3")]);
-    scene.write("run/cluster-os/peers.json", &peers("server"));
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(scene.text("etc/rancher/k3s/config.yaml").contains("server: \"https://10.42.0.2:6443\"\n"));
-    assert!(!scene.path("var/lib/cluster-os/k3s-vote").exists());
+    let sandbox = Sandbox::new("expect-late", &[("NODE_EXPECT", "3")]);
+    sandbox.write("run/cluster-os/peers.json", &peers("server"));
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("server: \"https://10.42.0.2:6443\"\n"));
+    assert!(!sandbox.path("var/lib/cluster-os/k3s-vote").exists());
 }

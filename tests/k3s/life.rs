@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use clusteros_init::unit::Wish;
+use clusteros_init::unit::Operation;
 
 use crate::kit::{self, Node, SOON, kill, lives, wait_until};
 use crate::need;
-use crate::tree::{Tree, ask, no_controllers, no_ground, wait_restarted};
-use crate::{IGNORED, Scene};
+use crate::tree::{Tree, ask, no_cgroup2, no_controllers, wait_restarted};
+use crate::{IGNORED_FINDINGS, Sandbox};
 
 const WG0: u16 = 0;
 const PODS: u16 = 1;
@@ -16,11 +16,11 @@ const K3S: u16 = 2;
 const NODE: u16 = 3;
 
 /// The units of the shipped table with `k3s` in their names, run by this build of `node-agent`. Before them comes a
-/// `wg0`: when it is stopped, it writes what is left on the node to the file `last` in the node's folder.
-fn table(scene: &Scene) -> String {
+/// `wg0`: when it is stopped, it writes what is left on the node to the file `last` in the node's directory.
+fn table(sandbox: &Sandbox) -> String {
     let shipped = include_str!("../../rootfs/etc/cluster-os/units.toml");
     let sections = shipped.split("\n[unit.").filter(|section| section.starts_with("k3s"));
-    let program = format!("[\"{}\", \"--root\", \"{}\"", env!("CARGO_BIN_EXE_node-agent"), scene.root.display());
+    let program = format!("[\"{}\", \"--root\", \"{}\"", env!("CARGO_BIN_EXE_node-agent"), sandbox.root.display());
     let units: String = sections.map(|section| format!("[unit.{section}\nlog = \"inherit\"\n\n")).collect();
     assert_eq!(units.matches("[unit.").count(), 3, "{units}");
     let units = units.replace("[\"node-agent\"", &program).replace(&format!("wants = {program}]\n"), "");
@@ -31,13 +31,13 @@ fn table(scene: &Scene) -> String {
     )
 }
 
-/// A scene in which the stand-in leaves everything that real pods leave.
-fn scene(name: &str, variables: &[(&str, &str)]) -> Scene {
-    let mut scene = Scene::new(name, &[("NODE_K3S_ENABLED", "true")]);
-    let at = |file: &str| scene.path(file).display().to_string();
+/// A sandbox in which the stand-in leaves everything that real pods leave.
+fn sandbox(name: &str, variables: &[(&str, &str)]) -> Sandbox {
+    let mut sandbox = Sandbox::new(name, &[("NODE_K3S_ENABLED", "true")]);
+    let at = |file: &str| sandbox.path(file).display().to_string();
     let (kubectl, fail) = (at("kubectl"), at("fail"));
-    let root = scene.root.display().to_string();
-    let ignored = if no_controllers().is_none() { "" } else { IGNORED };
+    let root = sandbox.root.display().to_string();
+    let ignored = if no_controllers().is_none() { "" } else { IGNORED_FINDINGS };
     let given = [
         ("STAND_IN_STAYS", "1"),
         ("STAND_IN_LEFT", root.as_str()),
@@ -47,21 +47,21 @@ fn scene(name: &str, variables: &[(&str, &str)]) -> Scene {
         // This variable makes it look as if systemd had started PID 1.
         ("INVOCATION_ID", "0123456789abcdef0123456789abcdef"),
     ];
-    given.iter().chain(variables).for_each(|(name, value)| scene.set(name, value));
-    scene
+    given.iter().chain(variables).for_each(|(name, value)| sandbox.set(name, value));
+    sandbox
 }
 
 /// Starts the node with 9 seconds for its shutdown.
-fn start(scene: &Scene, tree: &Tree, name: &str) -> Node {
-    start_with(scene, tree, name, 9)
+fn start(sandbox: &Sandbox, tree: &Tree, name: &str) -> Node {
+    start_with(sandbox, tree, name, 9)
 }
 
 /// Starts the node with `budget` seconds for its shutdown.
-fn start_with(scene: &Scene, tree: &Tree, name: &str, budget: u64) -> Node {
-    let exports: String = scene.variables.iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
+fn start_with(sandbox: &Sandbox, tree: &Tree, name: &str, budget: u64) -> Node {
+    let exports: String = sandbox.variables.iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
     let options = format!("first=$1; shift; set -- \"$first\" --budget {budget}s \"$@\"\n");
-    let before = format!("mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n{}{exports}{options}", scene.link());
-    tree.start(name, &table(scene), "--cgroup --net", &before)
+    let before = format!("mount -t cgroup2 cgroup2 /sys/fs/cgroup || exit 1\n{}{exports}{options}", sandbox.link());
+    tree.start(name, &table(sandbox), "--cgroup --net", &before)
 }
 
 /// Waits until the node is up, and returns the pids of its pods.
@@ -73,43 +73,43 @@ fn up(node: &Node, tree: &Tree) -> Vec<i32> {
 }
 
 /// Checks that wg0 was stopped last, and that nothing of k3s or its pods was left by then.
-fn nothing_left(scene: &Scene, node: &Node, tree: &Tree) {
+fn nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
     let last = node.read("last");
     assert!(last.starts_with("reason shutdown\n") && last.contains(" wg0@"), "{last}{}", node.read("out"));
     for left in [" cni0", " flannel.1", "pods rw", "kubepods", "containerd", "sleep\n", "\nk3s-"] {
         assert!(!last.contains(left), "{left} is left: {last}\n{}", node.read("out"));
     }
-    assert!(!scene.path("run/netns/cni-1").exists() && !scene.path("var/lib/cni/networks/cbr0").exists());
+    assert!(!sandbox.path("run/netns/cni-1").exists() && !sandbox.path("var/lib/cni/networks/cbr0").exists());
     assert!(!tree.has("kubepods") && !tree.has("k3s"));
 }
 
 /// The first two words of each call of `kubectl`, without the comparison of the servers.
-fn kubectl(scene: &Scene) -> Vec<String> {
+fn kubectl(sandbox: &Sandbox) -> Vec<String> {
     let verb = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
-    scene.text("kubectl").lines().filter(|line| !line.contains("node-args")).map(verb).collect()
+    sandbox.text("kubectl").lines().filter(|line| !line.contains("node-args")).map(verb).collect()
 }
 
 #[test]
 fn a_server_is_drained_and_nothing_is_left_but_a_restart_leaves_pods_alone() {
-    need!("life::a_server_is_drained", no_ground());
+    need!("life::a_server_is_drained", no_cgroup2());
     of_a_server("life", 15);
 }
 
 /// Runs a server from its start to its next start, with `budget` seconds for the shutdown.
 pub fn of_a_server(name: &str, budget: u64) {
-    let scene = scene(name, &[("NODE_BOOTSTRAP", "true")]);
+    let sandbox = sandbox(name, &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new(name);
-    let mut node = start_with(&scene, &tree, name, budget);
+    let mut node = start_with(&sandbox, &tree, name, budget);
     let pods = up(&node, &tree);
-    let variables = scene.reported("variables");
+    let variables = sandbox.reported("variables");
     assert!(!variables.contains("INVOCATION_ID") && variables.contains("NOTIFY_SOCKET"), "{variables}");
     assert!(!variables.contains("CLUSTER_AUTH_KEY") && !variables.contains("CLUSTEROS_STOP"), "{variables}");
 
-    // A part of k3s fails. k3s exits with 0, which counts as a failure: it is restarted.
+    // A component of k3s fails. k3s exits with 0, which counts as a failure: it is restarted.
     let first = node.unit_pid("k3s").expect("its pid");
-    scene.write("fail", "");
+    sandbox.write("fail", "");
     wait_until("it ended", SOON, || !lives(first));
-    std::fs::remove_file(scene.path("fail")).expect("taken away");
+    std::fs::remove_file(sandbox.path("fail")).expect("taken away");
     let second = wait_restarted(&node, "k3s", first);
     let out = node.read("out");
     // On a slow machine k3s may have run for a second before that. Then the message is the second one.
@@ -118,18 +118,18 @@ pub fn of_a_server(name: &str, budget: u64) {
         "{out}"
     );
     // An operator restarts k3s.
-    ask(&node, K3S, Wish::Restart);
+    ask(&node, K3S, Operation::Restart);
     wait_restarted(&node, "k3s", second);
     assert!(pods.iter().all(|pid| lives(*pid)), "a restart ended pods: {}", node.read("out"));
-    assert_eq!((kubectl(&scene).len(), scene.path("run/netns/cni-1").exists()), (0, true));
+    assert_eq!((kubectl(&sandbox).len(), sandbox.path("run/netns/cni-1").exists()), (0, true));
 
     let began = Instant::now();
     node.signal(15);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
     assert!(began.elapsed() < Duration::from_secs(budget), "{}", node.read("out"));
-    nothing_left(&scene, &node, &tree);
-    assert_eq!(kubectl(&scene), ["get nodes", "drain node1"]);
-    let calls = scene.text("kubectl");
+    nothing_left(&sandbox, &node, &tree);
+    assert_eq!(kubectl(&sandbox), ["get nodes", "drain node1"]);
+    let calls = sandbox.text("kubectl");
     let drain = calls.lines().find(|line| line.starts_with("drain ")).unwrap_or_default();
     let limit: u64 =
         drain.split("--timeout=").nth(1).and_then(|rest| rest.strip_suffix("ms")?.parse().ok()).expect("ms");
@@ -144,35 +144,35 @@ pub fn of_a_server(name: &str, budget: u64) {
     // The next boot uncordons the node, once.
     drop(node);
     tree.disable_controllers();
-    let node = start_with(&scene, &tree, &format!("{name}-2"), budget);
+    let node = start_with(&sandbox, &tree, &format!("{name}-2"), budget);
     up(&node, &tree);
-    assert_eq!(kubectl(&scene)[2..], ["uncordon node1"]);
-    assert!(!scene.path("var/lib/cluster-os/k3s-drained").exists());
+    assert_eq!(kubectl(&sandbox)[2..], ["uncordon node1"]);
+    assert!(!sandbox.path("var/lib/cluster-os/k3s-drained").exists());
     drop(node);
 }
 
 /// A node that an operator has cordoned stays cordoned after its next boot.
 #[test]
 fn a_cordoned_node_stays_cordoned() {
-    need!("life::a_cordoned_node_stays_cordoned", no_ground());
-    let scene = scene("cordoned", &[("NODE_BOOTSTRAP", "true")]);
-    scene.write("kubectl.cordoned", "");
+    need!("life::a_cordoned_node_stays_cordoned", no_cgroup2());
+    let sandbox = sandbox("cordoned", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.write("kubectl.cordoned", "");
     let tree = Tree::new("cordoned");
-    let mut node = start(&scene, &tree, "cordoned");
+    let mut node = start(&sandbox, &tree, "cordoned");
     up(&node, &tree);
     node.signal(15);
     node.end();
-    assert_eq!(kubectl(&scene), ["get nodes", "drain node1"]);
-    assert!(!scene.path("var/lib/cluster-os/k3s-drained").exists());
+    assert_eq!(kubectl(&sandbox), ["get nodes", "drain node1"]);
+    assert!(!sandbox.path("var/lib/cluster-os/k3s-drained").exists());
 }
 
 /// A drain that hangs, a slow k3s and pods that ignore TERM cannot exceed the time limit.
 #[test]
 fn a_drain_that_hangs_is_bounded() {
-    need!("life::a_drain_that_hangs_is_bounded", no_ground());
-    let scene = scene("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_DRAIN", "1000"), ("STAND_IN_END", "1000")]);
+    need!("life::a_drain_that_hangs_is_bounded", no_cgroup2());
+    let sandbox = sandbox("hangs", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_DRAIN", "1000"), ("STAND_IN_END", "1000")]);
     let tree = Tree::new("hangs");
-    let mut node = start_with(&scene, &tree, "hangs", 12);
+    let mut node = start_with(&sandbox, &tree, "hangs", 12);
     up(&node, &tree);
     let began = Instant::now();
     node.signal(15);
@@ -183,43 +183,43 @@ fn a_drain_that_hangs_is_bounded() {
     assert!(out.contains(line.trim_start_matches("warning: ")), "{out}");
     // k3s had a second to end, and was not killed.
     assert!(!out.contains("killing it"), "{out}");
-    nothing_left(&scene, &node, &tree);
+    nothing_left(&sandbox, &node, &tree);
 }
 
 #[test]
 fn an_agent_has_nothing_to_drain_with() {
-    need!("life::an_agent_has_nothing_to_drain_with", no_ground());
-    let scene = scene("agent-life", &[]);
-    scene.write("var/lib/cluster-os/k3s-server", "10.42.0.7\n");
+    need!("life::an_agent_has_nothing_to_drain_with", no_cgroup2());
+    let sandbox = sandbox("agent-life", &[]);
+    sandbox.write("var/lib/cluster-os/k3s-server", "10.42.0.7\n");
     let tree = Tree::new("agent-life");
-    let mut node = start(&scene, &tree, "agent-life");
+    let mut node = start(&sandbox, &tree, "agent-life");
     up(&node, &tree);
-    assert_eq!(scene.reported("words"), "agent");
+    assert_eq!(sandbox.reported("words"), "agent");
     node.signal(15);
     assert_eq!(node.end(), 0, "{}", node.read("out"));
-    nothing_left(&scene, &node, &tree);
-    assert_eq!(kubectl(&scene).len(), 0);
+    nothing_left(&sandbox, &node, &tree);
+    assert_eq!(kubectl(&sandbox).len(), 0);
 }
 
-/// The end of the node also ends the pods of a k3s that was stopped earlier, or that does not start again.
+/// The shutdown of the node also terminates the pods of a k3s that was stopped earlier, or that does not start again.
 #[test]
 fn pods_that_k3s_left_end_with_the_node() {
-    need!("life::pods_that_k3s_left_end_with_the_node", no_ground());
-    let scene = scene("left", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_MISLED", "1")]);
+    need!("life::pods_that_k3s_left_end_with_the_node", no_cgroup2());
+    let sandbox = sandbox("left", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_MISLED", "1")]);
     let tree = Tree::new("left");
-    let mut node = start(&scene, &tree, "left");
+    let mut node = start(&sandbox, &tree, "left");
     let pods = up(&node, &tree);
     let main = node.unit_pid("k3s").expect("its pid");
     // k3s runs in its own cgroup, not in the one from PID 1.
     assert!(tree.procs("k3s").contains(&main));
-    ask(&node, K3S, Wish::Stop);
+    ask(&node, K3S, Operation::Stop);
     node.wait_state("k3s", "off");
     assert!(pods.iter().all(|pid| lives(*pid)), "a stop ended pods: {}", node.read("out"));
     node.signal(15);
     node.end();
-    nothing_left(&scene, &node, &tree);
+    nothing_left(&sandbox, &node, &tree);
     // Without k3s Kubernetes does not answer, so the pods cannot be moved.
-    assert_eq!(kubectl(&scene), ["get nodes"]);
+    assert_eq!(kubectl(&sandbox), ["get nodes"]);
     let line =
         "unable to move the pods of node1 to other nodes: The connection to the server 127.0.0.1:6443 was refused";
     assert!(node.read("out").contains(line), "{}", node.read("out"));
@@ -228,50 +228,50 @@ fn pods_that_k3s_left_end_with_the_node() {
 /// The same as `initctl stop k3s-pods` and `initctl start k3s-pods`.
 #[test]
 fn pods_are_ended_without_the_node() {
-    need!("life::pods_are_ended_without_the_node", no_ground());
-    let scene = scene("pods", &[("NODE_BOOTSTRAP", "true")]);
+    need!("life::pods_are_ended_without_the_node", no_cgroup2());
+    let sandbox = sandbox("pods", &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new("pods");
-    let mut node = start(&scene, &tree, "pods");
+    let mut node = start(&sandbox, &tree, "pods");
     let pods = up(&node, &tree);
-    ask(&node, PODS, Wish::Stop);
+    ask(&node, PODS, Operation::Stop);
     node.wait_state("k3s-pods", "off");
     assert!(!pods.iter().any(|pid| lives(*pid)) && !tree.has("kubepods"), "{}", node.read("out"));
     node.wait_state("k3s", "waiting");
     node.wait_state("wg0", "done");
-    ask(&node, PODS, Wish::Start);
+    ask(&node, PODS, Operation::Start);
     node.wait_state("k3s", "up");
     // A restart of wg0 also restarts k3s. The pods stay.
     let (before, pods) = (node.unit_pid("k3s").expect("its pid"), tree.procs("kubepods/besteffort/pod1/stubborn"));
-    ask(&node, WG0, Wish::Restart);
+    ask(&node, WG0, Operation::Restart);
     wait_restarted(&node, "k3s", before);
     assert!(!pods.is_empty() && pods.iter().all(|pid| lives(*pid)), "{}", node.read("out"));
     // An operator stops the pods for a while.
-    ask(&node, NODE, Wish::Stop);
+    ask(&node, NODE, Operation::Stop);
     node.wait_state("k3s-node", "off");
-    ask(&node, NODE, Wish::Start);
+    ask(&node, NODE, Operation::Start);
     node.wait_state("k3s-node", "done");
-    assert_eq!(kubectl(&scene), ["get nodes", "drain node1", "uncordon node1"]);
-    // A drain that failed is not hidden by the end of the unit.
-    scene.write(
+    assert_eq!(kubectl(&sandbox), ["get nodes", "drain node1", "uncordon node1"]);
+    // A drain that failed is not hidden when the unit stops.
+    sandbox.write(
         "kubectl.refused",
         "error: cannot delete Pods that declare no controller (use --force to override): default/solo\n",
     );
-    ask(&node, NODE, Wish::Stop);
+    ask(&node, NODE, Operation::Stop);
     node.wait_state("k3s-node", "off");
     assert!(node.unit("k3s-node").contains("\"stop_failed\":\"it exited with status 1\""), "{}", node.unit("k3s-node"));
     node.signal(15);
     node.end();
-    nothing_left(&scene, &node, &tree);
+    nothing_left(&sandbox, &node, &tree);
 }
 
 /// k3s exits with 1 at a second TERM. PID 1 sends only one. If an operator sends two, that counts as a
 /// failure, and k3s is restarted.
 #[test]
 fn a_second_term_is_a_failure_of_its_own() {
-    need!("life::a_second_term_is_a_failure_of_its_own", no_ground());
-    let scene = scene("twice", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1500")]);
+    need!("life::a_second_term_is_a_failure_of_its_own", no_cgroup2());
+    let sandbox = sandbox("twice", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1500")]);
     let tree = Tree::new("twice");
-    let node = start(&scene, &tree, "twice");
+    let node = start(&sandbox, &tree, "twice");
     up(&node, &tree);
     let first = node.unit_pid("k3s").expect("its pid");
     kill(first, 15);
@@ -280,7 +280,7 @@ fn a_second_term_is_a_failure_of_its_own() {
     kill(first, 15);
     let second = wait_restarted(&node, "k3s", first);
     assert!(node.read("out").contains("k3s: it exited with status 1"), "{}", node.read("out"));
-    ask(&node, K3S, Wish::Stop);
+    ask(&node, K3S, Operation::Stop);
     wait_until("it ended", SOON, || !lives(second));
     node.wait_state("k3s", "off");
     assert!(node.unit("k3s").contains("\"last_exit\":\"exit 0\""), "{}", node.unit("k3s"));

@@ -4,7 +4,8 @@
 #
 #   images/appliance/build && tests/k3s/machine.sh
 #
-# Prints the output of the tests, and exits with their status. ONLY names a single test to run.
+# Prints the output of the tests, and exits with their status. ONLY names a single test to run. With SAMPLE_SEED,
+# only a sample runs of the tests that also run on the host.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -14,14 +15,15 @@ build k3s
 system clusteros-init logd node-agent
 # busybox's own versions lack options that the tests use, and its shell prefers them to others.
 tools sh unshare setpriv ip mount umount
-mkdir -p "$root${bin%/*/*}/tmp" "$root${bin%/*}/tmp"
 
 # The modules for the network of pods.
 modules overlay veth vxlan bridge br_netfilter nf_conntrack virtio_pci virtio_rng
 # Linux 6.1 accepts CAP_SYS_ADMIN for CAP_SYSLOG: a process that may mount may also read the log. So kmsg::not_permitted
 # needs a newer host. The tests in `life` run on any host; here one of them is enough, in machine.rs.
-# The lives of servers that elect the first ask no kernel, and take minutes in an emulated processor. The pods on
-# cgroups of version 1, and the comparison with a real k3s, are for the tests on the host.
-unit "sysctl -w kernel.dmesg_restrict=1; NEED=all OWN_MACHINE=1 /test/k3s ${ONLY:-} --test-threads=1 --nocapture --skip not_permitted --skip life:: --skip election::three --skip pods:: --skip real::"
+# The election of three servers does not depend on the kernel, and takes minutes under emulation. The pods on cgroup v1,
+# and the comparison with a real k3s, run on the host.
+# shellcheck disable=SC2086 # ONLY may be empty
+names=$(choose machine 6 ${ONLY:-} --skip not_permitted --skip life:: --skip election::three --skip pods:: --skip real:: --skip stand_in)
+unit "sysctl -w kernel.dmesg_restrict=1; NEED=all OWN_MACHINE=1 /test/k3s --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
-boot -smp 2 -append 'console=ttyS0 panic=-1 quiet rdinit=/init'
+boot /init -smp 1

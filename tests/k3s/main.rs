@@ -17,8 +17,6 @@ mod needs;
 mod pods;
 mod real;
 mod refusals;
-#[path = "../kit/seeded.rs"]
-mod seeded;
 mod start;
 mod token;
 #[path = "../cgroup/tree.rs"]
@@ -34,44 +32,45 @@ const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
 /// The names of findings that are overridden: repairing them would change this host, or is not possible here. All other
 /// repairs only change the test's own namespaces.
-const IGNORED: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
+const IGNORED_FINDINGS: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 
 /// The files of a node. Its commands run in their own network and mount namespaces, with a fake `wg0`.
-struct Scene {
+struct Sandbox {
     root: PathBuf,
     variables: Vec<(String, String)>,
     wg0: bool,
     /// Shell commands that run first inside the namespaces.
     before: String,
-    /// A command in front of `node-agent`, which starts it.
-    by: String,
+    /// A wrapper command that starts `node-agent`.
+    wrapper: String,
 }
 
 /// The exit code and the output of a command.
-struct Said {
+struct CommandResult {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-impl Scene {
+impl Sandbox {
     /// Creates the files of a node, and runs `node-agent init` on them.
-    fn new(name: &str, variables: &[(&str, &str)]) -> Scene {
+    fn new(name: &str, variables: &[(&str, &str)]) -> Sandbox {
         let root = kit::directory(&format!("k3s-{name}"));
-        let mut scene = Scene { root, variables: Vec::new(), wg0: true, before: String::new(), by: String::new() };
+        let mut sandbox =
+            Sandbox { root, variables: Vec::new(), wg0: true, before: String::new(), wrapper: String::new() };
         let given = [("CLUSTER_AUTH_KEY", KEY), ("NODE_NAME", "Node1"), ("NODE_ADVERTISE", "10.0.0.1")];
         for (name, value) in given.iter().chain(variables) {
-            scene.set(name, value);
+            sandbox.set(name, value);
         }
-        scene.set("NODE_K3S_IGNORE", IGNORED);
-        scene.set("PATH", &format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", scene.root.display()));
-        scene.set("STAND_IN_REPORT", &scene.path("report").display().to_string());
-        scene.write("bin/k3s", &k3s::script());
+        sandbox.set("NODE_K3S_IGNORE", IGNORED_FINDINGS);
+        sandbox.set("PATH", &format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", sandbox.root.display()));
+        sandbox.set("STAND_IN_REPORT", &sandbox.path("report").display().to_string());
+        sandbox.write("bin/k3s", &k3s::script());
         let mode = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(scene.path("bin/k3s"), mode).expect("its mode");
-        let said = scene.run(&["init"]);
-        assert_eq!(said.code, Some(0), "{}", said.err);
-        scene
+        fs::set_permissions(sandbox.path("bin/k3s"), mode).expect("its mode");
+        let result = sandbox.run(&["init"]);
+        assert_eq!(result.code, Some(0), "{}", result.err);
+        sandbox
     }
 
     /// Sets an environment variable for all further commands.
@@ -92,7 +91,7 @@ impl Scene {
 
     fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
         fs::write(path, text).expect("a file");
     }
 
@@ -118,7 +117,7 @@ impl Scene {
             "{}{}exec {} {} --root {} {}",
             if self.wg0 { &link } else { "" },
             self.before,
-            self.by,
+            self.wrapper,
             env!("CARGO_BIN_EXE_node-agent"),
             self.root.display(),
             arguments.join(" ")
@@ -130,12 +129,12 @@ impl Scene {
         command
     }
 
-    /// Runs `node-agent` with these arguments, and waits for its end.
-    fn run(&self, arguments: &[&str]) -> Said {
+    /// Runs `node-agent` with these arguments, and waits for it to exit.
+    fn run(&self, arguments: &[&str]) -> CommandResult {
         let output = self.command(arguments).output().expect("unshare runs");
-        // The folder differs in each run, so it is removed from the text.
+        // The directory differs in each run, so it is removed from the text.
         let text = |bytes| String::from_utf8_lossy(bytes).replace(&*self.root.to_string_lossy(), "");
-        Said { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+        CommandResult { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
     }
 
     /// Starts `node-agent` with these arguments. Its errors go to the file `err`.
@@ -153,10 +152,10 @@ impl Scene {
     }
 }
 
-/// All files and folders below `folder`, with the contents of the files.
-fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+/// All files and directories below `directory`, with the contents of the files.
+fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder").flatten() {
+    for entry in fs::read_dir(directory).expect("a directory").flatten() {
         let path = entry.path();
         if entry.file_type().expect("a type").is_dir() {
             found.push((path.clone(), Vec::new()));

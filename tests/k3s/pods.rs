@@ -1,17 +1,17 @@
-//! Tests the end of pods on a host with cgroup v1: real processes in real cgroups, in trees that only the test has
-//! mounted. What `--down` does with cgroup v2 is tested in `container.rs` and `life.rs`.
+//! Tests the termination of pods on a host with cgroup v1: real processes in real cgroups, in trees that only the test
+//! has mounted. What `--down` does with cgroup v2 is tested in `container.rs` and `life.rs`.
 
 use std::process::Command;
 use std::time::Duration;
 
 use crate::need;
-use crate::{Scene, kit};
+use crate::{Sandbox, kit};
 
-/// The cgroup trees of a test, by the beginning of their names.
+/// The name prefix of a test's cgroup hierarchies.
 struct Trees(String);
 
 impl Drop for Trees {
-    /// Removes the trees. The kernel keeps one that has cgroups when its last mount goes.
+    /// Removes the hierarchies. The kernel keeps a hierarchy that still has cgroups when it is last unmounted.
     fn drop(&mut self) {
         let names = || {
             let all = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -32,13 +32,13 @@ impl Drop for Trees {
     }
 }
 
-/// A scene whose shell commands mount two trees of cgroup v1, as a host has one for each controller, and start a pod in
-/// both. `more` are further commands. The file `pids` gets the processes of the pod.
-fn scene(name: &str, more: &str) -> (Scene, Trees) {
-    let mut scene = Scene::new(&format!("pods-{name}"), &[("NODE_BOOTSTRAP", "true")]);
-    let root = scene.root.display().to_string();
+/// A sandbox whose shell commands mount two trees of cgroup v1, as a host has one for each controller, and start a pod
+/// in both. `more` are further commands. The file `pids` gets the processes of the pod.
+fn sandbox(name: &str, more: &str) -> (Sandbox, Trees) {
+    let mut sandbox = Sandbox::new(&format!("pods-{name}"), &[("NODE_BOOTSTRAP", "true")]);
+    let root = sandbox.root.display().to_string();
     let trees = Trees(format!("test-{}-{name}-", std::process::id()));
-    scene.write(
+    sandbox.write(
         "trees",
         &format!(
             "umount -l /sys/fs/cgroup; mount -t tmpfs cgroups /sys/fs/cgroup || exit 97\n\
@@ -48,17 +48,17 @@ fn scene(name: &str, more: &str) -> (Scene, Trees) {
             trees.0
         ),
     );
-    scene.write("enter", "for tree in cpu memory; do\n\
+    sandbox.write("enter", "for tree in cpu memory; do\n\
          mkdir -p /sys/fs/cgroup/$tree/kubepods/burstable/pod1/a && echo $$ >/sys/fs/cgroup/$tree/kubepods/burstable/pod1/a/cgroup.procs || exit 96\n\
          done\n\
          echo $$ >>pids\n");
     // Each process leaves this shell's session, as those of a pod do. It writes its pid as the last step of its start.
-    scene.before = format!(
+    sandbox.before = format!(
         ". {root}/trees\ncd {root} && : >pids || exit 98\nentered() {{ until [ \"$(wc -l <pids)\" -ge $1 ]; do sleep 0.02; done; }}\n{more}\n"
     );
-    scene.by = format!("sh {root}/outer");
-    scene.write("outer", "\"$@\"; status=$?; for tree in cpu memory; do echo \"$tree:\" $(ls -d /sys/fs/cgroup/$tree/kube* 2>/dev/null); done; iptables-save -t nat | grep '^:[KM]'; exit $status\n");
-    (scene, trees)
+    sandbox.wrapper = format!("sh {root}/outer");
+    sandbox.write("outer", "\"$@\"; status=$?; for tree in cpu memory; do echo \"$tree:\" $(ls -d /sys/fs/cgroup/$tree/kube* 2>/dev/null); done; iptables-save -t nat | grep '^:[KM]'; exit $status\n");
+    (sandbox, trees)
 }
 
 /// Why this host cannot mount a tree of cgroup v1; `None` if it can.
@@ -69,8 +69,8 @@ fn no_trees() -> Option<&'static str> {
 }
 
 /// The processes of the pod that are still there.
-fn living(scene: &Scene) -> Vec<i32> {
-    let pids: Vec<i32> = scene.text("pids").lines().filter_map(|pid| pid.parse().ok()).collect();
+fn living(sandbox: &Sandbox) -> Vec<i32> {
+    let pids: Vec<i32> = sandbox.text("pids").lines().filter_map(|pid| pid.parse().ok()).collect();
     assert!(!pids.is_empty(), "no pod was started");
     pids.into_iter().filter(|pid| kit::lives(*pid)).collect()
 }
@@ -78,9 +78,9 @@ fn living(scene: &Scene) -> Vec<i32> {
 #[test]
 fn pods_end_with_every_tree_of_version_1() {
     need!("pods::pods_end_with_every_tree_of_version_1", kit::no_namespaces().or_else(no_trees));
-    // One process ends at TERM, and one does not. A third has left the pod's cgroups: only its shim shows it.
+    // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups: only its shim shows it.
     let shim = "var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2";
-    let (scene, _trees) = scene(
+    let (sandbox, _trees) = sandbox(
         "end",
         &format!(
             "mkdir -p ${{PWD}}/var/lib/rancher/k3s/data/abc/bin && cp -L \"$(command -v sh)\" {shim} && mkfifo fifo || exit 98\n\
@@ -91,21 +91,26 @@ fn pods_end_with_every_tree_of_version_1() {
              iptables -t nat -N KUBE-SERVICES && iptables -t nat -A PREROUTING -j KUBE-SERVICES && iptables -t nat -N MINE || exit 95"
         ),
     );
-    let said = scene.run(&["k3s", "--down"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(living(&scene).is_empty(), "{}", said.err);
-    assert_eq!(said.out, "cpu:\nmemory:\n:MINE - [0:0]\n", "{}", said.err);
-    assert!(said.err.contains("killed 1 shims of pods") && said.err.contains("processes of pods"), "{}", said.err);
+    let result = sandbox.run(&["k3s", "--down"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(living(&sandbox).is_empty(), "{}", result.err);
+    assert_eq!(result.out, "cpu:\nmemory:\n:MINE - [0:0]\n", "{}", result.err);
+    assert!(
+        result.err.contains("killed 1 shims of pods") && result.err.contains("processes of pods"),
+        "{}",
+        result.err
+    );
 }
 
 /// Leftovers of a crash are not removed while a pod runs, also if its shim was killed.
 #[test]
 fn a_pod_without_its_shim_is_seen() {
     need!("pods::a_pod_without_its_shim_is_seen", kit::no_namespaces().or_else(no_trees));
-    let (scene, _trees) = scene("seen", "setsid sh -c '. ./enter; exec sleep 1000000' >/dev/null 2>&1 &\nentered 1");
-    let said = scene.run(&["k3s", "--clear"]);
-    let alive = living(&scene);
+    let (sandbox, _trees) =
+        sandbox("seen", "setsid sh -c '. ./enter; exec sleep 1000000' >/dev/null 2>&1 &\nentered 1");
+    let result = sandbox.run(&["k3s", "--clear"]);
+    let alive = living(&sandbox);
     alive.iter().for_each(|pid| kit::kill(*pid, 9));
-    assert_eq!((said.code, alive.len()), (Some(0), 1), "{}", said.err);
-    assert!(said.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", said.err);
+    assert_eq!((result.code, alive.len()), (Some(0), 1), "{}", result.err);
+    assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
 }

@@ -1,5 +1,5 @@
-//! Tests what a supervisor relies on in k3s, on the stand-in. With `K3S=PATH` the same tests run that real k3s, as a
-//! server without pods. It gets cgroups, a network and folders of its own.
+//! Tests the behaviour of k3s that a supervisor relies on. One test runs the stand-in. The other is ignored by default,
+//! and runs the real k3s that `K3S` names, as a server without pods and with its own cgroups, network and directories.
 
 use std::cell::Cell;
 use std::fs;
@@ -10,18 +10,18 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use crate::need;
-use crate::{Scene, kit};
+use crate::{Sandbox, kit};
 
-/// The time that a real k3s needs to start on a busy machine.
-const STARTED: Duration = Duration::from_secs(240);
-const NODES: &str = "--output=jsonpath={range .items[*]}{.metadata.name}={.spec.unschedulable}{\"\\n\"}{end}";
+/// Timeout for a real k3s to start on a busy machine.
+const START_TIMEOUT: Duration = Duration::from_secs(240);
+const NODES_OUTPUT: &str = "--output=jsonpath={range .items[*]}{.metadata.name}={.spec.unschedulable}{\"\\n\"}{end}";
 
-/// Values of the kernel that k3s sets, and that all of this host shares.
-const SHARED: &[&str] = &["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops"];
+/// The sysctls that k3s sets, and that are not namespaced.
+const HOST_SYSCTLS: &[&str] = &["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops"];
 
-/// Shell commands that give a real k3s its own folders and its own view of its cgroups. `$1` is a folder.
-const ROOM: &str = r#"
-    mount -t tmpfs room "$1" && mkdir "$1/upper" "$1/work" || exit 98
+/// Shell commands that give a real k3s its own directories, cgroup mounts and network. `$1` is a scratch directory.
+const ISOLATE: &str = r#"
+    mount -t tmpfs scratch "$1" && mkdir "$1/upper" "$1/work" || exit 98
     for at in /etc /var/lib /var/log; do
         mkdir -p "$1/upper$at" "$1/work$at"
         mount -t overlay -o "lowerdir=$at,upperdir=$1/upper$at,workdir=$1/work$at" overlay "$at" || exit 98
@@ -39,42 +39,42 @@ const ROOM: &str = r#"
 
 /// A k3s that a test has started, or several, one after the other.
 struct Server {
-    scene: Scene,
+    sandbox: Sandbox,
     /// The real program.
     real: Option<PathBuf>,
     socket: UnixDatagram,
     /// The process that was started last.
     main: Cell<i32>,
-    values: Vec<(String, String)>,
+    sysctls: Vec<(String, String)>,
 }
 
 impl Server {
-    fn new() -> Server {
-        let mut scene = Scene::new("real", &[("STAND_IN_STAYS", "1"), ("STAND_IN_ALONE", "1")]);
-        let real = std::env::var_os("K3S").filter(|path| !path.is_empty()).map(PathBuf::from);
-        let at = |name: &str| scene.path(name).display().to_string();
+    /// Prepares to run the k3s at `real`, or the stand-in if that is `None`.
+    fn new(name: &str, real: Option<PathBuf>) -> Server {
+        let mut sandbox = Sandbox::new(name, &[("STAND_IN_STAYS", "1"), ("STAND_IN_ALONE", "1")]);
+        let at = |name: &str| sandbox.path(name).display().to_string();
         let (notify, kubectl) = (at("notify"), at("kubectl"));
         let socket = UnixDatagram::bind(&notify).expect("a socket");
-        socket.set_read_timeout(Some(STARTED)).expect("a time limit");
-        scene.set("NOTIFY_SOCKET", &notify);
-        scene.set("STAND_IN_KUBECTL", &kubectl);
-        scene.set("HOME", "/root");
+        socket.set_read_timeout(Some(START_TIMEOUT)).expect("a time limit");
+        sandbox.set("NOTIFY_SOCKET", &notify);
+        sandbox.set("STAND_IN_KUBECTL", &kubectl);
+        sandbox.set("HOME", "/root");
         let path = |name: &&str| format!("/proc/sys/{name}");
         let read = |path: String| fs::read_to_string(&path).ok().map(|value| (path, value));
-        let values = SHARED.iter().filter(|_| real.is_some()).map(path).filter_map(read).collect();
-        Server { scene, real, socket, main: Cell::new(0), values }
+        let sysctls = HOST_SYSCTLS.iter().filter(|_| real.is_some()).map(path).filter_map(read).collect();
+        Server { sandbox, real, socket, main: Cell::new(0), sysctls }
     }
 
     fn program(&self) -> PathBuf {
-        self.real.clone().unwrap_or_else(|| self.scene.path("bin/k3s"))
+        self.real.clone().unwrap_or_else(|| self.sandbox.path("bin/k3s"))
     }
 
     /// Starts a server, and waits until it reports that it is ready.
     fn start(&self) -> Child {
         let mut command = Command::new(self.program());
         if self.real.is_some() {
-            let room = self.scene.path("room");
-            fs::create_dir_all(&room).expect("a folder");
+            let scratch = self.sandbox.path("scratch");
+            fs::create_dir_all(&scratch).expect("a directory");
             command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/images/lab.sh"));
             command.args([
                 "__cgroup",
@@ -86,39 +86,40 @@ impl Server {
                 "private",
                 "sh",
                 "-c",
-                ROOM,
+                ISOLATE,
             ]);
-            command.arg("sh").arg(room).arg(self.program());
+            command.arg("sh").arg(scratch).arg(self.program());
         }
         command.args(["server", "--node-name", "node1", "--token", "secret", "--disable-network-policy"]);
         command.args(["--disable", "coredns,traefik,metrics-server,local-storage,servicelb"]);
-        command.env_clear().envs(self.scene.variables.iter().map(|(name, value)| (name, value)));
-        command.env("LAB_BRIDGE", self.cgroup()).env("LAB_STATE", self.scene.path("lab"));
-        let err = fs::File::create(self.scene.path("err")).expect("a file");
+        command.env_clear().envs(self.sandbox.variables.iter().map(|(name, value)| (name, value)));
+        command.env("LAB_BRIDGE", self.cgroup()).env("LAB_STATE", self.sandbox.path("lab"));
+        let err = fs::File::create(self.sandbox.path("err")).expect("a file");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(err);
         let child = command.spawn().expect("it starts");
         self.main.set(child.id().cast_signed());
-        let mut told = [0; 64];
-        let length = self.socket.recv(&mut told).unwrap_or_else(|error| panic!("{error}: {}", self.scene.text("err")));
-        assert_eq!(&told[..length], b"READY=1\n");
+        let mut message = [0; 64];
+        let length =
+            self.socket.recv(&mut message).unwrap_or_else(|error| panic!("{error}: {}", self.sandbox.text("err")));
+        assert_eq!(&message[..length], b"READY=1\n");
         child
     }
 
-    /// The beginning of the name of its cgroups.
+    /// The name prefix of its cgroups.
     fn cgroup(&self) -> String {
         format!("t{}", std::process::id())
     }
 
-    /// Starts kubectl in the namespaces of `server`. It waits for the end of its input.
+    /// Starts kubectl in the namespaces of `server`. It is executed when its standard input is closed.
     fn kubectl(&self, server: &Child, words: &[&str]) -> Child {
         let mut command = Command::new("nsenter");
         command.args(["--target", &server.id().to_string(), "--mount", "--net", "--", "sh", "-c"]);
         command.args(["read -r line; exec \"$@\"", "sh"]).arg(self.program()).arg("kubectl").args(words);
-        command.env_clear().envs(self.scene.variables.iter().map(|(name, value)| (name, value)));
+        command.env_clear().envs(self.sandbox.variables.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("nsenter runs")
     }
 
-    /// The exit code after SIGTERM or the failure of a part.
+    /// The exit code after SIGTERM or the failure of a component.
     fn code(&self) -> i32 {
         let output = Command::new(self.program()).arg("--version").output().expect("it runs");
         let text = String::from_utf8_lossy(&output.stdout);
@@ -129,12 +130,12 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It is left if the test has failed.
+        // k3s is still running if the test has failed.
         let main = self.main.get();
         if kit::fact(main, "PPid") == std::process::id().to_string() {
             kit::kill(main, 9);
         }
-        for (path, value) in &self.values {
+        for (path, value) in &self.sysctls {
             fs::write(path, value.trim()).unwrap_or_default();
         }
         if self.real.is_some() {
@@ -168,7 +169,7 @@ fn containerd(server: &Child) -> i32 {
     pid
 }
 
-/// Waits for the end of k3s, with which its containerd ends.
+/// Waits until k3s has exited, and its containerd with it.
 fn ended(mut server: Child, containerd: i32) -> ExitStatus {
     let status = server.wait().expect("it ends");
     kit::wait_until("containerd ended", kit::SOON, || !kit::lives(containerd));
@@ -176,17 +177,29 @@ fn ended(mut server: Child, containerd: i32) -> ExitStatus {
 }
 
 #[test]
-fn k3s_and_its_stand_in_behave_alike() {
-    need!("real::k3s_and_its_stand_in_behave_alike", kit::no_namespaces());
-    let k3s = Server::new();
+fn the_stand_in_behaves_as_a_supervisor_expects() {
+    need!("real::the_stand_in_behaves_as_a_supervisor_expects", kit::no_namespaces());
+    check_behaviour(&Server::new("stand-in", None));
+}
+
+#[test]
+#[ignore = "needs a real k3s: K3S=PATH cargo test --test k3s real:: -- --include-ignored"]
+fn a_real_k3s_behaves_like_its_stand_in() {
+    let real = std::env::var_os("K3S").filter(|path| !path.is_empty()).expect("K3S is the path of a real k3s");
+    assert_eq!(kit::no_namespaces(), None);
+    check_behaviour(&Server::new("real", Some(real.into())));
+}
+
+/// Checks the readiness notification, the answers of kubectl, and the exit status after each kind of termination.
+fn check_behaviour(k3s: &Server) {
     let code = k3s.code();
 
     let server = k3s.start();
     let name = kit::fact(server.id().cast_signed(), "Name");
     assert_eq!(name, "k3s-server");
     let asked = |words: &[&str]| answer(k3s.kubectl(&server, words));
-    let shows = |line: &str| asked(&["get", "nodes", NODES]) == (Some(0), line.to_owned(), String::new());
-    kit::wait_until("the node is in Kubernetes", STARTED, || shows("node1=\n"));
+    let shows = |line: &str| asked(&["get", "nodes", NODES_OUTPUT]) == (Some(0), line.to_owned(), String::new());
+    kit::wait_until("the node is in Kubernetes", START_TIMEOUT, || shows("node1=\n"));
     // A node that is not cordoned can be uncordoned.
     assert_eq!(asked(&["uncordon", "node1"]).0, Some(0));
     assert_eq!(asked(&["drain", "node1", "--ignore-daemonsets", "--timeout=20000ms"]).0, Some(0));
@@ -197,7 +210,7 @@ fn k3s_and_its_stand_in_behave_alike() {
     // k3s ends with its containerd.
     let (child, kubectl) = (containerd(&server), k3s.kubectl(&server, &["get", "nodes"]));
     kit::kill(child, 9);
-    assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.scene.text("err"));
+    assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.sandbox.text("err"));
     let refused = "The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?";
     assert_eq!(answer(kubectl), (Some(1), String::new(), refused.to_owned()));
 
@@ -209,5 +222,5 @@ fn k3s_and_its_stand_in_behave_alike() {
     let server = k3s.start();
     let child = containerd(&server);
     kit::kill(server.id().cast_signed(), 15);
-    assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.scene.text("err"));
+    assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.sandbox.text("err"));
 }

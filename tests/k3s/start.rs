@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Child;
 
-use clusteros_init::cluster::k3s::relocation::ETCD;
+use clusteros_init::cluster::k3s::address_change::ETCD_WAL_DIR;
 
-use super::{KEY, Scene, kit};
+use super::{KEY, Sandbox, kit};
 use crate::need;
 
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
@@ -14,7 +14,7 @@ const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b
 #[test]
 fn the_first_server() {
     need!("start::the_first_server", kit::no_namespaces());
-    let mut scene = Scene::new("server", &[("NODE_BOOTSTRAP", "true")]);
+    let mut sandbox = Sandbox::new("server", &[("NODE_BOOTSTRAP", "true")]);
     let theirs = [
         ("INVOCATION_ID", "x"),
         ("WATCHDOG_USEC", "1"),
@@ -22,13 +22,13 @@ fn the_first_server() {
         ("NOTIFY_SOCKET", "@unread"),
         ("KEPT", ""),
     ];
-    theirs.iter().for_each(|(name, value)| scene.set(name, value));
-    let mut child = scene.start(&["k3s"]);
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
-    assert_eq!(scene.reported("words"), "server");
+    theirs.iter().for_each(|(name, value)| sandbox.set(name, value));
+    let mut child = sandbox.start(&["k3s"]);
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "server");
     // unshare, sh and node-agent each replaced themselves by exec, so the pid is still the first one.
-    assert_eq!(scene.reported("pid"), child.id().to_string());
-    let variables = scene.reported("variables");
+    assert_eq!(sandbox.reported("pid"), child.id().to_string());
+    let variables = sandbox.reported("variables");
     let names: Vec<&str> = variables.split(' ').collect();
     for name in ["INVOCATION_ID", "WATCHDOG_USEC", "K3S_URL", "CLUSTER_AUTH_KEY"] {
         assert!(!names.contains(&name), "{name} reached k3s");
@@ -36,9 +36,9 @@ fn the_first_server() {
     for name in ["NOTIFY_SOCKET", "NODE_NAME", "KEPT"] {
         assert!(names.contains(&name), "{name} did not reach k3s");
     }
-    assert_eq!(scene.reported("home"), "/root");
-    assert!(scene.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"));
-    let yaml = scene.text("etc/rancher/k3s/config.yaml");
+    assert_eq!(sandbox.reported("home"), "/root");
+    assert!(sandbox.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"));
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     for line in [
         "cluster-cidr: \"10.44.0.0/16\"",
         "cluster-init: true",
@@ -48,21 +48,21 @@ fn the_first_server() {
     ] {
         assert!(yaml.lines().any(|found| found == line), "{line} is not in {yaml}");
     }
-    assert_eq!(scene.text("run/cluster-os/k3s-token"), TOKEN);
+    assert_eq!(sandbox.text("run/cluster-os/k3s-token"), TOKEN);
     assert!(!yaml.contains(TOKEN) && !yaml.contains(KEY));
-    assert_eq!((scene.mode("etc/rancher/k3s/config.yaml"), scene.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
-    let said = scene.text("err");
+    assert_eq!((sandbox.mode("etc/rancher/k3s/config.yaml"), sandbox.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
+    let result = sandbox.text("err");
     let line = "info: K3S: condition: enabled, every need met or overridden; server node1 begins the cluster; binary ";
-    assert!(said.contains(line), "{said}");
+    assert!(result.contains(line), "{result}");
     // The node password is kept with the data directory.
-    let link = std::fs::read_link(scene.path("etc/rancher/node")).expect("a link");
+    let link = std::fs::read_link(sandbox.path("etc/rancher/node")).expect("a link");
     assert_eq!(link.as_os_str(), "../../var/lib/rancher/k3s/node");
 
-    let before = std::fs::metadata(scene.path("etc/rancher/k3s/config.yaml")).expect("a file").ino();
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(!said.err.contains("wrote /etc"), "{}", said.err);
-    assert_eq!(std::fs::metadata(scene.path("etc/rancher/k3s/config.yaml")).expect("a file").ino(), before);
+    let before = std::fs::metadata(sandbox.path("etc/rancher/k3s/config.yaml")).expect("a file").ino();
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains("wrote /etc"), "{}", result.err);
+    assert_eq!(std::fs::metadata(sandbox.path("etc/rancher/k3s/config.yaml")).expect("a file").ino(), before);
 }
 
 /// The document `peers.json` with a server of k3s at this address.
@@ -75,91 +75,95 @@ pub fn peers(address: &str) -> String {
 }
 
 /// Starts an agent that has no server to join, and waits until it reports that.
-fn waiting(name: &str) -> (Scene, Child) {
-    let scene = Scene::new(name, &[]);
-    let child = scene.start(&["k3s"]);
-    kit::wait_until("it waits", kit::SOON, || scene.text("err").contains("info: waiting for a server of k3s"));
-    (scene, child)
+fn waiting(name: &str) -> (Sandbox, Child) {
+    let sandbox = Sandbox::new(name, &[]);
+    let child = sandbox.start(&["k3s"]);
+    kit::wait_until("it waits", kit::SOON, || sandbox.text("err").contains("info: waiting for a server of k3s"));
+    (sandbox, child)
 }
 
 #[test]
 fn an_agent_waits_for_a_server_and_keeps_it() {
     need!("start::an_agent_waits_for_a_server_and_keeps_it", kit::no_namespaces());
-    let (scene, mut child) = waiting("agent");
+    let (sandbox, mut child) = waiting("agent");
     // First a member that is not a server, then one that is.
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
-    assert_eq!(scene.reported("words"), "agent");
-    let yaml = scene.text("etc/rancher/k3s/config.yaml");
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "agent");
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n"), "{yaml}");
     for key in ["cluster-cidr", "tls-san", "flannel-backend", "cluster-init", "write-kubeconfig-mode"] {
         assert!(!yaml.contains(key), "an agent with {key} does not start: {yaml}");
     }
-    assert_eq!(scene.text("var/lib/cluster-os/k3s-server"), "10.42.0.7\n");
+    assert_eq!(sandbox.text("var/lib/cluster-os/k3s-server"), "10.42.0.7\n");
     // At the next boot gossip shows no member yet.
-    std::fs::remove_file(scene.path("run/cluster-os/peers.json")).expect("taken away");
-    scene.write("etc/rancher/node/password", "");
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(!said.err.contains("kubectl delete node"), "{}", said.err);
-    assert!(said.err.contains("agent node1 joins 10.42.0.7; "), "{}", said.err);
+    std::fs::remove_file(sandbox.path("run/cluster-os/peers.json")).expect("taken away");
+    sandbox.write("etc/rancher/node/password", "");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(!result.err.contains("kubectl delete node"), "{}", result.err);
+    assert!(result.err.contains("agent node1 joins 10.42.0.7; "), "{}", result.err);
 }
 
 /// Two nodes had the same address, and this node changed its own while it waited.
 #[test]
 fn an_address_that_was_given_up_is_not_told_to_k3s() {
     need!("start::an_address_that_was_given_up", kit::no_namespaces());
-    let (scene, mut child) = waiting("moved");
-    let kept = scene.text("var/lib/cluster-os/address.json");
-    scene.write("var/lib/cluster-os/address.json", &kept.replace("\"attempt\": 0", "\"attempt\": 1"));
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    assert_eq!(child.wait().expect("it ends").code(), Some(70), "{}", scene.text("err"));
-    assert!(scene.text("err").contains("error: unable to start k3s with 10.42."), "{}", scene.text("err"));
-    assert!(!scene.path("report").exists(), "k3s was started all the same");
+    let (sandbox, mut child) = waiting("moved");
+    let kept = sandbox.text("var/lib/cluster-os/address.json");
+    sandbox.write("var/lib/cluster-os/address.json", &kept.replace("\"attempt\": 0", "\"attempt\": 1"));
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(child.wait().expect("it ends").code(), Some(70), "{}", sandbox.text("err"));
+    assert!(sandbox.text("err").contains("error: unable to start k3s with 10.42."), "{}", sandbox.text("err"));
+    assert!(!sandbox.path("report").exists(), "k3s was started all the same");
 }
 
-/// Otherwise several servers that start at the same time would wait for each other.
+/// If any server could be joined, several that start at the same time would wait for each other.
 #[test]
 fn only_a_server_that_is_in_a_cluster_can_be_joined() {
     need!("start::only_a_server_that_is_in_a_cluster", kit::no_namespaces());
-    let scene = Scene::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
-    let shows = || scene.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
+    let sandbox = Sandbox::new("further", &[("NODE_ROLES", "server"), ("NODE_K3S_ENABLED", "true")]);
+    let shows = || sandbox.text("run/cluster-os/serf.json").contains("\"k3s\": \"server\"");
     assert!(!shows());
-    // k3s creates this folder before it has joined.
-    std::fs::create_dir_all(scene.path("var/lib/rancher/k3s/server/db/etcd")).expect("a folder");
-    assert_eq!(scene.run(&["init"]).code, Some(0));
+    // k3s creates this directory before it has joined.
+    std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db/etcd")).expect("a directory");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
     assert!(!shows());
-    std::fs::create_dir_all(scene.path(&ETCD[1..])).expect("a folder");
-    assert_eq!(scene.run(&["init"]).code, Some(0));
+    std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
     assert!(shows());
 }
 
 #[test]
 fn a_first_server_that_lost_its_disk_joins_the_others() {
     need!("start::a_first_server_that_lost_its_disk_joins_the_others", kit::no_namespaces());
-    let scene = Scene::new("lost", &[("NODE_BOOTSTRAP", "true")]);
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    let said = scene.run(&["k3s"]);
-    assert!(said.err.contains("server node1 joins 10.42.0.7; "), "{}", said.err);
+    let sandbox = Sandbox::new("lost", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let result = sandbox.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     // The other servers still have the old node with this name in their database.
     let advice = "k3s is refused ('duplicate node name found' or 'joining etcd cluster: etcdserver: unhealthy cluster') until 'k3s kubectl \
                   delete node node1' was run on a server\n";
-    assert!(said.err.contains(advice), "{}", said.err);
-    // A failed join leaves a folder. The node must not mistake that for its own cluster and create another one.
-    std::fs::create_dir_all(scene.path("var/lib/rancher/k3s/server/db")).expect("a folder");
-    let said = scene.run(&["k3s"]);
-    assert!(said.err.contains("server node1 joins 10.42.0.7; "), "{}", said.err);
-    let yaml = scene.text("etc/rancher/k3s/config.yaml");
+    assert!(result.err.contains(advice), "{}", result.err);
+    // A failed join leaves a directory. The node must not mistake that for its own cluster and create another one.
+    std::fs::create_dir_all(sandbox.path("var/lib/rancher/k3s/server/db")).expect("a directory");
+    let result = sandbox.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("server: \"https://10.42.0.7:6443\"\n") && !yaml.contains("cluster-init"), "{yaml}");
     // If there is no other server, this one continues alone.
-    std::fs::create_dir_all(scene.path(&ETCD[1..])).expect("a folder");
+    std::fs::create_dir_all(sandbox.path(&ETCD_WAL_DIR[1..])).expect("a directory");
     for file in ["run/cluster-os/peers.json", "var/lib/cluster-os/k3s-server"] {
-        std::fs::remove_file(scene.path(file)).expect("taken away");
+        std::fs::remove_file(sandbox.path(file)).expect("taken away");
     }
-    let said = scene.run(&["k3s"]);
-    assert!(said.err.contains("server node1 goes on with its cluster; ") && !said.err.contains(advice), "{}", said.err);
-    assert!(scene.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+    let result = sandbox.run(&["k3s"]);
+    assert!(
+        result.err.contains("server node1 goes on with its cluster; ") && !result.err.contains(advice),
+        "{}",
+        result.err
+    );
+    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
 }
 
 /// The only other server has died, and this node is to create a new cluster. Gossip shows a dead member for a day, so
@@ -167,122 +171,126 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
 #[test]
 fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     need!("start::a_server_that_is_gone_for_good", kit::no_namespaces());
-    let scene = Scene::new("gone", &[("NODE_BOOTSTRAP", "true")]);
+    let sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
     let dead = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
-    scene.write("run/cluster-os/peers.json", &dead);
-    let kept = scene.path("var/lib/cluster-os/k3s-server");
-    let joins = |scene: &Scene| {
-        let said = scene.run(&["k3s"]);
+    sandbox.write("run/cluster-os/peers.json", &dead);
+    let kept = sandbox.path("var/lib/cluster-os/k3s-server");
+    let joins = |sandbox: &Sandbox| {
+        let result = sandbox.run(&["k3s"]);
         let line = "if it is gone for good, remove /var/lib/cluster-os/k3s-server and run 'initctl restart k3s'\n";
-        assert!(said.err.contains("server node1 joins 10.42.0.7; ") && said.err.contains(line), "{}", said.err);
+        assert!(result.err.contains("server node1 joins 10.42.0.7; ") && result.err.contains(line), "{}", result.err);
     };
-    let begins = |scene: &Scene| {
-        let said = scene.run(&["k3s"]);
-        assert!(said.err.contains("server node1 begins the cluster; "), "{}", said.err);
-        assert!(!kept.exists() && scene.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+    let begins = |sandbox: &Sandbox| {
+        let result = sandbox.run(&["k3s"]);
+        assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
+        assert!(!kept.exists() && sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
     };
-    joins(&scene);
-    joins(&scene);
+    joins(&sandbox);
+    joins(&sandbox);
     std::fs::remove_file(&kept).expect("taken away");
-    begins(&scene);
-    begins(&scene);
+    begins(&sandbox);
+    begins(&sandbox);
     // If the server returns and then fails again, the operator has to confirm again.
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    assert!(scene.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert!(sandbox.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
     std::fs::remove_file(&kept).expect("taken away");
-    scene.write("run/cluster-os/peers.json", &dead);
-    joins(&scene);
+    sandbox.write("run/cluster-os/peers.json", &dead);
+    joins(&sandbox);
 }
 
 /// A killed node leaves address leases of pods that no longer exist. They are removed, unless any pod is still running.
 #[test]
 fn what_an_end_without_order_left_is_taken_away() {
     need!("start::what_an_end_without_order_left", kit::no_namespaces());
-    let mut scene = Scene::new("clear", &[("NODE_BOOTSTRAP", "true")]);
+    let mut sandbox = Sandbox::new("clear", &[("NODE_BOOTSTRAP", "true")]);
     let lease = "var/lib/cni/networks/cbr0/10.44.0.2";
-    let data = scene.path("var/lib/rancher/k3s/data/abc/bin").display().to_string();
+    let data = sandbox.path("var/lib/rancher/k3s/data/abc/bin").display().to_string();
     let shim = format!("{data}/containerd-shim-runc-v2");
-    scene.write(lease, "");
-    scene.before = format!(
+    sandbox.write(lease, "");
+    sandbox.before = format!(
         "mkdir -p {data} && cp -L \"$(command -v sh)\" {shim} && mkfifo {root}/fifo || exit 98\n\
          {shim} -c 'read -r line <>{root}/fifo' >/dev/null 2>&1 &\n\
          until [ \"$(readlink /proc/$!/exe)\" = {shim} ]; do sleep 0.02; done\n",
-        root = scene.root.display()
+        root = sandbox.root.display()
     );
     // Ends the shim together with the command.
-    scene.by = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
-    scene.before.push_str(&format!("cd {} && echo $! >shim\n", scene.root.display()));
-    let said = scene.run(&["k3s", "--clear"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(said.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", said.err);
-    assert!(scene.path(lease).exists());
+    sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
+    sandbox.before.push_str(&format!("cd {} && echo $! >shim\n", sandbox.root.display()));
+    let result = sandbox.run(&["k3s", "--clear"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
+    assert!(sandbox.path(lease).exists());
 
-    let point = scene.path("run/k3s/containers/rootfs").display().to_string();
+    let point = sandbox.path("run/k3s/containers/rootfs").display().to_string();
     // Another k3s may have pods on this host.
-    scene.before = format!("umount -l /sys/fs/cgroup\nmkdir -p {point} && mount -t tmpfs pods {point} || exit 98\n");
-    scene.by = String::new();
-    let said = scene.run(&["k3s", "--clear"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert!(said.err.contains("info: unmounted 1 mounts of pods\n"), "{}", said.err);
-    // The folder itself stays, since it may be a volume.
-    assert!(!scene.path("var/lib/cni/networks/cbr0").exists() && scene.path("var/lib/cni").exists());
+    sandbox.before = format!("umount -l /sys/fs/cgroup\nmkdir -p {point} && mount -t tmpfs pods {point} || exit 98\n");
+    sandbox.wrapper = String::new();
+    let result = sandbox.run(&["k3s", "--clear"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert!(result.err.contains("info: unmounted 1 mounts of pods\n"), "{}", result.err);
+    // The directory itself stays, since it may be a volume.
+    assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists() && sandbox.path("var/lib/cni").exists());
 }
 
 /// The names are documented for ClusterOS: `tail -100 /var/log/cluster-os/k3s-server.log`, and the lines with `K3S:`.
 #[test]
 fn its_lines_have_the_names_that_they_had() {
     need!("start::its_lines_have_the_names", kit::no_namespaces());
-    let mut scene = Scene::new("lines", &[("NODE_BOOTSTRAP", "true")]);
-    let [server, agent] = ["server", "agent"].map(|role| scene.path(&format!("var/log/cluster-os/k3s-{role}.log")));
-    scene.write("var/log/cluster-os/k3s.log", "a line of k3s\n");
-    let mut child = scene.start(&["k3s"]);
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
+    let mut sandbox = Sandbox::new("lines", &[("NODE_BOOTSTRAP", "true")]);
+    let [server, agent] = ["server", "agent"].map(|role| sandbox.path(&format!("var/log/cluster-os/k3s-{role}.log")));
+    sandbox.write("var/log/cluster-os/k3s.log", "a line of k3s\n");
+    let mut child = sandbox.start(&["k3s"]);
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert_eq!(std::fs::read_to_string(&server).expect("a log"), "a line of k3s\n");
     assert!(!agent.exists());
-    let said = scene.text("err");
-    let line = said.lines().find(|line| line.contains("K3S:")).expect("a line");
-    let (binary, pid) = (scene.path("bin/k3s").display().to_string(), child.id().to_string());
+    let result = sandbox.text("err");
+    let line = result.lines().find(|line| line.contains("K3S:")).expect("a line");
+    let (binary, pid) = (sandbox.path("bin/k3s").display().to_string(), child.id().to_string());
     for part in ["condition: enabled", &format!("binary {binary}"), "address 10.42.", &format!("pid {pid}")] {
         assert!(line.contains(part), "{part}: {line}");
     }
     // The node is an agent now. A log file that an operator has created is not replaced.
-    scene.set("NODE_BOOTSTRAP", "false");
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    scene.write("var/log/cluster-os/k3s-agent.log", "mine\n");
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    sandbox.set("NODE_BOOTSTRAP", "false");
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    sandbox.write("var/log/cluster-os/k3s-agent.log", "mine\n");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
     assert!(!server.exists() && std::fs::read_to_string(&agent).expect("a log") == "mine\n");
 }
 
-/// A k3s that joins as a server ends at once if the other one is not ready. All first servers start at the same time.
+/// A k3s that joins as a server exits at once if the other one is not ready. All first servers start at the same time.
 #[test]
 fn a_server_waits_until_the_other_one_has_started() {
     need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
-    let mut scene = Scene::new("early", &[("NODE_ROLES", "server")]);
-    scene.set("STAND_IN_KUBECTL", &scene.path("kubectl").display().to_string());
-    scene.write("kubectl.starting", "");
-    scene.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    let mut child = scene.start(&["k3s"]);
+    let mut sandbox = Sandbox::new("early", &[("NODE_ROLES", "server")]);
+    sandbox.set("STAND_IN_KUBECTL", &sandbox.path("kubectl").display().to_string());
+    sandbox.write("kubectl.starting", "");
+    sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    let mut child = sandbox.start(&["k3s"]);
     let line = "info: waiting until k3s on 10.42.0.7 has started\n";
-    kit::wait_until("it asks again", kit::SOON, || scene.text("kubectl").lines().count() > 1);
-    assert!(scene.text("err").matches(line).count() == 1 && !scene.path("report").exists(), "{}", scene.text("err"));
-    std::fs::remove_file(scene.path("kubectl.starting")).expect("taken away");
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", scene.text("err"));
-    assert_eq!(scene.reported("words"), "server");
-    assert!(scene.text("kubectl").contains(" --server=https://10.42.0.7:6443 "), "{}", scene.text("kubectl"));
+    kit::wait_until("it asks again", kit::SOON, || sandbox.text("kubectl").lines().count() > 1);
+    assert!(
+        sandbox.text("err").matches(line).count() == 1 && !sandbox.path("report").exists(),
+        "{}",
+        sandbox.text("err")
+    );
+    std::fs::remove_file(sandbox.path("kubectl.starting")).expect("taken away");
+    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
+    assert_eq!(sandbox.reported("words"), "server");
+    assert!(sandbox.text("kubectl").contains(" --server=https://10.42.0.7:6443 "), "{}", sandbox.text("kubectl"));
 }
 
 /// Further servers: embedded etcd accepts them only if their cluster settings are the same as the first server's.
 #[test]
 fn a_further_server_joins_the_server_that_gossip_shows() {
     need!("start::a_further_server_joins", kit::no_namespaces());
-    let yaml = |scene: &Scene| scene.text("etc/rancher/k3s/config.yaml");
-    let first = Scene::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
+    let yaml = |sandbox: &Sandbox| sandbox.text("etc/rancher/k3s/config.yaml");
+    let first = Sandbox::new("first", &[("NODE_BOOTSTRAP", "true"), ("NODE_ROLES", "server,storage")]);
     assert_eq!(first.run(&["k3s"]).code, Some(0));
-    let second = Scene::new("second", &[("NODE_ROLES", "Server")]);
+    let second = Sandbox::new("second", &[("NODE_ROLES", "Server")]);
     second.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    let said = second.run(&["k3s"]);
-    assert!(said.err.contains("server node1 joins 10.42.0.7; "), "{}", said.err);
+    let result = second.run(&["k3s"]);
+    assert!(result.err.contains("server node1 joins 10.42.0.7; "), "{}", result.err);
     assert_eq!(second.reported("words"), "server");
     let (of_first, of_second) = (yaml(&first), yaml(&second));
     assert!(of_first.contains("cluster-init: true\n") && !of_second.contains("cluster-init"), "{of_second}");
@@ -305,8 +313,8 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.9; "));
     assert_eq!(second.text("var/lib/cluster-os/k3s-server"), "10.42.0.9\n");
     // A server with its own database continues even if there is no other server.
-    let alone = Scene::new("alone", &[("NODE_ROLES", "server")]);
-    std::fs::create_dir_all(alone.path(&ETCD[1..])).expect("a folder");
+    let alone = Sandbox::new("alone", &[("NODE_ROLES", "server")]);
+    std::fs::create_dir_all(alone.path(&ETCD_WAL_DIR[1..])).expect("a directory");
     assert!(alone.run(&["k3s"]).err.contains("server node1 goes on with its cluster; "));
 }
 
@@ -314,17 +322,17 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
 fn a_server_says_so_in_gossip() {
     need!("start::a_server_says_so_in_gossip", kit::no_namespaces());
     let variables = [("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")];
-    let mut scene = Scene::new("tag", &variables);
-    let tag = |scene: &Scene| {
-        let json: serde_json::Value = serde_json::from_str(&scene.text("run/cluster-os/serf.json")).expect("JSON");
+    let mut sandbox = Sandbox::new("tag", &variables);
+    let tag = |sandbox: &Sandbox| {
+        let json: serde_json::Value = serde_json::from_str(&sandbox.text("run/cluster-os/serf.json")).expect("JSON");
         json["tags"]["k3s"].as_str().map(str::to_owned)
     };
     // `init` alone has the same effect, since the stand-in is in /bin already.
-    let said = scene.run(&["init"]);
-    assert_eq!((said.code, tag(&scene).as_deref()), (Some(0), Some("server")), "{}", said.err);
-    scene.set("NODE_K3S_ENABLED", "false");
-    let said = scene.run(&["init"]);
-    assert_eq!((said.code, tag(&scene)), (Some(0), None), "{}", said.err);
+    let result = sandbox.run(&["init"]);
+    assert_eq!((result.code, tag(&sandbox).as_deref()), (Some(0), Some("server")), "{}", result.err);
+    sandbox.set("NODE_K3S_ENABLED", "false");
+    let result = sandbox.run(&["init"]);
+    assert_eq!((result.code, tag(&sandbox)), (Some(0), None), "{}", result.err);
 }
 
 /// Why user namespaces cannot be tested here; `None` if they can.
@@ -339,22 +347,22 @@ fn no_user_namespaces() -> Option<&'static str> {
 #[test]
 fn in_a_user_namespace_kubelet_is_told_so() {
     need!("start::in_a_user_namespace", no_user_namespaces());
-    let mut scene = Scene::new("userns", &[("NODE_BOOTSTRAP", "true")]);
-    scene.before = "echo 0 >/proc/sys/net/ipv4/conf/all/forwarding\n".to_owned();
-    scene.by = "unshare --user --map-root-user --mount --propagation private".to_owned();
-    let said = scene.run(&["k3s", "--check"]);
+    let mut sandbox = Sandbox::new("userns", &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.before = "echo 0 >/proc/sys/net/ipv4/conf/all/forwarding\n".to_owned();
+    sandbox.wrapper = "unshare --user --map-root-user --mount --propagation private".to_owned();
+    let result = sandbox.run(&["k3s", "--check"]);
     assert!(
-        said.out.contains("kernel-sysctls    must    -        kubelet does not need them in a user namespace\n"),
+        result.out.contains("kernel-sysctls    must    -        kubelet does not need them in a user namespace\n"),
         "{}",
-        said.out
+        result.out
     );
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let yaml = scene.text("etc/rancher/k3s/config.yaml");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("kubelet-arg:\n  - \"feature-gates=KubeletInUserNamespace=true\"\n"), "{yaml}");
     let line = "warning: forwarding: net.ipv4.conf.all.forwarding is 0, not 1";
-    let lines: Vec<&str> = said.err.lines().filter(|found| found.contains(line)).collect();
-    assert_eq!(lines.len(), 1, "{}", said.err);
+    let lines: Vec<&str> = result.err.lines().filter(|found| found.contains(line)).collect();
+    assert_eq!(lines.len(), 1, "{}", result.err);
     assert!(lines[0].contains("unable to set net.ipv4.conf.all.forwarding to 1: "), "{}", lines[0]);
 }
 
@@ -364,16 +372,17 @@ fn on_overlayfs_another_snapshotter_is_chosen() {
     need!("start::on_overlayfs", kit::no_namespaces());
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     need!("start::on_overlayfs", (!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
-    let mut scene = Scene::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
-    let (at, data) = (scene.path("disk").display().to_string(), scene.path("var/lib/rancher").display().to_string());
-    scene.before = format!(
+    let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
+    let (at, data) =
+        (sandbox.path("disk").display().to_string(), sandbox.path("var/lib/rancher").display().to_string());
+    sandbox.before = format!(
         "mkdir -p {at} {data} && mount -t tmpfs tmpfs {at} && mkdir {at}/lower {at}/upper {at}/inner \
          && mount -t overlay overlay -o lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/inner {data} || exit 98\n"
     );
-    let said = scene.run(&["k3s"]);
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let yaml = scene.text("etc/rancher/k3s/config.yaml");
+    let result = sandbox.run(&["k3s"]);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     let fuse = std::path::Path::new("/dev/fuse").exists();
     let expected = format!("snapshotter: \"{}\"\n", if fuse { "fuse-overlayfs" } else { "native" });
-    assert!(yaml.contains(&expected), "{yaml}{}", said.err);
+    assert!(yaml.contains(&expected), "{yaml}{}", result.err);
 }

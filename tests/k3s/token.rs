@@ -10,41 +10,41 @@ use clusteros_init::cluster::k3s::exposure::ApiPort;
 use clusteros_init::mesh::record::Tags;
 
 use super::start::peers;
-use super::{Scene, kit};
+use super::{Sandbox, kit};
 use crate::need;
 
 const YAML: &str = "etc/cluster-os/node.yaml";
-const FILE: &str = "var/lib/cluster-os/k3s-token";
-const WRITTEN: &str = "run/cluster-os/k3s-token";
+const TOKEN_FILE: &str = "var/lib/cluster-os/k3s-token";
+const RUNTIME_TOKEN_FILE: &str = "run/cluster-os/k3s-token";
 
 /// A first server whose node.yaml names this token file.
-fn server(name: &str, token_file: &str) -> Scene {
-    let scene = Scene::new(name, &[("NODE_BOOTSTRAP", "true")]);
-    scene.write(YAML, &format!("k3s:\n  token_file: {token_file}\n"));
-    scene
+fn server(name: &str, token_file: &str) -> Sandbox {
+    let sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
+    sandbox.write(YAML, &format!("k3s:\n  token_file: {token_file}\n"));
+    sandbox
 }
 
 /// Starts k3s, and returns the token that it gets.
-fn started(scene: &Scene) -> String {
-    let said = scene.run(&["k3s"]);
-    let token = scene.text(WRITTEN);
-    assert!(said.code == Some(0) && !said.err.contains(&token), "{}", said.err);
+fn started(sandbox: &Sandbox) -> String {
+    let result = sandbox.run(&["k3s"]);
+    let token = sandbox.text(RUNTIME_TOKEN_FILE);
+    assert!(result.code == Some(0) && !result.err.contains(&token), "{}", result.err);
     token
 }
 
 #[test]
 fn the_token_file_counts_as_editors_and_k3s_write_it() {
     need!("token::the_token_file_counts_as_editors_and_k3s_write_it", kit::no_namespaces());
-    let scene = server("token-file", &format!("/{FILE}"));
+    let sandbox = server("token-file", &format!("/{TOKEN_FILE}"));
     let full = format!("K10{}::server:s3cret-3\n", "ab".repeat(32));
     for (text, token) in [("s3cret-1", "s3cret-1"), ("\u{feff}s3cret-2\r\n", "s3cret-2"), (&full, "s3cret-3")] {
-        scene.write(FILE, text);
-        assert_eq!(started(&scene), token);
+        sandbox.write(TOKEN_FILE, text);
+        assert_eq!(started(&sandbox), token);
     }
-    fs::remove_file(scene.path(FILE)).expect("removed");
-    scene.write("var/lib/cluster-os/mounted", "s3cret-4\n");
-    symlink("mounted", scene.path(FILE)).expect("a link");
-    assert_eq!(started(&scene), "s3cret-4");
+    fs::remove_file(sandbox.path(TOKEN_FILE)).expect("removed");
+    sandbox.write("var/lib/cluster-os/mounted", "s3cret-4\n");
+    symlink("mounted", sandbox.path(TOKEN_FILE)).expect("a link");
+    assert_eq!(started(&sandbox), "s3cret-4");
 }
 
 #[test]
@@ -53,9 +53,9 @@ fn a_token_file_that_cannot_be_used_stops_only_k3s() {
     let copy = "no such file; copy /var/lib/rancher/k3s/server/token from a server to it";
     let write = "write only the token into it, as /var/lib/rancher/k3s/server/token on a server has it";
     let below = "and on a machine that boots from a disk name a file below /var, since nothing else survives a reboot";
-    let scene = server("token-wrong", "");
-    scene.write("var/empty", "\r\n");
-    scene.write("var/two", "s3cret\ns3cret\n");
+    let sandbox = server("token-wrong", "");
+    sandbox.write("var/empty", "\r\n");
+    sandbox.write("var/two", "s3cret\ns3cret\n");
     for (named, message) in [
         ("/var/none", format!("read /var/none (k3s.token_file): {copy}")),
         ("/etc/none", format!("read /etc/none (k3s.token_file): {copy}, {below}")),
@@ -67,31 +67,31 @@ fn a_token_file_that_cannot_be_used_stops_only_k3s() {
             "read k3s.token_file: it is not an absolute path; name a file such as /var/lib/cluster-os/k3s-token".into(),
         ),
     ] {
-        scene.write(YAML, &format!("k3s:\n  token_file: {named}\n"));
+        sandbox.write(YAML, &format!("k3s:\n  token_file: {named}\n"));
         for command in [&["k3s"][..], &["k3s", "--check"], &["invite"]] {
-            let said = scene.run(command);
-            assert_eq!((said.code, said.err), (Some(78), format!("node-agent: error: unable to {message}\n")));
+            let result = sandbox.run(command);
+            assert_eq!((result.code, result.err), (Some(78), format!("node-agent: error: unable to {message}\n")));
         }
-        assert_eq!(scene.run(&["init"]).code, Some(0));
+        assert_eq!(sandbox.run(&["init"]).code, Some(0));
     }
-    assert!(!scene.path(WRITTEN).exists() && !scene.path("report").exists());
+    assert!(!sandbox.path(RUNTIME_TOKEN_FILE).exists() && !sandbox.path("report").exists());
 }
 
 #[test]
 fn a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node() {
     need!("token::a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node", kit::no_namespaces());
-    let mut scene = server("token-pinned", "");
-    let old = started(&scene);
-    scene.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
-    assert_eq!(scene.run(&["init"]).code, Some(0));
-    assert_ne!(started(&scene), old);
-    scene.write(FILE, &old);
-    scene.write(YAML, &format!("k3s:\n  token_file: /{FILE}\n"));
-    assert_eq!(started(&scene), old);
+    let mut sandbox = server("token-pinned", "");
+    let old = started(&sandbox);
+    sandbox.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    assert_ne!(started(&sandbox), old);
+    sandbox.write(TOKEN_FILE, &old);
+    sandbox.write(YAML, &format!("k3s:\n  token_file: /{TOKEN_FILE}\n"));
+    assert_eq!(started(&sandbox), old);
 
-    let variables = scene.run(&["invite", "--env"]).out;
+    let variables = sandbox.run(&["invite", "--env"]).out;
     let variables: Vec<_> = variables.lines().filter_map(|line| line.split_once('=')).collect();
-    let new = Scene::new("token-invited", &variables);
+    let new = Sandbox::new("token-invited", &variables);
     new.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     assert_eq!(started(&new), old);
 }

@@ -1,7 +1,8 @@
-# What the shell tests share: checks that are counted, and waiting for a condition with a limit. Sourced, not run.
+# The functions of the shell tests: checks that are counted, and waiting for a condition with a timeout. Sourced, not
+# run.
 # shellcheck shell=bash
 
-# What programs say is read here and there, and some languages write EPOCHREALTIME with a comma.
+# The tests parse the messages of programs, and some locales write EPOCHREALTIME with a comma.
 export LC_ALL=C
 passed=0 failed=0 skipped=0 why=
 checks=$(mktemp -d)
@@ -25,7 +26,7 @@ check() {
     fi
 }
 
-# NAME REASON: says so loudly; a failure when NEED=all.
+# NAME REASON: reports a skipped check, which fails if NEED=all.
 skip() {
     # shellcheck disable=SC2053
     [[ $1 == ${CHECKS:-*} ]] || return 0
@@ -45,7 +46,7 @@ because() {
     return 1
 }
 
-# SECONDS COMMAND...: until COMMAND succeeds; fails after SECONDS.
+# SECONDS COMMAND...: repeats COMMAND until it succeeds; fails after SECONDS.
 within() {
     local end=$((SECONDS + $1))
     shift
@@ -55,7 +56,7 @@ within() {
     done
 }
 
-# The last line, and the exit status.
+# Prints the sum as the last line, and fails if a check has failed.
 summary() {
     rm -rf "$checks"
     printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"

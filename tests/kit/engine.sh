@@ -1,8 +1,8 @@
-# A Docker engine of the tests' own: in namespaces and folders of its own, so that it meets neither this machine's
-# engine nor its network, and goes without a trace. Sourced, not run; needs root, and `within` of check.sh.
+# A private Docker engine for tests. It has its own namespaces and directories, so it meets neither the host's engine
+# nor its network, and leaves nothing. Sourced, not run; it needs root, and `within` of check.sh.
 # shellcheck shell=bash
 
-# Where it keeps everything.
+# The engine's directory.
 engine=
 # The process that holds its namespaces.
 holder=
@@ -15,7 +15,8 @@ engine_start() {
     engine=$1
     mkdir -p "$engine"
     export DOCKER_HOST=unix://$engine/docker.sock
-    # A machine without nf_tables cannot have its rules, one whose root is an overlay itself not its usual storage.
+    # A host without nf_tables cannot load Docker's rules, and one whose root is an overlay cannot use its default
+    # storage.
     for words in '' '--iptables=false' '--iptables=false --storage-driver=vfs'; do
         # shellcheck disable=SC2016 # the variables are the inner shell's
         setsid unshare --fork --kill-child --pid --mount --net --uts --ipc --mount-proc -- sh -c '
@@ -34,11 +35,11 @@ engine_start() {
 
 engine_answers() { docker version >/dev/null 2>&1 || ! kill -0 "$holder" 2>/dev/null; docker version >/dev/null 2>&1; }
 
-# Ends the engine, whatever runs on it, and takes its folder and cgroups away.
+# Ends the engine, whatever runs on it, and takes its directory and cgroups away.
 engine_stop() {
     local cgroup
     [ -n "$holder" ] || return 0
-    # With it ends its child, the init of the pid namespace, and with that all others.
+    # Its child, the init of the pid namespace, dies with it, and the kernel then kills all others.
     kill -KILL "$holder" 2>/dev/null
     wait "$holder" 2>/dev/null
     holder=

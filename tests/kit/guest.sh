@@ -1,27 +1,29 @@
 # shellcheck shell=bash
-# What the tests in a machine of their own have in common: sourced by tests/*/machine.sh. The machine is QEMU's, under
-# Debian's cloud kernel, which images/appliance/build keeps in target/appliance.
+# Builds and boots a QEMU guest that runs tests. tests/*/machine.sh source this file. The guest has Debian's cloud
+# kernel, which images/appliance/build keeps in target/appliance.
 
 # The machine has other users than root.
 umask 022
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 built=$repo/target/appliance
+# shellcheck source=tests/kit/sample.sh
+. "$repo/tests/kit/sample.sh"
 
 fail() {
     printf '%s: error: %s\n' "$guest" "$*" >&2
     exit 1
 }
 
-# Without NEED=all what cannot run is only said.
+# REASON: reports a skip and exits; with NEED=all the exit status is 1.
 leave() {
     printf 'skipped: %s: %s\n' "$shows" "$*" >&2
     [ "${NEED:-}" != all ]
     exit
 }
 
-# NAME SHOWS TOOL...: leaves where the machine cannot run, and says that SHOWS is not shown then; makes the folder
-# $work, which goes at the end.
+# NAME SHOWS TOOL...: skips the test SHOWS if this host lacks a tool or cannot boot the guest. Otherwise it makes the
+# directory $work, which is removed at the exit.
 need() {
     local tool
     guest=$1 shows=$2
@@ -35,7 +37,7 @@ need() {
     trap 'rm -rf "$work"' EXIT
 }
 
-# TEST OPTION...: builds cargo's test of that name; sets $program to it and $bin to the folder of our programs.
+# TEST OPTION...: builds cargo's test of that name; sets $program to it and $bin to the directory of our programs.
 # No other build may run until `boot`: with other options it would replace the programs there.
 build() {
     local test=$1
@@ -49,21 +51,27 @@ build() {
     program=$(sed -n 's/.*Executable .*(\(.*\))$/\1/p' "$work/cargo")
     case $program in /*) ;; *) program=$repo/$program ;; esac
     bin=${program%/deps/*}
-    # The tests know the path of our programs, and a machine mounts over these.
-    case $bin in
-        /tmp/* | /run/* | /dev/* | /proc/* | /sys/*)
-            fail "unable to put $bin into the guest: its PID 1 mounts over that; clone into another folder, or set CARGO_TARGET_DIR"
-            ;;
-    esac
 }
 
-# NAME...: a root of busybox with clusteros-init as PID 1, and our programs where the tests look for them: the path is
-# part of them. $program is /test/TEST. Release programs are used if there are any: a debug build takes seconds to start
-# on an emulated processor.
+# MODULES COUNT OPTION...: prints the names of those tests of $program that the options select. If SAMPLE_SEED is set,
+# they are only those in MODULES (such as `a|b`), and COUNT of the others.
+choose() {
+    local names module
+    for module in ${1//|/ }; do
+        [[ $'\n'$("$program" --list) == *$'\n'$module::* ]] || fail "unable to choose tests: there is no module $module"
+    done
+    names=$("$program" --list "${@:3}" | sed -n 's/: test$//p')
+    [ -n "$names" ] || fail "unable to choose tests: none is selected by ${*:3}"
+    grep -E "^($1)::" <<<"$names" || true
+    { grep -vE "^($1)::" <<<"$names" || true; } | sample "$2"
+}
+
+# NAME...: a root of busybox with clusteros-init as PID 1, and these programs of ours. $program is /test/TEST. Release
+# programs are used if there are any: a debug build takes seconds to start on an emulated processor.
 system() {
     local link name
     root=$work/root
-    mkdir -p "$root"/{dev,proc,sys,run,tmp,mnt,root,lib/modules,var/log,var/lib,var/tmp,etc/cluster-os,usr/bin,test} "$root$bin"
+    mkdir -p "$root"/{dev,proc,sys,run,tmp,mnt,root,lib/modules,var/log,var/lib,var/tmp,etc/cluster-os,usr/bin,test/bin}
     for link in bin:usr/bin sbin:usr/bin usr/sbin:bin; do
         ln -s "${link#*:}" "$root/${link%%:*}"
     done
@@ -73,13 +81,13 @@ system() {
     done
     rm -f "$root/usr/bin/init"
     for name in "$@"; do
-        strip -o "$root$bin/$name" "${LAB_BIN:-$bin}/$name"
+        strip -o "$root/test/bin/$name" "${LAB_BIN:-$bin}/$name"
     done
-    ln -s "$bin/clusteros-init" "$root/init"
+    ln -s /test/bin/clusteros-init "$root/init"
     strip -o "$root/test/$guest" "$program"
 }
 
-# TOOL...: this host's own in the place of busybox's, with the libraries that they need.
+# TOOL...: replaces busybox's applets by the host's programs, with their libraries.
 tools() {
     local tool path file
     for tool in "$@"; do
@@ -93,7 +101,7 @@ tools() {
     done
 }
 
-# MODULE...: the kernel's, which PID 1 loads, and what they lean on.
+# MODULE...: adds these kernel modules and their dependencies. PID 1 loads them.
 modules() {
     local release from to module line file
     release=$(basename "$built"/kernel/lib/modules/*)
@@ -113,25 +121,31 @@ modules() {
     done
 }
 
-# COMMANDS: a unit that runs them and then `ended: STATUS`, which switches the machine off.
+# COMMANDS: a unit that runs them, prints `ended: STATUS`, and powers the machine off. The tests have the path of our
+# programs compiled in. The unit copies the programs there, because PID 1 mounts over /tmp, where the clone may be.
 unit() {
-    cat >"$root/etc/cluster-os/units.toml" <<TOML
+    # shellcheck disable=SC2016 # the guest's shell expands it
+    printf 'mkdir -p "$1" "$1/../tmp" "$1/../../tmp" && cp /test/bin/* "$1" || exit\n%s\n' "$1" >"$root/test/run"
+    printf '%s' "$bin" >"$root/test/path"
+    cat >"$root/etc/cluster-os/units.toml" <<'TOML'
 [unit.tests]
-exec = ["sh", "-c", "$1; echo ended: \$?; kill -38 1"]
+exec = ["sh", "-c", 'sh /test/run "$(cat /test/path)"; echo ended: $?; kill -38 1']
 log = "inherit"
 restart = "never"
 TOML
 }
 
-# FOLDER: what `boot` unpacks.
+# DIR: prints it as a cpio archive, for `boot`.
 pack() { (cd "$1" && find . -print0 | cpio --null --quiet -o -H newc); }
 
-# OPTION...: runs $work/initramfs.cpio and ends as the tests in it do. Twenty minutes: an emulated processor on a busy
-# host takes some.
+# INIT OPTION...: boots $work/initramfs.cpio with these options of QEMU, and returns as the tests in it do. QEMU caches
+# translated code by its address, so a process starts twice as fast if the kernel does not randomise addresses.
 boot() {
+    local words="console=ttyS0 panic=-1 quiet norandmaps rdinit=$1"
+    shift
     exec 9>&-
-    timeout "${GUEST_LIMIT:-1200}" qemu-system-x86_64 -accel "${APPLIANCE_ACCEL:-tcg}" -m "${GUEST_MEMORY:-1024}" -nodefaults -display none -no-reboot \
-        -kernel "$built/vmlinuz" -initrd "$work/initramfs.cpio" -serial stdio -device virtio-rng-pci "$@" </dev/null |
+    timeout --foreground "${GUEST_LIMIT:-1200}" qemu-system-x86_64 -accel "${APPLIANCE_ACCEL:-tcg}" -m "${GUEST_MEMORY:-1024}" -nodefaults -display none -no-reboot \
+        -kernel "$built/vmlinuz" -initrd "$work/initramfs.cpio" -append "$words" -serial stdio -device virtio-rng-pci "$@" </dev/null |
         sed -u 's/\r//g' | tee "$work/console"
     grep -q '^ended: 0$' "$work/console" || fail "the tests failed in the machine; what they printed is above"
 }

@@ -11,9 +11,10 @@
 //! - `STAND_IN_LEFT`: the root below which it leaves everything that pods leave: a shim, a process that ignores
 //!   SIGTERM, mounts, links, a network namespace and an address lease. A server also writes its credentials there. The
 //!   links are veth pairs: not every kernel has bridges and VXLAN.
-//! - `STAND_IN_FAIL`: exits with 0 as soon as this file exists, as k3s does when one of its parts fails. It does the
+//! - `STAND_IN_FAIL`: exits with 0 as soon as this file exists, as k3s does when one of its components fails. It does
+//! the
 //!   same when its containerd ends.
-//! - `STAND_IN_VERSION`: the version that it tells. As `v1.21.3`, it exits with 1 in place of 0.
+//! - `STAND_IN_VERSION`: the version that it reports. As `v1.21.3`, it exits with 1 in place of 0.
 //! - `STAND_IN_PREFLIGHT`: performs the start-up checks of kubelet and flannel, and adds the results to the report.
 //! - `STAND_IN_KUBECTL`: the file to which `k3s kubectl` writes its arguments. It also stores whether the node is
 //!   cordoned. A drain takes `STAND_IN_DRAIN` seconds. With `STAND_IN_ALONE` the cluster has no other node. With
@@ -33,8 +34,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::park_timeout;
 use std::time::{Duration, Instant};
 
-const PAUSE: Duration = Duration::from_millis(10);
-const ROOT: &str = "/sys/fs/cgroup";
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// The text of a shell script `k3s`, which becomes the stand-in with the same pid.
 pub fn script() -> String {
@@ -78,7 +79,7 @@ case " $* " in
 " --version ") echo "k3s version ${{STAND_IN_VERSION:-v1.36.2+k3s1}} (stand-in)" && exit ;;
 *" --help "*) exit ;;
 esac
-STAND_IN="$*" exec {} --exact k3s::stand_in --nocapture
+STAND_IN="$*" exec {} --exact k3s::stand_in --ignored --nocapture
 "#,
         own.display()
     )
@@ -86,18 +87,19 @@ STAND_IN="$*" exec {} --exact k3s::stand_in --nocapture
 
 /// Not a test: runs the stand-in. Does nothing without `STAND_IN`.
 #[test]
+#[ignore = "not a test: the entry point of the stand-in for k3s"]
 fn stand_in() {
-    let Ok(words) = std::env::var("STAND_IN") else { return };
+    let Ok(arguments) = std::env::var("STAND_IN") else { return };
     let asked = Arc::new(AtomicBool::new(false));
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let again = signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&asked));
         again.and_then(|_| signal_hook::flag::register(signal, Arc::clone(&asked))).expect("a handler");
     }
-    let role = words.split(' ').next().unwrap_or_default();
+    let role = arguments.split(' ').next().unwrap_or_default();
     fs::write("/proc/self/comm", format!("k3s-{role}")).expect("a name");
     move_if_misled();
     if let Ok(path) = std::env::var("STAND_IN_REPORT") {
-        report(Path::new(&path), &words);
+        report(Path::new(&path), &arguments);
     }
     if std::env::var_os("STAND_IN_STAYS").is_none() {
         exit(0);
@@ -111,7 +113,7 @@ fn stand_in() {
         }
     }
     if let Ok(root) = std::env::var("STAND_IN_LEFT") {
-        leave_all(&root, words.starts_with("server"));
+        leave_all(&root, arguments.starts_with("server"));
     }
     // The kernel ends the real containerd in the same way, also after a SIGKILL of k3s.
     // Like Go, it asks for its parent after that call: the parent may have ended before.
@@ -130,16 +132,16 @@ fn stand_in() {
         if fails || containerd.try_wait().is_ok_and(|ended| ended.is_some()) {
             exit(status());
         }
-        park_timeout(PAUSE);
+        park_timeout(POLL_INTERVAL);
     }
     let end = Instant::now() + milliseconds("STAND_IN_END");
     while Instant::now() < end {
-        park_timeout(PAUSE);
+        park_timeout(POLL_INTERVAL);
     }
     exit(status());
 }
 
-/// The exit status after SIGTERM, and after the failure of a part. k3s 1.21 has another one than those from 1.33 on.
+/// The exit status after SIGTERM, and after the failure of a component: 1 for k3s 1.21, and 0 from 1.33 on.
 fn status() -> i32 {
     i32::from(std::env::var("STAND_IN_VERSION").is_ok_and(|version| version.starts_with("v1.21.")))
 }
@@ -154,20 +156,20 @@ fn move_if_misled() {
     let text = fs::read_to_string("/proc/1/cgroup").unwrap_or_default();
     let first = text.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
     let misled = std::env::var_os("STAND_IN_MISLED").is_some() || !matches!(first, "/" | "/init.scope");
-    if misled && fs::create_dir_all(format!("{ROOT}/k3s")).is_ok() {
+    if misled && fs::create_dir_all(format!("{CGROUP_ROOT}/k3s")).is_ok() {
         // Without the permission the process stays in its cgroup.
-        drop(fs::write(format!("{ROOT}/k3s/cgroup.procs"), "0"));
+        drop(fs::write(format!("{CGROUP_ROOT}/k3s/cgroup.procs"), "0"));
     }
 }
 
 /// Writes the report to this file.
-fn report(path: &Path, words: &str) {
+fn report(path: &Path, arguments: &str) {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mut names: Vec<String> = std::env::vars().map(|(name, _)| name).collect();
     names.sort();
     let cgroup = text("/proc/self/cgroup");
     let lines = [
-        ("words", words.to_owned()),
+        ("words", arguments.to_owned()),
         ("pid", std::process::id().to_string()),
         ("variables", names.join(" ")),
         ("home", std::env::var("HOME").unwrap_or_default()),
@@ -177,14 +179,14 @@ fn report(path: &Path, words: &str) {
     ];
     let mut lines: String = lines.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
     if std::env::var_os("STAND_IN_PREFLIGHT").is_some() {
-        for (name, gate) in GATES {
-            let told = gate().map_or_else(|cause| cause, |()| "ok".to_owned());
-            lines.push_str(&format!("preflight {name}: {told}\n"));
+        for (name, check) in PREFLIGHT_CHECKS {
+            let outcome = check().map_or_else(|cause| cause, |()| "ok".to_owned());
+            lines.push_str(&format!("preflight {name}: {outcome}\n"));
         }
     }
     // The rename makes the report appear complete, since a test waits for the file.
-    let draft = path.with_extension("new");
-    fs::write(&draft, lines).and_then(|()| fs::rename(&draft, path)).expect("a report");
+    let temp_path = path.with_extension("new");
+    fs::write(&temp_path, lines).and_then(|()| fs::rename(&temp_path, path)).expect("a report");
 }
 
 /// Sends READY=1 to the supervisor.
@@ -200,13 +202,13 @@ fn notify() {
 
 /// Starts a shim or a process of a pod, which outlives this one, and writes its pid to `path`.
 fn leave_behind(path: &Path, pod: bool) {
-    let words = format!("{} sleep 1000000 >/dev/null 2>&1 & echo $!", if pod { "setsid" } else { "" });
-    let output = Command::new("sh").args(["-c", &words]).process_group(0).stdin(Stdio::null()).output().expect("sh");
+    let commands = format!("{} sleep 1000000 >/dev/null 2>&1 & echo $!", if pod { "setsid" } else { "" });
+    let output = Command::new("sh").args(["-c", &commands]).process_group(0).stdin(Stdio::null()).output().expect("sh");
     let pid = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if pod {
-        let folder = format!("{ROOT}/kubepods/pod");
-        fs::create_dir_all(&folder).expect("a cgroup");
-        fs::write(format!("{folder}/cgroup.procs"), &pid).expect("moved");
+        let directory = format!("{CGROUP_ROOT}/kubepods/pod");
+        fs::create_dir_all(&directory).expect("a cgroup");
+        fs::write(format!("{directory}/cgroup.procs"), &pid).expect("moved");
     }
     fs::write(path, pid).expect("a file");
 }
@@ -214,10 +216,10 @@ fn leave_behind(path: &Path, pod: bool) {
 /// Creates everything that pods leave, unless it is there from an earlier start.
 fn leave_all(root: &str, server: bool) {
     if server {
-        fs::create_dir_all(format!("{root}/etc/rancher/k3s")).expect("a folder");
+        fs::create_dir_all(format!("{root}/etc/rancher/k3s")).expect("a directory");
         fs::write(format!("{root}/etc/rancher/k3s/k3s.yaml"), "").expect("credentials");
     }
-    let words = r#"
+    let commands = r#"
         pod=/sys/fs/cgroup/kubepods/besteffort/pod1/stubborn
         [ ! -d $pod ] || exit 0
         mkdir -p run/k3s/a/rootfs run/netns var/lib/kubelet/pods/p/v var/lib/rancher/k3s/data/abc/bin || exit 1
@@ -236,14 +238,14 @@ fn leave_all(root: &str, server: bool) {
     "#;
     let mut shell = Command::new("sh");
     // The shim inherits the process group.
-    let status = shell.args(["-c", words]).process_group(0).current_dir(root).stdin(Stdio::null()).status();
+    let status = shell.args(["-c", commands]).process_group(0).current_dir(root).stdin(Stdio::null()).status();
     assert!(status.expect("sh").success(), "what pods leave could not be made");
 }
 
-type Gate = fn() -> Result<(), String>;
+type PreflightCheck = fn() -> Result<(), String>;
 
 /// The start-up checks of kubelet, containerd and flannel that can fail.
-const GATES: &[(&str, Gate)] = &[
+const PREFLIGHT_CHECKS: &[(&str, PreflightCheck)] = &[
     ("kmsg", || fs::File::open("/dev/kmsg").map(drop).map_err(|error| error.to_string())),
     ("sysctls", sysctls),
     ("cgroups", cgroups),
@@ -283,11 +285,11 @@ fn cgroups() -> Result<(), String> {
     fn said(what: &str) -> impl Fn(std::io::Error) -> String {
         move |error| format!("{what}: {error}")
     }
-    let pods = format!("{ROOT}/kubepods");
+    let pods = format!("{CGROUP_ROOT}/kubepods");
     fs::create_dir_all(format!("{pods}/preflight")).map_err(said("kubepods"))?;
-    for folder in [ROOT, &pods] {
+    for directory in [CGROUP_ROOT, &pods] {
         for name in ["cpu", "cpuset", "memory", "pids"] {
-            fs::write(format!("{folder}/cgroup.subtree_control"), format!("+{name}")).map_err(said(name))?;
+            fs::write(format!("{directory}/cgroup.subtree_control"), format!("+{name}")).map_err(said(name))?;
         }
     }
     let mut child = Command::new("sleep").arg("1000").spawn().map_err(said("sleep"))?;
@@ -300,16 +302,16 @@ fn cgroups() -> Result<(), String> {
 /// Mounts an overlayfs.
 fn overlay() -> Result<(), String> {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
-    let place = std::env::temp_dir().join(format!("preflight-{}", std::process::id()));
-    let at = |name: &str| place.join(name).display().to_string();
+    let scratch = std::env::temp_dir().join(format!("preflight-{}", std::process::id()));
+    let at = |name: &str| scratch.join(name).display().to_string();
     for name in ["lower", "upper", "work", "merged"] {
-        fs::create_dir_all(place.join(name)).map_err(|error| error.to_string())?;
+        fs::create_dir_all(scratch.join(name)).map_err(|error| error.to_string())?;
     }
     let options = format!("lowerdir={},upperdir={},workdir={}", at("lower"), at("upper"), at("work"));
-    let merged = place.join("merged");
+    let merged = scratch.join("merged");
     let mounted = mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     umount2(&merged, MntFlags::MNT_DETACH).unwrap_or_default();
-    drop(fs::remove_dir_all(&place));
+    drop(fs::remove_dir_all(&scratch));
     mounted.map_err(|errno| errno.to_string())
 }
 
@@ -321,8 +323,8 @@ fn propagation() -> Result<(), String> {
 }
 
 /// Runs `ip` with these arguments.
-fn ip(words: &str) -> Result<(), String> {
-    let output = Command::new("ip").args(words.split(' ')).output().map_err(|error| error.to_string())?;
+fn ip(arguments: &str) -> Result<(), String> {
+    let output = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| error.to_string())?;
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(said.trim().to_owned()) }
 }

@@ -1,6 +1,8 @@
 //! Helpers of the Rust tests: report what a host lacks, wait for a condition with a time limit, and run a real
 //! `clusteros-init` as PID 1 in its own namespaces.
 
+pub mod skip;
+
 use std::fs::{self, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -14,8 +16,7 @@ use std::time::{Duration, Instant};
 macro_rules! need {
     ($name:expr, $lack:expr) => {
         if let Some(reason) = $lack {
-            assert!(std::env::var("NEED").as_deref() != Ok("all"), "skipped although NEED=all: {}: {reason}", $name);
-            eprintln!("skipped: {}: {reason}", $name);
+            $crate::kit::skip::skip(&$name, reason);
             return;
         }
     };

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What a cluster of real parts must show, on the lab of images/lab.sh. Needs root.
+# Tests a cluster of the real programs, in the lab of images/lab.sh. It needs root.
 #
 #   tests/lab/run.sh               LAB_BIN names built programs; else cargo builds debug ones
 #   CHECKS='kill*' tests/lab/run.sh    only the checks whose name matches
@@ -28,7 +28,7 @@ if [ -z "${LAB_BIN:-}" ]; then
 fi
 export LAB_BIN
 nodes=(1 2 3 4 5)
-# For what is no check's result.
+# Descriptor 3 is for output that is not the result of a check.
 exec 3>&1
 [ -n "${LAB_KEEP:-}" ] || trap 'lab down --purge >/dev/null 2>&1' EXIT
 
@@ -47,7 +47,7 @@ peers() { jq -r '[.peers[] | select(.verified)] | length' "/proc/$(pid1 "$1")/ro
 peers_are() { [ "$(peers "$1")" = "$2" ]; }
 says() { grep -Eqs -- "$2" "$1"; }
 sum() { sha256sum <"$1"; }
-# FILE: how many bytes it has: what comes later is new
+# FILE: prints its size in bytes, so that a check can read only what is appended later.
 size() { stat -c %s "$1" 2>/dev/null || echo 0; }
 since() { tail -c "+$(($2 + 1))" "$1" 2>/dev/null; }
 new_says() { since "$1" "$2" | grep -Eq -- "$3"; }
@@ -81,7 +81,7 @@ second_up() {
 }
 
 encrypted() {
-    # nothing but WireGuard crosses the bridge between mesh addresses: every peer has shaken hands, and counts bytes
+    # Only WireGuard crosses the bridge between mesh addresses: every peer has a handshake, and counts bytes.
     local k dump
     for k in "${nodes[@]}"; do
         dump=$(lab exec "$k" wg show wg0 dump | tail -n +2) || because "wg show fails on node$k" || return
@@ -91,7 +91,7 @@ encrypted() {
     done
 }
 
-# PID 1 of a settled node
+# Prints the context switches of a node's PID 1.
 switches() { awk '/ctxt_switches/ { sum += $2 } END { print sum }' "/proc/$1/status"; }
 idle() {
     local pid before after
@@ -164,7 +164,7 @@ stop_start() {
     [ "$(identity 3) $(mesh 3)" = "$id $address" ] || because "came back as $(identity 3) $(mesh 3), was $id $address"
 }
 
-# A node that is simply gone has failed, and stays a peer.
+# A node that vanishes is reported as failed, and stays a peer.
 crash() {
     kill -KILL "$(pid1 5)" || return
     within 30 sees 1 node5 failed || because "node1 sees of node5: $(serf_of 1 members -name=node5)" || return
@@ -245,8 +245,8 @@ serf_of() {
     SERF_RPC_AUTH=$password nsenter --target "$pid" --net serf "$@"
 }
 
-# NAME: a node that has the cluster key and copies node2's tags, under NAME, and talks to every node: no node would tell
-# the real node2 of another one
+# NAME: starts a node with the cluster key and node2's tags under NAME. It joins every node, since no node would tell
+# the real node2 about another one.
 impostor_node() {
     local tags
     odd_node 7 || return
@@ -293,7 +293,7 @@ impostor_same_name() {
     mesh_pings
 }
 
-# K PATTERN: node K's log has a line of the grammar that matches
+# K PATTERN: node K's log has an error or warning that matches.
 error_line() { within 30 says "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
 
 damaged_identity() {
@@ -401,7 +401,7 @@ belongings() {
     done
 }
 
-# What is left of them, and of the lab's links and mounts.
+# Prints what is left of those, and of the lab's interfaces and mounts.
 remains() {
     local pid
     for pid in /proc/[0-9]*; do
@@ -429,19 +429,19 @@ down_up() {
     [ "$(for k in "${nodes[@]}"; do mesh "$k"; done)" = "$addresses" ] || because "addresses changed: $addresses"
 }
 
-# Docker has a machine drop what it forwards. In a network of its own, for this machine's policy is not ours to change.
+# Docker sets the policy of FORWARD to DROP. This check does that in its own network namespace, not on the host.
 firewall() {
     # shellcheck disable=SC2016 # the variables are the inner shell's
     LAB_STATE=$checks/firewall unshare --net --mount sh -c '
         mount -t sysfs sysfs /sys && iptables -P FORWARD DROP && before=$(iptables -S FORWARD) || exit
         ended=0
-        # Docker may also come later, and begins with a list of its own.
+        # Docker may also start later, and flushes the chain.
         { "$0" up 2 && iptables -F FORWARD && "$0" status; } || ended=$?
         "$0" down --purge
         [ "$ended" = 0 ] && [ "$(iptables -S FORWARD)" = "$before" ]' "$repo/images/lab.sh"
 }
 
-# A folder that has other things than the lab's keeps them.
+# A purge keeps foreign files in the lab's directory.
 purge() {
     local state=$checks/purge kept
     mkdir -p "$state"/{node1,node_modules,image-0123456789ab,image-editor,images}
@@ -462,7 +462,7 @@ other_state() {
     grep -q 'and would not be reached' "$checks/said" || because "up in another network says: $(tail -n 1 "$checks/said")"
 }
 
-# What is in units.d as an example, put in place: node2 has Serf's own agent, the others have gossipd.
+# The example in units.d is enabled: node2 runs Serf's agent, and the others gossipd.
 real_serf() {
     local folder=$LAB_STATE/node2/etc/units.d
     lab down || return
@@ -519,7 +519,7 @@ killed_k3s() {
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
     within 60 is_anew "$2" "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
-    ! lab exec "$2" test -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
+    lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }
 
 # A server and two agents of k3s in one command. A node that was stopped is back in Kubernetes when it runs again, and

@@ -9,10 +9,10 @@ use std::thread;
 use clusteros_init::sys::memory;
 use nix::sys::signal::{Signal, kill};
 
-use crate::{Folder, Logd, wait_until};
+use crate::{LogDirectory, Logd, wait_until};
 
 /// The number of kills while a unit writes as fast as it can.
-const KILLS: usize = 50;
+const KILL_COUNT: usize = 50;
 
 /// A random number generator, with the same numbers in each run.
 fn roll(seed: &mut u64) -> u64 {
@@ -23,22 +23,22 @@ fn roll(seed: &mut u64) -> u64 {
 }
 
 /// The contents of all log files of the unit, oldest first.
-fn all(folder: &Folder, name: &str) -> String {
-    let older = (1..100).rev().map(|number| folder.text(&format!("{name}.log.{number}")));
-    older.chain([folder.text(&format!("{name}.log"))]).collect()
+fn all(directory: &LogDirectory, name: &str) -> String {
+    let older = (1..100).rev().map(|number| directory.text(&format!("{name}.log.{number}")));
+    older.chain([directory.text(&format!("{name}.log"))]).collect()
 }
 
 /// The size of a log file.
-fn size(folder: &Folder, name: &str) -> u64 {
-    fs::metadata(folder.0.join(name)).map_or(0, |known| known.len())
+fn size(directory: &LogDirectory, name: &str) -> u64 {
+    fs::metadata(directory.0.join(name)).map_or(0, |known| known.len())
 }
 
 #[test]
 fn killed_fifty_times_under_load_every_line_is_there_once() {
-    let folder = Folder::new("fifty");
+    let directory = LogDirectory::new("fifty");
     let (reader, writer) = pipe().expect("a pipe");
     let stage = memory::file(c"logd").expect("memory");
-    let start = || Logd::start_with(&folder.0, Stdio::null(), &[(&reader, "a:1048576:99")], Some(&stage));
+    let start = || Logd::start_with(&directory.0, Stdio::null(), &[(&reader, "a:1048576:99")], Some(&stage));
     let mut logd = start();
     let mut unit = Command::new("seq")
         .args(["1", "100000000"])
@@ -46,24 +46,24 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
         .spawn()
         .expect("seq starts");
     let mut seed = 0x5eed_0001;
-    for turn in 0..KILLS {
+    for turn in 0..KILL_COUNT {
         // Some are killed right after their start, and most while they write.
         if turn % 5 != 0 {
-            let before = size(&folder, "a.log");
-            wait_until("it writes", || size(&folder, "a.log") != before);
+            let before = size(&directory, "a.log");
+            wait_until("it writes", || size(&directory, "a.log") != before);
         }
         for _ in 0..roll(&mut seed) % 20_000 {
             std::hint::spin_loop();
         }
         kill(logd.pid(), Signal::SIGKILL).expect("sent");
-        logd.ended();
+        logd.wait_for_exit();
         logd = start();
     }
     unit.kill().expect("killed");
     unit.wait().expect("waited for");
     drop((writer, unit));
-    assert_eq!(logd.ended().code(), Some(0));
-    let text = all(&folder, "a");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let text = all(&directory, "a");
     let mut lines: Vec<&str> = text.lines().collect();
     // The unit itself was killed in the middle of its last line.
     let torn = lines.pop();
@@ -80,19 +80,19 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
             next += 1;
         }
     }
-    eprintln!("{KILLS} kills: {} lines, 0 lost, 0 torn, {repeated} repeated; the last: {torn:?}", next - 1);
+    eprintln!("{KILL_COUNT} kills: {} lines, 0 lost, 0 torn, {repeated} repeated; the last: {torn:?}", next - 1);
     assert_eq!(repeated, 0);
     assert!(next > 10_000, "{next}");
-    assert!(!folder.0.join("a.log.99").exists(), "old files went");
+    assert!(!directory.0.join("a.log.99").exists(), "old files went");
 }
 
 #[test]
-fn the_two_halves_of_a_line_find_each_other() {
-    let folder = Folder::new("halves");
+fn a_line_is_joined_across_kills_of_logd() {
+    let directory = LogDirectory::new("halves");
     let (reader, mut writer) = pipe().expect("a pipe");
     let (other, mut to_other) = pipe().expect("a pipe");
     let stage = memory::file(c"logd").expect("memory");
-    let start = || Logd::start_with(&folder.0, Stdio::null(), &[(&reader, "a"), (&other, "b")], Some(&stage));
+    let start = || Logd::start_with(&directory.0, Stdio::null(), &[(&reader, "a"), (&other, "b")], Some(&stage));
     let mut logd = start();
     let mut whole = String::new();
     for number in 0..20 {
@@ -101,38 +101,40 @@ fn the_two_halves_of_a_line_find_each_other() {
         whole.push_str(&part);
         // logd reads the pipes in order. So it has read the first part when the line of the other pipe is in its file.
         writeln!(to_other, "{number}").expect("written");
-        wait_until("the other line", || folder.lines("b.log").last().is_some_and(|last| *last == number.to_string()));
-        wait_until("the part is read", || !is_waiting(&reader));
+        wait_until("the other line", || {
+            directory.lines("b.log").last().is_some_and(|last| *last == number.to_string())
+        });
+        wait_until("the part is read", || !has_unread_data(&reader));
         kill(logd.pid(), Signal::SIGKILL).expect("sent");
-        logd.ended();
+        logd.wait_for_exit();
         logd = start();
     }
     writer.write_all(b"end\nand more").expect("written");
     drop((writer, to_other));
-    assert_eq!(logd.ended().code(), Some(0));
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
     whole.push_str("end");
-    assert_eq!(folder.lines("a.log"), [whole, "and more".to_owned()]);
+    assert_eq!(directory.lines("a.log"), [whole, "and more".to_owned()]);
 }
 
 /// Whether a pipe contains unread data.
-fn is_waiting(pipe: &impl AsFd) -> bool {
+fn has_unread_data(pipe: &impl AsFd) -> bool {
     let mut waiting = [nix::poll::PollFd::new(pipe.as_fd(), nix::poll::PollFlags::POLLIN)];
     nix::poll::poll(&mut waiting, nix::poll::PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
 }
 
 #[test]
 fn a_line_of_ten_megabytes_is_kept_in_pieces() {
-    let folder = Folder::new("long");
+    let directory = LogDirectory::new("long");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, Stdio::null(), &[(&reader, "a:1048576:20")]);
+    let mut logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a:1048576:20")]);
     let writing = thread::spawn(move || {
         let line: Vec<u8> = (0..10_000_000_u32).map(|at| b'a' + u8::try_from(at % 26).unwrap_or(0)).collect();
         writer.write_all(&line).expect("written");
         writer.write_all(b"\nshort\n").expect("written");
     });
     writing.join().expect("wrote");
-    assert_eq!(logd.ended().code(), Some(0));
-    let text = all(&folder, "a");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let text = all(&directory, "a");
     let lines: Vec<&str> = text.lines().map(|line| line.split_once(' ').expect("a time and a text").1).collect();
     let (short, pieces) = lines.split_last().expect("lines");
     assert_eq!(*short, "short");

@@ -2,6 +2,9 @@
 
 mod killed;
 
+#[path = "../kit/skip.rs"]
+mod skip;
+
 use std::fs::{self, File};
 use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -18,17 +21,17 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A folder for log files, which is removed at the end of the test.
-struct Folder(PathBuf);
+/// A directory for log files, which is removed at the end of the test.
+struct LogDirectory(PathBuf);
 
-impl Folder {
-    fn new(name: &str) -> Folder {
+impl LogDirectory {
+    fn new(name: &str) -> LogDirectory {
         let path = std::env::temp_dir().join(format!("logd-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).expect("a folder");
-        Folder(path)
+        fs::create_dir_all(&path).expect("a directory");
+        LogDirectory(path)
     }
 
     fn text(&self, file: &str) -> String {
@@ -48,7 +51,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for LogDirectory {
     fn drop(&mut self) {
         drop(fs::remove_dir_all(&self.0));
     }
@@ -77,9 +80,8 @@ impl Logd {
         stage: Option<&OwnedFd>,
     ) -> Logd {
         command.arg("--dir").arg(dir).arg("--stdout").stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped());
-        // logd inherits these descriptors, since they are not close-on-exec. They are duplicates: a child
-        // of another test may inherit them, too. That child would only hold a reading end, so the end of
-        // the pipe is still detected.
+        // logd inherits these descriptors, since they are not close-on-exec. They are duplicates: a child of another
+        // test may inherit them, too. That child would only hold a reading end, so EOF is still detected.
         let copies: Vec<OwnedFd> =
             pipes.iter().map(|(pipe, _)| pipe.as_fd().try_clone_to_owned().expect("a copy")).collect();
         for (copy, (_, name)) in copies.iter().zip(pipes) {
@@ -98,8 +100,8 @@ impl Logd {
         Pid::from_raw(i32::try_from(self.0.id()).expect("a pid"))
     }
 
-    /// Waits until logd has ended.
-    fn ended(&mut self) -> ExitStatus {
+    /// Waits until logd has exited.
+    fn wait_for_exit(&mut self) -> ExitStatus {
         let mut status = None;
         wait_until("logd ends", || {
             status = self.0.try_wait().expect("asked");
@@ -117,14 +119,14 @@ impl Drop for Logd {
 }
 
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + LIMIT;
+    let end = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::park_timeout(Duration::from_millis(5));
     }
 }
 
-/// Reads this output in a thread, so that logd's standard output never blocks. The text is sent at its end.
+/// Reads this output in a thread, so that logd's standard output never blocks. The text is sent at EOF.
 fn reading(mut shown: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (send, receive) = mpsc::channel();
     thread::spawn(move || {
@@ -144,29 +146,29 @@ fn fill(writer: &PipeWriter, text: &[u8], limit: usize) -> usize {
 
 #[test]
 fn lines_are_shown_and_kept() {
-    let folder = Folder::new("shown");
+    let directory = LogDirectory::new("shown");
     let (init, mut to_init) = pipe().expect("a pipe");
     let (gossip, mut to_gossip) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     to_init.write_all(b"init: info: up\n\x1b[31mred\n").expect("written");
     to_gossip.write_all(b"no newline at the end").expect("written");
     drop((to_init, to_gossip));
-    assert_eq!(logd.ended().code(), Some(0));
-    let shown = shown.recv_timeout(LIMIT).expect("read");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let shown = shown.recv_timeout(TIMEOUT).expect("read");
     let mut lines: Vec<_> = shown.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["gossip | no newline at the end", "init   | \x1b[31mred\x1b[0m", "init   | init: info: up"]);
-    assert_eq!(folder.lines("init.log"), ["init: info: up", "\x1b[31mred"]);
-    assert_eq!(folder.lines("gossip.log"), ["no newline at the end"]);
-    assert!(!folder.0.join("logd.log").exists(), "nothing to complain of");
+    assert_eq!(directory.lines("init.log"), ["init: info: up", "\x1b[31mred"]);
+    assert_eq!(directory.lines("gossip.log"), ["no newline at the end"]);
+    assert!(!directory.0.join("logd.log").exists(), "nothing to complain of");
 }
 
 #[test]
-fn what_only_its_start_needed_is_given_back() {
-    let folder = Folder::new("rest");
+fn startup_memory_is_returned_to_the_kernel() {
+    let directory = LogDirectory::new("rest");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let logd = Logd::start(&folder.0, Stdio::null(), &[(&reader, "a")]);
+    let logd = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"first\n").expect("written");
     let size = |what: &str| -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", logd.0.id())).expect("it runs");
@@ -175,47 +177,47 @@ fn what_only_its_start_needed_is_given_back() {
     };
     wait_until("half of what it once had is given back", || 2 * size("VmRSS:") < size("VmHWM:"));
     writer.write_all(b"second\n").expect("written");
-    wait_until("it goes on", || folder.lines("a.log") == ["first", "second"]);
+    wait_until("it goes on", || directory.lines("a.log") == ["first", "second"]);
 }
 
 #[test]
-fn the_signals_that_mean_the_node_do_not_end_it() {
-    let folder = Folder::new("signals");
+fn termination_signals_do_not_stop_logd() {
+    let directory = LogDirectory::new("signals");
     let (pipe, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, Stdio::null(), &[(&pipe, "a")]);
+    let mut logd = Logd::start(&directory.0, Stdio::null(), &[(&pipe, "a")]);
     writer.write_all(b"before\n").expect("written");
     // logd has read a line, so its signal handlers are installed.
-    wait_until("the first line", || folder.lines("a.log") == ["before"]);
+    wait_until("the first line", || directory.lines("a.log") == ["before"]);
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT] {
         kill(logd.pid(), signal).expect("sent");
         writer.write_all(signal.as_str().as_bytes()).expect("written");
         writer.write_all(b"\n").expect("written");
-        wait_until(signal.as_str(), || folder.text("a.log").contains(signal.as_str()));
+        wait_until(signal.as_str(), || directory.text("a.log").contains(signal.as_str()));
     }
     drop(writer);
-    assert_eq!(logd.ended().code(), Some(0));
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
 }
 
 #[test]
 fn a_stuck_standard_output_stops_no_pipe_and_what_it_missed_is_said() {
-    let folder = Folder::new("stuck");
+    let directory = LogDirectory::new("stuck");
     let (from_a, mut a) = pipe().expect("a pipe");
     let (from_b, mut b) = pipe().expect("a pipe");
     let (mut stuck, out) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
+    let mut logd = Logd::start(&directory.0, out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
     // Five times the capacity of the queue and the pipe. If logd stopped reading, this loop would block for ever.
     let line = format!("{}\n", "x".repeat(999));
     for _ in 0..6000 {
         a.write_all(line.as_bytes()).expect("written");
     }
     b.write_all(b"still read\n").expect("written");
-    wait_until("the file of the quiet one", || folder.lines("quiet.log") == ["still read"]);
+    wait_until("the file of the quiet one", || directory.lines("quiet.log") == ["still read"]);
     drop((a, b));
-    // The output is read again just before logd ends.
+    // The output is read again just before logd exits.
     let mut shown = String::new();
     stuck.read_to_string(&mut shown).expect("read");
-    assert_eq!(logd.ended().code(), Some(0));
-    let kept = folder.lines("a.log").len() + folder.lines("a.log.1").len();
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let kept = directory.lines("a.log").len() + directory.lines("a.log.1").len();
     assert_eq!(kept, 6000);
     let lines = shown.lines().filter(|line| line.starts_with("a     | x")).count();
     let missing = 6000 - lines;
@@ -232,115 +234,113 @@ fn a_stuck_standard_output_stops_no_pipe_and_what_it_missed_is_said() {
 
 #[test]
 fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
-    let folder = Folder::new("stays-stuck");
+    let directory = LogDirectory::new("stays-stuck");
     let (pipe, writer) = pipe().expect("a pipe");
     let (_never_read, out) = std::io::pipe().expect("a pipe");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(&folder.0, out.into(), &[(&pipe, "a")]);
+    let mut logd = Logd::start(&directory.0, out.into(), &[(&pipe, "a")]);
     assert_eq!(fill(&writer, b"one\n", 1), 1);
     drop(writer);
-    assert_eq!(logd.ended().code(), Some(0));
-    assert_eq!(folder.lines("a.log"), ["one"]);
-    assert!(folder.text("logd.log").contains("unable to show the last lines"));
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    assert_eq!(directory.lines("a.log"), ["one"]);
+    assert!(directory.text("logd.log").contains("unable to show the last lines"));
 }
 
 #[test]
 fn a_logd_that_hands_over_has_shown_what_it_read() {
-    let folder = Folder::new("hands-over");
+    let directory = LogDirectory::new("hands-over");
     let (reader, mut writer) = pipe().expect("a pipe");
     let (mut shown, out) = pipe().expect("a pipe");
     let line = format!("{}\n", "x".repeat(499));
-    let next = |out: &PipeWriter| Logd::start(&folder.0, out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
+    let next = |out: &PipeWriter| Logd::start(&directory.0, out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
     let mut first = next(&out);
     // More than the pipe of standard output holds, and less than the queue holds.
     for _ in 0..1200 {
         writer.write_all(line.as_bytes()).expect("written");
     }
-    wait_until("it has read", || folder.text("a.log").lines().count() == 1200);
+    wait_until("it has read", || directory.text("a.log").lines().count() == 1200);
     kill(first.pid(), Signal::SIGUSR1).expect("sent");
     let reading = thread::spawn(move || {
         let mut text = String::new();
         shown.read_to_string(&mut text).map(|_| text)
     });
-    assert_eq!(first.ended().code(), Some(0));
+    assert_eq!(first.wait_for_exit().code(), Some(0));
     writer.write_all(b"more\n").expect("written");
     let mut second = next(&out);
     drop((writer, out));
-    assert_eq!(second.ended().code(), Some(0));
+    assert_eq!(second.wait_for_exit().code(), Some(0));
     let shown = reading.join().expect("joined").expect("read");
-    assert_eq!(shown.lines().count(), 1201, "{}", folder.text("logd.log"));
+    assert_eq!(shown.lines().count(), 1201, "{}", directory.text("logd.log"));
     assert!(shown.ends_with("a    | more\n"));
-    assert_eq!(folder.text("a.log").lines().count(), 1201);
+    assert_eq!(directory.text("a.log").lines().count(), 1201);
 }
 
 #[test]
 fn logd_hands_over_although_its_output_is_not_read() {
-    let folder = Folder::new("hands-over-stuck");
+    let directory = LogDirectory::new("hands-over-stuck");
     let (reader, mut writer) = pipe().expect("a pipe");
     let (_never_read, out) = pipe().expect("a pipe");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(&folder.0, out.into(), &[(&reader, "a")]);
+    let mut logd = Logd::start(&directory.0, out.into(), &[(&reader, "a")]);
     writer.write_all(b"one\n").expect("written");
-    wait_until("the first line", || folder.lines("a.log") == ["one"]);
+    wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(logd.pid(), Signal::SIGUSR1).expect("sent");
-    assert_eq!(logd.ended().code(), Some(0));
-    assert!(folder.text("logd.log").contains("unable to show the last lines"));
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    assert!(directory.text("logd.log").contains("unable to show the last lines"));
 }
 
 #[test]
 fn a_second_logd_reads_on_where_a_killed_one_stopped() {
-    let folder = Folder::new("killed");
+    let directory = LogDirectory::new("killed");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut first = Logd::start(&folder.0, Stdio::null(), &[(&reader, "a")]);
+    let mut first = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"one\n").expect("written");
-    wait_until("the first line", || folder.lines("a.log") == ["one"]);
+    wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(first.pid(), Signal::SIGKILL).expect("sent");
-    first.ended();
+    first.wait_for_exit();
     // No process reads the pipe now. The write succeeds anyway, since the test also has the reading end.
     writer.write_all(b"two\nthree\n").expect("written");
-    let mut second = Logd::start(&folder.0, Stdio::null(), &[(&reader, "a")]);
+    let mut second = Logd::start(&directory.0, Stdio::null(), &[(&reader, "a")]);
     writer.write_all(b"four\n").expect("written");
     drop(writer);
-    assert_eq!(second.ended().code(), Some(0));
-    assert_eq!(folder.lines("a.log"), ["one", "two", "three", "four"]);
+    assert_eq!(second.wait_for_exit().code(), Some(0));
+    assert_eq!(directory.lines("a.log"), ["one", "two", "three", "four"]);
 }
 
 #[test]
-fn a_logd_without_room_for_a_thread_leaves_the_lines_to_the_next() {
+fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     if !nix::unistd::Uid::effective().is_root() {
-        let text = "skipped: a_logd_without_room: being another user needs root";
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        eprintln!("{text}");
+        crate::skip::skip("a_logd_without_room", "being another user needs root");
         return;
     }
-    let folder = Folder::new("no-room");
+    let directory = LogDirectory::new("no-room");
     let (reader, mut writer) = pipe().expect("a pipe");
     writer.write_all(b"one\n").expect("written");
-    // The limit does not apply to root. Another user may not have access to the folder of the
-    // program, so it gets a copy.
-    let program = folder.0.join("logd");
+    // The limit does not apply to root. Another user may not have access to the directory of the program, so it gets a
+    // copy.
+    let program = directory.0.join("logd");
     fs::copy(env!("CARGO_BIN_EXE_logd"), &program).expect("a copy");
     let mut command = Command::new("prlimit");
     command.uid(54_321).arg("--nproc=1").arg(&program);
-    let mut first = Logd::start_by(command, &folder.0, Stdio::null(), &[(&reader, "a")], None);
-    assert_eq!(first.ended().code(), Some(75));
+    let mut first = Logd::start_by(command, &directory.0, Stdio::null(), &[(&reader, "a")], None);
+    assert_eq!(first.wait_for_exit().code(), Some(75));
     let mut said = String::new();
     first.0.stderr.take().expect("piped").read_to_string(&mut said).expect("read");
     assert_eq!(
         said,
         "logd: error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again\n"
     );
-    let mut second = Logd::start(&folder.0, Stdio::piped(), &[(&reader, "a")]);
+    let mut second = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(second.0.stdout.take().expect("piped"));
     drop(writer);
-    assert_eq!(second.ended().code(), Some(0));
-    assert_eq!(shown.recv_timeout(LIMIT).expect("read"), "a    | one\n");
+    assert_eq!(second.wait_for_exit().code(), Some(0));
+    assert_eq!(shown.recv_timeout(TIMEOUT).expect("read"), "a    | one\n");
 }
 
 #[test]
 fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
-    let folder = Folder::new("unwritable");
-    let dir = folder.0.join("logs");
+    let directory = LogDirectory::new("unwritable");
+    let dir = directory.0.join("logs");
     File::create(&dir).expect("in the way");
     let (reader, mut writer) = pipe().expect("a pipe");
     let (other, mut second) = pipe().expect("a pipe");
@@ -351,8 +351,8 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
         writeln!(writer, "{number}").expect("written");
     }
     drop((writer, second));
-    assert_eq!(logd.ended().code(), Some(0));
-    let shown = shown.recv_timeout(LIMIT).expect("read");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let shown = shown.recv_timeout(TIMEOUT).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     let (b, a): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| line.starts_with('b'));
     assert_eq!(a, (0..100).map(|number| format!("a    | {number}")).collect::<Vec<_>>());
@@ -369,26 +369,26 @@ fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
 
 #[test]
 fn a_link_in_place_of_a_log_file_is_not_followed() {
-    let folder = Folder::new("link");
-    std::os::unix::fs::symlink("/dev/full", folder.0.join("link.log")).expect("linked");
+    let directory = LogDirectory::new("link");
+    std::os::unix::fs::symlink("/dev/full", directory.0.join("link.log")).expect("linked");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, Stdio::piped(), &[(&reader, "link")]);
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "link")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     writer.write_all(b"one\n").expect("written");
     drop(writer);
-    assert_eq!(logd.ended().code(), Some(0));
-    let shown = shown.recv_timeout(LIMIT).expect("read");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let shown = shown.recv_timeout(TIMEOUT).expect("read");
     assert!(shown.contains("too many symbolic links encountered"), "{shown}");
     assert!(shown.contains("link | one\n"), "{shown}");
 }
 
 #[test]
 fn lines_of_different_units_are_never_torn() {
-    let folder = Folder::new("torn");
+    let directory = LogDirectory::new("torn");
     let pipes: Vec<_> = (0..4).map(|_| pipe().expect("a pipe")).collect();
     let names = ["unit-a", "unit-b", "unit-c", "unit-d"];
     let given: Vec<_> = pipes.iter().zip(names).map(|((reader, _), name)| (reader, name)).collect();
-    let mut logd = Logd::start(&folder.0, Stdio::piped(), &given);
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &given);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     let writers: Vec<_> = pipes
         .into_iter()
@@ -408,8 +408,8 @@ fn lines_of_different_units_are_never_torn() {
     for writer in writers {
         writer.join().expect("wrote");
     }
-    assert_eq!(logd.ended().code(), Some(0));
-    let shown = shown.recv_timeout(LIMIT).expect("read");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let shown = shown.recv_timeout(TIMEOUT).expect("read");
     for name in names {
         let whole = format!("{name} | {}", name.repeat(20));
         assert_eq!(shown.lines().filter(|line| *line == whole).count(), 500, "{name}");
@@ -419,23 +419,23 @@ fn lines_of_different_units_are_never_torn() {
 
 #[test]
 fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
-    let told = Command::new(env!("CARGO_BIN_EXE_logd")).arg("--dir").arg("/nowhere").output().expect("ran");
-    assert_eq!(told.status.code(), Some(64));
-    let text = String::from_utf8_lossy(&told.stderr).into_owned();
+    let output = Command::new(env!("CARGO_BIN_EXE_logd")).arg("--dir").arg("/nowhere").output().expect("ran");
+    assert_eq!(output.status.code(), Some(64));
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(
         text,
         "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
     );
-    let folder = Folder::new("descriptor");
-    let told = Command::new(env!("CARGO_BIN_EXE_logd"))
+    let directory = LogDirectory::new("descriptor");
+    let output = Command::new(env!("CARGO_BIN_EXE_logd"))
         .arg("--dir")
-        .arg(&folder.0)
+        .arg(&directory.0)
         .args(["--stdout", "999=a"])
         .output()
         .expect("ran");
-    assert_eq!(told.status.code(), Some(0));
+    assert_eq!(output.status.code(), Some(0));
     assert_eq!(
-        String::from_utf8_lossy(&told.stdout),
+        String::from_utf8_lossy(&output.stdout),
         "logd | error: unable to read descriptor 999: bad file number; the lines of a are lost\n"
     );
 }
@@ -443,9 +443,7 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
 #[test]
 fn a_full_disk_tears_no_line_and_what_is_missing_is_counted() {
     if !nix::unistd::Uid::effective().is_root() {
-        let text = "skipped: a_full_disk: mounting needs root";
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        eprintln!("{text}");
+        crate::skip::skip("a_full_disk", "mounting needs root");
         return;
     }
     // A thread can have its own mounts, and its child processes inherit them.
@@ -453,37 +451,37 @@ fn a_full_disk_tears_no_line_and_what_is_missing_is_counted() {
         let none: Option<&str> = None;
         unshare(CloneFlags::CLONE_NEWNS).expect("mounts of our own");
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");
-        let folder = Folder::new("full");
-        mount(Some("tmpfs"), &folder.0, Some("tmpfs"), MsFlags::empty(), Some("size=64k")).expect("a small disk");
-        full_disk(&folder);
-        nix::mount::umount(&folder.0).expect("taken away");
+        let directory = LogDirectory::new("full");
+        mount(Some("tmpfs"), &directory.0, Some("tmpfs"), MsFlags::empty(), Some("size=64k")).expect("a small disk");
+        full_disk(&directory);
+        nix::mount::umount(&directory.0).expect("taken away");
     });
     test.join().expect("the test on a disk of its own");
 }
 
-/// Fills the disk in `folder`, and frees it again while a unit writes.
-fn full_disk(folder: &Folder) {
-    fs::write(folder.0.join("filler"), vec![0; 48 * 1024]).expect("filled");
+/// Fills the disk in `directory`, and frees it again while a unit writes.
+fn full_disk(directory: &LogDirectory) {
+    fs::write(directory.0.join("filler"), vec![0; 48 * 1024]).expect("filled");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(&folder.0, Stdio::piped(), &[(&reader, "a")]);
+    let mut logd = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
     let shown = reading(logd.0.stdout.take().expect("piped"));
     let line = "x".repeat(999);
     for _ in 0..40 {
         writeln!(writer, "{line}").expect("written");
     }
-    wait_until("the disk is full", || folder.text("a.log").len() > 10_000);
-    fs::remove_file(folder.0.join("filler")).expect("emptied");
+    wait_until("the disk is full", || directory.text("a.log").len() > 10_000);
+    fs::remove_file(directory.0.join("filler")).expect("emptied");
     let mut sent = 40;
     wait_until("the file is written again", || {
         writeln!(writer, "later").expect("written");
         sent += 1;
-        folder.text("a.log").ends_with("later\n")
+        directory.text("a.log").ends_with("later\n")
     });
     drop(writer);
-    assert_eq!(logd.ended().code(), Some(0));
-    let kept = folder.lines("a.log");
+    assert_eq!(logd.wait_for_exit().code(), Some(0));
+    let kept = directory.lines("a.log");
     assert!(kept.iter().all(|text| *text == line || text == "later"), "a torn line");
-    let shown = shown.recv_timeout(LIMIT).expect("read");
+    let shown = shown.recv_timeout(TIMEOUT).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     assert_eq!(lines.len(), sent);
     assert_eq!(own.len(), 2, "{own:?}");

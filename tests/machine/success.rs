@@ -3,28 +3,28 @@
 use std::time::Duration;
 
 use clusteros_init::unit::{
-    Backoff, Event, Goal, Kind, Options, Probe, Ready, Request, Restart, Table, Time, Unit, UnitId, Wish,
+    Backoff, Event, Goal, Kind, Operation, Options, Probe, Ready, Request, Restart, Table, Time, Unit, UnitId,
 };
 
-use crate::scene::Scene;
+use crate::scenario::Scenario;
 use crate::{need, unit};
 
-fn asked(unit: u16, wish: Wish) -> Event {
+fn asked(unit: u16, wish: Operation) -> Event {
     Event::Request(Request { unit: UnitId(unit), wish })
 }
 
 #[test]
 fn work_that_ends_well_starts_again_at_once() {
     let pause = Backoff { first: Duration::from_secs(10), cap: Duration::from_secs(300) };
-    let mut scene = Scene::new(vec![unit("queue"), Unit { backoff: pause, ..unit("hourly") }, unit("true")]);
-    scene.exec("queue").exec("hourly").exec("true");
-    scene.at(10).exit("true", 0).exec("true").exit("true", 0);
+    let mut scenario = Scenario::new(vec![unit("queue"), Unit { backoff: pause, ..unit("hourly") }, unit("true")]);
+    scenario.exec("queue").exec("hourly").exec("true");
+    scenario.at(10).exit("true", 0).exec("true").exit("true", 0);
     for round in 1..4 {
-        scene.at(round * 1_200).exit("queue", 0).exec("queue");
+        scenario.at(round * 1_200).exit("queue", 0).exec("queue");
     }
     // An end by TERM is a success, too.
-    scene.at(5_000).killed("queue", 15).exec("queue").exit("hourly", 0).tick();
-    scene.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).matches("work-ends");
+    scenario.at(5_000).killed("queue", 15).exec("queue").exit("hourly", 0).tick();
+    scenario.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).matches("work-ends");
 }
 
 #[test]
@@ -32,18 +32,18 @@ fn an_end_by_term_is_a_success_of_a_service_alone() {
     let once = |name: &str| Unit { kind: Kind::Oneshot, restart: Restart::Never, ..unit(name) };
     let service = |name: &str, restart| Unit { restart, ..unit(name) };
     let strict = Unit { success_exit: Some(Vec::new()), ..service("strict", Restart::OnFailure) };
-    let mut scene = Scene::new(vec![
+    let mut scenario = Scenario::new(vec![
         service("web", Restart::OnFailure),
         service("never", Restart::Never),
         service("early", Restart::Never),
         strict,
         once("job"),
     ]);
-    scene.exec("web").exec("never").exec("strict").exec("job").at(5_000);
+    scenario.exec("web").exec("never").exec("strict").exec("job").at(5_000);
     for name in ["web", "never", "early", "strict", "job"] {
-        scene.killed(name, 15);
+        scenario.killed(name, 15);
     }
-    scene.matches("ended-by-term");
+    scenario.matches("ended-by-term");
 }
 
 #[test]
@@ -52,12 +52,12 @@ fn a_start_that_takes_long_is_said_once() {
         Ready::Probe(Probe { argv: vec!["ask".to_owned()], every: Duration::from_secs(60), ..Probe::default() });
     let migrate = Unit { kind: Kind::Oneshot, ..unit("migrate") };
     let limited = Unit { ready: Ready::Notify, start_timeout: Some(Duration::from_secs(40)), ..unit("limited") };
-    let mut scene = Scene::new(vec![migrate, Unit { ready, ..unit("db") }, limited]);
-    scene.exec("migrate").exec("db").exec("limited").at(10).exit_probe("db", 1);
-    scene.at(29_999).tell(Event::Tick).status().at(30_000).tell(Event::Tick).status();
-    scene.at(40_000).tell(Event::Tick).at(50_000).killed("limited", 15);
-    scene.at(60_010).tell(Event::Tick).exit_probe("db", 0).at(3_600_000).exit("migrate", 0);
-    scene.matches("slow-start");
+    let mut scenario = Scenario::new(vec![migrate, Unit { ready, ..unit("db") }, limited]);
+    scenario.exec("migrate").exec("db").exec("limited").at(10).exit_probe("db", 1);
+    scenario.at(29_999).handle(Event::Tick).status().at(30_000).handle(Event::Tick).status();
+    scenario.at(40_000).handle(Event::Tick).at(50_000).killed("limited", 15);
+    scenario.at(60_010).handle(Event::Tick).exit_probe("db", 0).at(3_600_000).exit("migrate", 0);
+    scenario.matches("slow-start");
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
     let once = |name: &str| Unit { kind: Kind::Oneshot, ..unit(name) };
     let mount = Unit { stop: Some(vec!["umount".to_owned()]), ..once("mount") };
     let bound = Unit { binds: vec![UnitId(2)], ..unit("web") };
-    let mut scene =
-        Scene::new(vec![once("job"), mount, once("base"), bound, Unit { needs: vec![need(0)], ..unit("after") }]);
-    scene
+    let mut scenario =
+        Scenario::new(vec![once("job"), mount, once("base"), bound, Unit { needs: vec![need(0)], ..unit("after") }]);
+    scenario
         .exec("job")
         .exec("mount")
         .exec("base")
@@ -77,12 +77,17 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
         .exec("web")
         .exec("after");
     // Two start requests at the same time result in one run.
-    scene.at(1_000).tell(asked(0, Wish::Start)).tell(asked(0, Wish::Start)).exec("job").exit("job", 0);
-    scene.at(2_000).tell(asked(1, Wish::Start)).tell(asked(2, Wish::Start)).status();
-    scene.at(3_000).tell(asked(1, Wish::Restart)).exit_stop("mount", 0).exec("mount").exit("mount", 0);
+    scenario.at(1_000).handle(asked(0, Operation::Start)).handle(asked(0, Operation::Start)).exec("job").exit("job", 0);
+    scenario.at(2_000).handle(asked(1, Operation::Start)).handle(asked(2, Operation::Start)).status();
+    scenario.at(3_000).handle(asked(1, Operation::Restart)).exit_stop("mount", 0).exec("mount").exit("mount", 0);
     // No running unit binds to `base` any more, so a start request runs it again.
-    scene.at(4_000).tell(asked(3, Wish::Stop)).killed("web", 15).tell(asked(2, Wish::Start)).exec("base");
-    scene.exit("base", 0).matches("job-again");
+    scenario
+        .at(4_000)
+        .handle(asked(3, Operation::Stop))
+        .killed("web", 15)
+        .handle(asked(2, Operation::Start))
+        .exec("base");
+    scenario.exit("base", 0).matches("job-again");
 }
 
 #[test]
@@ -90,13 +95,13 @@ fn a_job_with_a_schedule_starts_only_on_request() {
     let job = |name: &str| Unit { kind: Kind::Oneshot, schedule: Some("@daily".into()), ..unit(name) };
     // A reload may have taken away the stop command of the last start.
     let undone = Unit { stop: Some(vec!["undo".into()]), ..job("undone") };
-    let mut scene = Scene::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
-    scene.exec("db").at(1_000).tell(asked(1, Wish::Start)).exec("backup").exit("backup", 0);
-    scene.at(2_000).tell(asked(0, Wish::Restart)).killed("db", 15).exec("db").status();
-    scene.at(3_000).tell(asked(1, Wish::Start)).exec("backup").exit("backup", 0);
-    scene.at(4_000).tell(asked(2, Wish::Start)).exec("undone").exit("undone", 0);
-    scene.at(5_000).tell(asked(2, Wish::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
-    scene.matches("job-with-a-schedule");
+    let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
+    scenario.exec("db").at(1_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
+    scenario.at(2_000).handle(asked(0, Operation::Restart)).killed("db", 15).exec("db").status();
+    scenario.at(3_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
+    scenario.at(4_000).handle(asked(2, Operation::Start)).exec("undone").exit("undone", 0);
+    scenario.at(5_000).handle(asked(2, Operation::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
+    scenario.matches("job-with-a-schedule");
 }
 
 #[test]
@@ -104,7 +109,7 @@ fn units_that_a_shutdown_has_no_time_for_are_named() {
     let unit = |name: &str, seconds| Unit { stop_timeout: Duration::from_secs(seconds), ..unit(name) };
     let line = |units: Vec<Unit>, budget, goal| {
         let options = Options { seed: 1, budget: Duration::from_secs(budget), goal };
-        clusteros_init::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).short_of_time()
+        clusteros_init::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).budget_warning()
     };
     let off = Unit { enabled: false, ..unit("off", 90) };
     let units =

@@ -8,16 +8,16 @@ use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec};
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
-use crate::heal::pair;
 use crate::kit::{SOON, wait_until};
-use crate::life::{LONG, RunningNode};
+use crate::namespaces::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
 use crate::need;
-use crate::world::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
+use crate::repair::pair;
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
 
 const DAY: u64 = 86_400;
 
 /// The file in which the node saves the time.
-fn kept(node: &Node) -> std::path::PathBuf {
+fn clock_file(node: &Node) -> std::path::PathBuf {
     node.root.join("var/lib/cluster-os/clock")
 }
 
@@ -60,7 +60,7 @@ fn begin(node: &Node, other: &Node) {
 /// Kills all programs of the node, and deletes the saved time.
 fn end(two: RunningNode) -> Node {
     let node = two.end();
-    fs::remove_file(kept(&node)).expect("the time that was kept");
+    fs::remove_file(clock_file(&node)).expect("the time that was kept");
     node
 }
 
@@ -75,19 +75,19 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     clock.set(DAY);
     let (one, two) = pair();
     begin(&two.node, &one.node);
-    let text = fs::read_to_string(kept(&two.node)).expect("the time is kept");
+    let text = fs::read_to_string(clock_file(&two.node)).expect("the time is kept");
     let ahead: u64 = text.trim().parse().expect("seconds");
     assert!(now() - ahead < 600, "{text}");
-    let anew = || one.log().matches("is made anew: it was dead, or its host has rebooted").count();
+    let anew = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
 
-    // The clock of the whole machine is a day behind, and the host reports no restart.
+    // The clock of the whole machine is a day behind, and the host reports no reboot.
     clock.set(0);
     let two = RunningNode::start(end(two), "192.0.2.2");
-    wait_until("it knows its peer", LONG, || !two.node.dump().peers.is_empty());
+    wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
     assert!(!two.node.reaches(&one.node), "what is there to be done?");
     assert_eq!((anew(), two.node.dump().peers[0].handshake), (0, None));
 
-    // The host reports a restart by its new boot id.
+    // The host reports a reboot by its new boot id.
     let mut node = end(two);
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
     let two = RunningNode::start(node, "192.0.2.2");
@@ -99,7 +99,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     assert_eq!(anew(), 1, "{}", one.log());
 
     // The saved time is on the disk again.
-    fs::write(kept(&two.node), text).expect("the time");
+    fs::write(clock_file(&two.node), text).expect("the time");
     let node = two.end();
     let log = node.up().0.log();
     assert!(now() >= ahead, "{} {ahead}", now());
@@ -119,12 +119,12 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
     let (one, two) = pair();
     begin(&two.node, &one.node);
     clock.set(0);
-    fs::remove_file(kept(&two.node)).expect("the time that was kept");
+    fs::remove_file(clock_file(&two.node)).expect("the time that was kept");
     // The same as `initctl restart wg0`.
     assert!(two.node.run(&["wg0", "--down"]).status.success());
     let _agent = two.node.up();
     let began = Instant::now();
-    wait_until("its peer is back", LONG, || !two.node.dump().peers.is_empty());
+    wait_until("its peer is back", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
     assert!(two.node.reaches(&one.node), "{:?} {:?}", two.node.dump(), one.node.dump());
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
@@ -139,7 +139,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
     let two = RunningNode::start(node, "192.0.2.2");
     assert!(two.node.reaches(&one.node) && one.node.reaches(&two.node), "{}", one.log());
-    assert!(one.log().matches("is made anew: ").count() <= 1, "{}", one.log());
+    assert!(one.log().matches("is recreated: ").count() <= 1, "{}", one.log());
 }
 
 #[test]
@@ -147,12 +147,12 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
     let said = |text: &str| {
         let node = Node::new();
-        fs::write(kept(&node), text).expect("the time");
+        fs::write(clock_file(&node), text).expect("the time");
         let before = now();
         let (agent, _) = node.up_with(&[("container", "test")]);
         assert!(now() - before < 3600, "the clock was set");
         assert!(node.run(&["wg0", "--down"]).status.success());
-        let (log, path) = (agent.log(), kept(&node).display().to_string());
+        let (log, path) = (agent.log(), clock_file(&node).display().to_string());
         let warning =
             log.lines().find(|line| line.contains("warning: unable to ")).map(|line| line.replace(&path, "FILE"));
         warning.unwrap_or_default()

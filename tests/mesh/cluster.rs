@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::crowd::{Hub, connected};
 use crate::kit::{wait_until, within};
-use crate::life::{Gossip, LONG, Process, RunningNode};
-use crate::world::Node;
+use crate::namespaces::Node;
+use crate::router::{Router, connected};
+use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
 
 /// The time within which nodes that reach each other must share one key.
 pub const CONVERGENCE: Duration = Duration::from_secs(60);
 
-/// The nodes by their numbers, which count from one. A node that is switched off leaves its place empty.
+/// The nodes by their numbers, which count from one. A node that is switched off leaves its slot empty.
 pub struct Cluster {
     nodes: Vec<Option<RunningNode>>,
-    pub hub: Hub,
+    pub router: Router,
 }
 
 impl Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
 
     /// The same with these nodes.
     pub fn of(nodes: impl IntoIterator<Item = (Node, Gossip)>) -> Cluster {
-        let mut cluster = Cluster { nodes: Vec::new(), hub: Hub::new() };
+        let mut cluster = Cluster { nodes: Vec::new(), router: Router::new() };
         for (node, gossip) in nodes {
             let number = cluster.add(node, gossip);
             if number > 1 {
@@ -44,23 +44,23 @@ impl Cluster {
     /// Starts a node at the next address, and returns its number.
     pub fn add(&mut self, node: Node, gossip: Gossip) -> u8 {
         let number = u8::try_from(self.nodes.len() + 1).expect("few nodes");
-        self.hub.plug(&node.namespace, number);
-        self.nodes.push(Some(RunningNode::begin_with(node, &Hub::address(number).to_string(), gossip, "")));
+        self.router.plug(&node.namespace, number);
+        self.nodes.push(Some(RunningNode::start_with(node, &Router::address(number).to_string(), gossip, "")));
         number
     }
 
     pub fn join(&self, number: u8, through: u8) {
-        let target = Hub::address(through).to_string();
-        wait_until("it joins", LONG, || self[number].said(&["join", &target]).0 == Some(0));
+        let target = Router::address(through).to_string();
+        wait_until("it joins", SETTLE_TIMEOUT, || self[number].cli(&["join", &target]).0 == Some(0));
     }
 
-    /// Pulls the plug of a node, and returns its disk and its network.
+    /// Powers a node off, and returns its disk and its network.
     pub fn power_off(&mut self, number: u8) -> Node {
         self.nodes[usize::from(number) - 1].take().expect("a running node").end()
     }
 
     pub fn power_on(&mut self, number: u8, node: Node) {
-        self.nodes[usize::from(number) - 1] = Some(RunningNode::start(node, &Hub::address(number).to_string()));
+        self.nodes[usize::from(number) - 1] = Some(RunningNode::start(node, &Router::address(number).to_string()));
     }
 
     /// Cuts the nodes `side` off from all others. An empty side heals the network.
@@ -70,7 +70,7 @@ impl Cluster {
             rules.extend(side.iter().map(|to| format!("-A FORWARD -i port{from} -o port{to} -j ACCEPT\n")));
         }
         rules.extend(side.iter().map(|at| format!("-A FORWARD -i port{at} -j DROP\n-A FORWARD -o port{at} -j DROP\n")));
-        self.hub.rule(&rules).expect("rules of the router");
+        self.router.rule(&rules).expect("rules of the router");
     }
 
     pub fn name(&self, number: u8) -> &str {
@@ -89,14 +89,14 @@ impl Cluster {
 
     /// Runs a command, checks that it succeeds, and returns its output.
     pub fn run(&self, number: u8, arguments: &[&str]) -> String {
-        let (code, out, err) = self[number].said(arguments);
+        let (code, out, err) = self[number].cli(arguments);
         assert_eq!(code, Some(0), "{arguments:?}: {out}{err}\n{}", self[number].log());
         out
     }
 
     /// Runs a command, checks that it fails with 1, and returns its errors.
     pub fn refused(&self, number: u8, arguments: &[&str]) -> String {
-        let (code, out, err) = self[number].said(arguments);
+        let (code, out, err) = self[number].cli(arguments);
         assert_eq!(code, Some(1), "{arguments:?}: {out}{err}");
         err
     }
@@ -115,7 +115,7 @@ impl Cluster {
 
     /// Waits until the output of `node-agent status` has `text`.
     pub fn shows(&self, number: u8, text: &str) {
-        let status = || self[number].said(&["status"]).1;
+        let status = || self[number].cli(&["status"]).1;
         assert!(within(CONVERGENCE, || status().contains(text)), "no {text:?} in {}{}", status(), self[number].log());
     }
 
@@ -129,9 +129,9 @@ impl Cluster {
                 && self.keyring(*at) == self.keyring(members[0])
                 && members.iter().all(|other| other == at || has_peer(*at, *other))
                 && !outsiders.iter().any(|other| has_peer(*at, *other))
-                && (members.len() == 1 || self[*at].said(&["status", "--check"]).0 == Some(0))
+                && (members.len() == 1 || self[*at].cli(&["status", "--check"]).0 == Some(0))
         };
-        let state = |at: &u8| format!("{}{}", self[*at].said(&["status"]).1, self[*at].log());
+        let state = |at: &u8| format!("{}{}", self[*at].cli(&["status"]).1, self[*at].log());
         assert!(
             within(CONVERGENCE, || members.iter().all(is_done)),
             "{}",

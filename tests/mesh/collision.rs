@@ -11,22 +11,22 @@ use clusteros_init::mesh::address::address;
 use clusteros_init::mesh::{Identity, NodeId, Subnet};
 use serde_json::Value;
 
-use crate::crowd::{Hub, Traffic, connected, peer};
 use crate::kit::{wait_until, within};
-use crate::life::{Gossip, LONG, RunningNode};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
 use crate::roaming::members;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Router, Traffic, connected, peer};
+use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
 /// A subnet so small that ids often share an address.
-const SMALL: &str = "10.99.0.0/27";
+const SMALL_SUBNET: &str = "10.99.0.0/27";
 
-/// The time limit for three nodes to settle, from the moment when each one's gossip shows the others.
-const LIMIT: Duration = Duration::from_secs(2);
+/// The timeout for three nodes to settle, from the moment when each one's gossip shows the others.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Three identities whose ids result in the same address, and that address. Each round has different ones.
 fn forged(round: u8) -> ([Identity; 3], Ipv4Addr) {
-    let subnet: Subnet = SMALL.parse().expect("a subnet");
+    let subnet: Subnet = SMALL_SUBNET.parse().expect("a subnet");
     let mut by_address: BTreeMap<Ipv4Addr, Vec<Identity>> = BTreeMap::new();
     for seed in 0_u32.. {
         let mut bytes = [0x33; 32];
@@ -46,58 +46,65 @@ fn forged(round: u8) -> ([Identity; 3], Ipv4Addr) {
 
 /// Starts the node with this number, in the small subnet.
 fn begin(node: Node, number: u8) -> RunningNode {
-    RunningNode::begin_with(node, &Hub::address(number).to_string(), Gossip::Ours, &format!("  subnet: {SMALL}\n"))
+    RunningNode::start_with(
+        node,
+        &Router::address(number).to_string(),
+        Gossip::Ours,
+        &format!("  subnet: {SMALL_SUBNET}\n"),
+    )
 }
 
 /// The last report of the agent.
-pub fn report(life: &RunningNode) -> Value {
-    let text = fs::read_to_string(life.node.root.join("run/cluster-os/peers.json")).unwrap_or_default();
+pub fn report(running: &RunningNode) -> Value {
+    let text = fs::read_to_string(running.node.root.join("run/cluster-os/peers.json")).unwrap_or_default();
     serde_json::from_str(&text).unwrap_or_default()
 }
 
 /// The node's own address, by its report.
-pub fn own(life: &RunningNode) -> String {
-    report(life)["self"]["address"].as_str().unwrap_or_default().to_owned()
+pub fn own(running: &RunningNode) -> String {
+    report(running)["self"]["address"].as_str().unwrap_or_default().to_owned()
 }
 
 /// One of the node's own addresses, by its report.
-fn place(life: &RunningNode, which: &str) -> IpAddr {
-    report(life)["self"][which].as_str().and_then(|at| at.parse().ok()).expect("an address")
+fn own_address(running: &RunningNode, which: &str) -> IpAddr {
+    report(running)["self"][which].as_str().and_then(|at| at.parse().ok()).expect("an address")
 }
 
 /// The address of each node, by its own report, if all differ and every other node reports the same.
-pub fn agreed(lives: &[&RunningNode]) -> Option<Vec<String>> {
-    let all: Vec<String> = lives.iter().map(|life| own(life)).collect();
+pub fn agreed(running_nodes: &[&RunningNode]) -> Option<Vec<String>> {
+    let all: Vec<String> = running_nodes.iter().map(|running| own(running)).collect();
     let apart = all.iter().enumerate().all(|(i, one)| !all[..i].contains(one));
-    let same = lives.iter().all(|life| {
-        let report = report(life);
-        lives.iter().zip(&all).filter(|(other, _)| other.node.interface != life.node.interface).all(|(other, at)| {
-            let peers = report["peers"].as_array().into_iter().flatten();
-            peers
-                .filter(|peer| peer["name"] == other.node.interface.as_str())
-                .any(|peer| peer["verified"] == true && peer["address"] == at.as_str())
-        })
+    let same = running_nodes.iter().all(|running| {
+        let report = report(running);
+        running_nodes.iter().zip(&all).filter(|(other, _)| other.node.interface != running.node.interface).all(
+            |(other, at)| {
+                let peers = report["peers"].as_array().into_iter().flatten();
+                peers
+                    .filter(|peer| peer["name"] == other.node.interface.as_str())
+                    .any(|peer| peer["verified"] == true && peer["address"] == at.as_str())
+            },
+        )
     });
     (apart && same).then_some(all)
 }
 
-fn each(lives: &[RunningNode]) -> Vec<&RunningNode> {
-    lives.iter().collect()
+fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
+    running_nodes.iter().collect()
 }
 
 /// Makes the node join the one with this number.
-pub fn join(life: &RunningNode, number: u8) {
+pub fn join(running: &RunningNode, number: u8) {
     let mut said = Default::default();
-    wait_until("its gossip is up", LONG, || {
-        said = life.said(&["join", &Hub::address(number).to_string()]);
+    wait_until("its gossip is up", SETTLE_TIMEOUT, || {
+        said = running.cli(&["join", &Router::address(number).to_string()]);
         !said.2.contains("is the unit gossip up?")
     });
     assert_eq!(said.0, Some(0), "{said:?}");
 }
 
 /// Whether the node's gossip shows this many members alive.
-fn sees(life: &RunningNode, count: usize) -> bool {
-    members(life).iter().filter(|member| member.status == Status::Alive).count() == count
+fn sees(running: &RunningNode, count: usize) -> bool {
+    members(running).iter().filter(|member| member.status == Status::Alive).count() == count
 }
 
 #[test]
@@ -108,7 +115,7 @@ fn three_that_have_one_address_settle_it_and_remember() {
     let in_time = (0..5).any(|round| {
         let took = settled_and_remembered(round);
         all.push(took);
-        took <= LIMIT
+        took <= AGREEMENT_TIMEOUT
     });
     assert!(in_time, "{all:?}");
 }
@@ -117,34 +124,35 @@ fn three_that_have_one_address_settle_it_and_remember() {
 /// the time from the moment when each one's gossip showed the others until all agreed.
 fn settled_and_remembered(round: u8) -> Duration {
     let (identities, shared) = forged(round);
-    let hub = Hub::new();
+    let router = Router::new();
     let ids: Vec<NodeId> = identities.iter().map(|identity| identity.node_id().clone()).collect();
-    let mut lives = Vec::new();
+    let mut running_nodes = Vec::new();
     for (identity, number) in identities.iter().zip(1..) {
         let node = Node::of(identity);
-        hub.plug(&node.namespace, number);
-        lives.push(begin(node, number));
+        router.plug(&node.namespace, number);
+        running_nodes.push(begin(node, number));
     }
-    for life in &lives {
-        wait_until("each is alone at the same address", LONG, || own(life) == shared.to_string());
+    for running in &running_nodes {
+        wait_until("each is alone at the same address", SETTLE_TIMEOUT, || own(running) == shared.to_string());
     }
     let (mut met, mut moved, mut settled) = (None, None, None);
     let holds = thread::scope(|scope| {
-        scope.spawn(|| join(&lives[1], 1));
-        scope.spawn(|| join(&lives[2], 1));
-        within(LONG, || {
-            if met.is_none() && lives.iter().all(|life| sees(life, 3)) {
+        scope.spawn(|| join(&running_nodes[1], 1));
+        scope.spawn(|| join(&running_nodes[2], 1));
+        within(SETTLE_TIMEOUT, || {
+            if met.is_none() && running_nodes.iter().all(|running| sees(running, 3)) {
                 met = Some(Instant::now());
             }
-            if moved.is_none() && lives.iter().filter(|life| own(life) != shared.to_string()).count() == 2 {
+            if moved.is_none() && running_nodes.iter().filter(|running| own(running) != shared.to_string()).count() == 2
+            {
                 moved = Some(Instant::now());
             }
-            settled = agreed(&each(&lives));
+            settled = agreed(&each(&running_nodes));
             met.is_some() && settled.is_some()
         })
     });
-    let logs = || lives.iter().map(RunningNode::log).collect::<String>();
-    assert!(holds, "{:?}: {}", lives.iter().map(report).collect::<Vec<_>>(), logs());
+    let logs = || running_nodes.iter().map(RunningNode::log).collect::<String>();
+    assert!(holds, "{:?}: {}", running_nodes.iter().map(report).collect::<Vec<_>>(), logs());
     let (met, moved) = (met.expect("they met"), moved.expect("two moved"));
     let took = met.elapsed();
     eprintln!(
@@ -156,14 +164,14 @@ fn settled_and_remembered(round: u8) -> Duration {
     assert_eq!(*smallest.1, shared.to_string(), "{ids:?} {settled:?}");
 
     // After a crash of all nodes at once, each keeps its address.
-    let nodes: Vec<Node> = lives.into_iter().map(RunningNode::end).collect();
+    let nodes: Vec<Node> = running_nodes.into_iter().map(RunningNode::end).collect();
     let again: Vec<RunningNode> = nodes.into_iter().zip(1..).map(|(node, number)| begin(node, number)).collect();
     join(&again[0], 3);
     join(&again[1], 3);
-    wait_until("all know each other again", LONG, || agreed(&each(&again)).is_some());
+    wait_until("all know each other again", SETTLE_TIMEOUT, || agreed(&each(&again)).is_some());
     assert_eq!(agreed(&each(&again)), Some(settled));
-    for life in &again {
-        assert!(!life.log().contains("another node has this node's mesh address"), "{}", life.log());
+    for running in &again {
+        assert!(!running.log().contains("another node has this node's mesh address"), "{}", running.log());
     }
     took
 }
@@ -185,36 +193,36 @@ fn moves_under_traffic(smaller_first: bool) {
     let [mut first, mut second, _] = identities;
     // A random id would have the shared address, too, in one of thirty runs.
     let third = Identity::from_seed(&[0x35; 32]);
-    assert_ne!(address(third.node_id(), SMALL.parse().expect("a subnet"), 0), shared);
+    assert_ne!(address(third.node_id(), SMALL_SUBNET.parse().expect("a subnet"), 0), shared);
     if (first.node_id() < second.node_id()) != smaller_first {
         std::mem::swap(&mut first, &mut second);
     }
-    let hub = Hub::new();
+    let router = Router::new();
     let nodes = [Node::of(&third), Node::of(&first), Node::of(&second)];
-    let lives: Vec<RunningNode> = nodes
+    let running_nodes: Vec<RunningNode> = nodes
         .into_iter()
         .zip(1..)
         .map(|(node, number)| {
-            hub.plug(&node.namespace, number);
+            router.plug(&node.namespace, number);
             begin(node, number)
         })
         .collect();
-    let [third, first, second] = &lives[..] else { unreachable!("three") };
+    let [third, first, second] = &running_nodes[..] else { unreachable!("three") };
     join(first, 1);
     connected(&[third, first]);
-    let ula = |life: &RunningNode| place(life, "ula");
+    let ula = |running: &RunningNode| own_address(running, "ula");
     let by_id = [Traffic::by(third, first, ula), Traffic::by(first, third, ula)];
-    let by_address = Traffic::by(third, first, |life| place(life, "address"));
+    let by_address = Traffic::by(third, first, |running| own_address(running, "address"));
     join(second, 1);
-    wait_until("all agree on the address of each node", LONG, || agreed(&each(&lives)).is_some());
-    connected(&each(&lives));
+    wait_until("all agree on the address of each node", SETTLE_TIMEOUT, || agreed(&each(&running_nodes)).is_some());
+    connected(&each(&running_nodes));
     let late = Traffic::by(second, first, ula);
 
     let moved = own(first) != shared.to_string();
     eprintln!("the smaller id was first: {smaller_first}; the first moved: {moved}");
     let (sent, lost) = by_address.end();
     assert!(moved || lost == 0, "{lost} of {sent} packets to the node that kept its address");
-    let logs = || lives.iter().map(RunningNode::log).collect::<String>();
+    let logs = || running_nodes.iter().map(RunningNode::log).collect::<String>();
     let paths = ["third to first", "first to third", "second to first"];
     for (path, traffic) in paths.into_iter().zip(by_id.into_iter().chain([late])) {
         let (sent, lost) = traffic.end();
@@ -233,23 +241,23 @@ fn moves_under_traffic(smaller_first: bool) {
 #[test]
 fn a_cloned_identity_is_named_on_every_node() {
     need!("a_cloned_identity_is_named_on_every_node", no_wireguard());
-    let hub = Hub::new();
+    let router = Router::new();
     let cloned = Identity::from_seed(&[0x44; 32]);
     let nodes = [Node::of(&cloned), Node::new(), Node::of(&cloned)];
-    let mut lives = Vec::new();
+    let mut running_nodes = Vec::new();
     for (node, number) in nodes.into_iter().zip(1..) {
-        hub.plug(&node.namespace, number);
-        lives.push(RunningNode::start(node, &Hub::address(number).to_string()));
+        router.plug(&node.namespace, number);
+        running_nodes.push(RunningNode::start(node, &Router::address(number).to_string()));
     }
-    join(&lives[1], 1);
-    join(&lives[2], 1);
-    let name = |number: usize| lives[number].node.interface.as_str();
+    join(&running_nodes[1], 1);
+    join(&running_nodes[2], 1);
+    let name = |number: usize| running_nodes[number].node.interface.as_str();
     let says = |on: usize, of: usize, text: &str| {
-        peer(&lives[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))
+        peer(&running_nodes[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))
     };
     let own = "it carries this node's own identity under another name (a copied disk?)";
-    wait_until("each of the two names the other one", LONG, || says(0, 2, own) && says(2, 0, own));
-    wait_until("the third node names the older one", LONG, || {
+    wait_until("each of the two names the other one", SETTLE_TIMEOUT, || says(0, 2, own) && says(2, 0, own));
+    wait_until("the third node names the older one", SETTLE_TIMEOUT, || {
         says(1, 0, "its node id is held by member ") || says(1, 2, "its node id is held by member ")
     });
 }

@@ -5,22 +5,22 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::crowd::{Hub, Traffic, connected, peer};
-use crate::heal::pair;
 use crate::insider::three;
 use crate::kit::wait_until;
-use crate::life::{LONG, RunningNode};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::repair::pair;
+use crate::router::{Router, Traffic, connected, peer};
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
 
 /// The contents of a file in the node's `/var/lib/cluster-os`.
-fn kept(life: &RunningNode, file: &str) -> String {
-    fs::read_to_string(life.node.root.join("var/lib/cluster-os").join(file)).unwrap_or_default()
+fn state_file(running: &RunningNode, file: &str) -> String {
+    fs::read_to_string(running.node.root.join("var/lib/cluster-os").join(file)).unwrap_or_default()
 }
 
 /// Runs `node-agent expel`. Returns its exit code, its output and its errors.
 fn expelled(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
-    let (code, out, err) = by.said(&["expel", name, "--json"]);
+    let (code, out, err) = by.cli(&["expel", name, "--json"]);
     (code, serde_json::from_str(&out).unwrap_or_default(), err)
 }
 
@@ -29,12 +29,12 @@ fn expelled(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
 fn expelled_from_k3s(by: &RunningNode, name: &str) -> (Value, String) {
     let [program, credentials] = ["bin/k3s", "etc/rancher/k3s/k3s.yaml"].map(|file| by.node.root.join(file));
     for file in [&program, &credentials] {
-        fs::create_dir_all(file.parent().expect("a folder")).expect("a folder");
+        fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
     }
     fs::write(&credentials, "").expect("credentials");
     fs::write(&program, "#!/bin/sh\necho \"$@\" >>\"$0.told\"\n").expect("a program");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("a program");
-    let path = format!("{}:/usr/bin:/bin", program.parent().expect("a folder").display());
+    let path = format!("{}:/usr/bin:/bin", program.parent().expect("a directory").display());
     let output = by.node.namespace.enter(|| {
         let mut command = by.node.command(&["expel", name, "--json"]);
         command
@@ -52,25 +52,25 @@ fn expelled_from_k3s(by: &RunningNode, name: &str) -> (Value, String) {
 #[test]
 fn a_stolen_node_is_out_for_good() {
     need!("a_stolen_node_is_out_for_good", no_wireguard());
-    let hub = Hub::new();
-    let mut lives = three(&hub, Node::new());
-    let names: Vec<String> = lives.iter().map(|life| life.node.interface.clone()).collect();
-    connected(&lives.iter().collect::<Vec<_>>());
-    let old = kept(&lives[0], "keyring");
-    let traffic = Traffic::begin(&lives[0], &lives[1]);
+    let router = Router::new();
+    let mut running_nodes = three(&router, Node::new());
+    let names: Vec<String> = running_nodes.iter().map(|running| running.node.interface.clone()).collect();
+    connected(&running_nodes.iter().collect::<Vec<_>>());
+    let old = state_file(&running_nodes[0], "keyring");
+    let traffic = Traffic::begin(&running_nodes[0], &running_nodes[1]);
 
     for (name, why) in
         [(&names[0], "it is this node; "), (&"absent".to_owned(), "no member has had that name or node id; ")]
     {
-        let (code, _, err) = expelled(&lives[0], name);
+        let (code, _, err) = expelled(&running_nodes[0], name);
         assert!(
             code == Some(1) && err.starts_with(&format!("node-agent: error: unable to expel {name}: {why}")),
             "{err}"
         );
     }
-    assert_eq!(kept(&lives[0], "keyring"), old);
+    assert_eq!(state_file(&running_nodes[0], "keyring"), old);
 
-    let (done, told) = expelled_from_k3s(&lives[0], &names[2]);
+    let (done, told) = expelled_from_k3s(&running_nodes[0], &names[2]);
     assert_eq!(done["kubernetes"], "deleted");
     assert_eq!(
         (&done["k3s"]["holds"][0]["what"], &done["k3s"]["api_port"]),
@@ -81,45 +81,53 @@ fn a_stolen_node_is_out_for_good() {
     assert_eq!((&done["expelled"], done["nodes"].as_array().map(Vec::len)), (&names[2].clone().into(), Some(2)));
     let key = done["key"].as_str().expect("a key");
     // The remaining nodes have only the new key, and the stolen node has only the old one. It reports why it is out.
-    let new = kept(&lives[0], "keyring");
-    assert_eq!((kept(&lives[1], "keyring"), kept(&lives[2], "keyring")), (new.clone(), old.clone()));
+    let new = state_file(&running_nodes[0], "keyring");
+    assert_eq!(
+        (state_file(&running_nodes[1], "keyring"), state_file(&running_nodes[2], "keyring")),
+        (new.clone(), old.clone())
+    );
     assert!(!new.contains(old.split('"').nth(1).expect("a key")));
-    wait_until("its tunnels are closed", LONG, || lives[..2].iter().all(|life| life.node.dump().peers.len() == 1));
-    let listed = lives[1].said(&["keys", "list"]).1;
+    wait_until("its tunnels are closed", SETTLE_TIMEOUT, || {
+        running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
+    });
+    let listed = running_nodes[1].cli(&["keys", "list"]).1;
     assert!(listed.contains(&format!("\n{key}  2 of 2          2\n")) && listed.lines().count() == 2, "{listed}");
     let said = format!("{} has expelled this node: ", names[0]);
-    wait_until("its status says so", LONG, || lives[2].said(&["status"]).1.contains(&said));
-    assert!(lives[2].said(&["status", "--check"]).2.contains(&said));
-    assert_ne!(lives[2].said(&["join", &Hub::address(1).to_string()]).0, Some(0));
+    wait_until("its status says so", SETTLE_TIMEOUT, || running_nodes[2].cli(&["status"]).1.contains(&said));
+    assert!(running_nodes[2].cli(&["status", "--check"]).2.contains(&said));
+    assert_ne!(running_nodes[2].cli(&["join", &Router::address(1).to_string()]).0, Some(0));
     let (sent, lost) = traffic.end();
     assert!(sent > 10 && lost == 0, "{lost} of {sent}");
 
     // Even with the new key the stolen node is refused: by nodes that have restarted, and by one that has lost
     // its list of expelled nodes and its statements.
-    fs::write(lives[2].node.root.join("var/lib/cluster-os/keyring"), &new).expect("the new key");
-    fs::remove_file(lives[1].node.root.join("var/lib/cluster-os/expelled")).expect("the list");
-    fs::remove_file(lives[1].node.root.join("var/lib/cluster-os/membership.json")).expect("the statements");
-    for life in &mut lives {
-        life.restart_gossip();
-        life.restart_agent();
+    fs::write(running_nodes[2].node.root.join("var/lib/cluster-os/keyring"), &new).expect("the new key");
+    fs::remove_file(running_nodes[1].node.root.join("var/lib/cluster-os/expelled")).expect("the list");
+    fs::remove_file(running_nodes[1].node.root.join("var/lib/cluster-os/membership.json")).expect("the statements");
+    for running in &mut running_nodes {
+        running.restart_gossip();
+        running.restart_agent();
     }
-    wait_until("it is a member again", LONG, || {
-        lives[2].said(&["join", &Hub::address(1).to_string()]);
-        peer(&lives[0], &names[2])["status"] == "alive"
+    wait_until("it is a member again", SETTLE_TIMEOUT, || {
+        running_nodes[2].cli(&["join", &Router::address(1).to_string()]);
+        peer(&running_nodes[0], &names[2])["status"] == "alive"
     });
-    for life in &lives[..2] {
-        wait_until("it is refused", LONG, || {
-            let peer = peer(life, &names[2]);
+    for running in &running_nodes[..2] {
+        wait_until("it is refused", SETTLE_TIMEOUT, || {
+            let peer = peer(running, &names[2]);
             peer["verified"] == false && peer["reason"].as_str().is_some_and(|why| why.contains("was expelled"))
         });
     }
-    assert_eq!(kept(&lives[1], "expelled"), kept(&lives[0], "expelled"));
-    wait_until("they have each other alone", LONG, || lives[..2].iter().all(|life| life.node.dump().peers.len() == 1));
-    // It has shown that it has the key, so the cluster changes to another one.
-    wait_until("another key", LONG, || {
-        kept(&lives[0], "keyring") != new && kept(&lives[0], "keyring") == kept(&lives[1], "keyring")
+    assert_eq!(state_file(&running_nodes[1], "expelled"), state_file(&running_nodes[0], "expelled"));
+    wait_until("they have each other alone", SETTLE_TIMEOUT, || {
+        running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
-    assert_eq!(kept(&lives[2], "keyring"), new);
+    // It has shown that it has the key, so the cluster changes to another one.
+    wait_until("another key", SETTLE_TIMEOUT, || {
+        state_file(&running_nodes[0], "keyring") != new
+            && state_file(&running_nodes[0], "keyring") == state_file(&running_nodes[1], "keyring")
+    });
+    assert_eq!(state_file(&running_nodes[2], "keyring"), new);
 }
 
 #[test]
@@ -127,13 +135,13 @@ fn the_address_of_a_node_that_was_expelled_is_not_asked_any_more() {
     need!("the_address_of_a_node_that_was_expelled", no_wireguard());
     let (one, two) = pair();
     let seed = "192.0.2.2:7946\n";
-    wait_until("its address is kept", LONG, || kept(&one, "seeds") == seed);
+    wait_until("its address is kept", SETTLE_TIMEOUT, || state_file(&one, "seeds") == seed);
     let (code, _, err) = expelled(&one, &two.node.interface);
     assert_eq!(code, Some(0), "{err}");
     // No other node is left. The last known addresses are kept, except that of the expelled node.
-    wait_until("its address is gone", LONG, || kept(&one, "seeds").is_empty());
-    wait_until("it is not asked", LONG, || {
-        let status = one.said(&["status"]).1;
+    wait_until("its address is gone", SETTLE_TIMEOUT, || state_file(&one, "seeds").is_empty());
+    wait_until("it is not asked", SETTLE_TIMEOUT, || {
+        let status = one.cli(&["status"]).1;
         status.contains("\nalone ") && !status.contains("asking")
     });
 }

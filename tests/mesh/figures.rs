@@ -1,5 +1,5 @@
-//! Measures the cost of peers with node-agent, `wg` and `wg-quick` in turn, on the same kernel. The
-//! result is a Markdown table.
+//! Measures the cost of peers with node-agent, `wg` and `wg-quick` in turn, on the same kernel. Prints the samples as
+//! JSON (`tests/bench/report.rs`), of which `tests/bench/run wg` makes tables.
 //!
 //! `tests/mesh/figures.sh` runs it with many peers; a normal test run only checks that it works. `BENCH_PEERS` is a
 //! list of sizes (`8`), and `BENCH_ROUNDS` the number of rounds for each size (1).
@@ -11,39 +11,40 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clusteros_init::agent::wg::{self, Links};
-use clusteros_init::cluster::{Local, Member, Peering, Roster, Status};
-use clusteros_init::mesh::known::perform;
-use clusteros_init::mesh::peers::{Observed, Operation, PeerSpec, SELDOM, WgKey};
+use clusteros_init::cluster::{LocalNode, Member, Peering, Roster, Status};
+use clusteros_init::mesh::device_cache::apply_operations;
+use clusteros_init::mesh::peers::{IDLE_KEEPALIVE_SECS, Observed, Operation, PeerSpec, WgKey};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet, address};
 
 use crate::insider;
+use crate::namespaces::{Node, block_on, no_kernel_wireguard};
 use crate::need;
-use crate::scenes::many;
-use crate::world::{Node, block_on, no_kernel_wireguard};
+use crate::tunnels::many;
 
 /// The measured steps.
 const ROWS: [&str; 7] = [
-    "up, without a peer",
-    "all peers set",
-    "all read",
-    "one added",
-    "one endpoint changed",
-    "one removed",
-    "taken away with its peers",
+    "create the interface, ms",
+    "set all peers, ms",
+    "read all peers, ms",
+    "add one peer, ms",
+    "change one endpoint, ms",
+    "remove one peer, ms",
+    "delete the interface, ms",
 ];
 
 /// `wg-quick` is measured only up to this many peers: its bash script reads the whole file line by line at each change.
-const QUICK: usize = 1000;
+const MAX_WG_QUICK_PEERS: usize = 1000;
 
 /// A tool, and its times for [`ROWS`].
-type Contender = (&'static str, fn(&Node, &[PeerSpec]) -> [Duration; 7]);
+type Tool = (&'static str, fn(&Node, &[PeerSpec]) -> [Duration; 7]);
 
-const QUICKLY: &str = "`wg-quick`";
+const OURS: &str = "node-agent";
+const WG_QUICK: &str = "wg-quick";
 
-/// The address of the link for `wg-quick`, since node-agent sets one, too.
+/// The address of the interface for `wg-quick`, since node-agent sets one, too.
 const ADDRESS: &str = "10.42.0.1/16";
 
-const CONTENDERS: [Contender; 3] = [("ours", ours), ("`wg`", by_wg), (QUICKLY, by_wg_quick)];
+const TOOLS: [Tool; 3] = [(OURS, ours), ("wg", by_wg), (WG_QUICK, by_wg_quick)];
 
 /// Why this host cannot run the measurement; `None` if it can.
 fn lack() -> Option<String> {
@@ -54,35 +55,31 @@ fn lack() -> Option<String> {
 #[test]
 fn ours_beside_wg_and_wg_quick() {
     need!("ours_beside_wg_and_wg_quick", lack());
-    let rounds = said("BENCH_ROUNDS", "1");
+    let rounds = env_or("BENCH_ROUNDS", "1");
     let mut rounds =
         rounds.split_whitespace().map(|count| count.parse::<usize>().expect("BENCH_ROUNDS is a list of numbers"));
     let mut count = 1;
-    eprintln!("\n| ms | ours | `wg` | `wg-quick` |\n|---|---|---|---|");
-    for size in said("BENCH_PEERS", "8").split_whitespace() {
+    // The test harness may have left its line unfinished.
+    eprintln!();
+    for size in env_or("BENCH_PEERS", "8").split_whitespace() {
         let peers = many(size.parse().expect("BENCH_PEERS is a list of numbers"));
         let mut outcomes: BTreeMap<&str, Vec<[Duration; 7]>> = BTreeMap::new();
         count = rounds.next().unwrap_or(count);
         for round in 0..count {
-            for turn in 0..CONTENDERS.len() {
-                let (name, trial) = CONTENDERS[(round + turn) % CONTENDERS.len()];
-                if name == QUICKLY && peers.len() > QUICK {
+            for turn in 0..TOOLS.len() {
+                let (name, trial) = TOOLS[(round + turn) % TOOLS.len()];
+                if name == WG_QUICK && peers.len() > MAX_WG_QUICK_PEERS {
                     continue;
                 }
                 outcomes.entry(name).or_default().push(trial(&Node::new(), &peers));
             }
         }
         for (row, what) in ROWS.iter().enumerate() {
-            let shown = CONTENDERS.map(|(name, _)| match outcomes.get(name) {
-                Some(outcomes) => spread(outcomes.iter().map(|outcome| outcome[row]).collect()),
-                None => "not asked".to_owned(),
-            });
-            eprintln!("| {size} peers, {count} rounds: {what} | {} |", shown.join(" | "));
             for (name, outcomes) in &outcomes {
                 let samples: Vec<f64> = outcomes.iter().map(|outcome| outcome[row].as_secs_f64() * 1e3).collect();
-                let (figure, program) = (format!("{size} peers"), name.trim_matches('`'));
+                let (table, role) = (format!("{size} peers"), if *name == OURS { "ours" } else { "peer" });
                 let line = serde_json::json!({
-                    "figure": figure, "unit": "ms", "row": what, "program": program, "ours": *name == "ours", "samples": samples,
+                    "table": table, "row": what, "program": name, "role": role, "samples": samples,
                 });
                 eprintln!("{line}");
             }
@@ -95,12 +92,12 @@ fn ours_beside_wg_and_wg_quick() {
         "| netlink, bytes: one added, one endpoint changed, one removed | {}, {}, {} | | |",
         sizes[0], sizes[1], sizes[2]
     );
-    eprintln!("| a system call that does nothing (getppid), ns | {} | | |", nothing());
+    eprintln!("| an empty system call (getppid), ns | {} | | |", empty_syscall_nanos());
     assert!(sizes.iter().all(|bytes| *bytes < 300), "{sizes:?}");
 }
 
 /// The time of the cheapest system call in nanoseconds, to compare machines.
-fn nothing() -> u128 {
+fn empty_syscall_nanos() -> u128 {
     const CALLS: u32 = 100_000;
     let took = timed(|| {
         for _ in 0..CALLS {
@@ -111,21 +108,21 @@ fn nothing() -> u128 {
 }
 
 /// The environment variable `name`, or `default`.
-fn said(name: &str, default: &str) -> String {
+fn env_or(name: &str, default: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| default.to_owned())
 }
 
 /// Needs no kernel support. On the host it shows how much slower an emulated machine is.
 #[test]
 fn one_change_of_the_membership_is_one_operation() {
-    for size in said("BENCH_PEERS", "8").split_whitespace() {
+    for size in env_or("BENCH_PEERS", "8").split_whitespace() {
         let Membership { change, bytes, unchanged, first } =
             membership(size.parse().expect("BENCH_PEERS is a list of numbers"));
         eprintln!(
-            "| {size} members: one change judged, compared and made a message of at most {bytes} bytes | {change} | | |"
+            "| {size} members: one change verified, diffed and encoded in at most {bytes} bytes | {change} | | |"
         );
-        eprintln!("| {size} members: nothing is another one | {unchanged} | | |");
-        eprintln!("| {size} members: all judged for the first time, by their signatures | {first} | | |");
+        eprintln!("| {size} members: no change | {unchanged} | | |");
+        eprintln!("| {size} members: all signatures verified for the first time | {first} | | |");
     }
 }
 
@@ -218,9 +215,9 @@ fn files(node: &Node, peers: &[PeerSpec], interface: &str) -> [String; 5] {
     let mut number = 0;
     texts.map(|text| {
         number += 1;
-        let folder = node.root.join(number.to_string());
-        std::fs::create_dir_all(&folder).expect("a folder");
-        let path = folder.join(format!("{}.conf", node.interface));
+        let directory = node.root.join(number.to_string());
+        std::fs::create_dir_all(&directory).expect("a directory");
+        let path = directory.join(format!("{}.conf", node.interface));
         std::fs::write(&path, text).expect("a file");
         path.to_str().expect("a path").to_owned()
     })
@@ -289,7 +286,7 @@ fn membership(count: usize) -> Membership {
     };
     // Sorted by name, as gossip returns them.
     let mut members: Vec<Member> = (1..=count).map(member).collect();
-    let mut roster = Roster::new(Local {
+    let mut roster = Roster::new(LocalNode {
         record: made(0).0,
         subnet,
         keyring: keyring.clone(),
@@ -301,10 +298,10 @@ fn membership(count: usize) -> Membership {
     let mut follow = |members: &[Member]| {
         let begun = Instant::now();
         roster.update(members, 0);
-        peering.hear(&mut roster, 0);
-        let difference = peering.difference(&known, &roster, SELDOM, false, 0);
+        peering.update(&mut roster, 0);
+        let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, 0);
         let bytes = wg::weight(&difference.operations);
-        perform(&mut known, &difference.operations);
+        apply_operations(&mut known, &difference.operations);
         let done = difference.operations.len();
         peering.done(difference);
         (begun.elapsed(), done, bytes)

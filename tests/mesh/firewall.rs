@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::crowd::connected;
 use crate::kit::{SOON, wait_until, within};
-use crate::life::{Gossip, LONG, Process, RunningNode};
+use crate::namespaces::{Agent, Namespace, Node, no_wireguard, receive};
 use crate::need;
-use crate::world::{Agent, Namespace, Node, no_wireguard, receive};
+use crate::router::connected;
+use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
 
 /// The addresses of the node and of its neighbour on the LAN.
 const NODE: &str = "192.0.2.1";
@@ -175,14 +175,14 @@ impl Site {
 }
 
 /// A whole node and its neighbour. `yaml` follows the key `interface` in `networking`.
-fn running(yaml: &str) -> (RunningNode, Namespace) {
+fn start_node(yaml: &str) -> (RunningNode, Namespace) {
     let node = Node::new();
     let neighbour = neighbour_of(&node);
-    (RunningNode::begin_with(node, NODE, Gossip::Ours, yaml), neighbour)
+    (RunningNode::start_with(node, NODE, Gossip::Ours, yaml), neighbour)
 }
 
-fn firewall_status(life: &RunningNode) -> Value {
-    serde_json::from_str::<Value>(&life.said(&["status", "--json"]).1).expect("JSON")["firewall"].take()
+fn firewall_status(running: &RunningNode) -> Value {
+    serde_json::from_str::<Value>(&running.cli(&["status", "--json"]).1).expect("JSON")["firewall"].take()
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_neighbour_cannot_reach_the_mesh_addresses() {
 fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
     need!("a_neighbour_cannot_send_through_a_node_into_the_mesh", no_firewall());
     let site = Site::with("");
-    // A veth takes the place of the tunnel, whose far end would drop the packet for its source address.
+    // A veth stands in for the tunnel, whose far end would drop the packet for its source address.
     let member = lan(site.host(), "tunnel", "198.51.100");
     let address = Ipv4Addr::from_bits(site.node.address.to_bits() ^ 0x100);
     sh(&member, &format!("ip address add {address}/32 dev eth0"));
@@ -338,24 +338,24 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     one.namespace.wire(&two.namespace);
     let start = |node, address, port: u16| {
         let yaml = format!("  listen_port: {port}\nfirewall: {{allow: []}}\n");
-        RunningNode::begin_with(node, address, Gossip::Ours, &yaml)
+        RunningNode::start_with(node, address, Gossip::Ours, &yaml)
     };
     let (one, two) = (start(one, NODE, 4500), start(two, NEIGHBOUR, 4501));
-    wait_until("the join", LONG, || two.said(&["join", NODE]).0 == Some(0));
+    wait_until("the join", SETTLE_TIMEOUT, || two.cli(&["join", NODE]).0 == Some(0));
     connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node) && two.node.reaches_by_ipv6(&one.node));
     let (from, to) = (&two.node.namespace, &one.node.namespace);
     wait_until("VXLAN in the mesh", SOON, || arrives(from, at(one.node.address, 8472), to));
     assert!(!arrives(from, at(NODE, 9), to));
-    assert!(one.said(&["status"]).1.contains("\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n"));
+    assert!(one.cli(&["status"]).1.contains("\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n"));
 }
 
 #[test]
 fn containers_and_trusted_interfaces_keep_working() {
     need!("containers_and_trusted_interfaces_keep_working", no_firewall());
-    let (life, neighbour) = running("firewall: {allow: 8080, trust: virbr*}\n");
-    let host = &life.node.namespace;
-    let mesh = at(life.node.address, 9);
+    let (running, neighbour) = start_node("firewall: {allow: 8080, trust: virbr*}\n");
+    let host = &running.node.namespace;
+    let mesh = at(running.node.address, 9);
     for (name, network) in [("docker0", "172.17.0"), ("br-0123456789ab", "172.18.0"), ("virbr0", "172.19.0")] {
         let container = bridged(host, name, network);
         wait_until(name, SOON, || arrives(&container, mesh, host));
@@ -393,17 +393,17 @@ fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
 #[test]
 fn a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges() {
     need!("a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges", no_firewall());
-    let (life, neighbour) = running("");
-    let behind = lan(&life.node.namespace, "lan1", "10.43.7");
+    let (running, neighbour) = start_node("");
+    let behind = lan(&running.node.namespace, "lan1", "10.43.7");
     wait_until("the route", SOON, || connects(&neighbour, at("10.43.7.2", 80), &behind, 80));
-    assert!(!arrives(&neighbour, at(life.node.address, 9), &life.node.namespace));
+    assert!(!arrives(&neighbour, at(running.node.address, 9), &running.node.namespace));
 }
 
 #[test]
 fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     need!("the_tables_are_restored_after_every_change_and_removed_with_the_interface", no_firewall());
-    let (mut life, neighbour) = running("firewall: {allow: [22, 30000-32767]}\n");
-    let host = &life.node.namespace;
+    let (mut running, neighbour) = start_node("firewall: {allow: [22, 30000-32767]}\n");
+    let host = &running.node.namespace;
     let whole = tables(host);
     assert!(whole.contains("udp dport 8472 drop") && whole.contains("table arp clusteros"), "{whole}");
     let flood = "for n in $(seq 3000); do echo \"add rule ip other c tcp dport $n accept\"; done";
@@ -426,7 +426,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         sh(host, change);
         wait_until(change, SOON, || tables(host) == whole);
     }
-    assert!(!arrives(&neighbour, at(life.node.address, 9), host));
+    assert!(!arrives(&neighbour, at(running.node.address, 9), host));
 
     // The handle of a table changes with every load.
     let handle = || sh(host, "nft -a list table inet clusteros | grep ^table");
@@ -436,50 +436,50 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         !within(DELIVERY_TIMEOUT, || handle() != before)
     });
 
-    assert_eq!(life.said(&["wg0", "--down"]).0, Some(0));
-    wait_until("the agent sees no interface", LONG, || life.log().contains("there is no WireGuard link"));
-    assert_eq!((tables(host), firewall_status(&life)), (String::new(), Value::Null));
+    assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
+    wait_until("the agent sees no interface", SETTLE_TIMEOUT, || running.log().contains("there is no WireGuard link"));
+    assert_eq!((tables(host), firewall_status(&running)), (String::new(), Value::Null));
     assert_eq!(sh(host, "nft list tables"), "table ip other\n");
 
-    let _link = life.node.up();
-    life.agent.end();
-    sh(&life.node.namespace, "nft flush chain inet clusteros prerouting");
-    assert_eq!(firewall_status(&life)["mesh"], "open");
-    life.restart_agent();
-    wait_until("a new agent restores the tables", LONG, || tables(&life.node.namespace) == whole);
+    let _link = running.node.up();
+    running.agent.end();
+    sh(&running.node.namespace, "nft flush chain inet clusteros prerouting");
+    assert_eq!(firewall_status(&running)["mesh"], "open");
+    running.restart_agent();
+    wait_until("a new agent restores the tables", SETTLE_TIMEOUT, || tables(&running.node.namespace) == whole);
 }
 
 #[test]
 fn a_neighbour_cannot_slip_through_a_restart() {
     need!("a_neighbour_cannot_slip_through_a_restart", no_firewall());
-    let (mut life, neighbour) = running("firewall: {allow: [22]}\n");
-    let sink = life.node.namespace.enter(|| UdpSocket::bind(at("0.0.0.0", 9))).expect("a sink");
+    let (mut running, neighbour) = start_node("firewall: {allow: [22]}\n");
+    let sink = running.node.namespace.enter(|| UdpSocket::bind(at("0.0.0.0", 9))).expect("a sink");
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
     let source = neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source");
-    let targets = [IpAddr::V4(life.node.address), NODE.parse().expect("an address")].map(|address| at(address, 9));
+    let targets = [IpAddr::V4(running.node.address), NODE.parse().expect("an address")].map(|address| at(address, 9));
     let send = || targets.iter().for_each(|target| drop(source.send_to(b"hello", target)));
     let done = AtomicBool::new(false);
     let mut links = Vec::new();
     thread::scope(|scope| {
         scope.spawn(|| {
-            within(4 * LONG, || {
+            within(4 * SETTLE_TIMEOUT, || {
                 send();
                 done.load(Ordering::Relaxed)
             })
         });
         for _ in 0..2 {
-            life.restart_agent();
-            wait_until("a report", LONG, || life.node.root.join("run/cluster-os/peers.json").exists());
-            let mut stop = life.node.command(&["wg0", "--down"]);
+            running.restart_agent();
+            wait_until("a report", SETTLE_TIMEOUT, || running.node.root.join("run/cluster-os/peers.json").exists());
+            let mut stop = running.node.command(&["wg0", "--down"]);
             assert!(
-                life.node.namespace.enter(|| stop.env("CLUSTEROS_STOP", "restart").status()).expect("wg0").success()
+                running.node.namespace.enter(|| stop.env("CLUSTEROS_STOP", "restart").status()).expect("wg0").success()
             );
-            links.push(life.node.up());
+            links.push(running.node.up());
         }
         done.store(true, Ordering::Relaxed);
     });
     assert!(receive(|| sink.recv(&mut [0; 8])).is_err(), "a datagram has arrived");
-    assert_eq!(life.said(&["wg0", "--down"]).0, Some(0));
+    assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("a datagram without the firewall", SOON, || {
         send();
         receive(|| sink.recv(&mut [0; 8])).is_ok()
@@ -489,29 +489,29 @@ fn a_neighbour_cannot_slip_through_a_restart() {
 #[test]
 fn false_removes_the_tables() {
     need!("false_removes_the_tables", no_firewall());
-    let (mut life, neighbour) = running("");
-    assert_eq!(firewall_status(&life)["mesh"], "closed");
-    life.reconfigure(NODE, "firewall: false\n");
-    let host = &life.node.namespace;
-    wait_until("the status", LONG, || life.said(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
-    assert!(tables(host).is_empty() && arrives(&neighbour, at(life.node.address, 9), host));
-    assert_eq!(life.said(&["status", "--check"]).0, Some(0));
+    let (mut running, neighbour) = start_node("");
+    assert_eq!(firewall_status(&running)["mesh"], "closed");
+    running.reconfigure(NODE, "firewall: false\n");
+    let host = &running.node.namespace;
+    wait_until("the status", SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
+    assert!(tables(host).is_empty() && arrives(&neighbour, at(running.node.address, 9), host));
+    assert_eq!(running.cli(&["status", "--check"]).0, Some(0));
 }
 
 #[test]
 fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
     need!("a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh", no_firewall());
-    let (life, neighbour) = running("firewall:\n  allow: [80, 22/tpc]\n");
-    let host = &life.node.namespace;
+    let (running, neighbour) = start_node("firewall:\n  allow: [80, 22/tpc]\n");
+    let host = &running.node.namespace;
     let accepts = |port| connects(&neighbour, at(NODE, port), host, port);
-    assert!(accepts(22) && accepts(80) && !accepts(6443) && !arrives(&neighbour, at(life.node.address, 80), host));
-    let text = fs::read_to_string(life.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
+    assert!(accepts(22) && accepts(80) && !accepts(6443) && !arrives(&neighbour, at(running.node.address, 80), host));
+    let text = fs::read_to_string(running.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
     let line = text.lines().position(|line| line.contains("22/tpc")).expect("the entry") + 1;
     let mistake = format!("line {line}: firewall.allow: 22/tpc has an unknown protocol; write /tcp, ");
-    let (code, _, error) = life.said(&["config"]);
+    let (code, _, error) = running.cli(&["config"]);
     assert!(code == Some(78) && error.contains(&mistake), "{error}");
-    assert!(life.said(&["status"]).1.contains(&format!("\nmistake    node.yaml, {mistake}")));
-    assert_eq!(firewall_status(&life)["allow"], json!(["80", "22/tcp"]));
+    assert!(running.cli(&["status"]).1.contains(&format!("\nmistake    node.yaml, {mistake}")));
+    assert_eq!(firewall_status(&running)["allow"], json!(["80", "22/tcp"]));
 }
 
 #[test]
@@ -535,19 +535,19 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
     input.write_all(b"add table inet clusteros { flags owner; }\n").expect("a command");
     wait_until("the foreign table", SOON, || !tables(&node.namespace).is_empty());
 
-    let mut life = RunningNode::start(node, NODE);
+    let mut running = RunningNode::start(node, NODE);
     let open = "the mesh is OPEN to the neighbours of this host";
     let cause = "nftables refuses the table clusteros: operation not permitted\n";
-    assert!(life.said(&["status"]).1.contains(&format!("\nfirewall   {open}: {cause}")));
-    assert_eq!(firewall_status(&life)["mesh"], "open");
-    let (code, line, _) = life.said(&["status", "--check"]);
+    assert!(running.cli(&["status"]).1.contains(&format!("\nfirewall   {open}: {cause}")));
+    assert_eq!(firewall_status(&running)["mesh"], "open");
+    let (code, line, _) = running.cli(&["status", "--check"]);
     assert!(code == Some(0) && line.contains(open), "a default fails no health check: {line}");
 
-    life.reconfigure(NODE, "firewall: {allow: [22]}\n");
+    running.reconfigure(NODE, "firewall: {allow: [22]}\n");
     let error = format!("unable to apply firewall.allow: {open}, and so is every port: {cause}");
     wait_until(
         &error,
-        LONG,
-        || matches!(life.said(&["status", "--check"]), (Some(1), _, said) if said.contains(&error)),
+        SETTLE_TIMEOUT,
+        || matches!(running.cli(&["status", "--check"]), (Some(1), _, said) if said.contains(&error)),
     );
 }

@@ -12,37 +12,37 @@ use clusteros_init::mesh::address::address;
 use clusteros_init::mesh::{Identity, Keyring, NodeId, Record, Subnet, WgKey};
 use serde_json::Value;
 
-use crate::crowd::{Hub, Insider, KEY, Traffic, connected, peer, report};
 use crate::kit::wait_until;
-use crate::life::{LONG, RunningNode};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Insider, KEY, Router, Traffic, connected, peer, report};
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
 
 type Tags = BTreeMap<String, String>;
 
 /// Starts three connected nodes; the first one is the victim.
-pub fn three(hub: &Hub, victim: Node) -> [RunningNode; 3] {
+pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
     let mut nodes = [Some(victim), None, None].into_iter();
     let nodes = [1, 2, 3].map(|number| {
         let node = nodes.next().flatten().unwrap_or_else(Node::new);
-        hub.plug(&node.namespace, number);
-        RunningNode::start(node, &Hub::address(number).to_string())
+        router.plug(&node.namespace, number);
+        RunningNode::start(node, &Router::address(number).to_string())
     });
-    let victim = Hub::address(1).to_string();
+    let victim = Router::address(1).to_string();
     for node in &nodes[1..] {
-        let said = node.said(&["join", &victim]);
+        let said = node.cli(&["join", &victim]);
         assert_eq!(said.0, Some(0), "{said:?}");
     }
     connected(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
-        wait_until("it is settled", LONG, || tags(node).contains_key("st"));
+        wait_until("it is settled", SETTLE_TIMEOUT, || tags(node).contains_key("st"));
     }
     nodes
 }
 
 /// The tags of the node in gossip.
-pub fn tags(life: &RunningNode) -> Tags {
-    let file = fs::read_to_string(life.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
+pub fn tags(running: &RunningNode) -> Tags {
+    let file = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: Value = serde_json::from_str(&file).expect("JSON");
     serde_json::from_value(file["tags"].clone()).expect("tags")
 }
@@ -71,7 +71,7 @@ pub fn record(identity: &Identity, name: &str) -> Record {
         generation: 1_900_000_000,
         keys: keyring().fingerprints(),
         settled: false,
-        run: None,
+        boot_id: None,
         mtu: None,
         endpoints: Vec::new(),
         first: None,
@@ -146,11 +146,11 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
 #[test]
 fn the_clusters_key_alone_gives_no_access_to_a_member() {
     need!("the_clusters_key_alone_gives_no_access_to_a_member", no_wireguard());
-    let hub = Hub::new();
-    let lives = three(&hub, Node::new());
-    let [victim, others @ ..] = &lives;
-    let mut insider = Insider::new(&hub, 4);
-    let all = [1, 2, 3].map(Hub::address);
+    let router = Router::new();
+    let running_nodes = three(&router, Node::new());
+    let [victim, others @ ..] = &running_nodes;
+    let mut insider = Insider::new(&router, 4);
+    let all = [1, 2, 3].map(Router::address);
     let key = STANDARD.encode(KEY);
     let before = peer(&others[0], &victim.node.interface);
     let traffic = [Traffic::begin(&others[0], victim), Traffic::begin(&others[1], victim)];
@@ -160,11 +160,11 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
         insider.join(attempt.name, &attempt.tags, &key, &all);
     }
     for attempt in &attempts {
-        for (life, said) in [(victim, attempt.victim), (&others[0], attempt.others), (&others[1], attempt.others)] {
-            let what = format!("{} says of {}: {said}", life.node.interface, attempt.name);
-            let holds = || peer(life, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(said));
-            if !crate::kit::within(LONG, holds) {
-                panic!("{what}: {:?}", peer(life, attempt.name));
+        for (running, said) in [(victim, attempt.victim), (&others[0], attempt.others), (&others[1], attempt.others)] {
+            let what = format!("{} says of {}: {said}", running.node.interface, attempt.name);
+            let holds = || peer(running, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(said));
+            if !crate::kit::within(SETTLE_TIMEOUT, holds) {
+                panic!("{what}: {:?}", peer(running, attempt.name));
             }
         }
     }
@@ -175,16 +175,16 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     let mine = forged(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
     insider.join(name, &tags(victim), &key, &all);
     insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
-    let gossip = |life: &RunningNode| fs::read_to_string(life.node.root.join("gossip.log")).expect("a log");
-    for life in &others[..] {
-        wait_until("every other node names the second one of that name", LONG, || {
-            gossip(life).contains(&format!("Name conflict for '{name}'"))
+    let gossip = |running: &RunningNode| fs::read_to_string(running.node.root.join("gossip.log")).expect("a log");
+    for running in &others[..] {
+        wait_until("every other node names the second one of that name", SETTLE_TIMEOUT, || {
+            gossip(running).contains(&format!("Name conflict for '{name}'"))
         });
     }
-    wait_until("the victim says that another node has its name", LONG, || {
+    wait_until("the victim says that another node has its name", SETTLE_TIMEOUT, || {
         gossip(victim).contains("Node name conflicts with another node at ")
     });
-    wait_until("the node that took a name gives up", LONG, || {
+    wait_until("the node that took a name gives up", SETTLE_TIMEOUT, || {
         insider.log().matches("minority in name conflict resolution, quitting").count() == 2
     });
 
@@ -199,26 +199,26 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     }
     let own = &report(victim)["self"];
     assert_eq!((&own["address"], &own["name"]), (&Value::from(victim.node.address.to_string()), &Value::from(name)));
-    for life in &lives {
-        assert_eq!(life.node.dump().peers.len(), 2, "{:?}", life.node.dump());
+    for running in &running_nodes {
+        assert_eq!(running.node.dump().peers.len(), 2, "{:?}", running.node.dump());
     }
 }
 
 #[test]
 fn without_the_clusters_key_nothing_gets_in() {
     need!("without_the_clusters_key_nothing_gets_in", no_wireguard());
-    let hub = Hub::new();
-    let lives = three(&hub, Node::new());
-    let [victim, other, _] = &lives;
+    let router = Router::new();
+    let running_nodes = three(&router, Node::new());
+    let [victim, other, _] = &running_nodes;
     let traffic = Traffic::begin(other, victim);
-    let mut insider = Insider::new(&hub, 4);
-    insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Hub::address(1)]);
+    let mut insider = Insider::new(&router, 4);
+    insider.join("stranger", &tags(victim), &STANDARD.encode([9; 32]), &[Router::address(1)]);
     let gossip = || fs::read_to_string(victim.node.root.join("gossip.log")).expect("a log");
     wait_until("gossip says that it refused a packet", Duration::from_secs(90), || {
-        gossip().contains(&Hub::address(4).to_string())
+        gossip().contains(&Router::address(4).to_string())
     });
-    for life in &lives {
-        let report = report(life);
+    for running in &running_nodes {
+        let report = report(running);
         assert_eq!(report["peers"].as_array().map(Vec::len), Some(2), "{report}");
         assert_eq!(report["gossip"]["alive"], 3, "{report}");
     }

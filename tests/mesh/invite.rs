@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::crowd::Hub;
 use crate::kit::{wait_until, within};
-use crate::life::{LONG, Process, gossipd};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::Router;
+use crate::running_node::{Process, SETTLE_TIMEOUT, gossipd};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
@@ -28,9 +28,9 @@ struct Guest {
 
 impl Guest {
     /// Starts the node with this number on an empty disk. `variables` has lines of `NAME=VALUE`.
-    fn start(hub: &Hub, number: u8, yaml: &str, variables: &str) -> Guest {
+    fn start(router: &Router, number: u8, yaml: &str, variables: &str) -> Guest {
         let node = Node::new();
-        hub.plug(&node.namespace, number);
+        router.plug(&node.namespace, number);
         for directory in ["var", "run"] {
             fs::remove_dir_all(node.root.join(directory)).expect("an empty disk");
         }
@@ -51,7 +51,7 @@ impl Guest {
         let info: Value = serde_json::from_str(&guest.run(&["info", "--json"])).expect("JSON");
         guest.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
         guest.spawn(guest.command(&["wg0"]));
-        wait_until("the interface", LONG, || guest.node.index().is_some());
+        wait_until("the interface", SETTLE_TIMEOUT, || guest.node.index().is_some());
         guest.spawn(gossipd(&guest.node.root.join("run/cluster-os/serf.json")));
         guest.spawn(guest.command(&["start"]));
         guest
@@ -85,9 +85,9 @@ impl Guest {
     fn connects(&self, other: &Guest) {
         for (one, two) in [(self, other), (other, self)] {
             let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));
-            assert!(within(LONG, has_peer), "no peer: {}", one.text("log"));
+            assert!(within(SETTLE_TIMEOUT, has_peer), "no peer: {}", one.text("log"));
         }
-        assert!(within(LONG, || self.node.reaches(&other.node)), "no tunnel: {}", self.text("log"));
+        assert!(within(SETTLE_TIMEOUT, || self.node.reaches(&other.node)), "no tunnel: {}", self.text("log"));
     }
 
     /// Starts k3s, and returns its role and its token.
@@ -100,32 +100,32 @@ impl Guest {
 #[test]
 fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
     need!("after_a_rotation_an_invitation_joins_the_mesh_and_k3s", no_wireguard());
-    let hub = Hub::new();
+    let router = Router::new();
     let variables = format!(
         "CLUSTER_AUTH_KEY={KEY}\nNODE_BOOTSTRAP=true\nNODE_K3S_ENABLED=true\nNODE_SUBNET=10.77.0.0/16\nSERF_BIND_PORT=7000\n\
          WIREGUARD_PORT=51000\n"
     );
-    let first = Guest::start(&hub, 1, "", &variables);
+    let first = Guest::start(&router, 1, "", &variables);
     assert_eq!(first.k3s(), ("server".to_owned(), TOKEN.to_owned()));
     let before = first.run(&["invite"]);
     assert!(before.contains(KEY), "{before}");
-    let second = Guest::start(&hub, 2, &before, "");
+    let second = Guest::start(&router, 2, &before, "");
     second.connects(&first);
 
     first.run(&["keys", "rotate"]);
     let yaml = first.run(&["invite"]);
     assert!(yaml.contains("clusteros1.") && !yaml.contains(KEY), "{yaml}");
-    let mut third = Guest::start(&hub, 3, &yaml, "");
+    let mut third = Guest::start(&router, 3, &yaml, "");
     third.connects(&first);
     third.connects(&second);
 
     // The inviting node has joined by an invitation itself, and is switched off before the new one boots.
     let variables = third.run(&["invite", "--env"]);
-    let targets = [3, 1, 2].map(|number| format!("{}:7000", Hub::address(number))).join(",");
+    let targets = [3, 1, 2].map(|number| format!("{}:7000", Router::address(number))).join(",");
     assert!(variables.contains(&format!("\nNODE_JOIN={targets}\n")), "{variables}");
     assert_eq!(third.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
     third.processes.clear();
-    let fourth = Guest::start(&hub, 4, "", &variables);
+    let fourth = Guest::start(&router, 4, "", &variables);
     fourth.connects(&first);
     assert_eq!(fourth.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
 
@@ -133,6 +133,6 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
     for guest in [&first, &third, &fourth] {
         assert!([join_key, KEY, TOKEN].iter().all(|secret| !guest.text("log").contains(secret)));
     }
-    let dead = format!("{}:7000", Hub::address(3));
-    wait_until("an invitation without the dead node", LONG, || !first.run(&["invite"]).contains(&dead));
+    let dead = format!("{}:7000", Router::address(3));
+    wait_until("an invitation without the dead node", SETTLE_TIMEOUT, || !first.run(&["invite"]).contains(&dead));
 }

@@ -8,12 +8,12 @@ use clusteros_init::agent::wg::Links;
 use clusteros_init::mesh::Identity;
 use zeroize::Zeroizing;
 
-use crate::heal;
 use crate::kit::{SOON, wait_until};
-use crate::life::LONG;
+use crate::namespaces::{Node, block_on, no_kernel_wireguard, no_machine, now};
 use crate::need;
-use crate::scenes::{many, pair};
-use crate::world::{Node, block_on, no_kernel_wireguard, no_machine, now};
+use crate::repair;
+use crate::running_node::SETTLE_TIMEOUT;
+use crate::tunnels::{many, pair};
 
 #[test]
 fn running_it_again_changes_nothing() {
@@ -94,7 +94,7 @@ fn a_port_that_another_has_leaves_the_one_that_was() {
 #[test]
 fn taking_a_link_down_costs_less_than_deleting_it() {
     need!("taking_a_link_down_costs_less_than_deleting_it", no_kernel_wireguard());
-    const FEW: u32 = 100;
+    const DELETED_PEERS: u32 = 100;
     let took = |peers: u32, end: &dyn Fn(&Node)| {
         let node = Node::new();
         let (_agent, _) = node.up();
@@ -105,7 +105,7 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
         assert_eq!(node.index(), None);
         took
     };
-    let deleted = took(FEW, &|node| {
+    let deleted = took(DELETED_PEERS, &|node| {
         node.namespace.enter(|| {
             block_on(async {
                 let links = Links::open().expect("rtnetlink");
@@ -125,12 +125,12 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
     // A debug build starts slowly: in an emulated machine it takes seconds.
     let (start, whole) = (down(0), down(1000));
     eprintln!(
-        "{FEW} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
+        "{DELETED_PEERS} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
     );
-    let most = deleted * (1000 / FEW) / 6;
+    let limit = deleted * (1000 / DELETED_PEERS) / 6;
     assert!(
-        whole.saturating_sub(start) < most.max(Duration::from_secs(1)),
-        "1000 peers took {whole:?}, {FEW} {deleted:?}"
+        whole.saturating_sub(start) < limit.max(Duration::from_secs(1)),
+        "1000 peers took {whole:?}, {DELETED_PEERS} {deleted:?}"
     );
 }
 
@@ -166,16 +166,16 @@ fn a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts() {
         no_kernel_wireguard().or_else(no_machine)
     );
     let module = Module::remove();
-    let (one, two) = heal::pair();
-    let says = |words: &str| one.said(&["status"]).1.contains(words);
-    assert!(says("in USERSPACE: this kernel has no WireGuard, so it is slower"), "{}", one.said(&["status"]).1);
+    let (one, two) = repair::pair();
+    let says = |words: &str| one.cli(&["status"]).1.contains(words);
+    assert!(says("in USERSPACE: this kernel has no WireGuard, so it is slower"), "{}", one.cli(&["status"]).1);
     drop(module);
     assert!(says("in USERSPACE"));
     // The same as `initctl restart wg0`.
     assert!(one.node.run(&["wg0", "--down"]).status.success());
     let (_agent, said) = one.node.up();
     assert_eq!(said, "READY=1\nSTATUS=kernel WireGuard");
-    wait_until("its peer is back", LONG, || !one.node.dump().peers.is_empty());
-    wait_until("a way through", LONG, || heal::through(&one, &two));
-    assert!(says(", in the kernel, MTU 1420"), "{}", one.said(&["status"]).1);
+    wait_until("its peer is back", SETTLE_TIMEOUT, || !one.node.dump().peers.is_empty());
+    wait_until("a way through", SETTLE_TIMEOUT, || repair::is_connected(&one, &two));
+    assert!(says(", in the kernel, MTU 1420"), "{}", one.cli(&["status"]).1);
 }

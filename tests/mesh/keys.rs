@@ -14,18 +14,18 @@ use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec};
 use serde_json::{Value, json};
 
-use crate::crowd;
 use crate::kit::{wait_until, within};
-use crate::life::{Gossip, LONG, Process, RunningNode, gossipd};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router;
+use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT, gossipd};
 
-/// The key of the nodes' configuration, and another one, each with its short name.
+/// The key of the nodes' configuration, and another one, each with its fingerprint.
 pub const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
 pub const NEW: (&str, &str) = ("45e4cf33", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
 
-/// The longest round trip of a packet.
-const WAY: Duration = Duration::from_secs(5);
+/// The maximum round-trip time of a packet.
+const MAX_ROUND_TRIP: Duration = Duration::from_secs(5);
 
 /// Why the tests cannot use `serf`.
 pub fn no_serf() -> Option<String> {
@@ -37,22 +37,22 @@ pub fn no_serf() -> Option<String> {
 fn cluster(second: Gossip) -> [RunningNode; 2] {
     let (one, two) = (Node::new(), Node::new());
     one.namespace.wire(&two.namespace);
-    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::begin_with(two, "192.0.2.2", second, ""));
-    let joined = || two.said(&["join", "192.0.2.1"]).0 == Some(0);
-    wait_until("a cluster", LONG, joined);
-    wait_until("peers", LONG, || [&one, &two].iter().all(|life| life.node.dump().peers.len() == 1));
-    wait_until("a tunnel", LONG, || one.node.reaches(&two.node));
+    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start_with(two, "192.0.2.2", second, ""));
+    let joined = || two.cli(&["join", "192.0.2.1"]).0 == Some(0);
+    wait_until("a cluster", SETTLE_TIMEOUT, joined);
+    wait_until("peers", SETTLE_TIMEOUT, || [&one, &two].iter().all(|running| running.node.dump().peers.len() == 1));
+    wait_until("a tunnel", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
     [one, two]
 }
 
 /// Sends 20 packets a second from one node to the other and back while `task` runs. Returns how many were sent, and how
 /// many came back.
-fn under_way<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32, u32) {
+fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32, u32) {
     let mirror = two.namespace.enter(|| UdpSocket::bind((two.address, 0))).expect("a socket");
     let source = one.namespace.enter(|| UdpSocket::bind((one.address, 0))).expect("a socket");
     let to = mirror.local_addr().expect("an address");
     for socket in [&mirror, &source] {
-        socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a limit");
+        socket.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     }
     let (over, silent) = (AtomicBool::new(false), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -76,8 +76,8 @@ fn under_way<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32, u3
                 // The wait for an answer takes 50 ms, which is the pause between two packets.
                 while hear(&mut back) {}
             }
-            // Waits for the last answers. The caller judges the number of lost packets.
-            let _ = within(WAY, || {
+            // Waits for the last answers. The caller checks the number of lost packets.
+            let _ = within(MAX_ROUND_TRIP, || {
                 hear(&mut back);
                 back.len() == sent as usize
             });
@@ -98,14 +98,16 @@ fn peer(of: &RunningNode) -> ObservedPeer {
 
 /// Waits until both nodes have the same preshared key, and not `last`. Returns it.
 fn agreed([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
-    wait_until("another preshared key on both", LONG, || peer(one).psk == peer(two).psk && peer(one).psk != *last);
+    wait_until("another preshared key on both", SETTLE_TIMEOUT, || {
+        peer(one).psk == peer(two).psk && peer(one).psk != *last
+    });
     peer(one).psk
 }
 
 /// The output of `keys list --json`, which must be the same on both nodes: each key, the number of nodes that hold it,
 /// and the number of nodes that use it.
 fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
-    let (code, out, err) = of.said(&["keys", "list", "--json"]);
+    let (code, out, err) = of.cli(&["keys", "list", "--json"]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     let listing: Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!((&listing["nodes"], &listing["answered"]), (&2.into(), &2.into()), "{out}");
@@ -120,8 +122,8 @@ fn row(key: &str, held: u64, used: u64) -> (String, u64, u64) {
 }
 
 /// Runs `node-agent keys`, and checks that it succeeds with this output.
-fn did(life: &RunningNode, arguments: &[&str], said: &str) {
-    let done = life.said(&[&["keys"], arguments].concat());
+fn assert_keys_command(running: &RunningNode, arguments: &[&str], said: &str) {
+    let done = running.cli(&[&["keys"], arguments].concat());
     assert_eq!(done, (Some(0), format!("{said}\n"), String::new()));
 }
 
@@ -135,60 +137,60 @@ fn the_key_changes(second: Gossip) {
     fs::write(&file, NEW.1).expect("a key");
     let file = file.to_str().expect("a path");
 
-    let ((new, last), sent, back) = under_way(&one.node, &two.node, || {
-        wait_until("records with the old key", LONG, || listed(one) == [row(OLD.0, 2, 2)]);
-        did(
+    let ((new, last), sent, back) = with_traffic(&one.node, &two.node, || {
+        wait_until("records with the old key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
+        assert_keys_command(
             one,
             &["install", "--file", file],
             "key 45e4cf33 is on 2 of 2 nodes; 'node-agent keys use 45e4cf33' makes them use it",
         );
-        wait_until("the new key on both", LONG, || listed(two) == [row(OLD.0, 2, 2), row(NEW.0, 2, 0)]);
+        wait_until("the new key on both", SETTLE_TIMEOUT, || listed(two) == [row(OLD.0, 2, 2), row(NEW.0, 2, 0)]);
         assert_eq!(peer(one).psk, first);
         // The command works on any node.
-        did(
+        assert_keys_command(
             two,
             &["use", NEW.0],
             "key 45e4cf33 is in use on 2 of 2 nodes; 'node-agent keys remove d33459ed' removes the old one",
         );
         let new = agreed(&cluster, &first);
-        wait_until("the new key in use", LONG, || listed(one) == [row(NEW.0, 2, 2), row(OLD.0, 2, 0)]);
-        did(one, &["remove", OLD.1], "key d33459ed is gone from 2 of 2 nodes");
-        wait_until("the old key gone", LONG, || listed(two) == [row(NEW.0, 2, 2)]);
+        wait_until("the new key in use", SETTLE_TIMEOUT, || listed(one) == [row(NEW.0, 2, 2), row(OLD.0, 2, 0)]);
+        assert_keys_command(one, &["remove", OLD.1], "key d33459ed is gone from 2 of 2 nodes");
+        wait_until("the old key gone", SETTLE_TIMEOUT, || listed(two) == [row(NEW.0, 2, 2)]);
         assert_eq!(agreed(&cluster, &first), new);
 
-        let (code, out, err) = one.said(&["keys", "rotate"]);
+        let (code, out, err) = one.cli(&["keys", "rotate"]);
         let key = out.split(' ').nth(1).expect("a key");
         let expected = format!(
             "key {key} is on 2 of 2 nodes\nkey {key} is in use on 2 of 2 nodes\nkey 45e4cf33 is gone from 2 of 2 nodes\n\
              a new node needs the new key: 'node-agent invite' prints its configuration\n"
         );
         assert_eq!((code, &out), (Some(0), &expected), "{err}");
-        wait_until("one key", LONG, || listed(two) == [row(key, 2, 2)]);
+        wait_until("one key", SETTLE_TIMEOUT, || listed(two) == [row(key, 2, 2)]);
         (new.clone(), agreed(&cluster, &new))
     });
     assert!(sent > 40, "{sent} packets");
     assert_eq!(back, sent, "packets were lost");
     let after = peer(one);
     assert_eq!(after.handshake, before.handshake, "there was another handshake");
-    assert!(after.rx > before.rx && after.tx > before.tx, "the peer was made anew: {before:?} {after:?}");
+    assert!(after.rx > before.rx && after.tx > before.tx, "the peer was recreated: {before:?} {after:?}");
     assert!(first != new && new != last && first != last);
 
     // A new session uses the newest key.
     let again = PeerSpec { psk: last.clone(), ..two.node.peer("192.0.2.2:51820") };
     let anew = [Operation::Remove(two.node.key), Operation::Add(again)];
     one.node.with_device(async |device| device.apply(&anew).await.expect("made anew"));
-    wait_until("another session", LONG, || one.node.reaches(&two.node));
+    wait_until("another session", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
     assert_ne!(peer(one).handshake, None);
     assert_eq!((peer(one).psk, peer(two).psk), (last.clone(), last));
 
-    let keyring = |life: &RunningNode| life.node.root.join("var/lib/cluster-os/keyring");
+    let keyring = |running: &RunningNode| running.node.root.join("var/lib/cluster-os/keyring");
     let text = fs::read_to_string(keyring(one)).expect("a keyring");
     assert_eq!(fs::read_to_string(keyring(two)).expect("a keyring"), text);
     let secret = text.split('"').nth(1).expect("a key");
-    for life in &cluster {
-        assert_eq!(fs::metadata(keyring(life)).expect("a keyring").permissions().mode() & 0o777, 0o600);
+    for running in &cluster {
+        assert_eq!(fs::metadata(keyring(running)).expect("a keyring").permissions().mode() & 0o777, 0o600);
         for log in ["gossip.log", "agent.log", "log", "run/cluster-os/peers.json", "run/cluster-os/serf.json"] {
-            let text = fs::read_to_string(life.node.root.join(log)).expect("a file");
+            let text = fs::read_to_string(running.node.root.join(log)).expect("a file");
             assert!([OLD.1, NEW.1, secret].iter().all(|key| !text.contains(key)), "a key is in {log}");
         }
     }
@@ -212,11 +214,11 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     let cluster = cluster(Gossip::Ours);
     let [one, two] = &cluster;
     let said = |arguments: &[&str]| {
-        let (code, out, err) = one.said(&[&["keys"], arguments].concat());
+        let (code, out, err) = one.cli(&[&["keys"], arguments].concat());
         (code, (out + &err).replace(&two.node.interface, "node2").replace(&one.node.interface, "node1"))
     };
     let text = fs::read_to_string(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
-    wait_until("records with the key", LONG, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
     let refused = |cause: &str| (Some(1), format!("node-agent: error: unable to {cause} (nothing was changed)\n"));
     assert_eq!(
         said(&["use", NEW.1]),
@@ -234,7 +236,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
 
     // The gossip of a node hangs.
     two.gossip.signal(libc::SIGSTOP);
-    wait_until("a failed member", LONG, || crowd::peer(one, &two.node.interface)["status"] == "failed");
+    wait_until("a failed member", SETTLE_TIMEOUT, || router::peer(one, &two.node.interface)["status"] == "failed");
     let (code, list) = said(&["list"]);
     assert_eq!(
         (code, list.as_str()),
@@ -252,12 +254,12 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
 fn a_key_that_a_node_could_not_keep_is_not_used() {
     need!("a_key_that_a_node_could_not_keep_is_not_used", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    wait_until("records with the key", LONG, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
     // The new keyring file cannot be created, as on a full disk.
     let draft = two.node.root.join("var/lib/cluster-os/keyring.new");
-    fs::create_dir_all(draft.join("full")).expect("a folder");
+    fs::create_dir_all(draft.join("full")).expect("a directory");
     let said = |arguments: &[&str]| {
-        let (code, out, err) = one.said(&[&["keys"], arguments].concat());
+        let (code, out, err) = one.cli(&[&["keys"], arguments].concat());
         (code, (out + &err).replace(&two.node.interface, "node2"))
     };
     let (code, text) = said(&["install", NEW.1]);
@@ -269,18 +271,18 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
         assert_eq!(said(&arguments), (Some(1), refused.to_owned()));
     }
 
-    fs::remove_dir_all(&draft).expect("room on its disk");
+    fs::remove_dir_all(&draft).expect("free space");
     assert_eq!(said(&["install", NEW.1]).0, Some(0));
     // The command waits for the records of the nodes, so it succeeds at once.
     assert_eq!(said(&["use", NEW.0]).0, Some(0));
-    wait_until("the new key in use", LONG, || listed(two).contains(&row(NEW.0, 2, 2)));
+    wait_until("the new key in use", SETTLE_TIMEOUT, || listed(two).contains(&row(NEW.0, 2, 2)));
 }
 
 #[test]
 fn an_unknown_member_gets_no_key() {
     need!("an_unknown_member_gets_no_key", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    wait_until("records with the key", LONG, || listed(one) == [row(OLD.0, 2, 2)]);
+    wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
     // This member has the cluster's key but runs no node-agent.
     let file = two.node.root.join("printer.json");
     let settings = json!({
@@ -294,14 +296,14 @@ fn an_unknown_member_gets_no_key() {
     let mut command = gossipd(&file);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     let _printer = Process(two.node.namespace.enter(|| command.spawn().expect("a process")));
-    wait_until("a member without a record", LONG, || one.said(&["peers"]).1.contains("\nprinter "));
+    wait_until("a member without a record", SETTLE_TIMEOUT, || one.cli(&["peers"]).1.contains("\nprinter "));
 
     for arguments in [&["keys", "rotate"][..], &["keys", "install", NEW.1], &["keys", "use", OLD.0]] {
-        let (code, out, err) = one.said(arguments);
+        let (code, out, err) = one.cli(arguments);
         assert_eq!((code, out.as_str()), (Some(1), ""), "{err}");
         assert!(err.contains(": printer has no valid record") && err.contains("nothing was changed"), "{err}");
     }
-    let (code, out, err) = one.said(&["keys", "rotate", "--serf-agent", "printer"]);
+    let (code, out, err) = one.cli(&["keys", "rotate", "--serf-agent", "printer"]);
     assert_eq!((code, out.matches(" 3 of 3 nodes\n").count()), (Some(0), 3), "{out}{err}");
 }
 
@@ -309,19 +311,20 @@ fn an_unknown_member_gets_no_key() {
 fn a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing() {
     need!("a_rotation_that_a_node_sleeps_through_ends_by_itself_and_loses_nothing", no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
-    let keyring =
-        |life: &RunningNode| fs::read_to_string(life.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring");
+    let keyring = |running: &RunningNode| {
+        fs::read_to_string(running.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring")
+    };
     let before = peer(one);
-    let ((), sent, back) = under_way(&one.node, &two.node, || {
+    let ((), sent, back) = with_traffic(&one.node, &two.node, || {
         two.gossip.signal(libc::SIGSTOP);
         let mut command = one.node.command(&["keys", "rotate"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut command = Process(one.node.namespace.enter(|| command.spawn().expect("a process")));
-        wait_until("the first node has changed", LONG, || keyring(one) != keyring(two));
+        wait_until("the first node has changed", SETTLE_TIMEOUT, || keyring(one) != keyring(two));
         command.end();
-        wait_until("a failed member", LONG, || crowd::peer(one, &two.node.interface)["status"] == "failed");
+        wait_until("a failed member", SETTLE_TIMEOUT, || router::peer(one, &two.node.interface)["status"] == "failed");
         two.gossip.signal(libc::SIGCONT);
-        wait_until("one key and one preshared key", LONG, || {
+        wait_until("one key and one preshared key", SETTLE_TIMEOUT, || {
             keyring(one) == keyring(two) && peer(one).psk == peer(two).psk && peer(one).psk != before.psk
         });
     });

@@ -8,12 +8,12 @@ use clusteros_init::agent::wg::Links;
 use clusteros_init::cluster::{Member, Status};
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
 
-use crate::crowd::connected;
 use crate::kit::wait_until;
-use crate::life::{Gossip, LONG, RunningNode};
+use crate::namespaces::{Namespace, Node, block_on, end, no_wireguard};
 use crate::need;
 use crate::roaming::shown;
-use crate::world::{Namespace, Node, block_on, end, no_wireguard};
+use crate::router::connected;
+use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
 /// A switch with a router. Broadcasts reach every node.
 struct Switch(Namespace);
@@ -74,7 +74,7 @@ fn begin(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
     let mut node = Node::new();
     node.join = join;
     switch.plug(&node, number, Ipv4Addr::new(198, 51, 100, 10 + number), ROUTER);
-    RunningNode::begin_with(node, "", Gossip::Ours, "")
+    RunningNode::start_with(node, "", Gossip::Ours, "")
 }
 
 #[test]
@@ -83,68 +83,68 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     let switch = Switch::new(ROUTER);
     let first = begin(&switch, 1, "lan");
     let searches = "\nalone      searching the networks of this host for nodes with the same cluster key, for ";
-    let status = first.said(&["status"]);
+    let status = first.cli(&["status"]);
     assert!(status.1.contains(searches), "{status:?}");
-    let (code, out, err) = first.said(&["status", "--check"]);
+    let (code, out, err) = first.cli(&["status", "--check"]);
     assert!(code == Some(0) && out.contains("; searching for other nodes for "), "{out}{err}");
     let second = begin(&switch, 2, "lan");
     connected(&[&first, &second]);
-    for life in [&first, &second] {
-        let status = life.said(&["status"]).1;
+    for running in [&first, &second] {
+        let status = running.cli(&["status"]).1;
         assert!(!status.contains("\nalone "), "{status}");
-        wait_until("it is healthy", LONG, || life.said(&["status", "--check"]).0 == Some(0));
+        wait_until("it is healthy", SETTLE_TIMEOUT, || running.cli(&["status", "--check"]).0 == Some(0));
     }
 }
 
 /// Connects three nodes with this `NODE_JOIN`, and then gives all of them new addresses from another router at once.
 fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     let switch = Switch::new(ROUTER);
-    let lives = [1, 2, 3].map(|number| begin(&switch, number, join));
-    for life in lives.iter().filter(|_| join.is_empty()).skip(1) {
-        assert_eq!(life.said(&["join", "198.51.100.11"]).0, Some(0));
+    let running_nodes = [1, 2, 3].map(|number| begin(&switch, number, join));
+    for running in running_nodes.iter().filter(|_| join.is_empty()).skip(1) {
+        assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
     }
-    connected(&lives.iter().collect::<Vec<_>>());
+    connected(&running_nodes.iter().collect::<Vec<_>>());
     let router = Ipv4Addr::new(203, 0, 113, 1);
     switch.0.enter(|| end("switch", router, 24));
-    for (life, number) in lives.iter().zip(101..) {
-        lease(&life.node, Ipv4Addr::new(203, 0, 113, number), router);
+    for (running, number) in running_nodes.iter().zip(101..) {
+        lease(&running.node, Ipv4Addr::new(203, 0, 113, number), router);
     }
-    (switch, lives)
+    (switch, running_nodes)
 }
 
 /// Whether each of the nodes shows both others alive at their new addresses.
-fn together(lives: &[RunningNode]) -> bool {
-    lives.iter().all(|life| {
+fn together(running_nodes: &[RunningNode]) -> bool {
+    running_nodes.iter().all(|running| {
         let there = |member: &&Member| member.status == Status::Alive && member.addr.to_string().starts_with("203.");
-        shown(life).is_some_and(|members| members.iter().filter(there).count() == 3)
+        shown(running).is_some_and(|members| members.iter().filter(there).count() == 3)
     })
 }
 
 #[test]
 fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
     need!("nodes_whose_addresses_all_change_at_once", no_wireguard());
-    let (_switch, lives) = renumbered("lan");
+    let (_switch, running_nodes) = renumbered("lan");
     let began = Instant::now();
     // Gossip accepts a lost node at another address after 30 s. If a search comes earlier, the next
     // one follows a minute later.
-    wait_until("they are together again", 3 * LONG, || together(&lives));
+    wait_until("they are together again", 3 * SETTLE_TIMEOUT, || together(&running_nodes));
     eprintln!("together after {:.1?}", began.elapsed());
-    connected(&lives.iter().collect::<Vec<_>>());
-    assert!(lives[0].node.reaches(&lives[2].node));
+    connected(&running_nodes.iter().collect::<Vec<_>>());
+    assert!(running_nodes[0].node.reaches(&running_nodes[2].node));
 }
 
 #[test]
 fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
     need!("nodes_whose_addresses_all_change_at_once_say_what_to_type", no_wireguard());
-    let (_switch, lives) = renumbered("");
+    let (_switch, running_nodes) = renumbered("");
     let told = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
-    for life in &lives {
-        wait_until("it says what to type", 2 * LONG, || life.said(&["status"]).1.contains(told));
+    for running in &running_nodes {
+        wait_until("it says what to type", 2 * SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains(told));
     }
-    for life in &lives[1..] {
-        let said = life.said(&["join", "203.0.113.101"]);
+    for running in &running_nodes[1..] {
+        let said = running.cli(&["join", "203.0.113.101"]);
         assert_eq!(said.0, Some(0), "{said:?}");
     }
-    wait_until("they are together again", 2 * LONG, || together(&lives));
-    connected(&lives.iter().collect::<Vec<_>>());
+    wait_until("they are together again", 2 * SETTLE_TIMEOUT, || together(&running_nodes));
+    connected(&running_nodes.iter().collect::<Vec<_>>());
 }

@@ -3,7 +3,8 @@
 #
 #   images/appliance/build && tests/mesh/machine.sh [NAME...]     only tests whose names have one of these in them
 #
-# Prints the output of the tests, and exits with their status.
+# Prints the output of the tests, and exits with their status. With SAMPLE_SEED, only a sample runs of the tests that
+# also run on the host, in user space.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -35,7 +36,15 @@ done
 printf '%s\n' "${modules[@]}" >"$root/mesh/modules"
 # A rest takes minutes, and must be asked for.
 [ "$#" != 0 ] || set -- --skip rest::
-printf '%s\n' "$@" >"$root/mesh/only"
+# These tests run on the host alone: those that need a kernel without WireGuard or a tool that is missing here, and those
+# with too many processes for an emulated processor.
+for name in without_the_capability without_a_tun_device the_process_in_user_space beside_serf would_lock_a_node_out insider:: \
+    collision:: in_user_space_too churn:: although_packets_are_lost cannot_be_believed preshared behind_a_box invite:: \
+    does_not_lock_the_owner_out a_long_list_is_loaded a_mistake_is_shown configured_ranges a_router_without_k3s \
+    containers_and_trusted false_removes if_the_kernel_refuses slip_through the_tables_are_restored membership:: released:: timing::; do
+    set -- "$@" --skip "$name"
+done
+choose 'kernel|clock|figures|tunnels' 6 "$@" >"$root/mesh/only"
 cat >"$root/mesh/init" <<'SH'
 #!/bin/busybox sh
 export PATH=/bin:/sbin:/usr/bin:/usr/sbin
@@ -45,18 +54,11 @@ ln -s /proc/self/fd /dev/fd && ln -s fd/0 /dev/stdin
 . /mesh/sizes
 for module in $(sed 's/#.*//' /etc/cluster-os/modules); do modprobe "$module"; done
 for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
-# These tests run on the host: those that need a kernel without WireGuard or a tool that is missing here, and those with
-# too many processes for an emulated processor.
-AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh $(cat /mesh/only) --test-threads=1 --nocapture --skip without_the_capability --skip without_a_tun_device \
-    --skip the_process_in_user_space --skip beside_serf --skip would_lock_a_node_out --skip insider:: --skip collision:: --skip in_user_space_too \
-    --skip churn:: --skip although_packets_are_lost --skip cannot_be_believed --skip preshared --skip behind_a_box --skip invite:: \
-    --skip does_not_lock_the_owner_out --skip a_long_list_is_loaded --skip a_mistake_is_shown --skip configured_ranges \
-    --skip a_router_without_k3s --skip containers_and_trusted --skip false_removes --skip if_the_kernel_refuses \
-    --skip slip_through --skip the_tables_are_restored --skip membership:: --skip released:: --skip timing::
+AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh --exact $(cat /mesh/only) --test-threads=1 --nocapture
 echo "ended: $?"
 poweroff -f
 SH
 chmod +x "$root/mesh/init"
 { cat "$built/initramfs.cpio" && pack "$root"; } >"$work/initramfs.cpio"
-boot -smp 1 -append 'console=ttyS0 panic=-1 quiet rdinit=/mesh/init'
+boot /mesh/init -smp 1
 ! grep -q '^skipped: .*: the kernel has no WireGuard' "$work/console" || fail "the machine's kernel has no WireGuard"

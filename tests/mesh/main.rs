@@ -1,4 +1,4 @@
-//! Tests the WireGuard link with real nodes in network namespaces that are connected by a virtual wire. Needs root.
+//! Tests the WireGuard link with real nodes in network namespaces that are connected by veth pairs. Needs root.
 //!
 //! If the kernel has WireGuard, the tests use it. Otherwise those that need it are skipped.
 
@@ -8,31 +8,29 @@ mod kit;
 
 mod churn;
 mod clock;
-mod clones;
 mod cluster;
 mod collision;
-mod crowd;
+mod duplicate_identity;
+mod endpoints;
 mod expel;
 mod figures;
 mod firewall;
-mod heal;
 mod insider;
 mod invite;
 mod kernel;
 mod keys;
 mod lan;
-mod life;
 mod membership;
+mod namespaces;
 mod network;
-mod places;
 mod refusals;
 mod released;
+mod repair;
 mod rest;
 mod roaming;
-mod scenes;
-#[path = "../kit/seeded.rs"]
-mod seeded;
+mod router;
+mod running_node;
 mod stream;
 mod timing;
+mod tunnels;
 mod upgrade;
-mod world;

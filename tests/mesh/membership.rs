@@ -5,12 +5,12 @@ use std::fs;
 use std::thread;
 
 use crate::cluster::{CONVERGENCE, Cluster};
-use crate::crowd::{Hub, connected, peer};
 use crate::keys::{NEW, OLD, no_serf};
 use crate::kit::wait_until;
-use crate::life::{Gossip, LONG};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Router, connected, peer};
+use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 
 /// The one secret of the invitation that the node `by` prints.
 fn invitation(cluster: &Cluster, by: u8) -> String {
@@ -32,7 +32,7 @@ fn an_expulsion_outlives_its_command_and_its_node() {
     // Only the second node hears of it before the first one loses its power.
     cluster.cut(&[1, 2]);
     let mut command = cluster.spawn(1, &["expel", cluster.name(3)]);
-    wait_until("the second node knows", LONG, || cluster.path(2, "expelled").exists());
+    wait_until("the second node knows", SETTLE_TIMEOUT, || cluster.path(2, "expelled").exists());
     command.end();
     let first = cluster.power_off(1);
     assert_eq!(cluster.keyring(4), [OLD.1]);
@@ -49,7 +49,8 @@ fn an_expulsion_outlives_its_command_and_its_node() {
 fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
     need!("commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has", no_wireguard());
     let cluster = Cluster::new(5);
-    // The cut makes sure that neither command knows of the other, and that each gives its key to the other's target.
+    // The partition makes sure that neither command knows of the other, and that each gives its key to the other's
+    // target.
     cluster.cut(&[1, 4]);
     thread::scope(|scope| {
         scope.spawn(|| cluster.expel(1, 3));
@@ -88,14 +89,14 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     let said = cluster.refused(1, &["keys", "install", OLD.1]);
     assert!(said.contains(" may know it; ") && said.contains(cluster.name(3)), "{said}");
     // The status has no advice about the hosts that are to stay out.
-    assert!(!cluster.run(1, &["status"]).contains(&Hub::address(3).to_string()));
+    assert!(!cluster.run(1, &["status"]).contains(&Router::address(3).to_string()));
 }
 
 #[test]
 fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     need!("a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders", no_wireguard());
     let mut cluster = Cluster::new(4);
-    // The stolen node 3 shares a room with node 4, and its thief makes a new identity with the old key there.
+    // The stolen node 3 is in one partition with node 4, and its thief makes a new identity with the old key there.
     cluster.cut(&[3, 4, 5]);
     let fresh = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(fresh, 4);
@@ -110,7 +111,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     cluster.cut(&[]);
     cluster.converge(&[1, 2, 4], &[3, fresh]);
     let listed = |number| fs::read_to_string(cluster.path(number, "expelled")).expect("a list");
-    wait_until("the void line is gone", LONG, || listed(4) == listed(1) && listed(1).lines().count() == 1);
+    wait_until("the void line is gone", SETTLE_TIMEOUT, || listed(4) == listed(1) && listed(1).lines().count() == 1);
     cluster.shows(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
     cluster.shows(3, &format!("{} has expelled this node", cluster.name(1)));
     cluster.shows(fresh, "this node's key is superseded");
@@ -130,9 +131,9 @@ fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gon
     cluster.join(new, 1);
     connected(&[&cluster[1], &cluster[new]]);
     cluster.expel(new, 1);
-    cluster.hub.unplug(2);
+    cluster.router.unplug(2);
     let back = cluster.add(away, Gossip::Ours);
-    cluster.run(back, &["join", &Hub::address(new).to_string()]);
+    cluster.run(back, &["join", &Router::address(new).to_string()]);
     cluster.converge(&[new, back], &[1]);
 }
 
@@ -217,11 +218,11 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     assert!(
         cluster.refused(thief, &["status", "--check"]).contains("run 'node-agent invite' on a node of the cluster")
     );
-    cluster.refused(thief, &["join", &Hub::address(2).to_string()]);
+    cluster.refused(thief, &["join", &Router::address(2).to_string()]);
     cluster.converge(&[1, 2], &[thief]);
-    // A node of another cluster learns nothing, not even that.
+    // A node of another cluster does not even learn that a key is superseded.
     let neighbour = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
-    cluster.refused(neighbour, &["join", &Hub::address(2).to_string()]);
+    cluster.refused(neighbour, &["join", &Router::address(2).to_string()]);
     assert!(!cluster.run(neighbour, &["status"]).contains("key is superseded"));
     cluster.converge(&[1, 2], &[thief, neighbour]);
 }
@@ -277,10 +278,10 @@ fn a_node_that_was_away_during_the_steps_by_hand_returns() {
     let mut cluster = Cluster::new(3);
     let (name, away) = (cluster.name(3).to_owned(), cluster.power_off(3));
     for number in [1, 2] {
-        wait_until("it has failed", LONG, || peer(&cluster[number], &name)["status"] == "failed");
+        wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[number], &name)["status"] == "failed");
     }
     for step in [["keys", "install", NEW.1], ["keys", "use", NEW.0], ["keys", "remove", OLD.0]] {
-        wait_until("the next step", LONG, || cluster[1].said(&step).0 == Some(0));
+        wait_until("the next step", SETTLE_TIMEOUT, || cluster[1].cli(&step).0 == Some(0));
     }
     cluster.power_on(3, away);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), NEW.1);
@@ -295,7 +296,7 @@ fn a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one() {
         restart_with(&mut cluster, number, NEW.1);
     }
     // The node with the old key has news for both, and reaches them.
-    cluster[3].said(&["keys", "rotate"]);
+    cluster[3].cli(&["keys", "rotate"]);
     assert_eq!(cluster.converge(&[1, 2], &[3]), NEW.1);
 }
 

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;
 use std::process::{Output, Stdio};
 
+use crate::namespaces::{Namespace, Node, no_network};
 use crate::need;
-use crate::world::{Namespace, Node, no_network};
 
 /// Runs `node-agent network` with these environment variables.
 fn network(node: &Node, variables: &[(&str, &str)]) -> Output {
@@ -21,15 +21,15 @@ fn said(output: &Output) -> (String, Option<i32>) {
 fn it_waits_for_the_interface_and_does_nothing_twice() {
     need!("it_waits_for_the_interface_and_does_nothing_twice", no_network());
     let (node, other) = (Node::new(), Namespace::new());
-    let wish = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "198.51.100.1"), ("NODE_INTERFACE", "wire")];
+    let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "198.51.100.1"), ("NODE_INTERFACE", "wire")];
     let first = std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| network(&node, &wish));
+        let waiting = scope.spawn(|| network(&node, &wanted));
         node.namespace.wire(&other);
         waiting.join().expect("node-agent")
     });
     let line = "node-agent: info: wire is up: 198.51.100.7/24, default route over 198.51.100.1\n";
     assert_eq!(said(&first), (line.to_owned(), Some(0)));
-    assert_eq!(said(&network(&node, &wish)), (line.to_owned(), Some(0)));
+    assert_eq!(said(&network(&node, &wanted)), (line.to_owned(), Some(0)));
     let left = node.namespace.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         socket.connect("203.0.113.9:9").expect("a route");
@@ -43,10 +43,10 @@ fn a_gateway_beside_the_network_is_a_mistake() {
     need!("a_gateway_beside_the_network_is_a_mistake", no_network());
     let (node, other) = (Node::new(), Namespace::new());
     node.namespace.wire(&other);
-    let wish = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "203.0.113.1")];
+    let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "203.0.113.1")];
     let line = "node-agent: error: unable to set the default route over 203.0.113.1 on wire: it is not in the network of \
                 198.51.100.7/24; correct NODE_GATEWAY or NODE_ADDRESS\n";
-    assert_eq!(said(&network(&node, &wish)), (line.to_owned(), Some(78)));
+    assert_eq!(said(&network(&node, &wanted)), (line.to_owned(), Some(78)));
 }
 
 #[test]
@@ -58,8 +58,8 @@ fn the_gateway_of_a_rented_server_is_in_another_network() {
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), text).expect("node.yaml");
     let variables = [("NODE_ADDRESS", "203.0.113.7/32"), ("NODE_GATEWAY", "172.31.1.1")];
     let line = "node-agent: info: wire is up: 203.0.113.7/32, default route over 172.31.1.1\n";
-    for wish in [&[][..], &variables] {
-        assert_eq!(said(&network(&node, wish)), (line.to_owned(), Some(0)));
+    for wanted in [&[][..], &variables] {
+        assert_eq!(said(&network(&node, wanted)), (line.to_owned(), Some(0)));
         node.namespace.enter(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
             socket.connect("198.51.100.9:9").expect("a route");

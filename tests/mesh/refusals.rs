@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Output};
 
+use crate::namespaces::{Node, no_kernel_wireguard, no_network, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_kernel_wireguard, no_network, no_wireguard};
 
 /// Checks the error and the exit code of `wg0`, which must have created nothing.
 fn refused(node: &Node, output: &Output, code: i32, cause: &str) {
@@ -41,7 +41,7 @@ fn without_the_capability() {
 fn without_a_tun_device() {
     need!("without_a_tun_device", no_wireguard());
     if no_kernel_wireguard().is_none() {
-        eprintln!("skipped: without_a_tun_device: the kernel has WireGuard");
+        crate::kit::skip::skip("without_a_tun_device", "the kernel has WireGuard");
         return;
     }
     let node = Node::new();
@@ -80,7 +80,7 @@ fn a_link_that_is_not_ours() {
     need!("a_link_that_is_not_ours", no_network());
     let node = Node::new();
     node.namespace.enter(|| {
-        crate::world::block_on(async {
+        crate::namespaces::block_on(async {
             let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
             let _connection = tokio::spawn(connection);
             let link = rtnetlink::LinkVeth::new(&node.interface, "other").build();
@@ -101,7 +101,7 @@ fn a_link_that_is_not_ours() {
 }
 
 /// Checks that `wg0` is refused because of this overlap, and has created nothing.
-fn apart(node: &Node, clash: &str) {
+fn assert_overlap(node: &Node, clash: &str) {
     let output = node.run(&["wg0"]);
     let expected = format!("node-agent: error: unable to bring up {}: {clash}\n", node.interface);
     assert_eq!((String::from_utf8_lossy(&output.stderr).as_ref(), output.status.code()), (expected.as_str(), Some(78)));
@@ -112,12 +112,12 @@ fn apart(node: &Node, clash: &str) {
 #[test]
 fn a_mesh_that_overlaps_the_host() {
     need!("a_mesh_that_overlaps_the_host", no_wireguard());
-    let (node, other) = (Node::new(), crate::world::Namespace::new());
+    let (node, other) = (Node::new(), crate::namespaces::Namespace::new());
     node.namespace.wire(&other);
     let over = |network: &str, length: u8, add: bool| {
         let network: Ipv4Addr = network.parse().expect("a network");
         node.namespace.enter(|| {
-            crate::world::block_on(async {
+            crate::namespaces::block_on(async {
                 let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
                 let _connection = tokio::spawn(connection);
                 let gateway = Ipv4Addr::new(192, 0, 2, 2);
@@ -135,7 +135,7 @@ fn a_mesh_that_overlaps_the_host() {
     };
     let advice = "choose another range for the mesh with NODE_SUBNET, the same on every node";
     over("10.42.3.0", 24, true);
-    apart(
+    assert_overlap(
         &node,
         &format!("the mesh 10.42.0.0/16 overlaps what this host has: 10.42.3.0/24 is routed over wire; {advice}"),
     );
@@ -153,13 +153,13 @@ fn a_mesh_that_overlaps_the_host() {
     drop(agent);
 
     node.namespace.enter(|| {
-        crate::world::block_on(async {
+        crate::namespaces::block_on(async {
             let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
             let link = links.find("wire").await.expect("links").expect("the wire");
             links.add_address(link.index, Ipv4Addr::new(10, 42, 7, 5).into(), 24).await.expect("an address");
         });
     });
-    apart(
+    assert_overlap(
         &node,
         &format!(
             "the mesh 10.42.0.0/16 overlaps what this host has: wire has 10.42.7.5/24, and 1 more like it; {advice}"
@@ -202,7 +202,7 @@ fn a_mesh_that_overlaps_what_k3s_gives_to_pods() {
         node.interface
     );
     std::fs::write(&path, text).expect("node.yaml");
-    apart(
+    assert_overlap(
         &node,
         "k3s.server.cluster-cidr: 10.42.128.0/17 overlaps the mesh, 10.42.0.0/16; choose another range there, or another one \
          for the mesh with NODE_SUBNET, the same on every node",

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use crate::cluster::{CONVERGENCE, Cluster};
-use crate::crowd::{Traffic, connected, peer};
 use crate::keys::OLD;
 use crate::kit::wait_until;
-use crate::life::{Gossip, LONG};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Traffic, connected, peer};
+use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 
 const FIRST: Option<&str> = Some("4729dd7");
 const SECOND: Option<&str> = Some("7fafa6c");
@@ -20,7 +20,7 @@ fn programs(version: &str) -> Option<PathBuf> {
     Some(PathBuf::from(std::env::var_os("RELEASES")?).join(version))
 }
 
-fn lack() -> Option<String> {
+fn no_releases() -> Option<String> {
     no_wireguard().or_else(|| programs("").is_none().then(|| "run it by tests/mesh/released.sh".to_owned()))
 }
 
@@ -41,7 +41,7 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
 
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
-    need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", lack());
+    need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
     let mut cluster = cluster(&[THIS, FIRST, SECOND, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
@@ -55,14 +55,14 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
 
     let name = cluster.name(2).to_owned();
     drop(cluster.power_off(2));
-    wait_until("it has failed", LONG, || peer(&cluster[1], &name)["status"] == "failed");
+    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
     let said = cluster.refused(1, &["keys", "rotate"]);
     assert!(said.contains(&format!("{name} is away")) && said.contains("upgrade it"), "{said}");
 }
 
 #[test]
 fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
-    need!("a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one", lack());
+    need!("a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one", no_releases());
     let cluster = cluster(&[THIS, SECOND, THIS, SECOND, THIS, SECOND]);
     cluster.expel(1, 3);
     cluster.converge(&[1, 2, 4, 5, 6], &[3]);
@@ -76,7 +76,7 @@ fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
 
 #[test]
 fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
-    need!("a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded", lack());
+    need!("a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
     let mut cluster = cluster(&[THIS, FIRST, THIS, THIS]);
     let said = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(said.contains(&format!("waits for {}, ", cluster.name(2))) && said.contains("upgrade it"), "{said}");
@@ -87,7 +87,7 @@ fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
 
 #[test]
 fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
-    need!("an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade", lack());
+    need!("an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade", no_releases());
     let mut cluster = cluster(&[SECOND, SECOND, SECOND]);
     cluster[2].agent.end();
     cluster.refused(1, &["expel", cluster.name(3)]);
@@ -108,11 +108,11 @@ fn an_expulsion_that_7fafa6c_left_half_done_ends_after_the_upgrade_and_lasts_thr
 
 #[test]
 fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_upgrade() {
-    need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", lack());
+    need!("a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation", no_releases());
     let mut cluster = cluster(&[THIS, SECOND, THIS, THIS]);
     cluster.run(1, &["keys", "rotate"]);
     let (name, mut away) = (cluster.name(2).to_owned(), cluster.power_off(2));
-    wait_until("it has failed", LONG, || peer(&cluster[1], &name)["status"] == "failed");
+    wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
     cluster.expel(1, 3);
     let key = cluster.converge(&[1, 4], &[3]);
     away.programs = None;

@@ -6,25 +6,25 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::collision::join;
-use crate::crowd::{Hub, Traffic, connected};
 use crate::kit::within;
-use crate::life::{LONG, RunningNode};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Router, Traffic, connected};
+use crate::running_node::{RunningNode, SETTLE_TIMEOUT};
 
 const NODES: u8 = 5;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs one health check per second until `end`. Returns the number of checks, and a line for each that failed.
-fn watched(life: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<String>) {
+fn watched(running: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<String>) {
     let (mut checks, mut failed) = (0, Vec::new());
     while Instant::now() < end {
         let next = Instant::now() + SECOND;
-        let (code, out, err) = life.said(&["status", "--check"]);
+        let (code, out, err) = running.cli(&["status", "--check"]);
         checks += 1;
         if code != Some(0) {
             let after = began.elapsed().as_secs();
-            failed.push(format!("{} after {after} s: {code:?}: {out}{err}", life.node.interface));
+            failed.push(format!("{} after {after} s: {code:?}: {out}{err}", running.node.interface));
         }
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
@@ -35,28 +35,28 @@ fn watched(life: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<Stri
 fn nodes_at_rest_are_healthy_at_every_second() {
     need!("nodes_at_rest_are_healthy_at_every_second", no_wireguard());
     let minutes = std::env::var("REST_MINUTES").map_or(4, |text| text.parse().expect("REST_MINUTES is a number"));
-    let hub = Hub::new();
-    let mut lives = Vec::new();
+    let router = Router::new();
+    let mut running_nodes = Vec::new();
     for number in 1..=NODES {
         let node = Node::new();
-        hub.plug(&node.namespace, number);
-        let life = RunningNode::start(node, &Hub::address(number).to_string());
+        router.plug(&node.namespace, number);
+        let running = RunningNode::start(node, &Router::address(number).to_string());
         if number > 1 {
-            join(&life, 1);
+            join(&running, 1);
         }
-        lives.push(life);
+        running_nodes.push(running);
     }
-    let all: Vec<&RunningNode> = lives.iter().collect();
+    let all: Vec<&RunningNode> = running_nodes.iter().collect();
     connected(&all);
-    let healthy = || all.iter().all(|life| life.said(&["status", "--check"]).0 == Some(0));
-    assert!(within(LONG, healthy), "{:?}", all[0].said(&["status", "--check"]));
+    let healthy = || all.iter().all(|running| running.cli(&["status", "--check"]).0 == Some(0));
+    assert!(within(SETTLE_TIMEOUT, healthy), "{:?}", all[0].cli(&["status", "--check"]));
 
     // The tunnels between the other nodes carry nothing but keepalives.
     let traffic: Vec<Traffic> = all[1..].iter().map(|to| Traffic::begin(all[0], to)).collect();
     let began = Instant::now();
     let end = began + Duration::from_secs(60 * minutes);
     let watched = thread::scope(|scope| {
-        let watchers: Vec<_> = all.iter().map(|life| scope.spawn(move || watched(life, began, end))).collect();
+        let watchers: Vec<_> = all.iter().map(|running| scope.spawn(move || watched(running, began, end))).collect();
         watchers.into_iter().map(|one| one.join().expect("its checks")).collect::<Vec<_>>()
     });
     // The first packet through an idle tunnel must also arrive.

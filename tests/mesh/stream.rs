@@ -1,24 +1,23 @@
-//! Tests large amounts of data. In user space, packets of one connection are merged and split on their way.
+//! Tests large amounts of data. In user space, packets of one connection are coalesced (GRO) and segmented (GSO).
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 
-use clusteros_init::gossip::Dice;
+use clusteros_init::rng::{Rng, SplitMix64};
 
 use crate::kit::SOON;
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::scenes::pair;
-use crate::seeded::Seeded;
-use crate::world::{Node, no_wireguard};
+use crate::tunnels::pair;
 
 /// The size of one stream in bytes.
-const LENGTH: usize = 16 << 20;
+const STREAM_BYTES: usize = 16 << 20;
 
 /// Random bytes, determined by `seed`.
 fn bytes(seed: u64, length: usize) -> Vec<u8> {
-    let mut dice = Seeded(seed);
-    (0..length / 8).flat_map(|_| dice.next().to_le_bytes()).collect()
+    let mut rng = SplitMix64(seed);
+    (0..length / 8).flat_map(|_| rng.next().to_le_bytes()).collect()
 }
 
 /// Sends `data` over TCP from one node to the other, in writes of odd sizes. Returns the data that arrived.
@@ -36,7 +35,7 @@ fn sent(from: &Node, to: &Node, address: IpAddr, data: &[u8]) -> Vec<u8> {
             }
         });
         let (mut accepted, _) = listener.accept().expect("accepted");
-        accepted.set_read_timeout(Some(SOON)).expect("a limit");
+        accepted.set_read_timeout(Some(SOON)).expect("a timeout");
         let mut arrived = Vec::with_capacity(data.len());
         accepted.read_to_end(&mut arrived).expect("read");
         arrived
@@ -48,7 +47,7 @@ fn streams_arrive_whole_in_both_directions() {
     need!("streams_arrive_whole_in_both_directions", no_wireguard());
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two), "no way through");
-    let [first, second] = [7, 8].map(|seed| bytes(seed, LENGTH));
+    let [first, second] = [7, 8].map(|seed| bytes(seed, STREAM_BYTES));
     thread::scope(|scope| {
         let back = scope.spawn(|| sent(&two, &one, one.ula.into(), &second) == second);
         assert!(sent(&one, &two, two.address.into(), &first) == first, "by IPv4");
@@ -62,7 +61,7 @@ fn datagrams_stay_apart_whatever_their_size() {
     let (one, two, _agents, _) = pair();
     assert!(one.reaches(&two), "no way through");
     let sink = two.namespace.enter(|| UdpSocket::bind(SocketAddr::from((two.address, 0)))).expect("a socket");
-    sink.set_read_timeout(Some(SOON)).expect("a limit");
+    sink.set_read_timeout(Some(SOON)).expect("a timeout");
     let there = sink.local_addr().expect("its address");
     let source = one.namespace.enter(|| UdpSocket::bind(SocketAddr::from((one.address, 0)))).expect("a socket");
     // The largest datagram that fits into one packet, an empty one, and one that IP has to fragment.

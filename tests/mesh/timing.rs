@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
+use crate::namespaces::no_wireguard;
 use crate::need;
-use crate::world::no_wireguard;
 
 fn number(name: &str, default: u8) -> u8 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a small number"))

@@ -1,5 +1,5 @@
-//! Tests `node-agent upgrade --all`. Each machine is a folder in the place of its boot partition, and the test is its
-//! firmware, loader and power switch. All else is real, but k3s.
+//! Tests `node-agent upgrade --all`. A directory stands in for each machine's ESP, and the test plays its firmware,
+//! boot loader and power switch. A script stands in for k3s; everything else is real.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -8,56 +8,56 @@ use std::process::{Child, Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use clusteros_init::upgrade::Entry;
-use clusteros_init::upgrade::entry::TRIES;
+use clusteros_init::upgrade::BootEntry;
+use clusteros_init::upgrade::boot_entry::BOOT_ATTEMPTS;
 use ed25519_dalek::{Signer, SigningKey};
 use sha2::{Digest, Sha256};
 
-use crate::crowd::{Hub, connected};
 use crate::kit::{self, within};
-use crate::life::{Gossip, LONG, RunningNode};
+use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::world::{Node, no_wireguard};
+use crate::router::{Router, connected};
+use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
-/// Enough for the restart of every machine.
-const RUN: std::time::Duration = std::time::Duration::from_secs(300);
+/// The timeout of a rollout, which reboots every machine.
+const ROLLOUT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The private half of the operator's key.
 fn key() -> SigningKey {
     SigningKey::from_bytes(&[5; 32])
 }
 
-/// Writes an upgrade to `version`. A system that begins with `panic` never comes up.
-fn upgrade(folder: &Path, version: &str, system: &str) -> String {
+/// Writes an upgrade to `version`. An image that begins with `panic` never boots.
+fn upgrade(directory: &Path, version: &str, system: &str) -> String {
     let sum: String = Sha256::digest(system).iter().map(|byte| format!("{byte:02x}")).collect();
     let product = format!("clusteros {}", std::env::consts::ARCH);
     let size = system.len();
     let head = format!("clusteros upgrade 1\nproduct {product}\nversion {version}\nsize {size}\nsha256 {sum}\n");
     let signature = STANDARD.encode(key().sign(head.as_bytes()).to_bytes());
-    let path = folder.join(format!("{version}.upgrade"));
+    let path = directory.join(format!("{version}.upgrade"));
     fs::write(&path, format!("{head}signature {signature}\n{system}")).expect("an upgrade");
     path.to_str().expect("a path").to_owned()
 }
 
 fn script(path: &Path, text: &str) {
-    fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
+    fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
     fs::write(path, format!("#!/bin/sh\nPATH=/usr/bin:/bin\n{text}")).expect("a script");
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a script");
 }
 
 /// A machine, or a container.
 struct Machine {
-    life: Option<RunningNode>,
+    running: Option<RunningNode>,
     name: String,
     root: PathBuf,
     number: u8,
 }
 
 impl Machine {
-    /// Starts a node. `kubernetes` is the folder of the cluster's state in Kubernetes.
-    fn new(hub: &Hub, number: u8, kubernetes: &Path, has_disk: bool) -> Machine {
+    /// Starts a node. `kubernetes` is the directory of the cluster's state in Kubernetes.
+    fn new(router: &Router, number: u8, kubernetes: &Path, has_disk: bool) -> Machine {
         let node = Node::new();
-        hub.plug(&node.namespace, number);
+        router.plug(&node.namespace, number);
         let (root, name) = (node.root.clone(), node.interface.clone());
         script(&root.join("bin/initctl"), &format!("[ \"$1\" != reboot ] || : >{}/reboot\n", root.display()));
         script(
@@ -74,16 +74,16 @@ impl Machine {
                 kubernetes.display()
             ),
         );
-        let folders = if number == 1 { &["etc/rancher/k3s/k3s.yaml"][..] } else { &[] };
-        for file in folders.iter().chain(&["var/lib/rancher/k3s/agent/kubelet.kubeconfig"]) {
-            fs::create_dir_all(root.join(file).parent().expect("a folder")).expect("a folder");
+        let server_files = if number == 1 { &["etc/rancher/k3s/k3s.yaml"][..] } else { &[] };
+        for file in server_files.iter().chain(&["var/lib/rancher/k3s/agent/kubelet.kubeconfig"]) {
+            fs::create_dir_all(root.join(file).parent().expect("a directory")).expect("a directory");
             fs::write(root.join(file), "").expect("credentials");
         }
         if has_disk {
-            for folder in ["esp/loader/entries", "esp/EFI/clusteros"] {
-                fs::create_dir_all(root.join(folder)).expect("the partition");
+            for directory in ["esp/loader/entries", "esp/EFI/clusteros"] {
+                fs::create_dir_all(root.join(directory)).expect("the partition");
             }
-            let good = Entry { version: "1".parse().expect("a version"), left: None };
+            let good = BootEntry { version: "1".parse().expect("a version"), tries_left: None };
             fs::write(root.join("esp/loader/entries").join(good.name()), good.text()).expect("an entry");
             fs::write(root.join("esp/EFI/clusteros/1.efi"), "good").expect("a system");
             fs::write(root.join("run/esp"), root.join("esp").display().to_string()).expect("its place");
@@ -93,54 +93,55 @@ impl Machine {
             let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
             fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
         }
-        let mut machine = Machine { life: None, name, root, number };
+        let mut machine = Machine { running: None, name, root, number };
         machine.start(node);
         machine
     }
 
-    fn life(&self) -> &RunningNode {
-        self.life.as_ref().expect("it runs")
+    fn running(&self) -> &RunningNode {
+        self.running.as_ref().expect("it runs")
     }
 
-    /// Starts the newest system that has tries left or needs none, as the loader does, until one comes up.
+    /// Boots the newest image that is good or has attempts left, as systemd-boot does, until one comes up.
     fn start(&mut self, node: Node) {
         let has_disk = self.root.join("esp").exists();
         while has_disk && !self.load() {}
         let roles =
             format!("roles:\n  k3s: true\n  enabled: [{}]\n", if self.number == 1 { "server" } else { "compute" });
-        let life = RunningNode::begin_with(node, &Hub::address(self.number).to_string(), Gossip::Ours, &roles);
+        let running = RunningNode::start_with(node, &Router::address(self.number).to_string(), Gossip::Ours, &roles);
         if has_disk {
-            let (code, _, err) = life.said(&["upgrade", "--confirm"]);
+            let (code, _, err) = running.cli(&["upgrade", "--confirm"]);
             assert_eq!(code, Some(0), "{err}");
         }
-        self.life = Some(life);
+        self.running = Some(running);
     }
 
-    /// Chooses a system and counts the try. Returns whether it comes up.
+    /// Chooses an image and counts the boot attempt. Returns whether it comes up.
     fn load(&self) -> bool {
-        let folder = self.root.join("esp/loader/entries");
-        let names = fs::read_dir(&folder).expect("entries").map(|file| file.expect("an entry").file_name());
+        let directory = self.root.join("esp/loader/entries");
+        let names = fs::read_dir(&directory).expect("entries").map(|file| file.expect("an entry").file_name());
         let names = names.map(|name| name.into_string().expect("a name"));
-        let usable =
-            names.filter_map(|name| Some((Entry::read(&name)?, name))).filter(|(entry, _)| entry.left != Some(0));
+        let usable = names
+            .filter_map(|name| Some((BootEntry::parse(&name)?, name)))
+            .filter(|(entry, _)| entry.tries_left != Some(0));
         let (entry, name) = usable.max_by(|(a, _), (b, _)| a.version.cmp(&b.version)).expect("a system");
         let version = entry.version;
-        if let Some(left) = entry.left {
-            let (left, done) = (left - 1, TRIES - left + 1);
-            let counted = format!("clusteros-{version}+{left}-{done}.conf");
-            fs::rename(folder.join(name), folder.join(counted)).expect("a count");
+        if let Some(tries_left) = entry.tries_left {
+            let (tries_left, done) = (tries_left - 1, BOOT_ATTEMPTS - tries_left + 1);
+            let counted = format!("clusteros-{version}+{tries_left}-{done}.conf");
+            fs::rename(directory.join(name), directory.join(counted)).expect("a count");
         }
         fs::write(self.root.join("etc/os-release"), format!("ID=clusteros\nVERSION_ID={version}\n")).expect("a system");
         let system = fs::read_to_string(self.root.join(format!("esp/EFI/clusteros/{version}.efi")));
         !system.expect("the system").starts_with("panic")
     }
 
-    /// Restarts the machine, if it has asked for that.
+    /// Reboots the machine, if it has asked for that.
     fn follow(&mut self) -> bool {
         if fs::remove_file(self.root.join("reboot")).is_err() {
             return false;
         }
-        let node = self.life.take().expect("it runs").end();
+        let node = self.running.take().expect("it runs").end();
         self.start(node);
         true
     }
@@ -149,7 +150,7 @@ impl Machine {
     fn upgrade_all(&self, file: &str) -> (Child, PathBuf) {
         let log = self.root.join("all.log");
         let out = File::create(&log).expect("a log");
-        let node = &self.life().node;
+        let node = &self.running().node;
         let mut command: Command = node.command(&["upgrade", "--all", file]);
         command.stdin(Stdio::null()).stderr(out.try_clone().expect("a log")).stdout(out);
         (node.namespace.enter(|| command.spawn().expect("node-agent")), log)
@@ -161,11 +162,11 @@ impl Machine {
     }
 }
 
-/// Restarts machines that ask for it, until the command ends, or its own machine restarts. Returns its exit code and its
+/// Reboots machines that ask for it, until the command ends, or its own machine reboots. Returns its exit code and its
 /// lines, without the times.
 fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Option<i32>, String) {
     let mut code = None;
-    let ended = within(RUN, || {
+    let ended = within(ROLLOUT_TIMEOUT, || {
         if let Some(status) = command.try_wait().expect("its status") {
             code = status.code();
             return true;
@@ -188,15 +189,16 @@ fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Op
 #[test]
 fn machines_are_upgraded_one_after_another() {
     need!("machines_are_upgraded_one_after_another", no_wireguard());
-    let (hub, folder) = (Hub::new(), kit::directory("upgrades"));
-    let mut machines: Vec<Machine> = (1..=4).map(|number| Machine::new(&hub, number, &folder, number < 4)).collect();
+    let (router, directory) = (Router::new(), kit::directory("upgrades"));
+    let mut machines: Vec<Machine> =
+        (1..=4).map(|number| Machine::new(&router, number, &directory, number < 4)).collect();
     let nodes: Vec<String> = machines.iter().map(|machine| format!("{}=\n", machine.name)).collect();
-    fs::write(folder.join("nodes"), nodes.concat()).expect("the nodes of Kubernetes");
+    fs::write(directory.join("nodes"), nodes.concat()).expect("the nodes of Kubernetes");
     for machine in &machines[1..] {
-        let said = machine.life().said(&["join", &Hub::address(1).to_string()]);
+        let said = machine.running().cli(&["join", &Router::address(1).to_string()]);
         assert_eq!(said.0, Some(0), "{said:?}");
     }
-    connected(&machines.iter().map(Machine::life).collect::<Vec<_>>());
+    connected(&machines.iter().map(Machine::running).collect::<Vec<_>>());
     let (own, container) = (machines[0].name.clone(), machines[3].name.clone());
     let mut others = [machines[1].name.clone(), machines[2].name.clone()];
     others.sort();
@@ -204,31 +206,31 @@ fn machines_are_upgraded_one_after_another() {
     let versions = |machines: &[Machine]| machines[..3].iter().map(Machine::version).collect::<Vec<_>>();
 
     // Nothing begins with a file that the operator has not signed.
-    let good = upgrade(&folder, "3", "good");
+    let good = upgrade(&directory, "3", "good");
     let changed = fs::read_to_string(&good).expect("an upgrade").replace("version 3", "version 4");
-    let foreign = folder.join("foreign.upgrade");
+    let foreign = directory.join("foreign.upgrade");
     fs::write(&foreign, changed).expect("another file");
     let command = machines[0].upgrade_all(foreign.to_str().expect("a path"));
     let (code, said) = follow(&mut machines, command);
     assert!(code == Some(1) && said.contains("its signature is not of this system's key"), "{said}");
 
-    // The first machine falls back, and the others stay as they are. A second run is refused.
-    let command = machines[0].upgrade_all(&upgrade(&folder, "2", "panic"));
-    assert!(within(LONG, || fs::metadata(&command.1).is_ok_and(|log| log.len() > 0)), "it says nothing");
-    let (code, _, err) = machines[3].life().said(&["upgrade", &good, "--all"]);
+    // The first machine rolls back, and the others stay as they are. A second rollout is refused.
+    let command = machines[0].upgrade_all(&upgrade(&directory, "2", "panic"));
+    assert!(within(SETTLE_TIMEOUT, || fs::metadata(&command.1).is_ok_and(|log| log.len() > 0)), "it says nothing");
+    let (code, _, err) = machines[3].running().cli(&["upgrade", &good, "--all"]);
     assert!(code == Some(1) && err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
     let (code, said) = follow(&mut machines, command);
     let left_out = format!("{container}: left out: it does not boot from such a disk; replace its image\n");
     let stopped = format!(
         "{left_out}{first}: 2 is installed\n{first}: its pods are on other nodes\nnode-agent: error: unable to upgrade all \
-         nodes: {first}: it has its old system again: the new one did not become good; it stopped before its units \
+         nodes: {first}: it has rolled back: the new image failed its trial boots; it stopped before its units \
          started, as by a panic, a hang or an unreadable disk; not begun: {second}, {own}; correct that, and run the same \
          command again to go on"
     );
     assert_eq!((code, said), (Some(1), stopped));
     assert_eq!(versions(&machines), ["1", "1", "1"]);
 
-    // The node that was left cordoned takes pods again. The restart of its own machine ends the command.
+    // The node that was left cordoned is uncordoned. The reboot of the coordinator ends the command.
     let command = machines[0].upgrade_all(&good);
     let (code, said) = follow(&mut machines, command);
     let done = |name: &str| {
@@ -240,23 +242,23 @@ fn machines_are_upgraded_one_after_another() {
     let lines = [left_out.clone(), done(first), done(second), last];
     assert!(code.is_none() && said.starts_with(&lines.concat()), "{said}");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
-    let told = fs::read_to_string(folder.join("told")).expect("what Kubernetes was told");
+    let told = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
     let expected = format!(
         "drain {first}\nuncordon {first}\ndrain {first}\nuncordon {first}\ndrain {second}\nuncordon {second}\ndrain {own}\n"
     );
     assert_eq!(told, expected);
 
-    // Hundreds of questions are no news for an operator.
-    let log = fs::read_to_string(machines[1].life().node.root.join("gossip.log")).expect("its log");
+    // The hundreds of gossip queries of a rollout are not logged.
+    let log = fs::read_to_string(machines[1].running().node.root.join("gossip.log")).expect("its log");
     assert!(log.contains("Received event: member-") && !log.contains("clusteros-upgrade"), "{log}");
 
-    // Run again, it finds nothing to do.
-    connected(&machines.iter().map(Machine::life).collect::<Vec<_>>());
+    // A repeated rollout has nothing to do.
+    connected(&machines.iter().map(Machine::running).collect::<Vec<_>>());
     let command = machines[0].upgrade_all(&good);
     let (code, said) = follow(&mut machines, command);
     let mut names = [&own, first, second];
     names.sort();
     let already: String = names.iter().map(|name| format!("{name}: has 3 already\n")).collect();
     assert_eq!((code, said), (Some(0), format!("{left_out}{already}done: 3 machines have 3")));
-    fs::remove_dir_all(folder).expect("removed");
+    fs::remove_dir_all(directory).expect("removed");
 }

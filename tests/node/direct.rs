@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use clusteros_init::gossip::node::{Event, Link, Setup};
+use clusteros_init::gossip::node::{ConnectionId, Event, NodeConfig};
 use clusteros_init::gossip::serf::Status;
-use clusteros_init::gossip::wire::pack::{Flavour, Pack, Writer};
-use clusteros_init::gossip::wire::stream::{DIRECT_BYTES, direct};
+use clusteros_init::gossip::wire::msgpack::{Flavour, Pack, Writer};
+use clusteros_init::gossip::wire::stream::{MAX_DIRECT_BYTES, direct};
 
 use crate::world::{World, address, keyring};
 
@@ -14,7 +14,7 @@ fn key(byte: u8) -> String {
     keyring(byte).keys().next().expect("a key").base64().to_string()
 }
 
-fn request(world: &mut World, client: Link, command: &str, fields: &mut [(&str, &dyn Pack)]) {
+fn request(world: &mut World, client: ConnectionId, command: &str, fields: &mut [(&str, &dyn Pack)]) {
     let mut out = Writer::new(Flavour::Rpc);
     out.fields(&mut [("Command", &command), ("Seq", &2_u64)]);
     if !fields.is_empty() {
@@ -24,10 +24,10 @@ fn request(world: &mut World, client: Link, command: &str, fields: &mut [(&str, 
 }
 
 /// Connects to the node 0 without its key, and sends `bytes` one by one.
-fn call(world: &mut World, bytes: &[u8]) -> Link {
-    let link = world.hosts[0].node.as_mut().expect("it runs").accept(world.now, address(9)).expect("a connection");
-    bytes.chunks(1).for_each(|bytes| world.handle(0, Event::Received { link, bytes }));
-    link
+fn call(world: &mut World, bytes: &[u8]) -> ConnectionId {
+    let conn_id = world.hosts[0].node.as_mut().expect("it runs").accept(world.now, address(9)).expect("a connection");
+    bytes.chunks(1).for_each(|bytes| world.handle(0, Event::Received { conn_id, bytes }));
+    conn_id
 }
 
 fn has(bytes: &[u8], part: &[u8]) -> bool {
@@ -38,37 +38,37 @@ fn has(bytes: &[u8], part: &[u8]) -> bool {
 fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
     let mut world = World::new(1);
     world.start(|setup| setup.keyring = Some(keyring(7)));
-    let is_over = |world: &World, link| world.hosts[0].node.as_ref().expect("it runs").is_over(link);
+    let is_finished = |world: &World, conn_id| world.hosts[0].node.as_ref().expect("it runs").is_finished(conn_id);
     let watcher = world.client(0);
     request(&mut world, watcher, "stream", &mut [("Type", &"*")]);
     let unheard = call(&mut world, &direct(b"question"));
-    assert!(is_over(&world, unheard));
+    assert!(is_finished(&world, unheard));
 
     let agent = world.client(0);
     request(&mut world, agent, "direct", &mut []);
-    let link = call(&mut world, &direct(b"question"));
+    let conn_id = call(&mut world, &direct(b"question"));
     assert!(has(world.told(0, agent), b"question") && !has(world.told(0, watcher), b"question"));
     request(&mut world, agent, "respond", &mut [("ID", &1_u64), ("Payload", &"answer")]);
-    assert_eq!(world.hosts[0].node.as_ref().expect("it runs").output(link), direct(b"answer"));
+    assert_eq!(world.hosts[0].node.as_ref().expect("it runs").output(conn_id), direct(b"answer"));
 
     let mut long = direct(&[]);
-    long.splice(long.len() - 4.., (DIRECT_BYTES as u32 + 1).to_be_bytes());
+    long.splice(long.len() - 4.., (MAX_DIRECT_BYTES as u32 + 1).to_be_bytes());
     for wrong in [long, b"\xf4\x05other".to_vec()] {
-        let link = call(&mut world, &wrong);
-        assert!(is_over(&world, link));
+        let conn_id = call(&mut world, &wrong);
+        assert!(is_finished(&world, conn_id));
     }
     // A request that the client never answers does not keep its connection.
     let forgotten = call(&mut world, &direct(b"question"));
-    assert!(!is_over(&world, forgotten));
+    assert!(!is_finished(&world, forgotten));
     world.run(Duration::from_secs(11));
-    assert!(is_over(&world, forgotten));
+    assert!(is_finished(&world, forgotten));
 }
 
 #[test]
 fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
     for (step, is_sent_on) in [("alone", true), ("switch", false)] {
         let mut world = World::new(1);
-        let encrypt = |setup: &mut Setup, byte| {
+        let encrypt = |setup: &mut NodeConfig, byte| {
             (setup.keyring, setup.serf.encrypted, setup.seeds) =
                 (Some(keyring(byte)), true, vec!["10.0.0.0".to_owned()]);
         };
@@ -76,7 +76,7 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
             world.start(|setup| encrypt(setup, 7));
         }
         world.until("they meet", Duration::from_secs(10), |world| world.all_see(0..2, Status::Alive));
-        // The other node is ahead with its switch, and the query waits in the queue of the first one.
+        // The other node has switched its key already, and the query waits in the queue of the first one.
         world.kill(1);
         world.restart(1, |setup| encrypt(setup, 8));
         let (thief, agent) = (world.client(0), world.client(0));

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use clusteros_init::gossip::Dice;
-use clusteros_init::gossip::node::Setup;
+use clusteros_init::gossip::node::NodeConfig;
 use clusteros_init::gossip::serf::Status;
+use clusteros_init::rng::{Rng, SplitMix64};
 
-use crate::seeded::Seeded;
 use crate::world::{World, keyring, name};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The settings of a node that searches for others with the key made of this byte.
-fn searching(byte: u8) -> impl Fn(&mut Setup) {
+fn searching(byte: u8) -> impl Fn(&mut NodeConfig) {
     move |setup| {
         setup.keyring = Some(keyring(byte));
         setup.serf.encrypted = true;
@@ -21,12 +20,12 @@ fn searching(byte: u8) -> impl Fn(&mut Setup) {
 }
 
 /// Starts `count` nodes at random times within `span`.
-fn village(seed: u64, count: usize, span: Duration, loss: usize) -> World {
-    let (mut world, mut dice) = (World::new(seed), Seeded(!seed));
+fn start_staggered(seed: u64, count: usize, span: Duration, loss: usize) -> World {
+    let (mut world, mut rng) = (World::new(seed), SplitMix64(!seed));
     world.loss = loss;
     for _ in 0..count {
         world.start(searching(7));
-        world.run(span.mul_f64(dice.fraction() / count as f64));
+        world.run(span.mul_f64(rng.fraction() / count as f64));
     }
     world
 }
@@ -36,7 +35,7 @@ fn nodes_with_one_key_find_each_other_without_an_address() {
     for (count, loss, lives, seconds) in [(2, 0, 5, 2), (10, 0, 8, 10), (10, 30, 4, 20), (40, 0, 1, 10)] {
         for seed in 0..lives {
             for span in [0, 2, 300] {
-                let mut world = village(seed, count, Duration::from_secs(span), loss);
+                let mut world = start_staggered(seed, count, Duration::from_secs(span), loss);
                 let took = world.until("all see all", MINUTE, |world| world.all_see(0..count, Status::Alive));
                 assert!(took < Duration::from_secs(seconds), "{count} nodes, {loss} % lost, {span} s: {took:?}");
             }
@@ -71,7 +70,7 @@ fn groups_that_began_apart_meet() {
     (0..6).for_each(|at| world.side(at, 0));
     let took = world.until("the groups are one", 10 * MINUTE, |world| world.all_see(0..6, Status::Alive));
     assert!(took < 6 * MINUTE, "{took:?}");
-    // At rest only one of the nodes searches, and sends nothing else for that.
+    // At rest only one of the nodes sends discovery pings.
     let asked = |world: &World| {
         let lines = world.hosts.iter().flat_map(|host| &host.log);
         lines.filter(|line| line.contains("looking for nodes")).count()

@@ -2,27 +2,24 @@
 
 mod direct;
 mod lan;
-#[path = "../kit/seeded.rs"]
-mod seeded;
 mod world;
 
 use std::time::Duration;
 
-use clusteros_init::gossip::Dice;
-use clusteros_init::gossip::node::{Action, Event, Node, PEERS, Setup};
+use clusteros_init::gossip::node::{Action, Event, MAX_INBOUND_STREAMS, Node, NodeConfig};
 use clusteros_init::gossip::rpc::Secret;
 use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::wire::message::{Alive, Message, Ping, VSN};
 use clusteros_init::gossip::wire::stream::Request;
 use clusteros_init::gossip::wire::{Layers, packet};
-use seeded::Seeded;
+use clusteros_init::rng::{Rng, SplitMix64};
 use world::{World, address, keyring, name};
 use zeroize::Zeroizing;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts `count` nodes at the same time. The first one is the seed of all.
-fn cluster(world: &mut World, count: usize, change: impl Fn(&mut Setup)) {
+fn cluster(world: &mut World, count: usize, change: impl Fn(&mut NodeConfig)) {
     for _ in 0..count {
         world.start(|setup| {
             setup.seeds = vec!["10.0.0.0".to_owned()];
@@ -37,7 +34,7 @@ fn cluster(world: &mut World, count: usize, change: impl Fn(&mut Setup)) {
 fn a_life_from_join_to_leave_with_and_without_a_key() {
     for (seed, loss, encrypted) in [(1, 0, false), (2, 0, true), (3, 20, true)] {
         let mut world = World::new(seed);
-        let change = |setup: &mut Setup| {
+        let change = |setup: &mut NodeConfig| {
             setup.keyring = encrypted.then(|| keyring(7));
             setup.serf.encrypted = encrypted;
         };
@@ -155,7 +152,7 @@ fn seeds_that_were_joined_are_not_asked_again() {
 fn an_event_that_gossip_lost_comes_with_the_seeds() {
     let mut world = World::new(14);
     cluster(&mut world, 2, |setup| {
-        // One seed never answers, so all seeds are tried again. No other exchange can deliver the lost event.
+        // One seed never answers, so all seeds are tried again. No other push/pull can deliver the lost event.
         setup.seeds.push("10.0.0.9".to_owned());
         setup.profile.push_pull_interval = 1000 * MINUTE;
     });
@@ -181,7 +178,7 @@ fn a_seed_that_comes_late_and_one_that_is_lost_are_found() {
     assert!((8..=11).contains(&said), "{said}");
     world.restart(0, |_| {});
     world.until("it is joined", Duration::from_secs(31), |world| world.all_see(0..2, Status::Alive));
-    // The seed restarts without any memory, and has no members.
+    // The seed restarts without its state, and has no members.
     world.kill(0);
     world.until("it failed", MINUTE, |world| world.status(1, 0) == Some(Status::Failed));
     world.run(3 * MINUTE);
@@ -234,10 +231,10 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
         });
         world.run(MINUTE);
         let (sent, lines) = (world.hosts[0].sent, world.hosts[0].log.len());
-        let mut dice = Seeded(8);
+        let mut rng = SplitMix64(8);
         for _ in 0..20_000 {
-            let mut bytes = vec![0; dice.below(1500)];
-            dice.fill(&mut bytes);
+            let mut bytes = vec![0; rng.below(1500)];
+            rng.fill(&mut bytes);
             world.handle(0, Event::Datagram { from: address(99), bytes: &bytes });
         }
         let said = world.hosts[0].log.len() - lines;
@@ -266,16 +263,16 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
     });
     let layers = Layers { keyring: Some(&ring), ..Layers::default() };
     let ping = Ping { seq: 7, node: name(0), source: None };
-    let mut dice = Seeded(13);
-    let datagram = packet::encode(&[Message::Ping(ping.clone()).encode()], None, &layers, &mut dice).remove(0);
-    let stream = Request::Ping(ping).encode(&layers, &mut dice);
+    let mut rng = SplitMix64(13);
+    let datagram = packet::encode(&[Message::Ping(ping.clone()).encode()], None, &layers, &mut rng).remove(0);
+    let stream = Request::Ping(ping).encode(&layers, &mut rng);
 
     let now = world.now;
     let host = &mut world.hosts[0];
     let node = host.node.as_mut().expect("it runs");
     let mut said = Vec::new();
     let mut answers = |node: &mut Node, event| {
-        node.handle(now, event, &mut dice);
+        node.handle(now, event, &mut rng);
         let mut sent = 0;
         while let Some(action) = node.next() {
             match action {
@@ -290,9 +287,9 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
         (0..1000).map(|_| answers(node, Event::Datagram { from: address(99), bytes: &datagram })).collect();
     assert_eq!((sent[0], sent.iter().sum::<usize>()), (1, 1), "a ping is answered once");
     let replies = [98, 97].map(|from| {
-        let link = node.accept(now, address(from)).expect("room");
-        answers(node, Event::Received { link, bytes: &stream });
-        node.output(link).len()
+        let conn_id = node.accept(now, address(from)).expect("below the connection limit");
+        answers(node, Event::Received { conn_id, bytes: &stream });
+        node.output(conn_id).len()
     });
     assert!(replies[0] > 0 && replies[1] == 0, "{replies:?}");
     let expected = [
@@ -303,15 +300,15 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
 }
 
 #[test]
-fn connections_that_say_nothing_end() {
+fn silent_connections_time_out() {
     let mut world = World::new(9);
     world.start(|_| {});
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    let links: Vec<_> = (0..PEERS + 9).map(|_| node.accept(world.now, address(5))).collect();
-    assert_eq!(links.iter().flatten().filter(|link| !node.is_over(**link)).count(), PEERS);
+    let conn_ids: Vec<_> = (0..MAX_INBOUND_STREAMS + 9).map(|_| node.accept(world.now, address(5))).collect();
+    assert_eq!(conn_ids.iter().flatten().filter(|conn_id| !node.is_finished(**conn_id)).count(), MAX_INBOUND_STREAMS);
     world.run(Duration::from_secs(11));
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    assert!(links.iter().flatten().all(|link| node.is_over(*link)));
+    assert!(conn_ids.iter().flatten().all(|conn_id| node.is_finished(*conn_id)));
     assert!(node.accept(world.now, address(5)).is_some());
 }
 
@@ -321,28 +318,32 @@ fn silent_connections_lock_no_node_out() {
     world.start(|_| {});
     let now = world.now;
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    let slow = node.accept(now, address(6)).expect("room");
-    let silent: Vec<_> = (1..PEERS).map(|_| node.accept(now, address(5)).expect("room")).collect();
-    // If there is no room for a connection, the oldest one of the host with most connections is closed.
+    let slow = node.accept(now, address(6)).expect("below the connection limit");
+    let silent: Vec<_> =
+        (1..MAX_INBOUND_STREAMS).map(|_| node.accept(now, address(5)).expect("below the connection limit")).collect();
+    // At the limit of connections, the oldest one of the host with the most is closed.
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
     world.until("it is joined", Duration::from_secs(1), |world| world.all_see(0..2, Status::Alive));
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    assert!(!node.is_over(slow) && node.is_over(silent[0]) && !node.is_over(silent[PEERS - 2]));
+    assert!(
+        !node.is_finished(slow) && node.is_finished(silent[0]) && !node.is_finished(silent[MAX_INBOUND_STREAMS - 2])
+    );
     // Connections with a request are answered, and not closed for a new one.
-    let ping = Request::Ping(Ping { seq: 7, node: name(0), source: None }).encode(&Layers::default(), &mut Seeded(1));
+    let ping =
+        Request::Ping(Ping { seq: 7, node: name(0), source: None }).encode(&Layers::default(), &mut SplitMix64(1));
     let mut answered = 0;
-    while let Some(link) = world.hosts[0].node.as_mut().expect("it runs").accept(now, address(7)) {
-        world.handle(0, Event::Received { link, bytes: &ping });
+    while let Some(conn_id) = world.hosts[0].node.as_mut().expect("it runs").accept(now, address(7)) {
+        world.handle(0, Event::Received { conn_id, bytes: &ping });
         answered += 1;
     }
     // A connection of a host with few connections is kept, too, while it may still send its request.
     let (now, node) = (world.now, world.hosts[0].node.as_mut().expect("it runs"));
-    assert!((100..PEERS).contains(&answered) && !node.is_over(slow));
-    assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some() && node.is_over(slow));
+    assert!((100..MAX_INBOUND_STREAMS).contains(&answered) && !node.is_finished(slow));
+    assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some() && node.is_finished(slow));
 }
 
 #[test]
-fn streams_of_strangers_take_little_together() {
+fn unauthenticated_streams_share_a_memory_limit() {
     let mut world = World::new(11);
     world.start(|setup| {
         setup.keyring = Some(keyring(7));
@@ -350,15 +351,15 @@ fn streams_of_strangers_take_little_together() {
     });
     let now = world.now;
     let node = world.hosts[0].node.as_mut().expect("it runs");
-    let links: Vec<_> = (0..PEERS).filter_map(|at| node.accept(now, address(at))).collect();
+    let conn_ids: Vec<_> = (0..MAX_INBOUND_STREAMS).filter_map(|at| node.accept(now, address(at))).collect();
     // Each stream announces 20 MB, and sends 2 MB of them.
     let chunk = vec![7; 64 << 10];
-    for link in &links {
-        world.handle(0, Event::Received { link: *link, bytes: b"\x0a\x01\x31\x2d\x00" });
-        (0..32).for_each(|_| world.handle(0, Event::Received { link: *link, bytes: &chunk }));
+    for conn_id in &conn_ids {
+        world.handle(0, Event::Received { conn_id: *conn_id, bytes: b"\x0a\x01\x31\x2d\x00" });
+        (0..32).for_each(|_| world.handle(0, Event::Received { conn_id: *conn_id, bytes: &chunk }));
     }
     let node = world.hosts[0].node.as_ref().expect("it runs");
-    let open = links.iter().filter(|link| !node.is_over(**link)).count();
+    let open = conn_ids.iter().filter(|conn_id| !node.is_finished(**conn_id)).count();
     assert!((1..=9).contains(&open), "{open} of 2 MB");
     let said = world.hosts[0].log.iter().filter(|line| line.contains("Too much at once")).count();
     assert_eq!(said, 1);
@@ -380,7 +381,7 @@ fn clients_without_the_secret_lock_no_other_client_out() {
         assert!(world.told(0, client).windows(12).any(|window| window == b"health_score"));
     }
     let node = world.hosts[0].node.as_ref().expect("it runs");
-    assert_eq!(silent.iter().filter(|client| !node.is_over(**client)).count(), 254);
+    assert_eq!(silent.iter().filter(|client| !node.is_finished(**client)).count(), 254);
     // An authenticated client is not disconnected for a new one.
     for client in silent {
         world.say(0, client, auth);

@@ -5,36 +5,35 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use clusteros_init::gossip::node::{Action, Event, Link, Network, Node, Setup};
+use clusteros_init::gossip::Name;
+use clusteros_init::gossip::node::{Action, ConnectionId, Event, Network, Node, NodeConfig};
 use clusteros_init::gossip::rpc::{Line, Secret};
-use clusteros_init::gossip::serf::{self, Config, Past, Status};
+use clusteros_init::gossip::serf::{self, Config, SnapshotState, Status};
 use clusteros_init::gossip::swim::LAN;
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
 use clusteros_init::gossip::wire::message::Addr;
 use clusteros_init::gossip::wire::tags::Tags;
-use clusteros_init::gossip::{Dice, Name};
+use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::Time;
 
-use crate::seeded::Seeded;
-
 /// One end of a connection: the number of the host, and the connection on it.
-type End = (usize, Link);
+type End = (usize, ConnectionId);
 
 /// An event that is still on its way to a node.
-enum Parcel {
+enum Delivery {
     Datagram { from: SocketAddr, to: SocketAddr, bytes: Vec<u8> },
-    Call { from: End, to: SocketAddr },
-    Answered { end: End },
+    Connect { from: End, to: SocketAddr },
+    Connected { end: End },
     Bytes { end: End, bytes: Vec<u8> },
     Closed { end: End, why: Option<String> },
-    Unheard { node: usize, to: SocketAddr },
+    PortUnreachable { node: usize, to: SocketAddr },
     Found { node: usize, lookup: u64, found: Result<Vec<SocketAddr>, String> },
 }
 
 /// A host, its node, and a record of what the node did.
 pub struct Host {
     pub node: Option<Node>,
-    dice: Seeded,
+    rng: SplitMix64,
     pub log: Vec<String>,
     pub sent: usize,
     /// Number of bytes sent, in datagrams and streams.
@@ -55,11 +54,11 @@ pub struct Host {
     /// The time of its entry in `ticks`.
     due: Option<Time>,
     /// Its connections with their other ends.
-    connections: BTreeMap<Link, End>,
+    connections: BTreeMap<ConnectionId, End>,
 }
 
 impl Host {
-    /// Passes the crash points around a write. Returns whether the file is replaced.
+    /// Passes the two crash points around a write. Returns whether the file was replaced.
     pub fn writes(&mut self) -> bool {
         let is_written = !self.disk_full && self.crash_in != Some(0);
         self.has_crashed |= self.crash_in.is_some_and(|points| points < 2);
@@ -71,12 +70,12 @@ impl Host {
 pub struct World {
     pub now: Time,
     pub hosts: Vec<Host>,
-    dice: Seeded,
+    rng: SplitMix64,
     /// Percentage of datagrams that are lost.
     pub loss: usize,
     /// The datagrams that were sent, each with its sender; `None` unless a test reads them.
     pub tap: Option<Vec<(usize, Vec<u8>)>>,
-    parcels: BTreeMap<(Time, u64), Parcel>,
+    deliveries: BTreeMap<(Time, u64), Delivery>,
     count: u64,
     ticks: BTreeSet<(Time, usize)>,
     /// The bytes that each client has received.
@@ -89,8 +88,8 @@ pub fn address(at: usize) -> SocketAddr {
 }
 
 /// The configuration of a node; `change` can modify it.
-pub fn setup(at: usize, change: impl FnOnce(&mut Setup)) -> Setup {
-    let mut setup = Setup {
+pub fn setup(at: usize, change: impl FnOnce(&mut NodeConfig)) -> NodeConfig {
+    let mut setup = NodeConfig {
         serf: Config::new(name(at), Addr::from(address(at).ip()), 7946),
         profile: LAN,
         keyring: None,
@@ -118,8 +117,8 @@ fn broadcast(at: usize) -> SocketAddr {
 }
 
 /// The number of the host with this address.
-fn host_of(place: SocketAddr) -> Option<usize> {
-    let std::net::IpAddr::V4(ip) = place.ip() else { return None };
+fn host_of(target: SocketAddr) -> Option<usize> {
+    let std::net::IpAddr::V4(ip) = target.ip() else { return None };
     let [10, 0, high, low] = ip.octets() else { return None };
     Some(usize::from(high) << 8 | usize::from(low))
 }
@@ -137,10 +136,10 @@ impl World {
         World {
             now: Time::ZERO + Duration::from_secs(1),
             hosts: Vec::new(),
-            dice: Seeded(seed),
+            rng: SplitMix64(seed),
             loss: 0,
             tap: None,
-            parcels: BTreeMap::new(),
+            deliveries: BTreeMap::new(),
             count: 0,
             ticks: BTreeSet::new(),
             told: BTreeMap::new(),
@@ -148,12 +147,12 @@ impl World {
     }
 
     /// Starts a node on a new host. Returns its number.
-    pub fn start(&mut self, change: impl FnOnce(&mut Setup)) -> usize {
+    pub fn start(&mut self, change: impl FnOnce(&mut NodeConfig)) -> usize {
         let at = self.hosts.len();
-        let dice = Seeded(self.dice.next());
+        let rng = SplitMix64(self.rng.next());
         self.hosts.push(Host {
             node: None,
-            dice,
+            rng,
             log: Vec::new(),
             sent: 0,
             said: 0,
@@ -172,11 +171,11 @@ impl World {
     }
 
     /// Restarts the node on an existing host, with its keyring file.
-    pub fn restart(&mut self, at: usize, change: impl FnOnce(&mut Setup)) {
+    pub fn restart(&mut self, at: usize, change: impl FnOnce(&mut NodeConfig)) {
         let host = &mut self.hosts[at];
         let mut setup = setup(at, change);
         setup.keyring = host.keyring.clone().or(setup.keyring);
-        let node = Node::new(setup, Past::default(), self.now, &mut host.dice);
+        let node = Node::new(setup, SnapshotState::default(), self.now, &mut host.rng);
         host.node = Some(node.expect("a node"));
         host.exit = None;
         self.drain(at);
@@ -188,7 +187,7 @@ impl World {
         self.arm(at);
         for (_, other) in std::mem::take(&mut self.hosts[at].connections) {
             self.hosts[other.0].connections.remove(&other.1);
-            self.send(Parcel::Closed { end: other, why: Some("connection reset by peer".to_owned()) });
+            self.send(Delivery::Closed { end: other, why: Some("connection reset by peer".to_owned()) });
         }
     }
 
@@ -200,32 +199,32 @@ impl World {
             .connections
             .iter()
             .filter(|(_, other)| cut(other))
-            .map(|(link, other)| (*link, *other))
+            .map(|(conn_id, other)| (*conn_id, *other))
             .collect();
-        for (link, other) in crossing {
-            self.hosts[at].connections.remove(&link);
+        for (conn_id, other) in crossing {
+            self.hosts[at].connections.remove(&conn_id);
             self.hosts[other.0].connections.remove(&other.1);
-            for end in [(at, link), other] {
-                self.send(Parcel::Closed { end, why: Some("no route to host".to_owned()) });
+            for end in [(at, conn_id), other] {
+                self.send(Delivery::Closed { end, why: Some("no route to host".to_owned()) });
             }
         }
     }
 
     /// Schedules the delivery of an event after a delay.
-    fn send(&mut self, parcel: Parcel) {
+    fn send(&mut self, delivery: Delivery) {
         // Datagrams have random delays and may overtake each other. Events of connections have a fixed delay and stay
         // in order.
-        let delay = if matches!(parcel, Parcel::Datagram { .. }) { 200 + self.dice.below(800) as u64 } else { 600 };
+        let delay = if matches!(delivery, Delivery::Datagram { .. }) { 200 + self.rng.below(800) as u64 } else { 600 };
         let delay = Duration::from_micros(delay);
         self.count += 1;
-        self.parcels.insert((self.now + delay, self.count), parcel);
+        self.deliveries.insert((self.now + delay, self.count), delivery);
     }
 
     /// Passes an event to a node, and performs its actions.
     pub fn handle(&mut self, at: usize, event: Event<'_>) {
         let host = &mut self.hosts[at];
         let Some(node) = &mut host.node else { return };
-        node.handle(self.now, event, &mut host.dice);
+        node.handle(self.now, event, &mut host.rng);
         self.drain(at);
     }
 
@@ -243,27 +242,27 @@ impl World {
                     if let Some(tap) = &mut self.tap {
                         tap.push((at, bytes.clone()));
                     }
-                    if self.dice.below(100) >= self.loss {
-                        self.send(Parcel::Datagram { from: address(at), to, bytes });
+                    if self.rng.below(100) >= self.loss {
+                        self.send(Delivery::Datagram { from: address(at), to, bytes });
                     }
                 }
-                Some(Action::Connect { link, to }) => self.send(Parcel::Call { from: (at, link), to }),
-                Some(Action::Close(link)) => self.close((at, link)),
+                Some(Action::Connect { conn_id, to }) => self.send(Delivery::Connect { from: (at, conn_id), to }),
+                Some(Action::Close(conn_id)) => self.close((at, conn_id)),
                 Some(Action::Networks) => {
                     let networks = [Network { own: address(at).ip(), length: 24, all: broadcast(at) }];
-                    node.handle(self.now, Event::Networks(&networks), &mut host.dice);
+                    node.handle(self.now, Event::Networks(&networks), &mut host.rng);
                 }
                 Some(Action::Resolve { lookup, host, port }) => {
                     let found = host.parse().map(|ip| vec![SocketAddr::new(ip, port)]);
                     let found = found.map_err(|_| format!("lookup {host}: no such host"));
-                    self.send(Parcel::Found { node: at, lookup, found });
+                    self.send(Delivery::Found { node: at, lookup, found });
                 }
                 Some(Action::Log(level, text)) => {
                     let text = format!("[{level}] {text}");
                     host.log.push(text.clone());
                     lines.push_back(Line { level, text: text.into() });
                 }
-                Some(Action::Exit { well }) => host.exit = Some(well),
+                Some(Action::Exit { success }) => host.exit = Some(success),
                 Some(Action::Keyring { key, keys }) => {
                     let mut keys = keys.iter().map(|key| Key::from_base64(key).expect("a key"));
                     let mut ring = Keyring::new(keys.next().expect("a primary key")).expect("a ring");
@@ -274,18 +273,18 @@ impl World {
                     }
                     let Some(node) = host.node.as_mut().filter(|_| !host.has_crashed) else { return self.kill(at) };
                     let why = (!is_written).then(|| "no space left on device".to_owned());
-                    node.handle(self.now, Event::Kept { key, why }, &mut host.dice);
+                    node.handle(self.now, Event::KeysSaved { key, why }, &mut host.rng);
                 }
-                Some(Action::Happened(event)) => host.news |= matches!(event, serf::Event::Members { .. }),
+                Some(Action::RunHandlers(event)) => host.news |= matches!(event, serf::Event::Members { .. }),
                 Some(Action::Tags(_)) => {
-                    node.handle(self.now, Event::TagsKept { why: None }, &mut host.dice);
+                    node.handle(self.now, Event::TagsSaved { why: None }, &mut host.rng);
                 }
                 Some(Action::Snapshot(_)) => {}
             }
             if let Some(line) = lines.pop_front() {
                 let host = &mut self.hosts[at];
                 if let Some(node) = &mut host.node {
-                    node.handle(self.now, Event::Said(line), &mut host.dice);
+                    node.handle(self.now, Event::Logged(line), &mut host.rng);
                 }
             }
         }
@@ -303,22 +302,22 @@ impl World {
         self.ticks.extend(due.map(|due| (due, at)));
     }
 
-    /// Sends the bytes that a node has written to its connections, and passes on their ends.
+    /// Sends the bytes that a node has written to its connections, and closes the finished ones.
     fn write(&mut self, at: usize) {
-        let ends: Vec<_> = self.hosts[at].connections.iter().map(|(link, other)| (*link, *other)).collect();
-        for (link, other) in ends {
+        let ends: Vec<_> = self.hosts[at].connections.iter().map(|(conn_id, other)| (*conn_id, *other)).collect();
+        for (conn_id, other) in ends {
             let host = &mut self.hosts[at];
             let Some(node) = &mut host.node else { return };
-            let bytes = node.output(link).to_vec();
-            node.wrote(link, bytes.len());
+            let bytes = node.output(conn_id).to_vec();
+            node.wrote(conn_id, bytes.len());
             host.said += bytes.len() as u64;
-            let over = node.is_over(link);
+            let over = node.is_finished(conn_id);
             if !bytes.is_empty() {
-                self.send(Parcel::Bytes { end: other, bytes });
+                self.send(Delivery::Bytes { end: other, bytes });
             }
             if over {
-                self.close((at, link));
-                self.handle(at, Event::Gone { link, why: None, refused: false });
+                self.close((at, conn_id));
+                self.handle(at, Event::Disconnected { conn_id, why: None, refused: false });
             }
         }
         let clients: Vec<_> = self.told.keys().filter(|end| end.0 == at).copied().collect();
@@ -336,25 +335,25 @@ impl World {
     fn close(&mut self, end: End) {
         if let Some(other) = self.hosts[end.0].connections.remove(&end.1) {
             self.hosts[other.0].connections.remove(&other.1);
-            self.send(Parcel::Closed { end: other, why: None });
+            self.send(Delivery::Closed { end: other, why: None });
         }
     }
 
-    /// The running node at the address `place`, if `side` can reach it.
-    fn at(&self, place: SocketAddr, side: usize) -> Option<usize> {
-        self.host(place, side).filter(|at| self.hosts[*at].node.is_some())
+    /// The running node at the address `target`, if `side` can reach it.
+    fn at(&self, target: SocketAddr, side: usize) -> Option<usize> {
+        self.host(target, side).filter(|at| self.hosts[*at].node.is_some())
     }
 
-    /// The host at the address `place`, if `side` can reach it. A host without a running node refuses packets.
-    fn host(&self, place: SocketAddr, side: usize) -> Option<usize> {
-        let at = host_of(place)?;
-        (self.hosts.get(at)?.side == side && place.port() == 7946).then_some(at)
+    /// The host at the address `target`, if `side` can reach it. A host without a running node refuses packets.
+    fn host(&self, target: SocketAddr, side: usize) -> Option<usize> {
+        let at = host_of(target)?;
+        (self.hosts.get(at)?.side == side && target.port() == 7946).then_some(at)
     }
 
     /// Delivers an event that has arrived.
-    fn deliver(&mut self, parcel: Parcel) {
-        match parcel {
-            Parcel::Datagram { from, to, bytes } => {
+    fn deliver(&mut self, delivery: Delivery) {
+        match delivery {
+            Delivery::Datagram { from, to, bytes } => {
                 // Senders that are not hosts count as on side 0.
                 let side = host_of(from).and_then(|at| self.hosts.get(at)).map_or(0, |host| host.side);
                 if host_of(to).is_some_and(|at| to == broadcast(at)) {
@@ -369,37 +368,37 @@ impl World {
                 } else if self.host(to, side).is_some()
                     && let Some(at) = self.at(from, side)
                 {
-                    self.send(Parcel::Unheard { node: at, to });
+                    self.send(Delivery::PortUnreachable { node: at, to });
                 }
             }
-            Parcel::Call { from, to } => {
-                let link = self.at(to, self.hosts[from.0].side).and_then(|at| {
-                    let link = self.hosts[at].node.as_mut()?.accept(self.now, address(from.0))?;
-                    Some((at, link))
+            Delivery::Connect { from, to } => {
+                let conn_id = self.at(to, self.hosts[from.0].side).and_then(|at| {
+                    let conn_id = self.hosts[at].node.as_mut()?.accept(self.now, address(from.0))?;
+                    Some((at, conn_id))
                 });
-                match link {
+                match conn_id {
                     Some(end) => {
                         self.hosts[from.0].connections.insert(from.1, end);
                         self.hosts[end.0].connections.insert(end.1, from);
-                        self.send(Parcel::Answered { end: from });
+                        self.send(Delivery::Connected { end: from });
                     }
                     None => {
                         let side = host_of(to).and_then(|at| self.hosts.get(at)).map(|host| host.side);
                         let cut = side.is_some_and(|side| side != self.hosts[from.0].side);
                         let why = if cut { "no route to host" } else { "connection refused" };
-                        self.send(Parcel::Closed { end: from, why: Some(why.to_owned()) });
+                        self.send(Delivery::Closed { end: from, why: Some(why.to_owned()) });
                     }
                 }
             }
-            Parcel::Answered { end } => self.handle(end.0, Event::Connected(end.1)),
-            Parcel::Bytes { end, bytes } => self.handle(end.0, Event::Received { link: end.1, bytes: &bytes }),
-            Parcel::Closed { end, why } => {
+            Delivery::Connected { end } => self.handle(end.0, Event::Connected(end.1)),
+            Delivery::Bytes { end, bytes } => self.handle(end.0, Event::Received { conn_id: end.1, bytes: &bytes }),
+            Delivery::Closed { end, why } => {
                 let refused = why.as_deref() == Some("connection refused");
-                self.handle(end.0, Event::Gone { link: end.1, why, refused });
+                self.handle(end.0, Event::Disconnected { conn_id: end.1, why, refused });
             }
-            Parcel::Unheard { node, to } => self.handle(node, Event::PortUnreachable { to }),
-            Parcel::Found { node, lookup, found } => {
-                self.handle(node, Event::Found { lookup, found });
+            Delivery::PortUnreachable { node, to } => self.handle(node, Event::PortUnreachable { to }),
+            Delivery::Found { node, lookup, found } => {
+                self.handle(node, Event::Resolved { lookup, found });
             }
         }
     }
@@ -422,15 +421,15 @@ impl World {
 
     /// Processes the next event before `end`. Returns false if there is none.
     fn step(&mut self, end: Time) -> bool {
-        let parcel = self.parcels.keys().next().copied();
+        let delivery = self.deliveries.keys().next().copied();
         let tick = self.ticks.first().copied();
-        let next = [parcel.map(|(time, _)| time), tick.map(|(time, _)| time)].into_iter().flatten().min();
+        let next = [delivery.map(|(time, _)| time), tick.map(|(time, _)| time)].into_iter().flatten().min();
         let Some(next) = next.filter(|next| *next < end) else { return false };
         self.now = self.now.max(next);
-        match parcel {
+        match delivery {
             Some(key) if key.0 <= next => {
-                let parcel = self.parcels.remove(&key).expect("it is there");
-                self.deliver(parcel);
+                let delivery = self.deliveries.remove(&key).expect("it is there");
+                self.deliver(delivery);
             }
             _ => {
                 let (_, at) = tick.expect("one of both");
@@ -453,20 +452,21 @@ impl World {
     }
 
     /// Connects an RPC client to a node, and performs the handshake.
-    pub fn client(&mut self, at: usize) -> Link {
-        let link = self.hosts[at].node.as_mut().expect("it runs").client(self.now).expect("room");
-        self.told.insert((at, link), Vec::new());
-        self.say(at, link, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
-        link
+    pub fn client(&mut self, at: usize) -> ConnectionId {
+        let conn_id =
+            self.hosts[at].node.as_mut().expect("it runs").client(self.now).expect("below the connection limit");
+        self.told.insert((at, conn_id), Vec::new());
+        self.say(at, conn_id, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
+        conn_id
     }
 
     /// Sends bytes from a client.
-    pub fn say(&mut self, at: usize, link: Link, bytes: &[u8]) {
-        self.handle(at, Event::Received { link, bytes });
+    pub fn say(&mut self, at: usize, conn_id: ConnectionId, bytes: &[u8]) {
+        self.handle(at, Event::Received { conn_id, bytes });
     }
 
     /// The bytes that a client has received so far.
-    pub fn told(&self, at: usize, link: Link) -> &[u8] {
-        &self.told[&(at, link)]
+    pub fn told(&self, at: usize, conn_id: ConnectionId) -> &[u8] {
+        &self.told[&(at, conn_id)]
     }
 }

@@ -2,16 +2,16 @@
 //! every failure to set one.
 
 use crate::kit::{self, Plan};
-use crate::{need, speaker};
+use crate::{need, notify_service};
 
 /// Prints all attributes of the process that runs it.
-const ASK: &str = "exec 2>&1; id; grep -E 'Cap|NoNewPrivs|Groups' /proc/self/status; echo nofile $(ulimit -Sn) $(ulimit -Hn); \
+const PRINT_ATTRIBUTES: &str = "exec 2>&1; id; grep -E 'Cap|NoNewPrivs|Groups' /proc/self/status; echo nofile $(ulimit -Sn) $(ulimit -Hn); \
                    echo core $(ulimit -Sc); echo umask $(umask); echo cwd $(pwd); echo nice $(nice); \
                    sed 's/.*nice/autogroup nice/' /proc/self/autogroup || echo autogroup nice 5; \
                    echo oom $(cat /proc/self/oom_score_adj); env | sed 's/^/env /'; echo over";
 
 /// Starts the node with its own `/etc/passwd` and `/etc/group`.
-fn prepared() -> String {
+fn with_accounts() -> String {
     "sh -c 'mkdir @/etc && cp -a /etc/. @/etc/; \
      printf \"root:x:0:0::/root:/bin/sh\\nwww:x:3333:4444:Web:/srv/www:/bin/sh\\n\" > @/etc/passwd; \
      printf \"root:x:0:\\nwww:x:4444:\\nvideo:x:4445:\\ntape:x:4446:other,www\\ncerts:x:4447:www\" > @/etc/group; chmod 755 @/. @/..; \
@@ -20,21 +20,21 @@ fn prepared() -> String {
 }
 
 /// A table with a unit that prints its attributes. `keys` are more keys of the unit.
-fn asks(keys: &str) -> String {
-    format!("[unit.web]\nexec = [\"sh\", \"-c\", {ASK:?}]\ntype = \"oneshot\"\n{keys}\n")
+fn printing_unit(keys: &str) -> String {
+    format!("[unit.web]\nexec = [\"sh\", \"-c\", {PRINT_ATTRIBUTES:?}]\ntype = \"oneshot\"\n{keys}\n")
 }
 
 /// The attributes that a unit with these keys prints.
-fn told(name: &str, keys: &str) -> String {
-    let node = Plan::new(name).table(&asks(keys)).started_as(&prepared()).start();
+fn attributes_of(name: &str, keys: &str) -> String {
+    let node = Plan::new(name).table(&printing_unit(keys)).started_as(&with_accounts()).start();
     node.wait_for("log/cluster-os/web.log", " over");
     node.read("log/cluster-os/web.log")
 }
 
 #[test]
-fn another_user_and_all_that_goes_with_it() {
-    need!("another_user", kit::no_namespaces());
-    let seen = told(
+fn all_attributes_are_set_with_another_user() {
+    need!("all_attributes_are_set_with_another_user", kit::no_namespaces());
+    let seen = attributes_of(
         "user",
         "user = \"www\"\ngroups = [\"video\", 77]\numask = \"027\"\ncwd = \"/usr\"\nnice = 5\noom-score-adj = 300\n\
          rlimits = { nofile = \"100:200\", core = 0 }\ncapabilities = [\"NET_BIND_SERVICE\", \"CAP_CHOWN\"]\n\
@@ -68,8 +68,8 @@ fn another_user_and_all_that_goes_with_it() {
 }
 
 #[test]
-fn a_user_alone_loses_every_right_and_every_group() {
-    need!("a_user_alone", kit::no_namespaces());
+fn setting_a_user_drops_capabilities_and_inherited_groups() {
+    need!("setting_a_user_drops_capabilities_and_inherited_groups", kit::no_namespaces());
     for (keys, id, home) in [
         // The same output as `id www`.
         (
@@ -82,7 +82,7 @@ fn a_user_alone_loses_every_right_and_every_group() {
         ("user = 3334\ngroup = 55", "uid=3334 gid=55 groups=55\n", None),
         ("group = \"www\"", "uid=0(root) gid=4444(www) groups=4444(www)\n", None),
     ] {
-        let seen = told("alone", keys);
+        let seen = attributes_of("alone", keys);
         let none = ["CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapAmb:\t0000000000000000"];
         let without = if id.starts_with("uid=0") { &none[2..] } else { &none[..] };
         for line in [id].iter().chain(without) {
@@ -93,13 +93,13 @@ fn a_user_alone_loses_every_right_and_every_group() {
 }
 
 #[test]
-fn root_with_fewer_rights() {
-    need!("root_with_fewer_rights", kit::no_namespaces());
-    let seen = told("fewer", "capabilities = [\"kill\"]");
+fn root_keeps_only_the_listed_capabilities() {
+    need!("root_keeps_only_the_listed_capabilities", kit::no_namespaces());
+    let seen = attributes_of("fewer", "capabilities = [\"kill\"]");
     for line in ["uid=0(root)", "CapPrm:\t0000000000000020", "CapEff:\t0000000000000020", "CapBnd:\t0000000000000020"] {
         assert!(seen.contains(line), "{line} is not in\n{seen}");
     }
-    let seen = told("none", "capabilities = []\nuser = \"www\"");
+    let seen = attributes_of("none", "capabilities = []\nuser = \"www\"");
     assert!(seen.contains("CapBnd:\t0000000000000000") && seen.contains("uid=3333"), "{seen}");
 }
 
@@ -107,14 +107,15 @@ fn root_with_fewer_rights() {
 fn an_environment_file_is_read_at_each_start() {
     need!("an_environment_file", kit::no_namespaces());
     let text = "# words\n\nA=1\nB='two  words'\nOWN=theirs\nHOME no\n";
-    let table = asks("env-file = \"@/more.env\"\nenv = { OWN = \"mine\" }\nuser = \"www\"\nbackoff = \"50ms\"");
+    let table =
+        printing_unit("env-file = \"@/more.env\"\nenv = { OWN = \"mine\" }\nuser = \"www\"\nbackoff = \"50ms\"");
     let write = format!(
         "sh -c 'umask 077; printf \"{}\" > @/more.env && exec \"$@\"' sh ",
         text.replace('\n', "\\n").replace('\'', "'\\''")
     );
     let node = Plan::new("envfile")
         .table(&table)
-        .started_as(&prepared().replacen("sh {}", &format!("sh {write}{{}}"), 1))
+        .started_as(&with_accounts().replacen("sh {}", &format!("sh {write}{{}}"), 1))
         .start();
     // The error names the bad line, and nothing is started.
     node.wait_for("out", "unable to start web: env-file");
@@ -174,8 +175,8 @@ fn every_failure_is_named_and_nothing_runs() {
         ("folders = [\"/etc/passwd/new\"]", "folder /etc/passwd/new: not a directory"),
     ] {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
-        let prepared = prepared().replace("chmod 755", "chmod 700 /root; chmod 755");
-        let node = Plan::new("failing").table(&table).started_as(&prepared).start();
+        let launcher = with_accounts().replace("chmod 755", "chmod 700 /root; chmod 755");
+        let node = Plan::new("failing").table(&table).started_as(&launcher).start();
         node.wait_for("out", &format!("unable to start web: {cause}; trying again in "));
         // Only an operator can correct such an error, so the longest delay applies at once.
         let said = node.read("out");
@@ -191,7 +192,7 @@ fn every_failure_is_named_and_nothing_runs() {
         ("setpcap", "capabilities = [\"KILL\"]", "capabilities: operation not permitted"),
     ] {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
-        let without = prepared().replacen("sh {}", &format!("sh setpriv --bounding-set=-{dropped} {{}}"), 1);
+        let without = with_accounts().replacen("sh {}", &format!("sh setpriv --bounding-set=-{dropped} {{}}"), 1);
         let node = Plan::new("unable").table(&table).started_as(&without).start();
         node.wait_for("out", &format!("unable to start web: {cause}"));
         assert!(!node.dir.join("ran").exists(), "{keys}");
@@ -208,22 +209,22 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
     );
     let files = "sh -c 'umask 077; printf \"PASSWORD=a\\nOTHER=theirs\\n\" > @/more.env; echo sesame seeds > @/password; \
                  exec \"$@\"' sh {}";
-    let prepared = prepared().replacen("sh {}", &format!("sh {files}"), 1);
-    let node = Plan::new("secret").table(&table).started_as(&prepared).start();
+    let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+    let node = Plan::new("secret").table(&table).started_as(&launcher).start();
     node.wait_for("log/cluster-os/web.log", "right");
     node.wait_state("other", "up");
     for file in ["out", "log/cluster-os/web.log", "run/cluster-os/status.json"] {
         assert!(!node.read(file).contains("sesame"), "{file}");
     }
-    // The snapshot is among the open files of PID 1. The table does not have the text either.
-    for folder in ["environ".to_owned(), "cmdline".to_owned()].into_iter().chain((0..256).map(|fd| format!("fd/{fd}")))
-    {
-        let path = format!("/proc/{}/{folder}", node.pid);
-        let is_memory = std::fs::read_link(&path).is_ok_and(|file| file.starts_with("/memfd:"));
-        if is_memory || !path.contains("/fd/") {
-            let text = std::fs::read(&path).unwrap_or_default();
-            assert!(!text.windows(6).any(|part| part == b"sesame"), "{path}");
-        }
+    // The secret must not be in the environment, the arguments or a memfd of PID 1. One memfd has the snapshot.
+    let path = |file: &str| format!("/proc/{}/{file}", node.pid);
+    let is_memfd = |path: &String| std::fs::read_link(path).is_ok_and(|to| to.to_string_lossy().starts_with("/memfd:"));
+    let memfds: Vec<String> = (0..256).map(|fd| path(&format!("fd/{fd}"))).filter(is_memfd).collect();
+    assert!(!memfds.is_empty(), "PID 1 has no memfd");
+    for path in memfds.into_iter().chain(["environ", "cmdline"].map(path)) {
+        // grep skips the holes of these sparse files. Its exit status is 1 if it has read a file without a match.
+        let searched = std::process::Command::new("grep").args(["-q", "sesame", &path]).status().expect("grep");
+        assert_eq!(searched.code(), Some(1), "{path}");
     }
     let environment = |unit| std::fs::read(format!("/proc/{}/environ", node.unit_pid(unit).expect("it runs")));
     let has_it = |unit| environment(unit).expect("its environment").windows(6).any(|part| part == b"sesame");
@@ -231,8 +232,8 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
 }
 
 #[test]
-fn folders_are_made_for_the_unit_and_a_user_cannot_redirect_them() {
-    need!("folders_are_made", kit::no_namespaces());
+fn directories_are_created_and_symlinks_of_users_are_not_followed() {
+    need!("directories_are_created_and_symlinks_of_users_are_not_followed", kit::no_namespaces());
     let unit = |name: &str, folders: &str| {
         format!(
             "[unit.{name}]\ntype = \"oneshot\"\nuser = \"www\"\nbackoff = \"1h\"\nfolders = [{folders}]\n\
@@ -240,15 +241,15 @@ fn folders_are_made_for_the_unit_and_a_user_cannot_redirect_them() {
         )
     };
     let table = unit("web", "\"@/team/own\", \"@/run/web\", { path = \"@/run/web/own\", mode = \"0700\" }, \"@/link/new\", \"@/old\"")
-        // In a folder of the user, and in one that all may write to, a link is not followed.
+        // In a directory of the user, and in one that all may write to, a link is not followed.
         + &unit("link", "\"@/theirs/link\"")
         + &unit("sticky", "\"@/all/link\"")
         + &unit("foreign", "\"@/all/foreign\"");
     let files = "sh -c 'cd @/.; mkdir -p old real secret theirs all/foreign; ln -s real link; echo kept > old/file; chmod 750 old; \
                  chown 3333 theirs; mkdir -m 775 team; chgrp 4446 team; chown 7 all/foreign; chmod 1777 all; ln -s ../secret theirs/link; ln -s ../secret all/link; \
                  chown -h 3333 theirs/link all/link; exec \"$@\"' sh {}";
-    let prepared = prepared().replacen("sh {}", &format!("sh {files}"), 1);
-    let node = Plan::new("folders").table(&table).started_as(&prepared).start();
+    let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+    let node = Plan::new("folders").table(&table).started_as(&launcher).start();
     node.wait_for("log/cluster-os/web.log", "over");
     let seen = node.read("log/cluster-os/web.log");
     for line in [
@@ -278,7 +279,7 @@ fn folders_are_made_for_the_unit_and_a_user_cannot_redirect_them() {
 #[test]
 fn an_optional_environment_file_may_be_absent() {
     need!("an_optional_environment_file", kit::no_namespaces());
-    let seen = told("optional", "env-file = \"/no/such?\"");
+    let seen = attributes_of("optional", "env-file = \"/no/such?\"");
     assert!(seen.contains("uid=0(root)"), "{seen}");
 }
 
@@ -313,16 +314,16 @@ fn a_signal_goes_to_the_units_that_ask_for_it() {
 }
 
 #[test]
-fn another_user_can_say_that_it_is_ready() {
-    need!("another_user_can_say", kit::no_namespaces());
-    // Another user may not have access to the folder of this test program, so the node gets a copy.
+fn another_user_can_report_readiness() {
+    need!("another_user_can_report_readiness", kit::no_namespaces());
+    // Another user may not have access to the directory of this test program, so the node gets a copy.
     let own = std::env::current_exe().expect("our own path").display().to_string();
-    let prepared = prepared().replace("mkdir @/etc", &format!("cp {own} @/lib/speaker; mkdir @/etc"));
+    let launcher = with_accounts().replace("mkdir @/etc", &format!("cp {own} @/lib/speaker; mkdir @/etc"));
     let table = format!(
         "[unit.web]\nexec = {}\nready = \"notify\"\nuser = \"www\"\nenv = {{ SPEAK = \"READY=1\" }}\n",
-        speaker::exec().replace(&own, "/var/lib/speaker")
+        notify_service::exec().replace(&own, "/var/lib/speaker")
     );
-    let node = Plan::new("ready").table(&table).started_as(&prepared).start();
+    let node = Plan::new("ready").table(&table).started_as(&launcher).start();
     node.wait_state("web", "up");
     let pid = node.unit_pid("web").expect("its pid");
     assert_eq!(kit::fact(pid, "Uid"), "3333\t3333\t3333\t3333");
@@ -338,18 +339,18 @@ fn a_unit_with_the_user_of_pid_1_needs_no_capability() {
         .start();
     // This user may not have access to logd, which would add the unit's name to the line.
     node.wait_for("out", "here as 3333:4444");
-    // The change of the user clears the parent-death signal, which would end the node with the
-    // test. So it is ended here.
+    // The change of the user clears the parent-death signal, which would kill the node when the test exits. So the node
+    // is shut down here.
     node.signal(15);
     assert_eq!(node.end(), 0);
 }
 
 #[test]
-fn what_is_not_granted_is_said_once_and_the_nearest_is_had() {
-    need!("what_is_not_granted", kit::no_namespaces());
+fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
+    need!("a_refused_limit_is_logged_once_and_the_nearest_is_set", kit::no_namespaces());
     let keys =
         "rlimits = { nofile = \"100:9000000000000000000\", nproc = \"unlimited\" }\nnice = -5\noom-score-adj = -900\n";
-    let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {ASK:?}]\n{keys}backoff = \"50ms\"\n");
+    let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", {PRINT_ATTRIBUTES:?}]\n{keys}backoff = \"50ms\"\n");
     // The container has the hard limits from its runtime, and lacks the capabilities to raise them.
     let without = "prlimit --nofile=3000:4000 --nproc=5000:5000 nice -n 3 setpriv --bounding-set=-sys_resource,-sys_nice \
                    --inh-caps=-sys_resource,-sys_nice {}";
@@ -379,14 +380,14 @@ fn no_more_is_granted_than_the_kernel_has() {
     let raises = u64::from_str_radix(&kit::fact(std::process::id().cast_signed(), "CapEff"), 16).expect("a number")
         & 1 << 24
         != 0;
-    let most = match raises {
+    let limit = match raises {
         true => std::fs::read_to_string("/proc/sys/fs/nr_open").expect("the kernel's own limit"),
         false => {
             nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).expect("ours").1.to_string()
         }
     };
-    let seen = told("most", "rlimits = { nofile = 9000000000000000000 }");
-    assert!(seen.contains(&format!("nofile {0} {0}", most.trim())), "{seen}");
+    let seen = attributes_of("most", "rlimits = { nofile = 9000000000000000000 }");
+    assert!(seen.contains(&format!("nofile {0} {0}", limit.trim())), "{seen}");
 }
 
 #[test]
@@ -394,8 +395,8 @@ fn a_user_is_found_without_a_file_of_groups() {
     need!("a_user_is_found", kit::no_namespaces());
     let keys = ["user = \"www\"", "user = 3333\ngroup = 7"];
     for (keys, files) in keys.into_iter().zip(["@/etc/group", "@/etc/group @/etc/passwd"]) {
-        let without = prepared().replace("chmod 755", &format!("rm {files}; chmod 755"));
-        let node = Plan::new("no-groups").table(&asks(keys)).started_as(&without).start();
+        let without = with_accounts().replace("chmod 755", &format!("rm {files}; chmod 755"));
+        let node = Plan::new("no-groups").table(&printing_unit(keys)).started_as(&without).start();
         node.wait_for("log/cluster-os/web.log", " over");
         let seen = node.read("log/cluster-os/web.log");
         assert!(seen.contains("uid=3333"), "{seen}");
@@ -408,7 +409,7 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
     need!("a_user_may_be_in_many", kit::no_namespaces());
     // 200 lines of 100 KB each. The last one has no newline.
     let many = "crowd=$(seq -s, 20000); for one in $(seq 7001 7200); do printf \"\\ng$one:x:$one:$crowd,www\"; done >>@/etc/group";
-    let crowded = prepared().replace("chmod 755", &format!("{many}; chmod 755"));
+    let crowded = with_accounts().replace("chmod 755", &format!("{many}; chmod 755"));
     let ask = "[unit.web]\nexec = [\"sh\", \"-c\", \"id -G; echo over\"]\ntype = \"oneshot\"\nuser = \"www\"\n";
     let node = Plan::new("crowd").table(ask).started_as(&crowded).start();
     node.wait_for("log/cluster-os/web.log", " over");
@@ -418,10 +419,10 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
 }
 
 #[test]
-fn groups_that_are_not_granted_are_said() {
-    need!("groups_that_are_not_granted", kit::no_namespaces());
+fn refused_groups_are_logged() {
+    need!("refused_groups_are_logged", kit::no_namespaces());
     // With `docker run --user www` the process has only the user's own group.
-    let as_user = prepared().replacen("sh {}", "sh setpriv --reuid 3333 --regid 4444 --clear-groups {}", 1);
+    let as_user = with_accounts().replacen("sh {}", "sh setpriv --reuid 3333 --regid 4444 --clear-groups {}", 1);
     let mut node = Plan::new("same")
         .table("[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = \"www\"\n")
         .started_as(&as_user)
@@ -430,7 +431,7 @@ fn groups_that_are_not_granted_are_said() {
         "unable to set groups of web to those of its user: operation not permitted; going on with those of PID 1";
     node.wait_for("out", said);
     node.wait_for("out", "web is up");
-    // The change of the user clears the parent-death signal, so the node is ended here.
+    // The change of the user clears the parent-death signal, so the node is shut down here.
     node.signal(15);
     assert_eq!(node.end(), 0);
 }

@@ -14,8 +14,8 @@ fn status_of(name: &str, words: &[&str]) -> i32 {
 }
 
 #[test]
-fn its_status_is_ours() {
-    need!("its_status_is_ours", kit::no_namespaces());
+fn pid_1_exits_with_the_status_of_the_command() {
+    need!("pid_1_exits_with_the_status_of_the_command", kit::no_namespaces());
     for (words, status) in [
         (&["--", "true"][..], 0),
         (&["sh", "-c", "exit 7"], 7),
@@ -36,7 +36,7 @@ fn its_status_is_ours() {
 #[test]
 fn a_script_that_cannot_run_is_reported_with_the_cause() {
     need!("a_script_that_cannot_run", kit::no_namespaces());
-    let folder = kit::directory("scripts");
+    let directory = kit::directory("scripts");
     for (text, status, cause) in [
         (
             "#!/bin/sh\r\necho\r\n",
@@ -56,16 +56,17 @@ fn a_script_that_cannot_run_is_reported_with_the_cause() {
         // A script without `#!` is run by /bin/sh, as in shells.
         ("echo \"$0 $1\"; exit 3\n", 3, "script a"),
     ] {
-        std::fs::write(folder.join("script"), text).expect("a script");
-        std::fs::set_permissions(folder.join("script"), Permissions::from_mode(0o755)).expect("executable");
-        let by_path = format!("env PATH={} {{}}", folder.display());
-        for (name, started_as) in [(folder.join("script").display().to_string(), "{}"), ("script".into(), &by_path)] {
+        std::fs::write(directory.join("script"), text).expect("a script");
+        std::fs::set_permissions(directory.join("script"), Permissions::from_mode(0o755)).expect("executable");
+        let by_path = format!("env PATH={} {{}}", directory.display());
+        for (name, started_as) in [(directory.join("script").display().to_string(), "{}"), ("script".into(), &by_path)]
+        {
             let mut node = Plan::new("script").started_as(started_as).arguments(&[&name, "a"]).start();
             assert_eq!(node.end(), status, "{text:?}");
             assert!(node.read("out").contains(cause), "{}", node.read("out"));
         }
     }
-    drop(std::fs::remove_dir_all(folder));
+    drop(std::fs::remove_dir_all(directory));
 }
 
 #[test]
@@ -77,8 +78,8 @@ fn nothing_to_do_is_a_configuration_error() {
 }
 
 #[test]
-fn a_wrapped_command_is_all_that_speaks() {
-    need!("a_wrapped_command_is_all_that_speaks", kit::no_namespaces());
+fn pid_1_adds_no_output_to_a_command() {
+    need!("pid_1_adds_no_output_to_a_command", kit::no_namespaces());
     let mut node = Plan::new("quiet").arguments(&["echo", "a  b"]).start();
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("out"), "a  b\n");
@@ -87,32 +88,32 @@ fn a_wrapped_command_is_all_that_speaks() {
 #[test]
 fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
     need!("it_gets_the_mask", kit::no_namespaces());
-    for (as_what, key, wanted) in [
+    for (launcher, key, wanted) in [
         ("env --block-signal=TERM,USR1,CHLD {}", "SigBlk", 0x1_4200),
         ("env --ignore-signal=PIPE,HUP,CHLD {}", "SigIgn", 0x1_1001),
         ("env --default-signal=PIPE {}", "SigIgn", 0),
         ("{}", "SigBlk", 0),
     ] {
-        let node = Plan::new("entry").started_as(as_what).arguments(&["sleep", "1000"]).start();
+        let node = Plan::new("entry").started_as(launcher).arguments(&["sleep", "1000"]).start();
         let mut found = 0;
-        wait_until(&format!("{as_what} sleeps"), SOON, || {
+        wait_until(&format!("{launcher} sleeps"), SOON, || {
             let child = kit::children(node.pid).first().copied().unwrap_or(0);
             // Signals 32 and 33 do not count: Rust's posix_spawn starts every program with both ignored.
             found = u64::from_str_radix(&kit::fact(child, key), 16).unwrap_or(0) & !0x1_8000_0000;
             kit::fact(child, "Name") == "sleep"
         });
-        assert_eq!(found, wanted, "{as_what}");
+        assert_eq!(found, wanted, "{launcher}");
     }
 }
 
 #[test]
-fn odd_starts_do_no_harm() {
-    need!("odd_starts_do_no_harm", kit::no_namespaces());
-    for as_what in
+fn unusual_inherited_state_is_harmless() {
+    need!("unusual_inherited_state_is_harmless", kit::no_namespaces());
+    for launcher in
         ["{} <&- >&- 2>&-", "{} <&-", "env --ignore-signal=CHLD {}", "env --block-signal {}", "env --ignore-signal {}"]
     {
-        let mut node = Plan::new("odd").started_as(as_what).arguments(&["sh", "-c", "exit 9"]).start();
-        assert_eq!(node.end(), 9, "{as_what}");
+        let mut node = Plan::new("odd").started_as(launcher).arguments(&["sh", "-c", "exit 9"]).start();
+        assert_eq!(node.end(), 9, "{launcher}");
     }
 }
 
@@ -159,9 +160,9 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
     }
 }
 
-/// Starts the program in a root folder of its own, whose `/etc/cluster-os` the commands `fill` have filled. As in an
+/// Starts the program in a root directory of its own, whose `/etc/cluster-os` the commands `fill` have filled. As in an
 /// image, it is on the mount of the root.
-fn with_a_folder(fill: &str) -> String {
+fn with_config_directory(fill: &str) -> String {
     format!(
         "sh -c 'mkdir -p @/root/etc/cluster-os/units.d && for d in /*; do \
          if [ -L $d ]; then cp -P $d @/root/; \
@@ -171,8 +172,8 @@ fn with_a_folder(fill: &str) -> String {
 }
 
 #[test]
-fn a_command_starts_beside_a_folder_without_a_table_and_not_beside_a_wrong_one() {
-    need!("beside_a_folder", kit::no_namespaces());
+fn a_command_starts_without_a_table_but_not_with_an_invalid_one() {
+    need!("a_command_starts_without_a_table_but_not_with_an_invalid_one", kit::no_namespaces());
     let wrong = "echo \"[unit.a]\"";
     for (name, fill, status) in [
         ("bare", "rmdir units.d".to_owned(), 3),
@@ -182,7 +183,7 @@ fn a_command_starts_beside_a_folder_without_a_table_and_not_beside_a_wrong_one()
         ("dangling", "ln -s nowhere units.toml".to_owned(), 78),
     ] {
         let command = ["sh", "-c", "echo ran >@/ran; exit 3"];
-        let mut node = Plan::new(name).started_as(&with_a_folder(&fill)).arguments(&command).start();
+        let mut node = Plan::new(name).started_as(&with_config_directory(&fill)).arguments(&command).start();
         assert_eq!(node.end(), status, "{name}: {}", node.read("out"));
         assert_eq!(node.read("ran"), if status == 3 { "ran\n" } else { "" }, "{name}");
     }

@@ -1,5 +1,5 @@
-//! Tests how a node ends: by each signal, with services that ignore TERM, with a command beside the
-//! table, and on a machine.
+//! Tests how a node shuts down: by each signal, with services that ignore TERM, with a command beside the table, and on
+//! a machine.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use crate::need;
 const SLEEPER: &str = "[unit.sleeper]\nexec = [\"sh\", \"-c\", \"trap 'echo bye >> @/events; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done\"]\n";
 
 #[test]
-fn every_signal_that_ends_a_container() {
-    need!("every_signal_that_ends", kit::no_namespaces());
+fn every_shutdown_signal_stops_a_container() {
+    need!("every_shutdown_signal_stops_a_container", kit::no_namespaces());
     // TERM, INT, QUIT, PWR, RTMIN+3 and RTMIN+4.
     for signal in [15, 2, 3, 30, 37, 38] {
         let mut node = Plan::new("ends").table(SLEEPER).start();
@@ -24,8 +24,8 @@ fn every_signal_that_ends_a_container() {
 }
 
 #[test]
-fn a_deaf_service_is_killed() {
-    need!("a_deaf_service", kit::no_namespaces());
+fn a_service_that_ignores_term_is_killed() {
+    need!("a_service_that_ignores_term_is_killed", kit::no_namespaces());
     let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"500ms\"\n";
     let mut node = Plan::new("deaf").table(table).start();
     node.wait_for("events", "up");
@@ -87,9 +87,9 @@ fn a_fault_signal_from_another_process_has_no_effect() {
 }
 
 #[test]
-fn a_machine_ends_as_it_is_told() {
-    need!("a_machine_ends", kit::no_namespaces());
-    // In a pid namespace, reboot(2) ends PID 1 by SIGHUP for a restart, and by SIGINT otherwise.
+fn the_signal_selects_power_off_halt_or_reboot() {
+    need!("the_signal_selects_power_off_halt_or_reboot", kit::no_namespaces());
+    // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
     for (signal, status) in [(30, 130), (38, 130), (37, 130), (39, 129), (2, 129)] {
         let mut node = Plan::new("machine").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
         node.wait_for("events", "up");
@@ -119,9 +119,9 @@ fn a_machine_with_a_damaged_table_starts_the_last_good_one() {
 }
 
 #[test]
-fn behind_a_shell_a_service_has_its_time_to_end() {
-    need!("behind_a_shell", kit::no_namespaces());
-    // TERM ends the outer shell. The inner shell runs its trap.
+fn a_service_behind_a_shell_gets_its_stop_timeout() {
+    need!("a_service_behind_a_shell_gets_its_stop_timeout", kit::no_namespaces());
+    // TERM kills the outer shell. The inner shell runs its trap.
     let behind = |name: &str, trap: &str| {
         let script = format!("trap '{trap}' TERM; echo up >> @/{name}; while :; do sleep 0.02; done");
         format!(

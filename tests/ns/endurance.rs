@@ -21,8 +21,8 @@ fn twenty_thousand_orphans_leave_no_zombie() {
 }
 
 #[test]
-fn idle_means_idle() {
-    need!("idle_means_idle", kit::no_namespaces());
+fn an_idle_pid_1_never_wakes_up() {
+    need!("an_idle_pid_1_never_wakes_up", kit::no_namespaces());
     let node = Plan::new("idle")
         .table(
             "[unit.web]\nexec = [\"sleep\", \"1000\"]\n[unit.say]\nexec = [\"sleep\", \"1000\"]\nready = \"notify\"\n",

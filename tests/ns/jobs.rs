@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::initctl_status::initctl;
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
-use crate::person::initctl;
 
 /// The number of lines `line` in the file `events`.
 fn count(node: &Node, line: &str) -> usize {
@@ -24,7 +24,7 @@ fn jobs_run_at_their_times() {
         job("late", "schedule = \"0 0 1 1 *\"\ncatch-up = true", "echo late >>@/events"),
         job("rare", "schedule = \"0 0 1 1 *\"", "echo rare >>@/events"),
     ];
-    // It last ran in 1970.
+    // The job `late` last ran in 1970.
     let before = "sh -c 'mkdir /var/lib/cluster-os && echo late 1000 >/var/lib/cluster-os/jobs && exec \"$@\"' sh {}";
     let node = Plan::new("jobs").table(&table.concat()).started_as(before).start();
     node.wait_for("events", "often\n");
@@ -43,7 +43,7 @@ fn jobs_run_at_their_times() {
     assert_eq!(initctl(&["status", "rare", "late", "often", "--pid", &pid]).0, Some(0));
     let json = initctl(&["status", "--json", "rare", "--pid", &pid]).1;
     assert!(json.contains("\"schedule\":\"0 0 1 1 *\",\"next_start\":"), "{json}");
-    // The lock is gone: it runs each second.
+    // Once the file exists, the job exits at once, and so runs every second.
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("it runs again", SOON, || count(&node, "often") > 2);
 

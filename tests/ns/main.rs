@@ -3,34 +3,34 @@
 #[path = "../kit/mod.rs"]
 mod kit;
 
-#[cfg(feature = "ctl")]
-mod asking;
 mod attributes;
 mod command;
 mod ending;
 mod endurance;
 #[cfg(feature = "ctl")]
+mod initctl_requests;
+#[cfg(feature = "ctl")]
+mod initctl_status;
+#[cfg(feature = "ctl")]
 mod jobs;
-mod lines;
+mod log_lines;
 #[cfg(feature = "ctl")]
-mod person;
+mod many_units;
+#[cfg(feature = "ctl")]
+mod multiple_instances;
+mod notify_service;
 mod reaping;
-mod refusing;
+mod reexec;
+mod reexec_under_load;
 mod reload;
-mod renewal;
-mod renewing;
 mod requests;
-#[cfg(feature = "ctl")]
-mod sharing;
+mod restart_and_readiness;
+mod restricted;
+mod seccomp_filter;
 mod signals;
-mod small;
-mod speaker;
-mod starting;
 mod supervision;
 #[cfg(feature = "ctl")]
 mod systemd_compat;
-#[cfg(feature = "ctl")]
-mod thousand;
+mod table_loading;
 mod upgrade;
-mod upkeep;
 mod wrap;

@@ -1,5 +1,5 @@
 //! Tests both ways of reaping: by the kernel if it supports that, and by the main loop of PID 1 otherwise.
-//! `CLUSTEROS_REAP=loop` makes all tests of this folder use the loop.
+//! `CLUSTEROS_REAP=loop` makes all tests of this directory use the loop.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -11,23 +11,24 @@ use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
 /// SIGCHLD as a bit of a mask.
-const CHILD: u64 = 1 << (libc::SIGCHLD - 1);
+const SIGCHLD_BIT: u64 = 1 << (libc::SIGCHLD - 1);
 
 /// Whether this run tests the loop.
-fn loop_is_asked_for() -> bool {
+fn is_loop_mode() -> bool {
     std::env::var("CLUSTEROS_REAP").as_deref() == Ok("loop")
 }
 
 /// Why the kernel cannot reap for PID 1; `None` if it can.
-fn kernel_cannot() -> Option<&'static str> {
-    (!clusteros_init::sys::pidfd::tells_ends()).then_some("this kernel does not tell ends by descriptor")
+fn no_kernel_reaping() -> Option<&'static str> {
+    (!clusteros_init::sys::pidfd::supports_kernel_reaping())
+        .then_some("this kernel does not report exit statuses by pidfd")
 }
 
 /// Whether the kernel reaps for this PID 1. PID 1 then does not block SIGCHLD.
 fn kernel_reaps(node: &Node) -> bool {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid)).expect("a status");
     let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:\t")).expect("a mask");
-    u64::from_str_radix(mask, 16).expect("a number") & CHILD == 0
+    u64::from_str_radix(mask, 16).expect("a number") & SIGCHLD_BIT == 0
 }
 
 #[test]
@@ -36,7 +37,7 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
     let table = "[unit.a]\nexec = [\"sleep\", \"1000\"]\n";
     let node = Plan::new("reaps").table(table).start();
     node.wait_state("a", "up");
-    let could = kernel_cannot().is_none() && !loop_is_asked_for();
+    let could = no_kernel_reaping().is_none() && !is_loop_mode();
     assert_eq!(kernel_reaps(&node), could);
     let command = ["--", "sleep", "1000"];
     // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
@@ -52,9 +53,9 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
 
 #[test]
 fn an_orphan_costs_nothing() {
-    need!("an_orphan_costs_nothing", kit::no_namespaces().or_else(kernel_cannot));
+    need!("an_orphan_costs_nothing", kit::no_namespaces().or_else(no_kernel_reaping));
     // This test is about the kernel's reaping.
-    if loop_is_asked_for() {
+    if is_loop_mode() {
         return;
     }
     let storm = "while [ ! -e @/go ]; do sleep 0.01; done; i=0; while [ $i -lt 2000 ]; do (true &); i=$((i+1)); done; echo done > @/done; exec sleep 1000";
@@ -72,10 +73,10 @@ fn an_orphan_costs_nothing() {
 }
 
 #[test]
-fn an_end_is_told_as_it_was() {
-    need!("an_end_is_told_as_it_was", kit::no_namespaces());
-    let exec = crate::speaker::exec_of(&std::env::current_exe().expect("our own path"))
-        .replace("speaker::speak", "reaping::odd");
+fn unusual_exits_are_reported_exactly() {
+    need!("unusual_exits_are_reported_exactly", kit::no_namespaces());
+    let exec = crate::notify_service::exec_of(&std::env::current_exe().expect("our own path"))
+        .replace("notify_service::speak", "reaping::odd");
     let unit = |name: &str, odd: &str| {
         format!("[unit.{name}]\nexec = {exec}\nenv = {{ ODD = \"{odd}\" }}\nrestart = \"never\"\n")
     };
@@ -89,6 +90,7 @@ fn an_end_is_told_as_it_was() {
 
 /// Not a test: the node starts this program with `ODD` in its environment, and it exits in an unusual way.
 #[test]
+#[ignore = "not a test: the entry point of a service that exits in an unusual way"]
 fn odd() {
     let Ok(how) = std::env::var("ODD") else { return };
     match how.as_str() {
@@ -100,15 +102,15 @@ fn odd() {
 
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
-    need!("a_pid_that_is_reused_early", kit::no_namespaces().or_else(kernel_cannot));
+    need!("a_pid_that_is_reused_early", kit::no_namespaces().or_else(no_kernel_reaping));
     // This test is about the kernel's reaping.
-    if loop_is_asked_for() {
+    if is_loop_mode() {
         return;
     }
     let last = "/proc/sys/kernel/ns_last_pid";
     need!(
         "a_pid_that_is_reused_early",
-        (!fs::exists(last).unwrap_or(false)).then_some("its kernel cannot be told the next number")
+        (!fs::exists(last).unwrap_or(false)).then_some("this kernel has no ns_last_pid")
     );
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n[unit.b]\nexec = [\"sh\", \"-c\", \"echo b >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n";
     let mut node = Plan::new("again").table(table).start();

@@ -8,7 +8,7 @@ use crate::need;
 const HUP: i32 = 1;
 
 /// The value of a key in the status document.
-fn member(node: &Node, name: &str) -> String {
+fn status_field(node: &Node, name: &str) -> String {
     let text = node.read("run/cluster-os/status.json");
     let rest = text.split(&format!("\"{name}\":")).nth(1).unwrap_or_default();
     rest.split([',', '}', '\n']).next().unwrap_or_default().to_owned()
@@ -16,7 +16,7 @@ fn member(node: &Node, name: &str) -> String {
 
 /// The same as a number; 0 if it is not one.
 fn number(node: &Node, name: &str) -> u64 {
-    member(node, name).parse().unwrap_or(0)
+    status_field(node, name).parse().unwrap_or(0)
 }
 
 /// Replaces the unit table. `@` in `text` stands for the node's directory.
@@ -31,7 +31,7 @@ fn reload(node: &Node, text: &str) {
     let before = number(node, "ended");
     write(node, text);
     node.signal(HUP);
-    wait_until("the reload ends", SOON, || number(node, "ended") > before && member(node, "reading") == "false");
+    wait_until("the reload ends", SOON, || number(node, "ended") > before && status_field(node, "reading") == "false");
 }
 
 /// The number of open descriptors of PID 1.
@@ -52,8 +52,8 @@ fn names(node: &Node) -> Vec<String> {
 }
 
 #[test]
-fn what_differs_is_done_and_nothing_else() {
-    need!("what_differs", kit::no_namespaces());
+fn a_reload_applies_only_the_differences() {
+    need!("a_reload_applies_only_the_differences", kit::no_namespaces());
     let all = |names: &[&str]| names.iter().map(|name| unit(name, "")).collect::<String>();
     let mut node = Plan::new("differs").table(&all(&["a", "b", "c"])).start();
     for name in ["a", "b", "c", "logd"] {
@@ -106,8 +106,8 @@ fn what_differs_is_done_and_nothing_else() {
 }
 
 #[test]
-fn a_bad_table_changes_nothing_and_is_told() {
-    need!("a_bad_table", kit::no_namespaces());
+fn an_invalid_table_is_reported_and_changes_nothing() {
+    need!("an_invalid_table_is_reported_and_changes_nothing", kit::no_namespaces());
     let node = Plan::new("bad").table(&unit("a", "")).start();
     node.wait_state("a", "up");
     let pid = node.unit_pid("a");
@@ -118,14 +118,14 @@ fn a_bad_table_changes_nothing_and_is_told() {
     );
     node.wait_for("out", "unable to reload the unit table: 2 mistakes; the running one stays");
     node.wait_for("out", &mistake);
-    assert!(member(&node, "error").starts_with('"'), "{}", member(&node, "error"));
+    assert!(status_field(&node, "error").starts_with('"'), "{}", status_field(&node, "error"));
     assert_eq!((number(&node, "generation"), node.unit_pid("a")), (1, pid));
     fs::remove_file(node.dir.join("units.toml")).expect("gone");
     node.signal(HUP);
     node.wait_for("out", "units.toml: no such file or directory; the running one stays");
     reload(&node, &unit("a", "restart = \"never\""));
     assert_eq!((number(&node, "generation"), node.unit_pid("a")), (2, pid));
-    assert_eq!(member(&node, "error"), "null");
+    assert_eq!(status_field(&node, "error"), "null");
     // Only root can read this copy of the table. `initctl reload --plan` compares a new table with it.
     let copy = "run/cluster-os/table/2/000.toml";
     assert_eq!(node.read(copy), node.read("units.toml"));
@@ -216,7 +216,7 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
         wait_until("it goes on", SOON, || number(&node, "ended") >= ended.min(90));
     }
     node.signal(HUP);
-    wait_until("the last is taken", SOON, || names(&node).len() == 3 && member(&node, "reading") == "false");
+    wait_until("the last is taken", SOON, || names(&node).len() == 3 && status_field(&node, "reading") == "false");
     assert_eq!(node.unit_pid("first"), pid);
     // The last change may not be in the status document yet.
     wait_until("all are counted", SOON, || number(&node, "refused") >= 100);
@@ -260,15 +260,15 @@ fn a_reload_in_a_shutdown_is_refused() {
 
 #[cfg(feature = "ctl")]
 #[test]
-fn a_person_reloads_and_asks_before() {
-    need!("a_person_reloads", kit::no_namespaces());
+fn initctl_plans_and_performs_a_reload() {
+    need!("initctl_plans_and_performs_a_reload", kit::no_namespaces());
     let all = |names: &[&str]| names.iter().map(|name| unit(name, "")).collect::<String>();
     let node = Plan::new("person-reloads").table(&all(&["a", "b", "c", "idle"])).start();
     for name in ["a", "b", "c", "idle", "logd"] {
         node.wait_state(name, "up");
     }
     let pid = node.pid.to_string();
-    let ask = |words: &[&str]| crate::person::initctl(&[words, &["--pid", &pid]].concat());
+    let ask = |words: &[&str]| crate::initctl_status::initctl(&[words, &["--pid", &pid]].concat());
     let quiet = |code, out: &str| (Some(code), out.to_owned(), String::new());
     assert_eq!(ask(&["reload", "--plan"]), quiet(0, "nothing changes\n"));
     assert_eq!(ask(&["reload"]), quiet(0, "nothing changes\n"));
@@ -319,8 +319,10 @@ c     removed           removed from the table
     assert!(out.replace("\n  ", " ").contains("the last reload of the unit table was refused"), "{out}");
     assert_eq!(number(&node, "generation"), 3);
     // A request for an older generation of the table.
-    let stop =
-        clusteros_init::unit::Request { unit: clusteros_init::unit::UnitId(0), wish: clusteros_init::unit::Wish::Stop };
+    let stop = clusteros_init::unit::Request {
+        unit: clusteros_init::unit::UnitId(0),
+        wish: clusteros_init::unit::Operation::Stop,
+    };
     let old = clusteros_init::control::request::number(stop, 2);
     clusteros_init::sys::signal::queue(node.pid, 42, old).expect("queued");
     node.wait_for("out", "it was made for another unit table; nothing was changed, ask again");
@@ -340,7 +342,7 @@ fn hup_is_for_the_unit_that_asks_for_it() {
     node.wait_for("out", "pid 0 user 0 sends HUP: it is passed on to web; `initctl reload` reads the unit table again");
     assert_eq!((number(&node, "generation"), number(&node, "ended")), (1, 0));
     // The same signal as from `initctl reload`.
-    let sent = clusteros_init::sys::signal::queue(node.pid, HUP, clusteros_init::control::signal::TABLE);
+    let sent = clusteros_init::sys::signal::queue(node.pid, HUP, clusteros_init::control::signal::FORCE_RELOAD);
     assert!(sent.is_ok(), "{sent:?}");
     wait_until("the table is read again", SOON, || number(&node, "ended") == 1);
     assert_eq!(node.read("got"), "up\nhup\n");
@@ -386,8 +388,8 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
 }
 
 #[test]
-fn a_service_that_stops_is_heard_whatever_the_table_says_now() {
-    need!("stops_is_heard", kit::no_namespaces());
+fn a_stopping_service_keeps_its_notify_socket_after_a_reload() {
+    need!("a_stopping_service_keeps_its_notify_socket_after_a_reload", kit::no_namespaces());
     let script = "import os, signal, socket, time
 def say(text): socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(text, os.environ['NOTIFY_SOCKET'])
 def end(*_):
@@ -414,10 +416,10 @@ fn a_table_that_is_mounted_by_itself_and_replaced_outside_is_named() {
     let node = Plan::new("mounted").table(&unit("a", "")).started_as(&format!("sh -c '{mount}' {{}}")).start();
     node.wait_state("a", "up");
     let pid = node.pid.to_string();
-    assert_eq!(crate::person::initctl(&["reload", "--pid", &pid]).2, "");
+    assert_eq!(crate::initctl_status::initctl(&["reload", "--pid", &pid]).2, "");
     std::fs::write(node.dir.join("new.toml"), unit("b", "")).expect("another table");
     std::fs::rename(node.dir.join("new.toml"), node.dir.join("outside.toml")).expect("replaced");
-    let (code, out, err) = crate::person::initctl(&["reload", "--pid", &pid]);
+    let (code, out, err) = crate::initctl_status::initctl(&["reload", "--pid", &pid]);
     assert_eq!((code, out.as_str()), (Some(0), "nothing changes\n"));
     assert!(
         err.contains("/units.toml is still the old file: it is mounted by itself, and was replaced outside"),

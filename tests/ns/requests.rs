@@ -2,15 +2,16 @@
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Request, UnitId, Wish};
+use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
-const TWO: &str = "[unit.a]\nexec = [\"sleep\", \"1000\"]\n[unit.b]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"a\"]\n";
+const TWO_UNITS: &str =
+    "[unit.a]\nexec = [\"sleep\", \"1000\"]\n[unit.b]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"a\"]\n";
 
 /// Queues a request for the unit with this index in this generation of the table.
-fn ask(node: &Node, unit: u16, wish: Wish, generation: u64) {
+fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
     let number = number(Request { unit: UnitId(unit), wish }, generation);
     let sent = queue(node.pid, SIGNAL, number);
     assert!(sent.is_ok(), "{wish:?} to unit {unit}: {sent:?}");
@@ -34,9 +35,9 @@ fn a_thousand_requests_at_once_lose_none() {
     // PID 1 is stopped until all requests are in its queue.
     node.signal(19);
     wait_until("it is stopped", SOON, || node.fact("State").starts_with('T'));
-    let wishes = [Wish::Restart, Wish::Start, Wish::Stop, Wish::Start];
+    let wishes = [Operation::Restart, Operation::Start, Operation::Stop, Operation::Start];
     for (at, wish) in (0..1_000_u16).zip(wishes.into_iter().cycle()) {
-        ask(&node, at % 10, wish, 1);
+        queue_request(&node, at % 10, wish, 1);
     }
     node.signal(18);
     wait_counts(&node, 1_000, 0);
@@ -45,10 +46,10 @@ fn a_thousand_requests_at_once_lose_none() {
             node.unit(&unit.to_string()).contains("\"requests\":100,")
         });
     }
-    // The last request for the unit at `place` has the number 990 + `place`. Of four requests in a
+    // The last request for the unit at `index` has the number 990 + `index`. Of four requests in a
     // row, the third is a stop.
-    for (place, unit) in ('a'..='j').enumerate() {
-        let state = if (990 + place) % 4 == 2 { "off" } else { "up" };
+    for (index, unit) in ('a'..='j').enumerate() {
+        let state = if (990 + index) % 4 == 2 { "off" } else { "up" };
         node.wait_state(&unit.to_string(), state);
     }
     node.signal(15);
@@ -58,14 +59,14 @@ fn a_thousand_requests_at_once_lose_none() {
 #[test]
 fn what_is_no_request_of_this_table_is_refused() {
     need!("what_is_no_request", kit::no_namespaces());
-    let node = Plan::new("stale").table(TWO).start();
+    let node = Plan::new("stale").table(TWO_UNITS).start();
     node.wait_state("b", "up");
     node.wait_state("logd", "up");
     let before = (node.unit_pid("a"), node.unit_pid("b"));
-    ask(&node, 0, Wish::Stop, 2);
+    queue_request(&node, 0, Operation::Stop, 2);
     wait_counts(&node, 0, 1);
     node.wait_for("out", "unable to take a request from pid 0 user 0: it was made for another unit table; nothing was changed, ask again");
-    ask(&node, 3, Wish::Stop, 1);
+    queue_request(&node, 3, Operation::Stop, 1);
     wait_counts(&node, 0, 2);
     assert!(node.read("run/cluster-os/status.json").contains("there is no unit number 3; nothing was changed"));
     node.signal(SIGNAL);
@@ -77,7 +78,7 @@ fn what_is_no_request_of_this_table_is_refused() {
     wait_counts(&node, 0, 7);
     assert!(node.read("run/cluster-os/status.json").contains("its number is not a request"));
     // logd belongs to PID 1, so the state machine refuses the request.
-    ask(&node, 2, Wish::Stop, 1);
+    queue_request(&node, 2, Operation::Stop, 1);
     wait_counts(&node, 0, 8);
     node.wait_for("out", "pid 0 user 0 asks to stop logd");
     node.wait_for("out", "unable to stop logd: it belongs to PID 1 itself; nothing was changed");
@@ -94,7 +95,7 @@ fn a_shutdown_refuses_what_comes_after_it() {
     node.wait_state("deaf", "up");
     node.signal(15);
     node.wait_state("deaf", "stopping");
-    ask(&node, 1, Wish::Start, 1);
+    queue_request(&node, 1, Operation::Start, 1);
     wait_counts(&node, 0, 1);
     assert_eq!(node.end(), 1);
     assert!(

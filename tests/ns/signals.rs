@@ -7,7 +7,7 @@ use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
 /// A process that blocks every signal that can be blocked.
-const EAR: &str = "\"env\", \"--block-signal\", \"sleep\", \"1000\"";
+const RECEIVER: &str = "\"env\", \"--block-signal\", \"sleep\", \"1000\"";
 const SLEEPER: &str = "[unit.sleeper]\nexec = [\"sleep\", \"1000\"]\n";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,21 +49,21 @@ fn golden() -> (Vec<Row>, Vec<String>) {
 }
 
 /// A node, and the processes that receive forwarded signals.
-struct Scene {
+struct Fixture {
     node: Node,
-    ears: Vec<i32>,
+    receivers: Vec<i32>,
 }
 
-impl Scene {
+impl Fixture {
     /// Starts a node in this mode with as many receivers as it can have.
-    fn new(mode: Mode) -> Scene {
+    fn new(mode: Mode) -> Fixture {
         // HUP is left out: forwarded to a unit, it would no longer reload the table.
         let forward: Vec<String> = (2..=31)
             .chain(34..=64)
-            .filter(|number| !clusteros_init::unit::signal::KEPT.contains(number))
+            .filter(|number| !clusteros_init::unit::signal::NEVER_FORWARDED.contains(number))
             .map(|number| format!("{:?}", clusteros_init::unit::signal::name(clusteros_init::unit::Signal(number))))
             .collect();
-        let table = format!("[unit.ear]\nexec = [{EAR}]\nforward = [{}]\n", forward.join(", "));
+        let table = format!("[unit.ear]\nexec = [{RECEIVER}]\nforward = [{}]\n", forward.join(", "));
         let plan = Plan::new("signals");
         let (plan, wanted) = match mode {
             Mode::Command => (plan.started_as("env --block-signal {}").arguments(&["-v", "-v", "sleep", "1000"]), 1),
@@ -80,37 +80,37 @@ impl Scene {
         if matches!(mode, Mode::Container | Mode::Appliance) {
             node.wait_state("ear", "up");
         }
-        let mut ears = Vec::new();
+        let mut receivers = Vec::new();
         wait_until("all of them listen", SOON, || {
-            ears = kit::children(node.pid);
-            ears.retain(|pid| kit::fact(*pid, "Name") == "sleep");
-            ears.len() == wanted
+            receivers = kit::children(node.pid);
+            receivers.retain(|pid| kit::fact(*pid, "Name") == "sleep");
+            receivers.len() == wanted
         });
-        Scene { node, ears }
+        Fixture { node, receivers }
     }
 
-    /// Starts a node that the next signal may end.
-    fn short(mode: Mode) -> Scene {
+    /// Starts a node that the next signal may shut down.
+    fn short(mode: Mode) -> Fixture {
         match mode {
-            Mode::Command | Mode::Pause => Scene::new(mode),
+            Mode::Command | Mode::Pause => Fixture::new(mode),
             Mode::Container | Mode::Appliance => {
                 let mode = if mode == Mode::Container { "container" } else { "appliance" };
                 let node = Plan::new("signals").table(SLEEPER).arguments(&["--mode", mode]).start();
                 node.wait_state("sleeper", "up");
-                Scene { node, ears: Vec::new() }
+                Fixture { node, receivers: Vec::new() }
             }
         }
     }
 
     /// The number of receivers in which `signal` is pending.
-    fn heard(&self, signal: i32) -> usize {
+    fn count_pending(&self, signal: i32) -> usize {
         let has =
             |pid: &&i32| u64::from_str_radix(&kit::fact(**pid, "ShdPnd"), 16).unwrap_or(0) & (1 << (signal - 1)) != 0;
-        self.ears.iter().filter(has).count()
+        self.receivers.iter().filter(has).count()
     }
 
     /// Waits until `text` is in the node's output, after the first `from` bytes.
-    fn said(&self, from: usize, text: &str) {
+    fn wait_for_output(&self, from: usize, text: &str) {
         wait_until(&format!("{text:?} in {}", self.node.read("out")), SOON, || {
             self.node.read("out").get(from..).unwrap_or_default().contains(text)
         });
@@ -122,62 +122,62 @@ fn every_signal_does_what_the_golden_table_says() {
     need!("every_signal", kit::no_namespaces());
     let (rows, notes) = golden();
     let mut tried = 0;
-    for (place, mode) in [Mode::Command, Mode::Pause, Mode::Container, Mode::Appliance].into_iter().enumerate() {
-        let mut scene = Scene::new(mode);
+    for (column, mode) in [Mode::Command, Mode::Pause, Mode::Container, Mode::Appliance].into_iter().enumerate() {
+        let mut fixture = Fixture::new(mode);
         for row in &rows {
             tried += 1;
-            let (signal, meaning) = (row.number, row.meanings[place].as_str());
+            let (signal, meaning) = (row.number, row.meanings[column].as_str());
             let what = format!("{signal} {} in mode {mode:?} is {meaning}", row.name);
             let (word, inside) = meaning.split_once('(').unwrap_or((meaning, ""));
             let inside = inside.trim_end_matches(')');
             let note = inside.parse::<usize>().ok().map(|number| notes[number - 1].as_str());
-            let out = scene.node.read("out").len();
+            let out = fixture.node.read("out").len();
             match word {
-                // From outside the namespace KILL ends any process and STOP stops it. PID 1 has no influence on that.
+                // From outside the namespace KILL kills any process and STOP stops it. PID 1 has no influence on that.
                 "kernel" => continue,
                 "Shutdown" => {
-                    let mut short = Scene::short(mode);
+                    let mut short = Fixture::short(mode);
                     short.node.signal(signal);
                     let status = match inside {
                         "Exit" => 0,
-                        // In a pid namespace, reboot(2) ends PID 1 by SIGHUP for a restart, and by SIGINT otherwise.
+                        // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
                         "Reboot" => 129,
                         _ => 130,
                     };
                     assert_eq!(short.node.end(), status, "{what}\n{}", short.node.read("out"));
                     continue;
                 }
-                _ => scene.node.signal(signal),
+                _ => fixture.node.signal(signal),
             }
             match word {
                 // These two are never pending: libc does not let a program block them, and the receivers ignore
                 // them. So the log is checked.
                 "Forward" if [32, 33].contains(&signal) => {
                     if mode != Mode::Appliance {
-                        scene.said(out, &format!("passing signal {signal} on to pid "));
+                        fixture.wait_for_output(out, &format!("passing signal {signal} on to pid "));
                     }
                 }
                 "Forward" => {
                     // A stop signal removes a pending CONT, and CONT removes pending stop signals. So each signal is
                     // checked before the next one is sent.
-                    wait_until(&what, SOON, || scene.heard(signal) == scene.ears.len());
+                    wait_until(&what, SOON, || fixture.count_pending(signal) == fixture.receivers.len());
                 }
                 "fault" | "Child" => {}
                 "Ignore" => {
                     let name = if row.name == "-" { format!("signal {signal}") } else { row.name.clone() };
                     let reason = note.unwrap_or_default();
-                    scene.said(out, &format!("{name} from pid 0 user 0 is ignored: {reason}"));
+                    fixture.wait_for_output(out, &format!("{name} from pid 0 user 0 is ignored: {reason}"));
                 }
-                "NotYet" => scene.said(out, &format!("unable to {}", note.unwrap_or_default())),
-                "Status" => scene.said(out, "units up"),
-                "Request" => scene.said(out, "unable to take a request from pid 0 user 0"),
+                "NotYet" => fixture.wait_for_output(out, &format!("unable to {}", note.unwrap_or_default())),
+                "Status" => fixture.wait_for_output(out, "units up"),
+                "Request" => fixture.wait_for_output(out, "unable to take a request from pid 0 user 0"),
                 // For any other meaning PID 1 must log a line and keep running.
-                _ => scene.said(out, "\n"),
+                _ => fixture.wait_for_output(out, "\n"),
             }
-            assert_eq!(scene.node.over(), None, "{what}\n{}", scene.node.read("out"));
+            assert_eq!(fixture.node.over(), None, "{what}\n{}", fixture.node.read("out"));
         }
-        for row in rows.iter().filter(|row| row.meanings[place] != "Forward") {
-            assert_eq!(scene.heard(row.number), 0, "{} was passed on in mode {mode:?}", row.name);
+        for row in rows.iter().filter(|row| row.meanings[column] != "Forward") {
+            assert_eq!(fixture.count_pending(row.number), 0, "{} was passed on in mode {mode:?}", row.name);
         }
     }
     eprintln!("signals: {tried} of a signal and a mode, each as in tests/golden/signals.txt");

@@ -5,17 +5,17 @@ use std::os::unix::fs::PermissionsExt;
 use clusteros_init::sys::pidfd;
 
 use crate::kit::{self, Plan, SOON, wait_until};
-use crate::refusing::refusing;
-use crate::{need, speaker};
+use crate::seccomp_filter::refusing;
+use crate::{need, notify_service};
 
 #[test]
-fn a_unit_may_let_all_of_its_processes_speak() {
-    need!("a_unit_may_let", kit::no_namespaces());
+fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
+    need!("notify_from_cgroup_accepts_all_processes_of_a_unit", kit::no_namespaces());
     // Units without their own cgroup: a process belongs to the unit if it is in its process group.
     let unit = |name: &str, start: &str, from: &str| {
-        let exec = speaker::exec().replacen(
+        let exec = notify_service::exec().replacen(
             '[',
-            &format!("[\"sh\", \"-c\", '{start} \"$0\" \"$1\" \"$2\" \"$3\" & sleep 1000', "),
+            &format!("[\"sh\", \"-c\", '{start} \"$0\" \"$1\" \"$2\" \"$3\" \"$4\" & sleep 1000', "),
             1,
         );
         format!("[unit.{name}]\nexec = {exec}\nready = \"notify\"\n{from}env = {{ SPEAK = \"READY=1\" }}\n")
@@ -55,16 +55,16 @@ fn units_start_in_order_and_stop_in_reverse() {
     assert_eq!(node.end(), 0);
     let events = node.read("events");
     let events: Vec<&str> = events.lines().collect();
-    let place =
+    let position =
         |event: &str| events.iter().position(|seen| *seen == event).unwrap_or_else(|| panic!("{event}: {events:?}"));
-    assert!(place("done prepare") < place("start b"), "{events:?}");
+    assert!(position("done prepare") < position("start b"), "{events:?}");
     assert_eq!(&events[events.len() - 3..], ["stop c", "stop b", "stop a"]);
 }
 
 #[test]
 fn ready_counts_from_the_main_process_alone() {
     need!("ready_counts", kit::no_namespaces());
-    let speaker = speaker::exec();
+    let speaker = notify_service::exec();
     let forger = "@/run/cluster-os/notify/quiet.sock".replace("@/run", "/run");
     let table = format!(
         "[unit.honest]\nexec = {speaker}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\\nSTATUS=serving\" }}\n\
@@ -101,7 +101,7 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
     node.wait_state("job", "done");
     let sleeps = |pid| kit::children(pid).iter().filter(|pid| kit::fact(**pid, "Name") == "sleep").count();
     wait_until("both run", SOON, || sleeps(node.pid) == 2);
-    let (code, _, err) = crate::person::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
+    let (code, _, err) = crate::initctl_status::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, sleeps(node.pid)), (Some(0), 1), "{err}");
     assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"));
     node.signal(15);
@@ -128,7 +128,8 @@ fn what_a_script_starts_with_an_ampersand_is_the_service() {
 #[test]
 fn a_daemon_is_followed_by_its_pid_file() {
     need!("a_daemon_is_followed_by", kit::no_namespaces());
-    // The program ends first, and the daemon replaces the file of an earlier one later. Its name says nothing.
+    // The program exits first, and the daemon replaces the file of an earlier one later. Its name does not match the
+    // command.
     let daemon = "setsid sh -c 'sleep 0.3; echo $$ > @/daemon.pid; exec tail -f /dev/null' & sleep 1000 & exit 0";
     let unit = |name: &str, exec: &str| {
         format!("[unit.{name}]\nexec = {exec}\npid-file = \"@/{name}.pid\"\nbackoff = \"1h\"\n")
@@ -158,8 +159,8 @@ fn a_daemon_is_followed_by_its_pid_file() {
 }
 
 #[test]
-fn a_daemon_with_a_pid_file_is_ready_by_any_sign() {
-    need!("a_daemon_with_a_pid_file", kit::no_namespaces());
+fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
+    need!("a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor", kit::no_namespaces());
     let unit = |name: &str, ready: &str, then: &str| {
         let daemon = format!("setsid sh -c 'echo $$ > @/{name}.pid; {then} exec tail -f /dev/null' & exit 0");
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/{name}.pid\"\nready = {ready}\n")
@@ -184,7 +185,7 @@ fn a_daemon_with_a_pid_file_is_ready_by_any_sign() {
 #[test]
 fn a_stop_ends_a_daemon_that_is_still_starting() {
     need!("a_stop_ends_a_daemon", kit::no_namespaces());
-    // The program has not gone into the background, or its daemon runs and the program waits for it.
+    // The program has not daemonized, or its daemon runs and the program waits for it.
     let ways = [
         ("here", "echo $$ > @/NAME.pid; exec tail -f @/NAME.pid"),
         ("there", ": > @/NAME.pid; setsid tail -f @/NAME.pid & echo $! > @/NAME.pid; exec sleep 1000"),
@@ -208,7 +209,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         node.wait_for(&file, "\n");
         wait_until("its program runs", SOON, runs);
         node.wait_state(name, "starting");
-        let (code, _, err) = crate::person::initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]);
+        let (code, _, err) = crate::initctl_status::initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]);
         assert_eq!((code, runs()), (Some(0), false), "{name}: {err}{}", node.read("out"));
     }
     assert!(!node.read("out").contains("killing"), "{}", node.read("out"));
@@ -219,7 +220,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
 #[test]
 fn a_daemon_is_followed_through_every_change() {
     need!("a_daemon_is_followed_through", kit::no_namespaces());
-    // The file names an ended process, then none, and then the daemon.
+    // The file names an exited process, then none, and then the daemon.
     let daemon = "setsid sh -c 'true & wait; echo $! > @/d.pid; sleep 0.05; : > @/d.pid; sleep 0.05; printf \"  %s \\n\\n\" $$ > @/d.pid; exec tail -f /dev/null' & exit 0";
     let table = format!("[unit.d]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/d.pid\"\n");
     let mut node = Plan::new("changes").table(&table).start();
@@ -233,7 +234,7 @@ fn a_daemon_is_followed_through_every_change() {
     };
     let first = follows(None);
     let initctl = |words: &[&str]| {
-        let (code, _, err) = crate::person::initctl(&[words, &["--pid", &node.pid.to_string()]].concat());
+        let (code, _, err) = crate::initctl_status::initctl(&[words, &["--pid", &node.pid.to_string()]].concat());
         assert_eq!(code, Some(0), "{words:?}: {err}{}", node.read("out"));
     };
     initctl(&["restart", "d"]);
@@ -294,8 +295,8 @@ fn python(script: &str) -> String {
 }
 
 #[test]
-fn a_daemon_that_has_become_another_user_is_heard() {
-    need!("a_daemon_that_has_become", kit::no_namespaces());
+fn a_daemon_can_notify_after_changing_its_user() {
+    need!("a_daemon_can_notify_after_changing_its_user", kit::no_namespaces());
     let dropped = python("os.setgid(65534); os.setuid(65534); say('READY=1'); time.sleep(1000)");
     let node = Plan::new("dropped").table(&format!("[unit.d]\n{dropped}")).start();
     node.wait_state("d", "up");
@@ -318,8 +319,8 @@ fn a_new_main_process_is_followed() {
 }
 
 #[test]
-fn the_end_of_a_main_process_is_known_before_its_parent_has_reaped_it() {
-    need!("the_end_of_a_main_process", kit::no_namespaces());
+fn the_exit_status_of_an_unreaped_main_process_is_known() {
+    need!("the_exit_status_of_an_unreaped_main_process_is_known", kit::no_namespaces());
     let script = "say('READY=1'); new = os.fork()\nif new == 0: time.sleep(0.2); os._exit(78)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % new); time.sleep(1000)"));
     let node = Plan::new("unreaped").table(&format!("[unit.web]\n{unit}permanent-exit = [78]\n")).start();
@@ -328,10 +329,10 @@ fn the_end_of_a_main_process_is_known_before_its_parent_has_reaped_it() {
 }
 
 #[test]
-fn the_end_of_another_users_main_process_is_known_without_the_right_to_look_into_it() {
-    need!("the_end_of_a_main_process", kit::no_namespaces());
-    if !pidfd::tells_how() {
-        return eprintln!("skipped: the_end_of_a_main_process: Linux tells it from 6.16 on");
+fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
+    need!("the_exit_status_of_a_main_process_is_known_without_ptrace_access", kit::no_namespaces());
+    if !pidfd::reports_exit_status() {
+        return crate::kit::skip::skip("the_end_of_a_main_process", "needs the exit status by pidfd of Linux 6.16");
     }
     let script = "os.setgid(65534); os.setuid(65534); say('READY=1'); new = os.fork()\nif new == 0: time.sleep(0.2); os._exit(78)\nsay('MAINPID=%d' % new)\n";
     let unit = python(&format!("{script}time.sleep(0.4); os.waitpid(new, 0); time.sleep(1000)"));
@@ -374,7 +375,7 @@ fn a_process_group_ends_whose_leader_another_process_has_made() {
     let daemons =
         || kit::children(node.pid).iter().filter(|pid| kit::fact(**pid, "Name").starts_with("python")).count();
     wait_until("its leader is an orphan", SOON, || daemons() > 0);
-    let (code, _, err) = crate::person::initctl(&["stop", "web", "--wait", "--pid", &node.pid.to_string()]);
+    let (code, _, err) = crate::initctl_status::initctl(&["stop", "web", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, daemons()), (Some(0), 0), "{err}");
 }
 
@@ -395,8 +396,8 @@ fn an_old_main_process_that_stays_is_asked_to_end() {
 }
 
 #[test]
-fn a_daemon_that_is_ready_before_its_parent_has_ended_is_heard() {
-    need!("a_daemon_that_is_ready", kit::no_namespaces());
+fn a_daemon_can_report_readiness_before_its_parent_exits() {
+    need!("a_daemon_can_report_readiness_before_its_parent_exits", kit::no_namespaces());
     let script = "read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); say('READY=1'); os.write(write, b'.'); time.sleep(1000)\n";
     let unit = python(&format!("{script}os.read(read, 1)"));
     let node = Plan::new("early").table(&format!("[unit.d]\n{unit}")).start();
@@ -405,10 +406,10 @@ fn a_daemon_that_is_ready_before_its_parent_has_ended_is_heard() {
 }
 
 #[test]
-fn the_manager_of_the_node_is_told() {
-    need!("the_manager_of_the_node", kit::no_namespaces());
+fn the_manager_of_the_node_is_notified() {
+    need!("the_manager_of_the_node_is_notified", kit::no_namespaces());
     let dir = std::env::temp_dir().join(format!("manager-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).expect("a folder");
+    std::fs::create_dir_all(&dir).expect("a directory");
     let path = dir.join("socket");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(SOON)).expect("set");
@@ -446,8 +447,8 @@ fn a_program_that_is_not_there_waits_in_backoff() {
 }
 
 #[test]
-fn what_is_killed_comes_back() {
-    need!("what_is_killed", kit::no_namespaces());
+fn a_killed_unit_is_restarted() {
+    need!("a_killed_unit_is_restarted", kit::no_namespaces());
     let talker = "[unit.talker]\nexec = [\"sh\", \"-c\", \"while :; do echo line; sleep 0.05; done\"]\n";
     let node = Plan::new("killed").table(talker).start();
     for unit in ["talker", "logd"] {
@@ -514,8 +515,8 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
 
 /// `/run` is like a volume of Kubernetes, in which every user may rename the files of others.
 #[test]
-fn other_users_cannot_replace_the_folders_of_pid_1() {
-    need!("other_users_cannot_replace_the_folders", kit::no_namespaces());
+fn other_users_cannot_replace_the_directories_of_pid_1() {
+    need!("other_users_cannot_replace_the_directories_of_pid_1", kit::no_namespaces());
     let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"for to in run log; do mv @/$to/cluster-os @/$to/x || \
                  echo refused; done; ln -s / /run/cluster-os/status.new || echo refused; exec sleep 1000\"]\n";
     let open = "sh -c 'umask 0; chmod 0777 /run /var/log; exec \"$@\"' sh {}";
@@ -533,8 +534,8 @@ fn other_users_cannot_replace_the_folders_of_pid_1() {
 
 /// The same on a file system such as CIFS, where permissions cannot prevent that.
 #[test]
-fn a_folder_in_the_place_of_ours_leads_nowhere() {
-    need!("a_folder_in_the_place", kit::no_namespaces());
+fn a_symlink_that_replaces_our_directory_is_not_followed() {
+    need!("a_symlink_that_replaces_our_directory_is_not_followed", kit::no_namespaces());
     let table = "[unit.thief]\nuser = 65534\ngroup = 65534\nexec = [\"sh\", \"-c\", \"cd @/ && until [ -d log/cluster-os ]; do sleep 0.01; done; mv run/cluster-os run/ours && \
                  mv log/cluster-os log/ours && ln -s @/precious run/cluster-os && ln -s @/precious log/cluster-os && echo moved; \
                  exec sleep 1000\"]\n";
@@ -549,7 +550,7 @@ fn a_folder_in_the_place_of_ours_leads_nowhere() {
     assert_eq!(node.read("precious/status.json"), "kept\n");
     let precious = std::fs::read_dir(node.dir.join("precious")).expect("it is there");
     assert_eq!(precious.count(), 3, "{}", node.read("out"));
-    // At its end PID 1 does not follow the links either.
+    // At shutdown PID 1 does not follow the links either.
     node.signal(15);
     assert_eq!(node.end(), 0);
     assert_eq!(node.read("precious/status.json"), "kept\n");
@@ -569,11 +570,11 @@ fn it_pins_no_mount() {
 #[test]
 fn the_message_of_an_ended_process_counts() {
     need!("the_message_of_an_ended_process", kit::no_namespaces());
-    let exec = speaker::exec();
+    let exec = notify_service::exec();
     let words = exec.trim_start_matches('[').trim_end_matches(']');
     let table = format!(
         "[unit.web]\nready = \"notify\"\nnotify-from = \"cgroup\"\nenv = {{ SPEAK = \"READY=1\", SPEAK_ONCE = \"1\" }}\n\
-         exec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; $0 $1 $2 $3; touch @/gone; exec sleep 1000\", {words}]\n"
+         exec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; $0 $1 $2 $3 $4; touch @/gone; exec sleep 1000\", {words}]\n"
     );
     let node = Plan::new("brief").table(&table).start();
     node.wait_state("web", "starting");

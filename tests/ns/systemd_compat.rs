@@ -9,35 +9,35 @@ use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
 /// The exit code, the output and the errors of a command.
-type Said = (Option<i32>, String, String);
+type Outcome = (Option<i32>, String, String);
 
 /// Runs a command.
-fn said(command: &mut Command) -> Said {
+fn said(command: &mut Command) -> Outcome {
     let output = command.output().expect("initctl");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
 /// Runs a command line from outside the node. Its words are separated by spaces.
-fn ask(node: &Node, line: &str) -> Said {
+fn run_from_outside(node: &Node, line: &str) -> Outcome {
     let mut words = line.split(' ');
     let program = words.next().unwrap_or_default();
     said(Command::new(env!("CARGO_BIN_EXE_initctl")).arg0(program).args(words).arg(format!("--pid={}", node.pid)))
 }
 
 /// The result of a command without errors.
-fn plain(code: i32, out: &str) -> Said {
+fn plain(code: i32, out: &str) -> Outcome {
     (Some(code), out.to_owned(), String::new())
 }
 
 /// The result of a command that fails with this message.
-fn error(program: &str, code: i32, text: &str) -> Said {
+fn error(program: &str, code: i32, text: &str) -> Outcome {
     (Some(code), String::new(), format!("{program}: error: {text}\n"))
 }
 
 #[test]
-fn hands_that_know_systemd_find_their_way() {
-    need!("hands_that_know_systemd", kit::no_namespaces());
+fn systemctl_and_journalctl_work_on_a_node() {
+    need!("systemctl_and_journalctl_work_on_a_node", kit::no_namespaces());
     let web = "exec 2>/dev/null; trap 'echo bye; exit' TERM; echo hello; while :; do sleep 0.02; done";
     let table = format!(
         "[unit.web]\ndescription = \"what people see\"\nexec = [\"sh\", \"-c\", \"{web}\"]\n\
@@ -49,43 +49,43 @@ fn hands_that_know_systemd_find_their_way() {
     for (unit, state) in [("web", "up"), ("job", "done"), ("slow", "starting"), ("logd", "up")] {
         node.wait_state(unit, state);
     }
-    let ask = |line: &str| ask(&node, line);
-    assert_eq!(ask("systemctl is-active web.service"), plain(0, "active\n"));
-    assert_eq!(ask("systemctl is-active job slow config"), plain(0, "active\nactivating\ninactive\n"));
-    assert_eq!(ask("systemctl is-active slow"), plain(3, "activating\n"));
-    assert_eq!(ask("systemctl is-enabled config web logd"), plain(0, "disabled\nenabled\nstatic\n"));
-    assert_eq!(ask("systemctl is-system-running"), plain(1, "starting\n"));
+    let run_from_outside = |line: &str| run_from_outside(&node, line);
+    assert_eq!(run_from_outside("systemctl is-active web.service"), plain(0, "active\n"));
+    assert_eq!(run_from_outside("systemctl is-active job slow config"), plain(0, "active\nactivating\ninactive\n"));
+    assert_eq!(run_from_outside("systemctl is-active slow"), plain(3, "activating\n"));
+    assert_eq!(run_from_outside("systemctl is-enabled config web logd"), plain(0, "disabled\nenabled\nstatic\n"));
+    assert_eq!(run_from_outside("systemctl is-system-running"), plain(1, "starting\n"));
 
     // `stop`, `start` and `restart` wait for the result, and print nothing.
     let before = node.unit_pid("web").expect("its pid");
-    assert_eq!(ask("systemctl stop web.service"), plain(0, ""));
+    assert_eq!(run_from_outside("systemctl stop web.service"), plain(0, ""));
     assert!(!kit::lives(before));
-    assert_eq!(ask("systemctl stop web"), plain(0, ""));
-    assert_eq!(ask("systemctl --quiet is-active web"), plain(3, ""));
-    assert_eq!(ask("systemctl try-restart web"), plain(0, ""));
-    assert_eq!(ask("systemctl is-active web"), plain(3, "inactive\n"));
-    assert_eq!(ask("systemctl start web.service job.service"), plain(0, ""));
+    assert_eq!(run_from_outside("systemctl stop web"), plain(0, ""));
+    assert_eq!(run_from_outside("systemctl --quiet is-active web"), plain(3, ""));
+    assert_eq!(run_from_outside("systemctl try-restart web"), plain(0, ""));
+    assert_eq!(run_from_outside("systemctl is-active web"), plain(3, "inactive\n"));
+    assert_eq!(run_from_outside("systemctl start web.service job.service"), plain(0, ""));
     let now = node.unit_pid("web");
-    assert_eq!(ask("systemctl restart web"), plain(0, ""));
+    assert_eq!(run_from_outside("systemctl restart web"), plain(0, ""));
     assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now));
 
     // Failures are reported, and each command has its own exit code for a missing unit.
     assert_eq!(
-        ask("systemctl start config"),
+        run_from_outside("systemctl start config"),
         error(
             "systemctl",
             1,
             "unable to start config: it exited with status 78 before it was ready; it is not tried again"
         )
     );
-    assert_eq!(ask("systemctl is-failed config.service"), plain(0, "failed\n"));
-    assert_eq!(ask("systemctl is-system-running"), plain(1, "degraded\n"));
+    assert_eq!(run_from_outside("systemctl is-failed config.service"), plain(0, "failed\n"));
+    assert_eq!(run_from_outside("systemctl is-system-running"), plain(1, "degraded\n"));
     let none = "unable to find a unit called \"wbe.service\": the table has none; did you mean \"web\"?";
-    assert_eq!(ask("systemctl start wbe.service"), error("systemctl", 5, none));
-    assert_eq!(ask("systemctl status wbe.service"), error("systemctl", 4, none));
-    assert_eq!(ask("systemctl is-active wbe.service"), plain(4, "inactive\n"));
+    assert_eq!(run_from_outside("systemctl start wbe.service"), error("systemctl", 5, none));
+    assert_eq!(run_from_outside("systemctl status wbe.service"), error("systemctl", 4, none));
+    assert_eq!(run_from_outside("systemctl is-active wbe.service"), plain(4, "inactive\n"));
     assert_eq!(
-        ask("systemctl reload web"),
+        run_from_outside("systemctl reload web"),
         error(
             "systemctl",
             1,
@@ -94,7 +94,9 @@ fn hands_that_know_systemd_find_their_way() {
     );
 
     // The properties have the current values.
-    let shown = ask("systemctl show -p MainPID -p NRestarts -p ExecMainStatus -p UnitFileState --value web config");
+    let shown = run_from_outside(
+        "systemctl show -p MainPID -p NRestarts -p ExecMainStatus -p UnitFileState --value web config",
+    );
     let pid = node
         .unit("web")
         .split("\"pid\":")
@@ -103,13 +105,13 @@ fn hands_that_know_systemd_find_their_way() {
         .unwrap_or_default()
         .to_owned();
     assert!(shown.1.starts_with(&format!("{pid}\n")) && shown.1.ends_with("\n78\ndisabled\n"), "{shown:?}");
-    let (code, page, _) = ask("systemctl status config");
+    let (code, page, _) = run_from_outside("systemctl status config");
     assert_eq!(code, Some(3));
     assert!(
         page.contains("Active: failed (Result: exit-code) since ") && page.contains("(code=exited, status=78)"),
         "{page}"
     );
-    let (code, page, _) = ask("systemctl --no-pager status web");
+    let (code, page, _) = run_from_outside("systemctl --no-pager status web");
     assert_eq!(code, Some(0));
     let loaded =
         format!("● web.service - what people see\n     Loaded: loaded ({}/units.toml; enabled)\n", node.dir.display());
@@ -118,31 +120,31 @@ fn hands_that_know_systemd_find_their_way() {
         "{page}"
     );
     let part = format!("# {}/units.toml\n[unit.job]\ntype = \"oneshot\"\nexec = [\"true\"]\n", node.dir.display());
-    assert_eq!(ask("systemctl cat job.service"), plain(0, &part));
+    assert_eq!(run_from_outside("systemctl cat job.service"), plain(0, &part));
 
     // The lines of a unit, and those of its last run only.
-    assert_eq!(ask("journalctl -u web.service -o cat"), plain(0, "hello\nbye\nhello\nbye\nhello\n"));
-    assert_eq!(ask("journalctl -u web -o cat -b -n 1"), plain(0, "hello\n"));
-    assert_eq!(ask("journalctl -u slow --no-pager"), plain(0, "-- No entries --\n"));
-    assert!(ask("journalctl -u init --since -1h").1.contains("asks to restart web"));
+    assert_eq!(run_from_outside("journalctl -u web.service -o cat"), plain(0, "hello\nbye\nhello\nbye\nhello\n"));
+    assert_eq!(run_from_outside("journalctl -u web -o cat -b -n 1"), plain(0, "hello\n"));
+    assert_eq!(run_from_outside("journalctl -u slow --no-pager"), plain(0, "-- No entries --\n"));
+    assert!(run_from_outside("journalctl -u init --since -1h").1.contains("asks to restart web"));
 
     // The table has changed on the disk.
     fs::write(node.dir.join("units.toml"), table.replace("what people see", "a web page")).expect("written");
-    let (code, _, warned) = ask("systemctl cat web");
+    let (code, _, warned) = run_from_outside("systemctl cat web");
     assert!(code == Some(0) && warned.contains("units.toml was changed since PID 1 read it"), "{warned}");
-    assert_eq!(ask("systemctl daemon-reload").0, Some(0));
-    assert_eq!(ask("systemctl show -P Description web"), plain(0, "a web page\n"));
+    assert_eq!(run_from_outside("systemctl daemon-reload").0, Some(0));
+    assert_eq!(run_from_outside("systemctl show -P Description web"), plain(0, "a web page\n"));
 }
 
 #[test]
-fn their_names_are_links_and_a_stranger_may_look() {
-    need!("their_names_are_links", kit::no_namespaces());
+fn the_names_work_as_links_and_other_users_may_query() {
+    need!("the_names_work_as_links_and_other_users_may_query", kit::no_namespaces());
     let mut node = Plan::new("links").table("[unit.node-agent]\nexec = [\"sleep\", \"1000\"]\n").start();
     node.wait_state("node-agent", "up");
-    let place = kit::directory("systemd-compat");
-    fs::copy(env!("CARGO_BIN_EXE_initctl"), place.join("initctl")).expect("a copy");
+    let directory = kit::directory("systemd-compat");
+    fs::copy(env!("CARGO_BIN_EXE_initctl"), directory.join("initctl")).expect("a copy");
     for name in ["systemctl", "journalctl"] {
-        fs::hard_link(place.join("initctl"), place.join(name)).expect("a link");
+        fs::hard_link(directory.join("initctl"), directory.join(name)).expect("a link");
     }
     let pid = node.pid.to_string();
     let inside = |before: &[&str], line: &str| {
@@ -152,7 +154,7 @@ fn their_names_are_links_and_a_stranger_may_look() {
             command
                 .args(["--target", &pid, "--pid", "--mount"])
                 .args(before)
-                .arg(place.join(program))
+                .arg(directory.join(program))
                 .args(words.split(' ')),
         )
     };
@@ -162,11 +164,11 @@ fn their_names_are_links_and_a_stranger_may_look() {
         inside(&[], "journalctl -u init -o cat").1.contains("node-agent is up")
     });
 
-    let stranger = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
+    let as_other_user = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
     let lack = Command::new("setpriv").arg("--version").output().is_err().then_some("no setpriv(1)");
     if lack.is_none() {
-        assert_eq!(inside(&stranger, "systemctl is-active node-agent"), plain(0, "active\n"));
-        let (code, out, err) = inside(&stranger, "systemctl stop node-agent");
+        assert_eq!(inside(&as_other_user, "systemctl is-active node-agent"), plain(0, "active\n"));
+        let (code, out, err) = inside(&as_other_user, "systemctl stop node-agent");
         assert_eq!((code, out.as_str()), (Some(1), ""));
         assert!(
             err.starts_with("systemctl: error: unable to ask process 1 ") && err.contains("not permitted"),
@@ -174,9 +176,9 @@ fn their_names_are_links_and_a_stranger_may_look() {
         );
         assert_eq!(inside(&[], "systemctl is-active node-agent"), plain(0, "active\n"));
     }
-    assert_eq!(ask(&node, "systemctl poweroff"), plain(0, ""));
+    assert_eq!(run_from_outside(&node, "systemctl poweroff"), plain(0, ""));
     assert_eq!(node.end(), 0);
-    drop(fs::remove_dir_all(place));
+    drop(fs::remove_dir_all(directory));
     need!("a_stranger_may_look", lack);
 }
 
@@ -188,14 +190,14 @@ fn the_end_of_the_start_can_be_waited_for() {
     let node = Plan::new("over").table(table).start();
     node.wait_state("job", "starting");
     let waiting = std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| ask(&node, "systemctl is-system-running --wait"));
-        assert_eq!(ask(&node, "systemctl is-system-running"), plain(1, "starting\n"));
+        let waiting = scope.spawn(|| run_from_outside(&node, "systemctl is-system-running --wait"));
+        assert_eq!(run_from_outside(&node, "systemctl is-system-running"), plain(1, "starting\n"));
         std::fs::write(node.dir.join("go"), "").expect("a file");
         waiting.join().expect("an answer")
     });
     assert_eq!(waiting, plain(0, "running\n"));
-    assert_eq!(ask(&node, "systemctl enable web logd"), plain(0, ""));
+    assert_eq!(run_from_outside(&node, "systemctl enable web logd"), plain(0, ""));
     let off = "unable to disable web: the unit table switches it on; write enabled = false under [unit.web] into a file of \
                /etc/cluster-os/units.d, then systemctl daemon-reload";
-    assert_eq!(ask(&node, "systemctl disable web"), error("systemctl", 1, off));
+    assert_eq!(run_from_outside(&node, "systemctl disable web"), error("systemctl", 1, off));
 }

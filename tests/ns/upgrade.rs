@@ -5,24 +5,24 @@ use std::path::Path;
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Request, UnitId, Wish};
+use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
-use crate::renewal::{USR2, programs, put, renewals};
+use crate::reexec::{USR2, programs, reexec_counts, replace_program};
 
 /// Queues a request for the unit with this index in this generation of the table.
-fn ask(node: &Node, unit: u16, wish: Wish, generation: u64) {
+fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(unit), wish }, generation));
     assert!(sent.is_ok(), "{wish:?}: {sent:?}");
 }
 
 #[test]
-fn logd_is_renewed_with_pid_1_and_loses_no_line() {
-    need!("logd_is_renewed", kit::no_namespaces());
-    let folder = programs("upgrade");
-    let (init, logd) = (folder.join("clusteros-init"), folder.join("logd"));
-    let replace = |place: &Path| put(place, Some(&fs::read(place).expect("the program")));
+fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
+    need!("logd_is_upgraded_with_pid_1_and_loses_no_line", kit::no_namespaces());
+    let directory = programs("upgrade");
+    let (init, logd) = (directory.join("clusteros-init"), directory.join("logd"));
+    let replace = |path: &Path| replace_program(path, Some(&fs::read(path).expect("the program")));
     let table = "[unit.count]\nexec = [\"seq\", \"1\", \"100000000\"]\nlog = { size = \"1M\", keep = 99 }\n";
     let mut node = Plan::new("upgrade").program(&init).table(table).output(std::process::Stdio::null()).start();
     node.wait_state("count", "up");
@@ -33,7 +33,7 @@ fn logd_is_renewed_with_pid_1_and_loses_no_line() {
         replace(&logd);
         replace(&init);
         node.signal(USR2);
-        wait_until("it went on", SOON, || renewals(&node) == (round, 0, 0));
+        wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
         wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
         node.wait_state("logd", "up");
         before = node.unit_pid("logd").expect("its pid");
@@ -41,9 +41,9 @@ fn logd_is_renewed_with_pid_1_and_loses_no_line() {
     }
     // If its program is the same, logd is not restarted.
     node.signal(USR2);
-    wait_until("it went on", SOON, || renewals(&node) == (3, 0, 0));
+    wait_until("it went on", SOON, || reexec_counts(&node) == (3, 0, 0));
     assert_eq!(node.unit_pid("logd"), Some(before));
-    ask(&node, 1, Wish::Restart, 1);
+    queue_request(&node, 1, Operation::Restart, 1);
     wait_until("it is restarted", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
     node.wait_state("logd", "up");
     assert_eq!(node.unit_pid("count"), count);
@@ -57,12 +57,12 @@ fn logd_is_renewed_with_pid_1_and_loses_no_line() {
     // The last line may be incomplete, since the unit was stopped while it wrote.
     let whole = &numbers[..numbers.len() - 1];
     assert!(whole.windows(2).all(|pair| pair[1] == pair[0] + 1), "a line is lost or there twice");
-    fs::remove_dir_all(folder).expect("removed");
+    fs::remove_dir_all(directory).expect("removed");
 }
 
 #[test]
-fn what_was_started_before_a_reload_is_undone_after_a_renewal_as_it_was_started() {
-    need!("what_was_started_before_a_reload", kit::no_namespaces());
+fn a_unit_keeps_its_original_stop_command_over_reload_and_reexec() {
+    need!("a_unit_keeps_its_original_stop_command_over_reload_and_reexec", kit::no_namespaces());
     let table = |word: &str| {
         format!(
             "[unit.mount]\ntype = \"oneshot\"\nexec = [\"true\"]\nfinish = [\"true\"]\n\
@@ -77,9 +77,9 @@ fn what_was_started_before_a_reload_is_undone_after_a_renewal_as_it_was_started(
     node.wait_for("run/cluster-os/status.json", "\"generation\":2");
     for round in 1..=2 {
         node.signal(USR2);
-        wait_until("it went on", SOON, || renewals(&node) == (round, 0, 0));
+        wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
     }
-    ask(&node, 0, Wish::Restart, 2);
+    queue_request(&node, 0, Operation::Restart, 2);
     node.wait_for("undone", "old\n");
     wait_until("it is done again", SOON, || node.unit("mount").contains("\"restarts\":1"));
     node.wait_state("mount", "done");

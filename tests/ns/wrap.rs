@@ -9,15 +9,15 @@ use crate::kit::{self, INIT, Node, Plan, SOON, wait_until};
 use crate::need;
 
 /// A command that records every signal that it receives. Its child, in the same process group, does so, too.
-const FAMILY: &str = "for s in HUP INT QUIT USR1 USR2 TERM 37; do trap \"echo parent $s >> @/got\" $s; done
+const PARENT_AND_CHILD: &str = "for s in HUP INT QUIT USR1 USR2 TERM 37; do trap \"echo parent $s >> @/got\" $s; done
     bash -c 'for s in HUP INT QUIT USR1 USR2 37; do trap \"echo child $s >> @/got\" $s; done
         echo $BASHPID > @/child; while :; do sleep 0.02; done' &
     while ! [ -s @/child ]; do sleep 0.02; done; echo ready >> @/got; while :; do sleep 0.02; done";
 
 /// Starts this command with these options of PID 1, and waits until it is ready.
-fn family(as_what: &str, options: &[&str]) -> Node {
-    let words = [options, &["bash", "-c", FAMILY]].concat();
-    let node = Plan::new("family").started_as(as_what).arguments(&words).start();
+fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
+    let words = [options, &["bash", "-c", PARENT_AND_CHILD]].concat();
+    let node = Plan::new("family").started_as(launcher).arguments(&words).start();
     node.wait_for("got", "ready");
     node
 }
@@ -43,7 +43,7 @@ fn descendant(of: i32, inner: i32) -> Option<i32> {
 #[test]
 fn signals_go_to_the_group_or_to_the_command_alone() {
     need!("signals_go_to_the_group", kit::no_namespaces());
-    for (as_what, options, group) in [
+    for (launcher, options, group) in [
         ("{}", &[][..], true),
         ("{}", &["-g"], true),
         ("{}", &["-c"], false),
@@ -52,7 +52,7 @@ fn signals_go_to_the_group_or_to_the_command_alone() {
         ("env DUMB_INIT_SETSID=0 {}", &["-sg"], true),
         ("env TINI_KILL_PROCESS_GROUP=1 TINI_SUBREAPER=1 {}", &["--"], true),
     ] {
-        assert_eq!(reaches_the_group(&family(as_what, options)), group, "{as_what} {options:?}");
+        assert_eq!(reaches_the_group(&start_parent_and_child(launcher, options)), group, "{launcher} {options:?}");
     }
 }
 
@@ -60,7 +60,7 @@ fn signals_go_to_the_group_or_to_the_command_alone() {
 fn a_cont_wakes_all_that_a_terminal_has_stopped() {
     need!("a_cont_wakes", kit::no_namespaces());
     for options in [&["-c"][..], &["-g"]] {
-        let node = family("{}", options);
+        let node = start_parent_and_child("{}", options);
         let parent = *kit::children(node.pid).first().expect("the command");
         let both = [parent, *kit::children(parent).first().expect("its child")];
         both.into_iter().for_each(|pid| kit::kill(pid, 19));
@@ -100,7 +100,7 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
 #[test]
 fn signals_are_rewritten_and_dropped() {
     need!("signals_are_rewritten", kit::no_namespaces());
-    let node = family("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
+    let node = start_parent_and_child("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
     for (signal, said) in [(1, None), (10, Some("parent 37")), (15, Some("parent INT")), (3, Some("parent QUIT"))] {
         node.signal(signal);
         if let Some(said) = said {
@@ -132,8 +132,8 @@ fn exit_statuses_are_mapped() {
 }
 
 #[test]
-fn a_deaf_command_is_killed_when_asked() {
-    need!("a_deaf_command", kit::no_namespaces());
+fn kill_after_kills_a_command_that_ignores_term() {
+    need!("kill_after_kills_a_command_that_ignores_term", kit::no_namespaces());
     let deaf = "trap '' TERM; echo up > @/got; while :; do sleep 0.02; done";
     let polite = "trap 'echo bye > @/bye; sleep 0.1; exit 7' INT; echo up > @/got; while :; do sleep 0.02; done";
     for (options, script, status) in [
@@ -154,8 +154,8 @@ fn a_deaf_command_is_killed_when_asked() {
 }
 
 #[test]
-fn a_parents_end_is_a_signal() {
-    need!("a_parents_end", kit::no_namespaces());
+fn the_exit_of_the_parent_sends_the_chosen_signal() {
+    need!("the_exit_of_the_parent_sends_the_chosen_signal", kit::no_namespaces());
     let script = "trap 'echo bye >> @/got; exit 0' USR1; echo up >> @/got; while :; do sleep 0.02; done";
     let node = Plan::new("orphaned").not_pid_1().arguments(&["-pUSR1", "sh", "-c", script]).start();
     node.wait_for("got", "up");
@@ -165,10 +165,10 @@ fn a_parents_end_is_a_signal() {
 }
 
 #[test]
-fn it_says_what_it_is_asked_to_say() {
-    need!("it_says_what", kit::no_namespaces());
+fn the_verbosity_selects_the_log_lines() {
+    need!("the_verbosity_selects_the_log_lines", kit::no_namespaces());
     let (reaped, ending, passing) = ("an orphan, pid", "shutting down to exit", "passing CONT on to pid");
-    for (as_what, option, said) in [
+    for (launcher, option, said) in [
         ("{}", "-s", &[][..]),
         ("{}", "-w", &[reaped][..]),
         ("{}", "-v", &[ending]),
@@ -177,7 +177,7 @@ fn it_says_what_it_is_asked_to_say() {
         ("env TINI_VERBOSITY=2 {}", "-s", &[ending]),
     ] {
         let script = "(true &); echo up > @/events; while ! [ -e @/end ]; do sleep 0.02; done";
-        let mut node = Plan::new("says").started_as(as_what).arguments(&[option, "sh", "-c", script]).start();
+        let mut node = Plan::new("says").started_as(launcher).arguments(&[option, "sh", "-c", script]).start();
         node.wait_for("events", "up");
         wait_until("the orphan is reaped", SOON, || kit::children(node.pid).len() == 1 && kit::zombies(node.pid) == 0);
         node.signal(18);
@@ -185,7 +185,7 @@ fn it_says_what_it_is_asked_to_say() {
         assert_eq!(node.end(), 0);
         let out = node.read("out");
         for text in [reaped, ending, passing] {
-            assert_eq!(out.contains(text), said.contains(&text), "{as_what} {option}: {out}");
+            assert_eq!(out.contains(text), said.contains(&text), "{launcher} {option}: {out}");
         }
     }
 }
@@ -234,7 +234,7 @@ fn a_table_takes_no_options_of_a_command() {
 }
 
 #[test]
-fn it_is_what_it_is_called() {
+fn the_version_depends_on_the_program_name() {
     let called = |name: &str| {
         let output = Command::new(INIT).arg0(name).arg("--version").output().expect("it runs");
         String::from_utf8_lossy(&output.stdout).into_owned()
@@ -263,8 +263,8 @@ fn sockets_passed_to_us_are_the_commands() {
         ("LISTEN_PID=1 LISTEN_PIDFDID=5", "[ $LISTEN_PID = $$ ] && [ $LISTEN_FDS = 1 ] && [ -z \"$LISTEN_PIDFDID\" ]"),
         ("LISTEN_PID=77 LISTEN_PIDFDID=5", "[ $LISTEN_PID = 77 ] && [ $LISTEN_PIDFDID = 5 ]"),
     ] {
-        let as_what = format!("env LISTEN_FDS=1 {given} {{}}");
-        let mut node = Plan::new("listen").started_as(&as_what).arguments(&["sh", "-c", script]).start();
+        let launcher = format!("env LISTEN_FDS=1 {given} {{}}");
+        let mut node = Plan::new("listen").started_as(&launcher).arguments(&["sh", "-c", script]).start();
         assert_eq!(node.end(), 0, "{given}");
     }
 }

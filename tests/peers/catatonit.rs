@@ -1,89 +1,85 @@
-//! Questions about catatonit, which has no test suite: they come from its manual and from its list of fixed bugs.
+//! Test cases about catatonit, which has no test suite: they come from its manual and from its list of fixed bugs.
 
-use crate::suite::{Question, Suite};
+use crate::suite::{Case, Suite};
 
-/// The questions and their answers.
+/// The cases and their expected output.
 pub const SUITE: Suite = Suite {
     name: "catatonit",
-    questions: &[
-        Question { name: "no command", script: "$init; echo $?", answer: "1" },
-        Question {
-            name: "a wrong option",
-            script: "$init --yolo true; echo $?; $init -x true; echo $?",
-            answer: "1\n1",
-        },
-        Question { name: "CATATONIT_LOG is reserved", script: "CATATONIT_LOG= $init echo ran; echo $?", answer: "1" },
-        Question {
+    cases: &[
+        Case { name: "no command", script: "$init; echo $?", expected: "1" },
+        Case { name: "a wrong option", script: "$init --yolo true; echo $?; $init -x true; echo $?", expected: "1\n1" },
+        Case { name: "CATATONIT_LOG is reserved", script: "CATATONIT_LOG= $init echo ran; echo $?", expected: "1" },
+        Case {
             name: "a command that is not there, and one that cannot be executed",
             script: "for way in foobar123 /etc /etc/passwd; do $init $way; echo $?; done",
-            answer: "1\n1\n1",
+            expected: "1\n1\n1",
         },
-        Question {
+        Case {
             name: "the command's exit status, 127 among them, and its signal",
             script: r#"
 for n in 0 1 127 255; do $init -- sh -c "exit $n"; echo -n "$? "; done; $init -- sh -c 'kill -9 $$'; echo $?"#,
-            answer: "0 1 127 255 137",
+            expected: "0 1 127 255 137",
         },
-        Question {
+        Case {
             name: "docker understands its version",
             script: "for way in -V --version; do $init $way | cut -c1-13; done",
-            answer: "tini version \ntini version",
+            expected: "tini version \ntini version",
         },
-        Question {
+        Case {
             name: "help and the licence",
             script: "for way in -h -L; do $init $way > text; echo $?; done",
-            answer: "0\n0",
+            expected: "0\n0",
         },
-        Question {
+        Case {
             name: "signals go to the command alone, with -g to its group",
             script: r#"
 for way in "" -g; do f=a$way
     $init $way -- bash -c "bash ears $f & trap 'echo told > $f.told' USR1; until wait; do :; done" & hears $f ready
     kill -USR1 $!; hears $f.told told; [ -z "$way" ] || hears $f 10; kill -28 "$(cat ./$f.pid)"; hears $f 28; echo $(cat ./$f); done"#,
-            answer: "ready 28\nready 10 28",
+            expected: "ready 28\nready 10 28",
         },
-        Question {
+        Case {
             name: "the signals of job control are not passed on",
             script: r#"
 $init -- bash ears a & hears a ready; kill -20 $!; kill -21 $!; kill -22 $!; kill -28 $!; hears a 28; cat a"#,
-            answer: "ready\n28",
+            expected: "ready\n28",
         },
-        Question {
+        Case {
             name: "where it is not PID 1 it adopts orphans",
             script: r#"
 $init -- bash -c '(bash ears a &); until [ -s a ]; do :; done; [ "$(sed -n "s/^PPid:.//p" "/proc/$(cat a.pid)/status")" = $PPID ] && echo adopted'"#,
-            answer: "adopted",
+            expected: "adopted",
         },
-        Question {
+        Case {
             name: "what outlives the command there goes on",
             script: r#"
 $init -- bash -c 'bash ears a & until [ -s a ]; do :; done; exit 6'; echo $?; kill -28 "$(cat a.pid)"; hears a 28; cat a"#,
-            answer: "6\nready\n28",
+            expected: "6\nready\n28",
         },
-        Question {
+        Case {
             name: "it holds no descriptor of the command's",
             script: r#"
 mkfifo pipe; (cat pipe > text; echo over) & $init -- bash -c 'exec 5>&-; until [ -e go ]; do :; done' 5> pipe & await '[ -e text ]'; wait %1; touch go"#,
-            answer: "over",
+            expected: "over",
         },
-        Question {
+        Case {
             name: "sockets that were passed to it are the command's",
             script: r#"
 unshare --pid --fork --kill-child --mount-proc env LISTEN_PID=1 LISTEN_FDS=1 $init -- sh -c '[ $LISTEN_PID = $$ ] && echo mine'
 LISTEN_PID=99 $init -- sh -c 'echo $LISTEN_PID'"#,
-            answer: "mine\n99",
+            expected: "mine\n99",
         },
-        Question {
+        Case {
             name: "-P waits for INT or TERM",
             script: r#"
 for s in 15 2; do unshare --pid --fork --kill-child $init -P & await '[ "$(child $!)" ]'; first=$(child $!); await 'grep -q "^SigBlk:.*[^0]$" /proc/$first/status'
     kill -1 "$first"; kill -$s "$first"; wait $!; echo $?; done"#,
-            answer: "0\n0",
+            expected: "0\n0",
         },
-        Question {
+        Case {
             name: "many ends at once, the command's among them",
             script: r#"for n in {1..30}; do $init -- bash -c '(true &); (true &); true & exit 3' || echo -n "$? "; done"#,
-            answer: "3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3",
+            expected: "3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3 3",
         },
     ],
 };

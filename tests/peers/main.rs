@@ -1,6 +1,6 @@
 //! Runs the same probes against clusteros-init and three other inits, each as a real PID 1, and prints a table of the
-//! results. Only the results of clusteros-init can fail the test. Also runs the questions of the other inits' test
-//! suites. `UNDER_TEST=ours|tini|dumb-init|catatonit` selects one init; without it, all are tested.
+//! results. Only the results of clusteros-init can fail the test. Also runs the cases of the other inits' test suites.
+//! `UNDER_TEST=ours|tini|dumb-init|catatonit` selects one init; without it, all are tested.
 
 #[path = "../kit/mod.rs"]
 #[expect(dead_code, reason = "the rest is for the tests of PID 1 alone")]
@@ -32,9 +32,13 @@ fn chosen() -> Vec<&'static Peer> {
 fn each_suite_is_answered_as_its_init_does() {
     need!("each_suite", kit::no_namespaces());
     let suites = [&tini::SUITE, &dumb_init::SUITE, &catatonit::SUITE];
+    need!(
+        "each_suite",
+        (!suites.iter().any(|suite| asked_for(suite.name))).then_some("UNDER_TEST names no other init")
+    );
     let answers: Vec<(String, Vec<String>)> = std::thread::scope(|scope| {
-        let ask = |suite: &'static Suite| scope.spawn(|| suite.ask());
-        let asked: Vec<_> = suites.into_iter().filter(|suite| asked_for(suite.name)).map(ask).collect();
+        let run = |suite: &'static Suite| scope.spawn(|| suite.run());
+        let asked: Vec<_> = suites.into_iter().filter(|suite| asked_for(suite.name)).map(run).collect();
         asked.into_iter().map(|answers| answers.join().expect("the answers to a suite")).collect()
     });
     answers.iter().for_each(|(count, _)| eprintln!("{count}"));
@@ -54,8 +58,8 @@ fn every_probe_of_every_peer() {
     let peers = chosen();
     assert!(!peers.is_empty(), "UNDER_TEST names no init that is installed");
     let columns: Vec<Vec<String>> = std::thread::scope(|scope| {
-        let ask = |peer: &'static Peer| move || PROBES.iter().map(|probe| (probe.ask)(peer)).collect();
-        let asked: Vec<_> = peers.iter().map(|peer| scope.spawn(ask(peer))).collect();
+        let run = |peer: &'static Peer| move || PROBES.iter().map(|probe| (probe.run)(peer)).collect();
+        let asked: Vec<_> = peers.iter().map(|peer| scope.spawn(run(peer))).collect();
         asked.into_iter().map(|column| column.join().expect("the probes of a peer")).collect()
     });
     let names: Vec<_> = peers.iter().map(|peer| peer.name).collect();

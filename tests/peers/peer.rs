@@ -42,6 +42,6 @@ impl Peer {
 /// The path of the program `name` in `PATH`; `None` if it is not installed.
 pub fn installed(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())?;
+    let found = std::env::split_paths(&path).map(|directory| directory.join(name)).find(|file| file.is_file())?;
     found.canonicalize().ok()
 }

@@ -8,33 +8,33 @@ use std::time::Duration;
 use crate::kit::{self, Node, SOON, wait_until, within};
 use crate::peer::Peer;
 
-/// A question that can be put to every init.
+/// A check that can run against every init.
 pub struct Probe {
     /// The name of the row.
     pub name: &'static str,
     /// Runs the init and returns the result, as shown in the table.
-    pub ask: fn(&Peer) -> String,
+    pub run: fn(&Peer) -> String,
     /// The required result of clusteros-init.
     pub ours: &'static str,
 }
 
 /// The rows of the table, in order.
 pub const PROBES: &[Probe] = &[
-    Probe { name: "exit 7; killed by SIGKILL", ask: statuses, ours: "7; 137" },
-    Probe { name: "no such program / directory / not executable / bad `#!`", ask: exec, ours: "127/126/126/127" },
-    Probe { name: "neither a binary nor a script", ask: garbage, ours: "126" },
-    Probe { name: "options end at the first word that is none", ask: options, ours: "yes" },
-    Probe { name: "TERM; an orphan in its own session needs 0.6 s more", ask: orphan, ours: "7, orphan done" },
-    Probe { name: "TERM; the command is deaf to it", ask: ignores_term, ours: "stays" },
-    Probe { name: "the same, with `--kill-after 300ms`", ask: deaf_with_a_limit, ours: "137" },
-    Probe { name: "nothing is left: from the command's end to ours", ask: promptness, ours: "at once" },
-    Probe { name: "SIGRTMIN+3", ask: real_time, ours: "forwarded" },
-    Probe { name: "stdin, stdout, stderr closed at entry", ask: closed, ours: "runs, /dev/null" },
-    Probe { name: "SIGCHLD ignored at entry", ask: sigchld_ignored, ours: "7" },
-    Probe { name: "all signals blocked at entry: the command's mask", ask: blocked, ours: "the same" },
-    Probe { name: "signals that the command finds blocked, none at entry", ask: leaked, ours: "none" },
-    Probe { name: "TERM before setpgid or setsid", ask: term_before_setpgid, ours: "143" },
-    Probe { name: "300 orphans", ask: orphans, ours: "all reaped" },
+    Probe { name: "exit 7; killed by SIGKILL", run: statuses, ours: "7; 137" },
+    Probe { name: "no such program / directory / not executable / bad `#!`", run: exec, ours: "127/126/126/127" },
+    Probe { name: "neither a binary nor a script", run: garbage, ours: "126" },
+    Probe { name: "options end at the first word that is none", run: options, ours: "yes" },
+    Probe { name: "TERM; an orphan in its own session needs 0.6 s more", run: orphan, ours: "7, orphan done" },
+    Probe { name: "TERM; the command is deaf to it", run: ignores_term, ours: "stays" },
+    Probe { name: "the same, with `--kill-after 300ms`", run: deaf_with_a_limit, ours: "137" },
+    Probe { name: "nothing is left: from the command's end to ours", run: promptness, ours: "at once" },
+    Probe { name: "SIGRTMIN+3", run: real_time, ours: "forwarded" },
+    Probe { name: "stdin, stdout, stderr closed at entry", run: closed, ours: "runs, /dev/null" },
+    Probe { name: "SIGCHLD ignored at entry", run: sigchld_ignored, ours: "7" },
+    Probe { name: "all signals blocked at entry: the command's mask", run: blocked, ours: "the same" },
+    Probe { name: "signals that the command finds blocked, none at entry", run: leaked, ours: "none" },
+    Probe { name: "TERM before setpgid or setsid", run: term_before_setpgid, ours: "143" },
+    Probe { name: "300 orphans", run: orphans, ours: "all reaped" },
 ];
 
 /// Why the probes cannot run; `None` if they can.
@@ -58,13 +58,13 @@ fn ended(node: &mut Node) -> String {
 }
 
 /// The exit status of the init with this command.
-fn run(peer: &Peer, words: &[&str]) -> String {
+fn exit_status(peer: &Peer, words: &[&str]) -> String {
     ended(&mut peer.plan(words).start())
 }
 
 /// The exit status of the init if its command exits with 7, and if SIGKILL kills the command.
 fn statuses(peer: &Peer) -> String {
-    format!("{}; {}", run(peer, &["sh", "-c", "exit 7"]), run(peer, &["sh", "-c", "kill -9 $$"]))
+    format!("{}; {}", exit_status(peer, &["sh", "-c", "exit 7"]), exit_status(peer, &["sh", "-c", "kill -9 $$"]))
 }
 
 /// The exit status of the init for four programs that cannot be executed.
@@ -72,7 +72,7 @@ fn exec(peer: &Peer) -> String {
     let dir = kit::directory("programs");
     let bad = dir.join("bad").display().to_string();
     program(&bad, b"#!/no/such/interpreter\n");
-    let all = ["/no/such/program", "/etc", "/etc/passwd", &bad].map(|path| run(peer, &[path]));
+    let all = ["/no/such/program", "/etc", "/etc/passwd", &bad].map(|path| exit_status(peer, &[path]));
     drop(fs::remove_dir_all(dir));
     all.join("/")
 }
@@ -82,7 +82,7 @@ fn garbage(peer: &Peer) -> String {
     let dir = kit::directory("programs");
     let path = dir.join("garbage").display().to_string();
     program(&path, b"\x7fELF\x02\x01\x01 and no more");
-    let status = run(peer, &[&path]);
+    let status = exit_status(peer, &[&path]);
     drop(fs::remove_dir_all(dir));
     status
 }
@@ -99,7 +99,7 @@ fn options(peer: &Peer) -> String {
     if ended(&mut node) == "7" { "yes" } else { "**no**" }.to_owned()
 }
 
-/// Sends TERM while an orphan in another session still needs 0.6 s to clean up. Tells whether it could finish.
+/// Sends TERM while an orphan in another session still needs 0.6 s to clean up. Returns whether it could finish.
 fn orphan(peer: &Peer) -> String {
     let orphan = "trap 'sleep 0.6; echo clean > @/clean; exit' TERM; echo up > @/up; while :; do sleep 0.02; done";
     let main = format!(
@@ -123,7 +123,7 @@ fn promptness(peer: &Peer) -> String {
     if at_once { "at once" } else { "**late**" }.to_owned()
 }
 
-/// Tells what the init does if its command ignores TERM.
+/// Returns what the init does if its command ignores TERM.
 fn ignores_term(peer: &Peer) -> String {
     term_and_wait(peer.plan(&["sh", "-c", DEAF]).start())
 }
@@ -153,7 +153,7 @@ fn real_time(peer: &Peer) -> String {
     if end(&mut node, Duration::from_secs(8)) == Some(7) { "forwarded" } else { "**lost**" }.to_owned()
 }
 
-/// Starts the init without descriptors 0 to 2. Tells whether the command runs, and whether it has /dev/null there.
+/// Starts the init without descriptors 0 to 2. Returns whether the command runs, and whether it has /dev/null there.
 fn closed(peer: &Peer) -> String {
     let script = "for fd in 0 1 2; do readlink /proc/$$/fd/$fd || echo closed; done > @/fds 2> /dev/null; exit 7";
     let mut node = peer.plan(&["bash", "-c", script]).started_as("{} <&- >&- 2>&-").start();
@@ -172,14 +172,14 @@ fn sigchld_ignored(peer: &Peer) -> String {
 }
 
 /// The signal mask of the command. The command is `grep`, since a shell would clear the mask of its children.
-fn mask(peer: &Peer, as_what: &str) -> Option<u64> {
-    let mut node = peer.plan(&["grep", "SigBlk", "/proc/self/status"]).started_as(as_what).start();
+fn mask(peer: &Peer, launcher: &str) -> Option<u64> {
+    let mut node = peer.plan(&["grep", "SigBlk", "/proc/self/status"]).started_as(launcher).start();
     ended(&mut node);
     let out = node.read("out");
     u64::from_str_radix(out.lines().find_map(|line| line.strip_prefix("SigBlk:"))?.trim(), 16).ok()
 }
 
-/// Starts the init with all signals blocked. Tells whether the command inherits that mask.
+/// Starts the init with all signals blocked. Returns whether the command inherits that mask.
 fn blocked(peer: &Peer) -> String {
     // All signals but KILL, STOP, and 32 and 33, which libc reserves.
     let wanted = !0x1_8004_0100_u64;

@@ -1,5 +1,5 @@
-//! Runs the questions of other inits' test suites, written anew as shell scripts. Each question is put to the original
-//! and to clusteros-init, which runs under the name of the original.
+//! Runs the cases of other inits' test suites, rewritten as shell scripts. Each case runs against the original and
+//! against clusteros-init, which runs under the name of the original.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,22 +7,22 @@ use std::process::{Command, Stdio};
 use crate::kit;
 use crate::peer::installed;
 
-/// A `bash` script that runs `$init` as PID 1 of a namespace, and prints the answer.
-pub struct Question {
+/// A `bash` script that runs `$init` as PID 1 of a namespace, and prints the result.
+pub struct Case {
     /// What the script tests.
     pub name: &'static str,
     /// The script, without [`PRELUDE`].
     pub script: &'static str,
-    /// The answer of the original, which clusteros-init must give, too.
-    pub answer: &'static str,
+    /// The output of the original, which clusteros-init must give, too.
+    pub expected: &'static str,
 }
 
-/// The questions from one test suite.
+/// The cases from one test suite.
 pub struct Suite {
     /// The name of the init, and of its program.
     pub name: &'static str,
-    /// The questions and their answers.
-    pub questions: &'static [Question],
+    /// The cases and their expected output.
+    pub cases: &'static [Case],
 }
 
 /// Functions for all scripts. `bash ears FILE` appends the number of each signal that it receives to FILE; `hears FILE
@@ -42,16 +42,26 @@ END
 hears() { await "grep -qx $2 $1"; }
 "#;
 
-/// The time limit of a script, in seconds.
-const LIMIT: &str = "60";
+/// The timeout of a script, in seconds.
+const TIMEOUT_SECONDS: &str = "60";
 
-impl Question {
+impl Case {
     /// Runs the script with `program` as `$init`, and returns its output.
-    fn ask(&self, program: &Path) -> String {
+    fn run(&self, program: &Path) -> String {
         let dir = kit::directory("suite");
         let script = format!("{PRELUDE}{}", self.script);
         let output = Command::new("timeout")
-            .args([LIMIT, "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-c", &script])
+            .args([
+                TIMEOUT_SECONDS,
+                "unshare",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "bash",
+                "-c",
+                &script,
+            ])
             .env("init", program)
             .current_dir(&dir)
             .stdin(Stdio::null())
@@ -63,26 +73,26 @@ impl Question {
 }
 
 impl Suite {
-    /// Puts all questions to clusteros-init, and to the original if it is installed. Returns a
-    /// summary and the differences.
-    pub fn ask(&self) -> (String, Vec<String>) {
+    /// Runs all cases against clusteros-init, and against the original if it is installed. Returns a summary and the
+    /// differences.
+    pub fn run(&self) -> (String, Vec<String>) {
         let dir = kit::directory("names");
         let ours = dir.join(self.name);
         std::fs::copy(kit::init(), &ours).expect("a copy of ours under that name");
         let original = installed(self.name);
         let (mut same, mut wrong) = (0, Vec::new());
-        for question in self.questions {
-            let answer = question.ask(&ours);
-            let theirs = original.as_deref().map_or_else(|| question.answer.to_owned(), |path| question.ask(path));
-            same += usize::from(answer == theirs);
-            if answer != question.answer || theirs != answer {
-                let Question { name, answer: wanted, .. } = question;
-                wrong.push(format!("{}: {name}: wanted {wanted:?}, ours {answer:?}, theirs {theirs:?}", self.name));
+        for case in self.cases {
+            let actual = case.run(&ours);
+            let theirs = original.as_deref().map_or_else(|| case.expected.to_owned(), |path| case.run(path));
+            same += usize::from(actual == theirs);
+            if actual != case.expected || theirs != actual {
+                let Case { name, expected: wanted, .. } = case;
+                wrong.push(format!("{}: {name}: wanted {wanted:?}, ours {actual:?}, theirs {theirs:?}", self.name));
             }
         }
         drop(std::fs::remove_dir_all(dir));
         let asked = if original.is_some() { "" } else { " (by what is written here: it is not installed)" };
-        let count = self.questions.len();
+        let count = self.cases.len();
         (format!("{}: {same} of {count} questions of its suite are answered as it does{asked}", self.name), wrong)
     }
 }

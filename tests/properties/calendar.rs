@@ -1,4 +1,4 @@
-//! Compares the next time of a schedule with a second computation, which looks at each minute as cron does.
+//! Compares the next time of a schedule with a reference implementation, which checks each minute as cron does.
 
 use std::sync::LazyLock;
 
@@ -9,9 +9,9 @@ use proptest::sample::select;
 
 use crate::cases;
 
-const DAY: i64 = 86_400;
-/// How far the second computation looks.
-const SEARCHED: i64 = 40 * DAY;
+const DAY_SECS: i64 = 86_400;
+/// How far the reference implementation searches.
+const SEARCH_WINDOW_SECS: i64 = 40 * DAY_SECS;
 
 /// Month, day of the month and weekday of each day since 1970-01-01, a Thursday.
 static DAYS: LazyLock<Vec<(u32, u32, u32)>> = LazyLock::new(|| {
@@ -42,10 +42,10 @@ fn runs(times: &Times, minute: i64) -> bool {
 /// the clock shows or skips, but not at one that it has shown before.
 fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i64> {
     let local = |at: i64| (at + offset(at)) / 60;
-    let before = (after - 2 * DAY..=after).step_by(60).chain([after]);
+    let before = (after - 2 * DAY_SECS..=after).step_by(60).chain([after]);
     let mut highest = before.map(local).max().unwrap();
     let first = (after / 60 + 1) * 60;
-    (first..first + SEARCHED).step_by(60).find(|at| {
+    (first..first + SEARCH_WINDOW_SECS).step_by(60).find(|at| {
         let shown = local(*at);
         let passed = highest + 1..=shown;
         highest = highest.max(shown);
@@ -80,19 +80,27 @@ proptest! {
         // Offsets are quarters of an hour, and the clock changes at a whole minute.
         let change = (after / 60 + change) * 60;
         let offset = |at: i64| 900 * if at < change { old } else { old + step };
-        let Ok(schedule) = Schedule::parse(&text) else { return Ok(()) };
+        let schedule = match Schedule::parse(&text) {
+            Ok(schedule) => schedule,
+            // The only invalid combination of these fields is 31 February.
+            Err((cause, _)) => {
+                prop_assert_eq!(cause, "no such month has a day 31");
+                return Ok(());
+            }
+        };
         let Schedule::At(times) = &schedule else { unreachable!("{text}") };
         let next = schedule.next(after, &offset);
         match slow_next(times, after, &offset) {
             Some(slow) => prop_assert_eq!(next, Some(slow)),
-            None => prop_assert!(next.is_some_and(|next| next >= after + SEARCHED), "{:?}", next),
+            None => prop_assert!(next.is_some_and(|next| next >= after + SEARCH_WINDOW_SECS), "{:?}", next),
         }
     }
 }
 
 #[test]
 fn leap_days() {
-    let next = |text: &str, after: i64| Schedule::parse(text).unwrap().next(after * DAY, &|_| 0).map(|at| at / DAY);
+    let next =
+        |text: &str, after: i64| Schedule::parse(text).unwrap().next(after * DAY_SECS, &|_| 0).map(|at| at / DAY_SECS);
     // After 2026-12-23: 2028-02-29, and 2032-02-29, which is a Sunday.
     assert_eq!(next("0 0 29 2 *", 20_810), Some(21_243));
     assert_eq!(next("0 0 29 feb */7", 20_810), Some(22704));

@@ -1,34 +1,34 @@
 //! Tests the properties of tests/fuzz with proptest, which reduces a failing input before it is shown.
 //!
-//! `PROPTEST_CASES` sets the number of cases for each property. `THROWS=1,2,3` replays a simulated lifetime with these
-//! random numbers, as proptest shows them for a failure, and prints a trace. For each case that has failed, add a test
-//! to the module that it belongs to.
+//! `PROPTEST_CASES` sets the number of cases for each property. `THROWS=1,2,3 cargo test --test properties --
+//! --ignored` replays a simulated lifetime with these random numbers, as proptest shows them for a failure, and prints
+//! a trace. For each case that has failed, add a test to the module that it belongs to.
 
 mod calendar;
 #[path = "../sim/dice.rs"]
 mod dice;
-#[path = "../sim/life.rs"]
+#[path = "../sim/fake_kernel.rs"]
+mod fake_kernel;
+#[path = "../sim/lifetime.rs"]
 #[expect(dead_code, reason = "seeded lives are for tests/sim")]
-mod life;
-#[path = "../sim/memory.rs"]
-mod memory;
+mod lifetime;
+#[path = "../sim/random_events.rs"]
+mod random_events;
 #[path = "../sim/reload.rs"]
 mod reload;
-#[path = "../sim/soup.rs"]
-mod soup;
 #[path = "../sim/tables.rs"]
 mod tables;
 #[path = "../fuzz/targets.rs"]
 mod targets;
-#[path = "../sim/world.rs"]
-mod world;
+#[path = "../sim/unit_model.rs"]
+mod unit_model;
 
 use std::ffi::CString;
 use std::time::Duration;
 
 use clusteros_init::control::request;
 use clusteros_init::unit::keys::KEYS;
-use clusteros_init::unit::{Notice, Request, UnitId, Wish, assignment, duration, notify, read, size};
+use clusteros_init::unit::{Notice, Operation, Request, UnitId, duration, env_file, notify, parser, size};
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::{Index, select};
@@ -36,10 +36,10 @@ use proptest::sample::{Index, select};
 use dice::Dice;
 
 /// The configuration with this number of cases, unless `PROPTEST_CASES` is set.
-fn cases(most: u32) -> ProptestConfig {
+fn cases(default_cases: u32) -> ProptestConfig {
     let asked = std::env::var("PROPTEST_CASES").ok().and_then(|text| text.parse().ok());
     ProptestConfig {
-        cases: asked.unwrap_or(most),
+        cases: asked.unwrap_or(default_cases),
         failure_persistence: None,
         max_shrink_iters: 20_000,
         ..ProptestConfig::default()
@@ -106,12 +106,12 @@ fn file() -> impl Strategy<Value = String> {
 }
 
 /// Valid tables with a few errors: cut, or with a changed letter.
-fn spoiled() -> impl Strategy<Value = String> {
+fn corrupted() -> impl Strategy<Value = String> {
     let good = include_str!("../golden/units-process.toml").to_owned();
     (prop_oneof![Just(good), file()], vec((any::<Index>(), any::<Index>(), "\\PC?|[\\[\\]\"'\n\\\\=.{}\0]"), 1..6))
-        .prop_map(|(text, spoils)| {
+        .prop_map(|(text, edits)| {
             let mut letters: Vec<char> = text.chars().collect();
-            for (from, to, letter) in spoils {
+            for (from, to, letter) in edits {
                 if letters.is_empty() {
                     break;
                 }
@@ -127,10 +127,11 @@ fn spoiled() -> impl Strategy<Value = String> {
 
 /// Replays the lifetime that `THROWS` describes.
 #[test]
+#[ignore = "not a test: replays the lifetime in THROWS"]
 fn the_life_of_these_throws() {
     let Ok(throws) = std::env::var("THROWS") else { return };
     let throws = throws.split(',').map(|number| number.trim().parse().expect("THROWS is a list of numbers")).collect();
-    let lived = life::live_dice(Dice::from_numbers(throws), true);
+    let lived = lifetime::live_dice(Dice::from_numbers(throws), true);
     assert!(lived.is_ok(), "{}", lived.unwrap_err());
 }
 
@@ -139,14 +140,14 @@ proptest! {
 
     #[test]
     fn a_life_keeps_the_invariants(throws in throws()) {
-        let lived = life::live_dice(Dice::from_numbers(throws), false);
+        let lived = lifetime::live_dice(Dice::from_numbers(throws), false);
         prop_assert!(lived.is_ok(), "{}", lived.unwrap_err());
     }
 
     #[test]
     fn no_soup_breaks_the_machine(throws in throws()) {
-        let stirred = soup::run_random_events(Dice::from_numbers(throws));
-        prop_assert!(stirred.is_ok(), "{}", stirred.unwrap_err());
+        let result = random_events::run_random_events(Dice::from_numbers(throws));
+        prop_assert!(result.is_ok(), "{}", result.unwrap_err());
     }
 
     #[test]
@@ -155,14 +156,14 @@ proptest! {
     }
 
     #[test]
-    fn a_spoiled_table_is_taken_whole_or_refused_with_the_place(text in spoiled()) {
+    fn a_spoiled_table_is_taken_whole_or_refused_with_the_place(text in corrupted()) {
         targets::table(text.as_bytes());
     }
 
     #[test]
     fn what_is_read_twice_is_the_same(text in file()) {
-        let once = read::read(&[("a.toml".to_owned(), text.clone())]);
-        let twice = read::read(&[("a.toml".to_owned(), text)]);
+        let once = parser::parse_table(&[("a.toml".to_owned(), text.clone())]);
+        let twice = parser::parse_table(&[("a.toml".to_owned(), text)]);
         prop_assert_eq!(format!("{once:?}"), format!("{twice:?}"));
     }
 }
@@ -191,7 +192,7 @@ proptest! {
 
     #[test]
     fn a_request_comes_through(unit in any::<u16>(), generation in any::<u64>(), more in 1..9_usize) {
-        for wish in [Wish::Start, Wish::Stop, Wish::Restart, Wish::Reload] {
+        for wish in [Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload] {
             let request = Request { unit: UnitId(unit), wish };
             let number = request::number(request, generation);
             prop_assert_eq!(request::read(Some(number), generation, usize::from(unit) + more), Ok(request));
@@ -216,9 +217,9 @@ proptest! {
     fn an_assignment_is_what_stands_there(name in "[A-Za-z_][A-Za-z0-9_]{0,8}", text in "[ !#-&(-\\[\\]-_a-~]{0,20}", blanks in "[ \t]{0,3}") {
         // Between single quotes every byte is literal.
         let mut file = format!("{blanks}{name}='{text}'{blanks}\0").into_bytes();
-        let read: Vec<_> = assignment::Assignments::new(&mut file).collect();
+        let read: Vec<_> = env_file::Assignments::new(&mut file).collect();
         let wanted = CString::new(format!("{name}={text}")).expect("no zero byte");
-        prop_assert_eq!(read, [Ok(assignment::Assignment { line: 1, text: &wanted })]);
+        prop_assert_eq!(read, [Ok(env_file::Assignment { line: 1, text: &wanted })]);
     }
 }
 

@@ -2,8 +2,8 @@
 //! the recorded agent, and the output must have the same bytes. Go writes some maps in random order and gossipd sorts
 //! them: there only the values must be equal.
 
-#[path = "../wire/count.rs"]
-mod count;
+#[path = "../wire/allocations.rs"]
+mod allocations;
 mod node;
 mod transcript;
 mod value;
@@ -11,7 +11,7 @@ mod value;
 use clusteros_init::gossip::rpc::{Secret, Session};
 use clusteros_init::unit::Time;
 use node::Node;
-use transcript::{Part, Side};
+use transcript::{RecordedObject, Side};
 use value::Value;
 use zeroize::Zeroizing;
 
@@ -59,7 +59,7 @@ fn play(name: &str, secret: &str) -> Count {
         let seq = section.first_seq();
         let begins = section.begins_with_handshake();
         match section.parts.first() {
-            Some(Part { side: Side::Agent, .. }) => {
+            Some(RecordedObject { side: Side::Agent, .. }) => {
                 std::mem::swap(&mut current, streaming.as_mut().expect("a stream goes on"));
             }
             _ if begins => current = session(secret),
@@ -73,22 +73,22 @@ fn play(name: &str, secret: &str) -> Count {
         let expected: Vec<Vec<u8>> = section.of(Side::Agent).map(<[u8]>::to_vec).collect();
         let mut node = Node::new(&expected);
         let mut actual = Vec::new();
-        let told_first = section.parts.first().is_some_and(|part| part.side == Side::Agent);
-        if told_first {
-            node.tell_stream(&mut current);
+        let agent_first = section.parts.first().is_some_and(|part| part.side == Side::Agent);
+        if agent_first {
+            node.send_events(&mut current);
         }
         for bytes in section.of(Side::Client) {
             // Sent in two pieces, to test partial requests.
             let (one, other) = bytes.split_at(bytes.len() / 2);
             for piece in [one, other] {
                 current.receive(piece);
-                while let Some(ask) = current.next(Time::ZERO) {
-                    node.answer(&mut current, ask);
+                while let Some(request) = current.next(Time::ZERO) {
+                    node.answer(&mut current, request);
                 }
             }
         }
-        if !told_first {
-            node.tell_stream(&mut current);
+        if !agent_first {
+            node.send_events(&mut current);
         }
         while !current.output().is_empty() {
             let whole = current.output().len();
@@ -96,7 +96,7 @@ fn play(name: &str, secret: &str) -> Count {
             current.wrote(whole.min(7));
         }
         compare(name, &section.title, &expected, &actual, &mut count);
-        assert_eq!(current.is_over(), section.closes, "{name}: {}: closed", section.title);
+        assert_eq!(current.is_finished(), section.closes, "{name}: {}: closed", section.title);
         if section.closes {
             current = session(secret);
             last_seq = 0;
@@ -155,10 +155,10 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
     drop(taken(&mut session));
     let mut request = b"\x82\xa7Command\xb0members-filtered\xa3Seq\x02\x81\xa4Tags\xde\x00\x40".to_vec();
     (0..64).for_each(|tag| request.extend([&[0xa1, tag][..], b"\xa9a{90}{90}"].concat()));
-    let ((), most) = count::peak(|| {
+    let ((), peak_bytes) = allocations::peak(|| {
         session.receive(&request);
         assert!(session.next(Time::ZERO).is_none());
     });
     assert!(String::from_utf8_lossy(&taken(&mut session)).contains("Authentication required"));
-    assert!(most < 64 * 1024, "{most} bytes");
+    assert!(peak_bytes < 64 * 1024, "{peak_bytes} bytes");
 }

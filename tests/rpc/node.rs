@@ -1,7 +1,7 @@
 //! The node behind the RPC in a replay: it gives the answers of the recorded agent.
 
-use clusteros_init::gossip::rpc::{Answer, Ask, Level, Line, Session, Stats};
-use clusteros_init::gossip::serf::{Event, KeyReport, Kind, Member, Numbers, Reply, Status};
+use clusteros_init::gossip::rpc::{Level, Line, NodeRequest, NodeResponse, Session, Stats};
+use clusteros_init::gossip::serf::{Event, KeyReport, Member, MemberEventKind, Reply, SerfStats, Status};
 use clusteros_init::gossip::swim::Record;
 use clusteros_init::gossip::wire::coordinate::Coordinate;
 use clusteros_init::gossip::wire::message::Addr;
@@ -33,67 +33,67 @@ impl Node {
     }
 
     /// Sends the recorded events to the session.
-    pub fn tell_stream(&self, session: &mut Session) {
+    pub fn send_events(&self, session: &mut Session) {
         for body in self.bodies("Event") {
             session.event(Time::ZERO, &event(&body));
         }
     }
 
     /// Answers one request of the session with the recorded result.
-    pub fn answer(&mut self, session: &mut Session, ask: Ask) {
+    pub fn answer(&mut self, session: &mut Session, request: NodeRequest) {
         let error = self.expected.iter().filter(|value| value.get("Seq") != Value::Nil);
         let error = error.map(|header| header.get("Error").text()).find(|error| !error.is_empty());
-        let plain = || error.clone().map_or(Answer::Done, Answer::Refused);
-        let answer = match ask {
-            Ask::Event { .. }
-            | Ask::ForceLeave { .. }
-            | Ask::Tags { .. }
-            | Ask::Advertise(_)
-            | Ask::OwnKey(..)
-            | Ask::Leave
-            | Ask::Respond { .. } => {
+        let plain = || error.clone().map_or(NodeResponse::Done, NodeResponse::Refused);
+        let answer = match request {
+            NodeRequest::Event { .. }
+            | NodeRequest::ForceLeave { .. }
+            | NodeRequest::Tags { .. }
+            | NodeRequest::Advertise(_)
+            | NodeRequest::OwnKey(..)
+            | NodeRequest::Leave
+            | NodeRequest::Respond { .. } => {
                 // Only one section has this error together with other answers. The session itself creates it.
-                if error.as_deref() == Some("No pending queries matching ID") { Answer::Done } else { plain() }
+                if error.as_deref() == Some("No pending queries matching ID") { NodeResponse::Done } else { plain() }
             }
-            Ask::Join { .. } => {
-                Answer::Joined(self.body("Num").get("Num").number() as usize, error.unwrap_or_default())
+            NodeRequest::Join { .. } => {
+                NodeResponse::Joined(self.body("Num").get("Num").number() as usize, error.unwrap_or_default())
             }
-            Ask::Members(filter) => {
+            NodeRequest::Members(filter) => {
                 let members = self.body("Members").get("Members");
                 let members = members.list().iter().map(member);
-                Answer::Members(members.filter(|member| filter.admits(member)).collect())
+                NodeResponse::Members(members.filter(|member| filter.matches(member)).collect())
             }
-            Ask::Stats => Answer::Stats(Box::new(stats(&self.body("serf")))),
-            Ask::Coordinate(_) => {
+            NodeRequest::Stats => NodeResponse::Stats(Box::new(stats(&self.body("serf")))),
+            NodeRequest::Coordinate(_) => {
                 let at = self.expected.iter().position(|value| value.get("Coord") != Value::Nil).expect("one");
                 let body = self.expected.remove(at);
-                let place = body.get("Coord");
-                let place = (body.get("Ok") == Value::Bool(true)).then(|| Coordinate {
-                    adjustment: place.get("Adjustment").float(),
-                    error: place.get("Error").float(),
-                    height: place.get("Height").float(),
-                    vec: place.get("Vec").list().iter().map(Value::float).collect(),
+                let coordinate = body.get("Coord");
+                let coordinate = (body.get("Ok") == Value::Bool(true)).then(|| Coordinate {
+                    adjustment: coordinate.get("Adjustment").float(),
+                    error: coordinate.get("Error").float(),
+                    height: coordinate.get("Height").float(),
+                    vec: coordinate.get("Vec").list().iter().map(Value::float).collect(),
                 });
-                Answer::Coordinate(place)
+                NodeResponse::Coordinate(coordinate)
             }
-            Ask::Lines => {
-                session.answer(Answer::Lines(Vec::new()));
+            NodeRequest::Lines => {
+                session.answer(NodeResponse::Lines(Vec::new()));
                 let records = std::mem::take(&mut self.expected);
                 for body in &records {
                     if body.get("Event") != Value::Nil {
                         session.event(Time::ZERO, &event(body));
                     } else if body.get("Log") != Value::Nil {
                         let text = body.get("Log").text();
-                        let level = text.split(['[', ']']).nth(1).and_then(Level::of).expect("a level");
+                        let level = text.split(['[', ']']).nth(1).and_then(Level::parse).expect("a level");
                         session.line(&Line { level, text: text.into() });
                     }
                 }
                 return;
             }
-            Ask::Query(_) if error.is_some() => plain(),
-            Ask::Query(_) => {
+            NodeRequest::Query(_) if error.is_some() => plain(),
+            NodeRequest::Query(_) => {
                 self.key += 1;
-                session.answer(Answer::Asked(self.key));
+                session.answer(NodeResponse::QuerySent(self.key));
                 for body in self.bodies("Type") {
                     let from = body.get("From").name();
                     let reply = match body.get("Type").text().as_str() {
@@ -106,11 +106,11 @@ impl Node {
                 }
                 return;
             }
-            Ask::Keys(_) => {
+            NodeRequest::Keys(_) => {
                 let body = self.body("NumNodes");
                 let number = |key: &str| body.get(key).number() as usize;
                 let keys = body.get("Keys");
-                Answer::Keys(KeyReport {
+                NodeResponse::Keys(KeyReport {
                     error: error.unwrap_or_default(),
                     messages: texts(&body.get("Messages")),
                     keys: (keys != Value::Nil).then(|| {
@@ -143,7 +143,7 @@ fn member(value: &Value) -> Member {
         meta: tags::encode(&texts(&value.get("Tags"))),
         vsn: ["ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "DelegateMax", "DelegateCur"].map(version),
     };
-    let status = statuses.into_iter().find(|known| known.word() == status).expect("a status");
+    let status = statuses.into_iter().find(|known| known.as_str() == status).expect("a status");
     Member { record: record.into(), status }
 }
 
@@ -155,10 +155,16 @@ fn event(body: &Value) -> Event {
         "user" => Event::User { ltime: ltime(), name, payload, coalesce: body.get("Coalesce") == Value::Bool(true) },
         "query" => Event::Query { key: 7, until: Time::from_nanos(1), ltime: ltime(), name, payload, from: "a".into() },
         kind => Event::Members {
-            kind: [Kind::Join, Kind::Leave, Kind::Failed, Kind::Update, Kind::Reap]
-                .into_iter()
-                .find(|known| known.word() == kind)
-                .expect("a kind"),
+            kind: [
+                MemberEventKind::Join,
+                MemberEventKind::Leave,
+                MemberEventKind::Failed,
+                MemberEventKind::Update,
+                MemberEventKind::Reap,
+            ]
+            .into_iter()
+            .find(|known| known.as_str() == kind)
+            .expect("a kind"),
             members: body.get("Members").list().iter().map(member).collect(),
         },
     }
@@ -172,7 +178,7 @@ fn stats(body: &Value) -> Stats {
     Stats {
         name: body.get("agent").get("name").name(),
         runtime: runtime.map(|key| (key, body.get("runtime").get(key).text())).to_vec(),
-        numbers: Numbers {
+        serf: SerfStats {
             members: number("members") as usize,
             failed: number("failed") as usize,
             left: number("left") as usize,

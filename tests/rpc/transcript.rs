@@ -7,9 +7,9 @@ use crate::value::Value;
 
 /// The length of the one line that was cut off when it was recorded. It holds a query with a
 /// payload of 1,100 times `p`.
-const CUT: usize = 1500;
+const TRUNCATED_LINE_BYTES: usize = 1500;
 /// The size in bytes of the object in that line.
-const WHOLE: usize = 1 + 5 + 2 + 8 + 3 + 0x44c;
+const TRUNCATED_OBJECT_BYTES: usize = 1 + 5 + 2 + 8 + 3 + 0x44c;
 
 /// The sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum Side {
 }
 
 /// One recorded object.
-pub struct Part {
+pub struct RecordedObject {
     pub side: Side,
     bytes: Vec<u8>,
 }
@@ -27,7 +27,7 @@ pub struct Part {
 /// The objects below one `##` heading, or before the first.
 pub struct Section {
     pub title: String,
-    pub parts: Vec<Part>,
+    pub parts: Vec<RecordedObject>,
     /// Whether the agent closed the connection at the end of the section.
     pub closes: bool,
 }
@@ -52,13 +52,13 @@ impl Section {
     }
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/serf")
 }
 
 /// The file names of all transcripts.
 pub fn names() -> Vec<String> {
-    let files = fs::read_dir(folder()).expect("the golden files");
+    let files = fs::read_dir(directory()).expect("the golden files");
     let names = files.map(|file| file.expect("a file").file_name().into_string().expect("a name"));
     let mut names: Vec<_> = names.filter(|name| name.starts_with("rpc-")).collect();
     names.sort();
@@ -67,7 +67,7 @@ pub fn names() -> Vec<String> {
 
 /// Reads one transcript.
 pub fn read(name: &str) -> Vec<Section> {
-    let text = fs::read_to_string(folder().join(name)).expect("a transcript");
+    let text = fs::read_to_string(directory().join(name)).expect("a transcript");
     let mut sections = vec![Section { title: name.to_owned(), parts: Vec::new(), closes: false }];
     for line in text.lines() {
         let last = sections.last_mut().expect("there is one");
@@ -79,10 +79,10 @@ pub fn read(name: &str) -> Vec<Section> {
             let side = if side == "C>" { Side::Client } else { Side::Agent };
             let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
             let mut bytes: Vec<u8> = (0..hex.len() / 2).map(|at| byte(at * 2)).collect();
-            if line.len() == CUT {
-                bytes.resize(WHOLE, b'p');
+            if line.len() == TRUNCATED_LINE_BYTES {
+                bytes.resize(TRUNCATED_OBJECT_BYTES, b'p');
             }
-            last.parts.push(Part { side, bytes });
+            last.parts.push(RecordedObject { side, bytes });
         }
     }
     sections.retain(|section| !section.parts.is_empty());

@@ -1,31 +1,29 @@
 //! SplitMix64: a seed determines all random numbers of a lifetime. Given numbers are used up first, so that a property
 //! test can shorten a lifetime by fewer and smaller numbers.
 
+use clusteros_init::rng::{Rng, SplitMix64};
+
 pub struct Dice {
-    seed: u64,
+    seeded: SplitMix64,
     given: Vec<u64>,
 }
 
 impl Dice {
     pub fn new(seed: u64) -> Dice {
-        Dice { seed, given: Vec::new() }
+        Dice { seeded: SplitMix64(seed), given: Vec::new() }
     }
 
     /// Returns these numbers first, then those of seed 0.
     pub fn from_numbers(mut numbers: Vec<u64>) -> Dice {
         numbers.reverse();
-        Dice { seed: 0, given: numbers }
+        Dice { seeded: SplitMix64(0), given: numbers }
     }
 
     pub fn next(&mut self) -> u64 {
         if let Some(number) = self.given.pop() {
             return number;
         }
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.seed;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.seeded.next()
     }
 
     /// A random number less than `below`.

@@ -5,13 +5,13 @@
 
 #[expect(dead_code, reason = "given numbers are for tests/properties and tests/fuzz")]
 mod dice;
+mod fake_kernel;
 #[expect(dead_code, reason = "lives of given numbers are for tests/properties and tests/fuzz")]
-mod life;
-mod memory;
+mod lifetime;
+mod random_events;
 mod reload;
-mod soup;
 mod tables;
-mod world;
+mod unit_model;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -21,25 +21,27 @@ use dice::Dice;
 #[test]
 fn every_lifetime_keeps_the_invariants() {
     if let Some(seed) = number("SIM_SEED") {
-        if let Err(broken) = life::live(seed, true) {
+        if let Err(broken) = lifetime::simulate(seed, true) {
             panic!("seed {seed}: {broken}");
         }
         return;
     }
-    many("lifetimes", 1, lived);
+    many("lifetimes", 1, simulate_seed);
 }
 
 #[test]
 fn a_renewed_machine_goes_on_as_if_nothing_had_been() {
     many("renewed lifetimes", 20, |seed| {
-        life::live_renewed(seed).unwrap_or_else(|broken| panic!("renewed lifetime of seed {seed}: {broken}"))
+        lifetime::simulate_with_resumes(seed)
+            .unwrap_or_else(|broken| panic!("renewed lifetime of seed {seed}: {broken}"))
     });
 }
 
 #[test]
 fn no_event_at_no_time_breaks_the_machine() {
     many("soups", 10, |seed| {
-        soup::run_random_events(Dice::new(seed)).unwrap_or_else(|broken| panic!("soup of seed {seed}: {broken}"));
+        random_events::run_random_events(Dice::new(seed))
+            .unwrap_or_else(|broken| panic!("soup of seed {seed}: {broken}"));
         0
     });
 }
@@ -47,11 +49,11 @@ fn no_event_at_no_time_breaks_the_machine() {
 #[test]
 fn seeds_that_once_failed_stay_mended() {
     for seed in include_str!("seeds.txt").lines().filter(|line| !line.starts_with('#')) {
-        lived(seed.parse().expect("seeds.txt holds a number a line"));
+        simulate_seed(seed.parse().expect("seeds.txt holds a number a line"));
     }
 }
 
-/// Runs `one` for `SIM_LIVES / part` seeds, on all processors.
+/// Runs `one` for `SIM_LIVES / part` seeds, on all CPUs.
 fn many(what: &str, part: u64, one: impl Fn(u64) -> u64 + Sync) {
     let lives = number("SIM_LIVES").unwrap_or(100_000) / part;
     let first = number("SIM_FIRST").unwrap_or_else(|| u64::from(std::process::id()) << 32);
@@ -75,8 +77,8 @@ fn many(what: &str, part: u64, one: impl Fn(u64) -> u64 + Sync) {
 }
 
 /// Runs the lifetime of this seed, and returns the number of its steps.
-fn lived(seed: u64) -> u64 {
-    match std::panic::catch_unwind(|| life::live(seed, false)) {
+fn simulate_seed(seed: u64) -> u64 {
+    match std::panic::catch_unwind(|| lifetime::simulate(seed, false)) {
         Ok(Ok(steps)) => steps,
         Ok(Err(broken)) => panic!("seed {seed}: {broken}; replay it with SIM_SEED={seed}"),
         Err(_) => panic!("seed {seed}: the machine panicked; replay it with SIM_SEED={seed}"),
@@ -85,5 +87,5 @@ fn lived(seed: u64) -> u64 {
 
 /// The environment variable `name` as a number.
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }

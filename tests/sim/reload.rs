@@ -1,15 +1,17 @@
 //! Replaces the unit table during a lifetime. Unchanged units must not be affected, removed ones must end, and data
 //! that is stored by unit number must move with the unit.
 
-use clusteros_init::unit::{Action, Event, Fate, Kind, Moves, Need, Restart, Role, Table, Unit, UnitId, View, When};
+use clusteros_init::unit::{
+    Action, Event, IdMap, Kind, Need, ReloadEffect, Restart, Role, Table, Unit, UnitId, UnitView, When,
+};
 
 use crate::dice::Dice;
-use crate::life::Life;
+use crate::lifetime::Lifetime;
 use crate::tables;
 
 /// The visible state of a unit.
 #[derive(Clone, Debug, PartialEq)]
-struct Seen {
+struct VisibleState {
     name: String,
     state: &'static str,
     pid: Option<i32>,
@@ -17,7 +19,7 @@ struct Seen {
     pending: bool,
 }
 
-impl Life {
+impl Lifetime {
     /// Replaces the table by a slightly changed one, and checks the effects.
     pub fn reload(&mut self, dice: &mut Dice) -> Result<(), String> {
         // Handles events that are due now, so that their effects are not attributed to the new table.
@@ -25,7 +27,7 @@ impl Life {
         if self.halted {
             return Ok(());
         }
-        let table = changed(dice, &self.world.table, &mut self.names);
+        let table = changed(dice, &self.kernel.table, &mut self.names);
         let skips: Vec<Option<String>> =
             table.units.iter().map(|unit| (unit.when.path.is_some() && dice.chance(60)).then(|| "no".into())).collect();
         if self.trace {
@@ -35,12 +37,12 @@ impl Life {
             }
         }
         self.check_leftovers()?;
-        let before: Vec<Seen> = self.seen();
+        let before: Vec<VisibleState> = self.seen();
         // A unit that was stopping together with one that it binds to continues if the new table removes the bind. Its
         // watchdog is then active again.
         let bound = |unit: &Unit| !unit.binds.is_empty();
         let bound: Vec<String> =
-            self.world.table.units.iter().filter(|unit| bound(unit)).map(|unit| unit.name.clone()).collect();
+            self.kernel.table.units.iter().filter(|unit| bound(unit)).map(|unit| unit.name.clone()).collect();
         let reloaded = match (self.machine.reload(self.now, table.clone(), skips.clone()), self.shutdowns) {
             (Ok(reloaded), 0) => reloaded,
             (Err(_), 1..) => return Ok(()),
@@ -48,7 +50,7 @@ impl Life {
             (Err(why), 0) => return Err(format!("a new table was refused: {why}")),
         };
         if dice.chance(50) {
-            self.machine.renew_own();
+            self.machine.restart_builtin_units();
         }
         self.renumber(&reloaded.moves)?;
         let state = |name: &str| before.iter().find(|seen| seen.name == name).map(|seen| seen.state);
@@ -62,14 +64,14 @@ impl Life {
             let now = after.iter().find(|seen| seen.name == found.unit);
             let unit = table.units.iter().find(|unit| unit.name == found.unit);
             match (found.fate, unit, now) {
-                (Fate::Removed, _, Some(now))
+                (ReloadEffect::Removed, _, Some(now))
                     if now.pid.is_none() && !matches!(now.state, "done" | "stopping" | "up") =>
                 {
                     return Err(format!("{} was removed and is still there: {now:?}", found.unit));
                 }
                 // Not checked: units with binds, because they follow other units, and units with a pending request,
                 // because the reload may allow it.
-                (Fate::Same | Fate::Changed, Some(unit), Some(now))
+                (ReloadEffect::Same | ReloadEffect::Changed, Some(unit), Some(now))
                     if unit.binds.is_empty()
                         && !bound.contains(&unit.name)
                         && !found.keys.contains(&"when")
@@ -90,8 +92,8 @@ impl Life {
     }
 
     /// The visible state of all units.
-    fn seen(&self) -> Vec<Seen> {
-        let seen = |view: View<'_>| Seen {
+    fn seen(&self) -> Vec<VisibleState> {
+        let seen = |view: UnitView<'_>| VisibleState {
             name: view.name.to_owned(),
             state: view.state.word(),
             pid: view.pid.map(|pid| pid.0),
@@ -102,29 +104,29 @@ impl Life {
     }
 
     /// Moves the data that is stored by unit number to the new numbers.
-    fn renumber(&mut self, moves: &Moves) -> Result<(), String> {
-        self.world.table = self.machine.table().clone();
-        let count = self.world.table.units.len();
-        for (pid, process) in &mut self.world.processes {
+    fn renumber(&mut self, moves: &IdMap) -> Result<(), String> {
+        self.kernel.table = self.machine.table().clone();
+        let count = self.kernel.table.units.len();
+        for (pid, process) in &mut self.kernel.processes {
             process.cgroup = process.cgroup.and_then(|id| moves.of(id));
             let Some(id) = process.unit else { continue };
             process.unit = moves.of(id);
-            if process.unit.is_none() && process.role == Role::Main && !process.told {
+            if process.unit.is_none() && process.role == Role::Main && !process.exit_delivered {
                 return Err(format!("pid {pid} belongs to no unit any more"));
             }
         }
-        let (up, failure) = (std::mem::take(&mut self.up), std::mem::take(&mut self.world.resource_failure));
-        let owed = std::mem::replace(&mut self.owed, vec![false; count]);
+        let (up, failure) = (std::mem::take(&mut self.up), std::mem::take(&mut self.kernel.resource_failure));
+        let finish_due = std::mem::replace(&mut self.finish_due, vec![false; count]);
         let ended = std::mem::replace(&mut self.ended, vec![false; count]);
         self.up = vec![false; count];
-        self.world.resource_failure = vec![false; count];
-        let owed = owed.into_iter().zip(ended);
-        for (at, ((up, failure), (owed, ended))) in (0u16..).zip(up.into_iter().zip(failure).zip(owed)) {
+        self.kernel.resource_failure = vec![false; count];
+        let finish_due = finish_due.into_iter().zip(ended);
+        for (at, ((up, failure), (finish_due, ended))) in (0u16..).zip(up.into_iter().zip(failure).zip(finish_due)) {
             if let Some(id) = moves.of(UnitId(at)) {
                 self.up[id.index()] = up;
-                self.owed[id.index()] = owed;
+                self.finish_due[id.index()] = finish_due;
                 self.ended[id.index()] = ended;
-                self.world.resource_failure[id.index()] = failure;
+                self.kernel.resource_failure[id.index()] = failure;
             }
         }
         Ok(())
@@ -132,8 +134,8 @@ impl Life {
 
     /// Checks that a forgotten unit has no process.
     pub fn forgotten(&self, id: UnitId) -> Result<(), String> {
-        match self.world.process_of(id, Role::Main) {
-            Some(pid) => Err(format!("{} is forgotten while {pid:?} runs", self.world.table.units[id.index()].name)),
+        match self.kernel.process_of(id, Role::Main) {
+            Some(pid) => Err(format!("{} is forgotten while {pid:?} runs", self.kernel.table.units[id.index()].name)),
             None => Ok(()),
         }
     }
@@ -146,7 +148,7 @@ impl Life {
     }
 }
 
-/// A random variation of the table `running`, without PID 1's own units.
+/// A random variation of the table `running`, without the built-in units.
 fn changed(dice: &mut Dice, running: &Table, names: &mut u16) -> Table {
     let kept: Vec<usize> = (0..running.units.len())
         .filter(|at| !running.units[*at].main && !running.units[*at].last && !dice.chance(12))
@@ -165,12 +167,12 @@ fn changed(dice: &mut Dice, running: &Table, names: &mut u16) -> Table {
         }
     }
     let first = units.len() as u16;
-    let place = |id: UnitId| kept.iter().position(|at| *at == id.index()).map(|at| UnitId(at as u16 + first));
+    let new_id = |id: UnitId| kept.iter().position(|at| *at == id.index()).map(|at| UnitId(at as u16 + first));
     for (at, before) in kept.iter().map(|at| &running.units[*at]).enumerate() {
         let mut unit = before.clone();
-        unit.needs = unit.needs.iter().filter_map(|need| Some(Need { unit: place(need.unit)?, ..*need })).collect();
-        unit.binds = unit.binds.iter().filter_map(|id| place(*id)).collect();
-        unit.wants = unit.wants.iter().filter_map(|id| place(*id)).collect();
+        unit.needs = unit.needs.iter().filter_map(|need| Some(Need { unit: new_id(need.unit)?, ..*need })).collect();
+        unit.binds = unit.binds.iter().filter_map(|id| new_id(*id)).collect();
+        unit.wants = unit.wants.iter().filter_map(|id| new_id(*id)).collect();
         // A unit that an earlier reload removed may come before the units to which it refers. Removes such references,
         // so that there are no cycles.
         let earlier = |id: &UnitId| id.0 < at as u16 + first;

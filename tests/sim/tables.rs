@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use clusteros_init::unit::{
-    Backoff, ExitRule, GiveUp, Health, Kill, Kind, Need, NotifyFrom, Probe, Ready, Restart, Rewrite, Signal, Table,
-    Then, Unit, UnitId, When,
+    Backoff, ExitRule, GiveUp, GiveUpAction, Health, Kill, Kind, Need, NotifyFrom, Probe, Ready, Restart, Rewrite,
+    Signal, Table, Unit, UnitId, When,
 };
 
 use crate::dice::Dice;
 
 /// Signals that do not end a unit, for `forward`, `rewrite` and `reload-signal`.
-pub const PASSED: [Signal; 4] = [Signal(1), Signal(12), Signal(23), Signal(28)];
+pub const HARMLESS_SIGNALS: [Signal; 4] = [Signal(1), Signal(12), Signal(23), Signal(28)];
 
 /// Signals that ask a unit to stop.
-pub const STOPS: [Signal; 3] = [Signal(15), Signal(2), Signal(3)];
+pub const STOP_SIGNALS: [Signal; 3] = [Signal(15), Signal(2), Signal(3)];
 
 /// A table of up to eight units, sometimes with a `logd`.
 pub fn table(dice: &mut Dice) -> Table {
@@ -61,7 +61,7 @@ pub fn unit(dice: &mut Dice, at: u16) -> Unit {
         unit.start_timeout = Some(Duration::from_millis(100 + dice.below(20_000)));
     }
     unit.stop_timeout = Duration::from_millis(dice.below(15_000));
-    unit.stop_signal = dice.pick(&STOPS);
+    unit.stop_signal = dice.pick(&STOP_SIGNALS);
     if dice.chance(25) {
         unit.stop = Some(vec!["stop".into()]);
     }
@@ -73,7 +73,11 @@ pub fn unit(dice: &mut Dice, at: u16) -> Unit {
         unit.success_exit = Some(vec![ExitRule::Code(3)]);
     }
     if dice.chance(20) {
-        let then = if dice.chance(70) { Then::Stay } else { dice.pick(&[Then::Shutdown, Then::Reboot]) };
+        let then = if dice.chance(70) {
+            GiveUpAction::Stay
+        } else {
+            dice.pick(&[GiveUpAction::Shutdown, GiveUpAction::Reboot])
+        };
         let within = Duration::from_millis(1 + dice.below(60_000));
         unit.give_up = Some(GiveUp { after: 1 + dice.below(6) as u32, within, then });
     }
@@ -97,7 +101,7 @@ pub fn unit(dice: &mut Dice, at: u16) -> Unit {
         unit.health = Some(Health { probe, fails: 1 + dice.below(3) as u32 });
     }
     unit.enabled = dice.chance(92);
-    // No throw decides this, so that each seed still has the life that it had.
+    // No random number is drawn for this, so that recorded seeds keep their lifetimes.
     if unit.kind == Kind::Oneshot && unit.stop.is_none() && unit.stop_timeout.as_millis().is_multiple_of(4) {
         unit.schedule = Some("@daily".into());
     }

@@ -55,7 +55,7 @@ fn resident(node: &Node) -> u64 {
 }
 
 /// Waits until PID 1 is idle and has written its status document.
-fn quiet(node: &Node) {
+fn wait_idle(node: &Node) {
     let switches = || node.fact("voluntary_ctxt_switches");
     let mut before = String::new();
     // Idle means no context switch for 300 ms, which is three times the interval of the status document.
@@ -70,10 +70,10 @@ fn quiet(node: &Node) {
 /// of resident memory in kB.
 fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
     let counts = Counts::of(node);
-    quiet(node);
+    wait_idle(node);
     let (before, resident_before) = (counts.now(), resident(node));
     act();
-    quiet(node);
+    wait_idle(node);
     let (after, resident_after) = (counts.now(), resident(node));
     let made = after.0 - before.0;
     let kept = after.1.cast_signed() - before.1.cast_signed();
@@ -85,7 +85,7 @@ fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
 /// Starts this program as the node's init, with this unit table.
 fn start(table: &str) -> Node {
     let own = std::env::current_exe().expect("our own path");
-    let logd = Path::new(kit::INIT).parent().expect("a folder").display().to_string();
+    let logd = Path::new(kit::INIT).parent().expect("a directory").display().to_string();
     let call = format!("env STEADY=@/address PATH={logd}:$PATH {{}}");
     Plan::new("steady").table(table).program(&own).started_as(&call).start()
 }
@@ -147,8 +147,9 @@ fn main() {
         std::process::exit(clusteros_init::pid1::run().into());
     }
     if let Some(reason) = kit::no_namespaces() {
-        assert!(std::env::var("NEED").as_deref() != Ok("all"), "skipped although NEED=all: steady: {reason}");
-        eprintln!("skipped: steady: {reason}");
+        // One line for each of the two tests, which are counted as passed unless they are reported as skipped.
+        kit::skip::skip("steady: orphans_and_signals", reason);
+        kit::skip::skip("steady: restarts", reason);
     } else {
         orphans_and_signals();
         restarts();

@@ -1,18 +1,17 @@
 //! Finds forbidden code: in PID 1, in tests, and in all files.
 
+use super::modules::INIT;
 use super::source::{Finding, Source, files, finding, rust, scripts};
 
-/// The modules of PID 1.
-const INIT: &[&str] = &["unit", "boot", "control", "pid1"];
-
-/// Forbidden in PID 1: a panic stops the machine, printing can cause one, and threads and `Command` wait for children
-/// outside of the main loop.
+/// Forbidden in the modules of [`INIT`]: a panic crashes PID 1, printing can cause one, and threads and `Command` wait
+/// for children outside of the event loop.
 const BANNED: &[&str] = &[
     ".unwrap()",
     ".unwrap_err()",
     ".expect(",
     ".expect_err(",
     "panic!(",
+    "panic_any(",
     "unreachable!(",
     "todo!(",
     "unimplemented!(",
@@ -29,22 +28,48 @@ const BANNED: &[&str] = &[
     "process::abort(",
 ];
 
-/// Tests that may sleep, with the reason. All others wait for a condition with a time limit.
-const SLEEPS: &[(&str, &str)] = &[
-    ("tests/bench/gossip/trial.rs", "the length of a measurement: a cluster at rest; and the pauses between looks"),
-    ("tests/boot/cuts.sh", "the random moment at which a machine loses its power"),
-    ("tests/kit/check.sh", "the pause of the one loop that waits for a condition"),
-    ("tests/kit/mod.rs", "the pause of the loops that wait for a condition"),
-    ("tests/ns/ending.rs", "the pace of three equal signals: the kernel merges those not yet read"),
-    ("tests/ns/endurance.rs", "the length of a measurement: an idle PID 1 for 20 s"),
-    ("tests/lab/run.sh", "the length of a measurement: an idle PID 1 for 20 s"),
-    ("tests/mesh/rest.rs", "the pace of a measurement: one health check a second"),
+/// The exceptions to [`BANNED`]: the file, the exact code that it may contain once, and the reason.
+const EXCEPTIONS: &[(&str, &str, &str)] = &[
+    ("src/logd/event_loop.rs", "std::thread::sleep(", "cannot panic, and runs in logd, which may block"),
+    ("src/logd/stdout_writer.rs", "thread::Builder::new()", "returns an error instead of a panic, and runs in logd"),
+    ("src/pid1/fault_injection.rs", "std::panic::panic_any(", "must panic to test the recovery; debug builds only"),
+    ("src/sys/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
+    ("src/sys/raw_syscall.rs", "const { assert!(N <= 6) }", "is evaluated at compile time"),
 ];
 
-/// Finds the [`BANNED`] calls and indexing.
+/// Tests that may sleep, with the reason. All others wait for a condition with a timeout.
+const SLEEPS: &[(&str, &str)] = &[
+    ("tests/bench/gossip/trial.rs", "the length of a measurement: a cluster at rest; and the pauses between looks"),
+    ("tests/bench/init/figures.rs", "the lengths of measurements, and the idle time or age of an init before one"),
+    ("tests/bench/init/main.rs", "the offset between inits that run at once, so that their timers do not coincide"),
+    ("tests/bench/init/rig.rs", "the poll interval of the loop that waits for a condition"),
+    ("tests/bench/noise.rs", "the length of a measurement: the load of the host"),
+    ("tests/boot/cuts.sh", "the random moment at which a machine loses its power"),
+    ("tests/chaos/main.rs", "the time for a random table to take effect; it may be invalid, and then has none"),
+    ("tests/kit/check.sh", "the poll interval of the loop that waits for a condition"),
+    ("tests/kit/k3s.rs", "the poll interval of the stand-in for k3s, and the delay of its exit that a test asks for"),
+    ("tests/kit/mod.rs", "the poll interval of the loop that waits for a condition"),
+    ("tests/logd/main.rs", "the poll interval of the loop that waits for a condition"),
+    ("tests/ns/ending.rs", "the pace of three equal signals: the kernel merges those not yet read"),
+    ("tests/ns/endurance.rs", "the lengths of measurements: an idle PID 1 after its startup, and a flood of signals"),
+    ("tests/ns/notify_service.rs", "the interval between the watchdog messages of a service"),
+    ("tests/ns/restart_and_readiness.rs", "a pause of PID 1 that outlasts a watchdog, and the time for that to expire"),
+    ("tests/lab/run.sh", "the length of a measurement: an idle PID 1 for 20 s"),
+    ("tests/mesh/rest.rs", "the pace of a measurement: one health check a second"),
+    ("tests/table/logs.rs", "the poll interval of the loop that waits for a condition"),
+];
+
+/// Finds the [`BANNED`] calls and indexing, and outdated entries of [`EXCEPTIONS`].
 fn banned(source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (number, line) in source.product().lines().enumerate() {
+    let mut code = source.product();
+    for (_, allowed, _) in EXCEPTIONS.iter().filter(|(path, ..)| *path == source.path) {
+        if !code.contains(allowed) {
+            found.push(finding(source, 1, &format!("has no {allowed} any more: remove the exception")));
+        }
+        code = code.replacen(allowed, "", 1);
+    }
+    for (number, line) in code.lines().enumerate() {
         for ban in BANNED {
             let whole = |at: usize| {
                 let before = line[..at].chars().next_back();
@@ -67,7 +92,7 @@ fn banned(source: &Source) -> Vec<Finding> {
 }
 
 /// Finds wildcard imports and `allow` attributes.
-fn everywhere(source: &Source) -> Vec<Finding> {
+fn wildcards_and_allows(source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     let product = source.product().lines().count();
     for (number, line) in source.code().lines().enumerate() {
@@ -86,13 +111,15 @@ fn everywhere(source: &Source) -> Vec<Finding> {
     found
 }
 
-/// The lines of a test that sleep: a function call in Rust, a command in a shell script.
+/// The lines of a test that sleep: a command in a shell script; in Rust a call of `sleep` or `park_timeout`, or a wait
+/// for a condition that is never true.
 fn sleeps(source: &Source) -> Vec<usize> {
     let code = if source.path.ends_with(".rs") { source.code() } else { source.text.clone() };
     let sleeping = |line: &str| {
         if source.path.ends_with(".rs") {
             let word = |at: usize| !line[..at].ends_with(|letter: char| letter.is_alphanumeric() || letter == '_');
-            return line.match_indices("sleep(").any(|(at, _)| word(at));
+            let calls = |function: &str| line.match_indices(function).any(|(at, _)| word(at));
+            return calls("sleep(") || calls("park_timeout(") || calls("within(") && line.contains("|| false)");
         }
         let line = line.split(" #").next().unwrap_or_default();
         let words: Vec<_> = line.split_whitespace().collect();
@@ -107,7 +134,7 @@ fn sleeps(source: &Source) -> Vec<usize> {
 }
 
 /// Finds tests that sleep but are not in [`SLEEPS`], and outdated entries of that list.
-fn asleep(sources: &[Source]) -> Vec<Finding> {
+fn unlisted_sleeps(sources: &[Source]) -> Vec<Finding> {
     let mut found = Vec::new();
     for source in sources {
         let lines = sleeps(source);
@@ -121,10 +148,10 @@ fn asleep(sources: &[Source]) -> Vec<Finding> {
 }
 
 /// Finds absolute paths of the development machine. The path is split here, so that this file does not contain it.
-fn desk(source: &Source) -> Vec<Finding> {
-    let folder = concat!("/wo", "rk/");
+fn machine_paths(source: &Source) -> Vec<Finding> {
+    let directory = concat!("/wo", "rk/");
     let is_path = |line: &str| {
-        line.match_indices(folder)
+        line.match_indices(directory)
             .any(|(at, _)| line[..at].chars().next_back().is_none_or(|l| !l.is_alphanumeric() && !".-_}".contains(l)))
     };
     let lines = source.text.lines().enumerate().filter(|(_, line)| is_path(line));
@@ -133,13 +160,16 @@ fn desk(source: &Source) -> Vec<Finding> {
 
 #[test]
 fn pid_1_has_no_way_to_fall_over() {
-    let found: Vec<_> = rust("src").iter().filter(|source| INIT.contains(&source.room())).flat_map(banned).collect();
+    let found: Vec<_> = rust("src").iter().filter(|source| INIT.contains(&source.module())).flat_map(banned).collect();
     super::none(&found);
+    for (path, ..) in EXCEPTIONS {
+        assert!(!files(path).is_empty(), "{path} does not exist: remove its exception");
+    }
 }
 
 #[test]
 fn no_wildcards_and_no_allow() {
-    let found: Vec<_> = rust("").iter().flat_map(everywhere).collect();
+    let found: Vec<_> = rust("").iter().flat_map(wildcards_and_allows).collect();
     super::none(&found);
 }
 
@@ -147,12 +177,18 @@ fn no_wildcards_and_no_allow() {
 fn tests_wait_for_conditions() {
     let mut sources = rust("tests");
     sources.extend(scripts().into_iter().filter(|source| source.path.starts_with("tests/")));
-    super::none(&asleep(&sources));
+    // A script that other scripts source has no `#!` line.
+    sources
+        .extend(files("tests").into_iter().filter(|file| file.path.ends_with(".sh") && !file.text.starts_with("#!")));
+    super::none(&unlisted_sleeps(&sources));
+    for (path, _) in SLEEPS {
+        assert!(sources.iter().any(|source| source.path == *path), "{path} does not exist: take it off the list");
+    }
 }
 
 #[test]
 fn the_repository_speaks_of_the_project_alone() {
-    let found: Vec<_> = files("").iter().flat_map(desk).collect();
+    let found: Vec<_> = files("").iter().flat_map(machine_paths).collect();
     super::none(&found);
 }
 
@@ -162,6 +198,7 @@ fn planted_breaches_are_found() {
         "x.unwrap();",
         "x.expect(\"a\");",
         "panic!();",
+        "std::panic::panic_any(a)",
         "unreachable!()",
         "println!(\"a\")",
         "eprint!(\"\")",
@@ -185,16 +222,28 @@ fn planted_breaches_are_found() {
     ] {
         assert_eq!(banned(&Source::planted("src/pid1/a.rs", text)), [], "{text}");
     }
+    let excepted = "const { assert!(N <= 6) };\n";
+    for (path, text, count) in [
+        ("src/sys/raw_syscall.rs", excepted.to_owned(), 0),
+        ("src/sys/raw_syscall.rs", excepted.repeat(2), 1),
+        ("src/sys/raw_syscall.rs", format!("{excepted}assert!(a);"), 1),
+        ("src/sys/raw_syscall.rs", String::new(), 1),
+        ("src/sys/a.rs", excepted.to_owned(), 1),
+    ] {
+        assert_eq!(banned(&Source::planted(path, &text)).len(), count, "{path}: {text}");
+    }
     let wild = "use a::*;\npub use b::*;\n#[allow(dead_code)]\nlet c = 2 * 3;\n";
-    assert_eq!(everywhere(&Source::planted("src/a.rs", wild)).len(), 3);
+    assert_eq!(wildcards_and_allows(&Source::planted("src/a.rs", wild)).len(), 3);
     let own = "use super::*;\n#[cfg(test)]\nmod tests {\n    use super::*;\n    use a::*;\n}\n";
-    assert_eq!(everywhere(&Source::planted("src/a.rs", own)).len(), 2);
+    assert_eq!(wildcards_and_allows(&Source::planted("src/a.rs", own)).len(), 2);
     let rust = Source::planted("tests/a/main.rs", "thread::sleep(x);\nlet a = \"sleep(1)\";");
     assert_eq!(sleeps(&rust), [1]);
+    let hidden = "thread::park_timeout(x);\nthread::park();\nkit::within(x, || false);\nwithin(x, || done());";
+    assert_eq!(sleeps(&Source::planted("tests/a/main.rs", hidden)), [1, 3]);
     let shell = "sleep 1\nif a; then sleep 2; fi\nrun sleep 1000\n# sleep 3\nwhile a; do sleep 0.1; done\n";
     assert_eq!(sleeps(&Source::planted("tests/a.sh", shell)), [1, 2, 5]);
-    assert_eq!(asleep(&[rust, Source::planted("tests/kit/check.sh", "true")]).len(), 2);
+    assert_eq!(unlisted_sleeps(&[rust, Source::planted("tests/kit/check.sh", "true")]).len(), 2);
     let path = format!("cd {}/x\n", concat!("/wo", "rk"));
-    assert_eq!(desk(&Source::planted("a.sh", &path)).len(), 1);
-    assert_eq!(desk(&Source::planted("a.sh", concat!("lower,upper,$dir/wo", "rk/x"))), []);
+    assert_eq!(machine_paths(&Source::planted("a.sh", &path)).len(), 1);
+    assert_eq!(machine_paths(&Source::planted("a.sh", concat!("lower,upper,$dir/wo", "rk/x"))), []);
 }

@@ -7,11 +7,19 @@ fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once("::"))
 }
 
-/// Whether `file` contains the test. `file` is a path below `tests/` or `src/`, with or without its extension.
+/// Whether `file` has the test: a function in Rust, a `check` in a script.
+/// `file` is a path below `tests/` or `src/`, with or without its extension.
 fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
     let paths = [format!("tests/{file}.rs"), format!("src/{file}.rs"), format!("src/{file}/mod.rs"), file.to_owned()];
-    let wanted = if file.contains('.') { test.to_owned() } else { format!("fn {test}(") };
-    texts.iter().any(|(path, text)| paths.contains(path) && text.contains(&wanted))
+    let is_check = |line: &str| {
+        let words: Vec<_> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
+        !line.trim_start().starts_with('#')
+            && words.windows(2).any(|pair| pair[0].starts_with("check") && pair[1] == test)
+    };
+    let defines = |text: &str| {
+        if file.contains('.') { text.lines().any(is_check) } else { text.contains(&format!("fn {test}(")) }
+    };
+    texts.iter().any(|(path, text)| paths.contains(path) && defines(text))
 }
 
 /// The named tests that do not exist, and the rows that name neither a test nor a reason.
@@ -31,7 +39,7 @@ fn every_test_that_is_named_is_there() {
     let sources = ["src", "tests"].into_iter().flat_map(super::source::rust);
     let mut texts: Vec<_> = sources.map(|source| (source.path, source.text)).collect();
     texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
-    for (path, least) in [("tests/CHECKLIST.md", 80), ("src/docs/security.md", 20)] {
+    for (path, least) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
         let list = files(path).remove(0).text;
         assert!(named(&list).count() >= least);
         super::none(&missing(path, &list, &texts));
@@ -44,4 +52,7 @@ fn planted_breaches_are_found() {
     assert_eq!(missing("list", "| x | `ns/a::one` |\n", &texts), []);
     assert_eq!(missing("list", "| x | `ns/a::on`, `ns/b::one` |\n", &texts).len(), 2);
     assert_eq!(missing("list", "| x |  |\n", &texts).len(), 1);
+    let texts = [("a.sh".to_owned(), "one() { because two; }\n# check three\ncheck first one\n".to_owned())];
+    assert_eq!(missing("list", "`a.sh::first`", &texts), []);
+    assert_eq!(missing("list", "`a.sh::one` `a.sh::two` `a.sh::three` `a.sh::fir`", &texts).len(), 4);
 }

@@ -59,10 +59,7 @@ fn every_link_leads_somewhere() {
 #[test]
 fn planted_links_to_nowhere_are_found() {
     for (text, breaches) in [
-        (
-            "# A b, `c`\n[a](#a-b-c) [b](../README.md#one-container-one-command) [c](https://a.example/#x) `[d](no.md)`",
-            0,
-        ),
+        ("# A b, `c`\n[a](#a-b-c) [b](../README.md#install) [c](https://a.example/#x) `[d](no.md)`", 0),
         ("[a](no.md)", 1),
         ("```sh\n# code\n```\n[a](#code)", 1),
         ("[a](../README.md#no) [b](../Cargo.toml)", 1),

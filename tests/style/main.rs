@@ -3,22 +3,21 @@
 
 mod bans;
 mod checklist;
+mod licences;
 mod links;
+mod modules;
 mod package;
-mod rooms;
 mod shape;
+#[path = "../kit/skip.rs"]
+mod skip;
 mod source;
+mod suites;
 
+use skip::skip;
 use source::Finding;
 
 /// Fails if there are findings, and prints one a line.
 fn none(found: &[Finding]) {
     let lines: Vec<_> = found.iter().map(|finding| finding.0.as_str()).collect();
     assert!(lines.is_empty(), "{} findings:\n{}", lines.len(), lines.join("\n"));
-}
-
-/// Reports a test that cannot run. With `NEED=all` that is a failure.
-fn skip(name: &str, reason: &str) {
-    assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "skipped: {name}: {reason}");
-    eprintln!("skipped: {name}: {reason}");
 }

@@ -38,17 +38,23 @@ fn strangers(tree: &str) -> Vec<Finding> {
     strange.into_iter().map(|name| Finding(format!("{name}: not in PID 1"))).collect()
 }
 
-#[test]
-fn pid_1_is_linked_with_little() {
+/// The output of `cargo tree` with these further options: the linked crates, one a line.
+pub fn cargo_tree(options: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let told = Command::new(cargo)
-        .args(["tree", "--offline", "--locked", "--no-default-features", "-e", "normal", "--prefix", "none"])
+    let output = Command::new(cargo)
+        .args(["tree", "--offline", "--locked", "-e", "normal", "--prefix", "none"])
+        .args(options)
         .current_dir(repo())
         .output()
         .expect("cargo runs");
-    let text = String::from_utf8_lossy(&told.stdout);
-    assert!(told.status.success() && text.contains("nix v"), "{}", String::from_utf8_lossy(&told.stderr));
-    super::none(&strangers(&text));
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && text.contains("nix v"), "{}", String::from_utf8_lossy(&output.stderr));
+    text
+}
+
+#[test]
+fn pid_1_is_linked_with_little() {
+    super::none(&strangers(&cargo_tree(&["--no-default-features"])));
 }
 
 #[test]

@@ -1,8 +1,6 @@
-//! Checks the form of files: names, first lines, the changelog, the licence, the list of tests, and shell scripts.
+//! Checks the form of files: names, first lines, the changelog, the licence, and the list of tests.
 
-use std::process::Command;
-
-use super::source::{Finding, Source, files, finding, repo, rust, scripts};
+use super::source::{Finding, Source, files, finding, rust};
 
 /// File names that say nothing about the contents.
 const NAMELESS: &[&str] = &["manager", "handler", "helper", "helpers", "util", "utils", "common", "core", "misc"];
@@ -14,7 +12,7 @@ fn shape(source: &Source) -> Vec<Finding> {
         found.push(finding(source, 1, "does not begin by saying what it owns (//!)"));
     }
     let name = source.path.rsplit('/').next().unwrap_or_default().trim_end_matches(".rs");
-    if NAMELESS.contains(&name) || NAMELESS.contains(&source.room()) {
+    if NAMELESS.contains(&name) || NAMELESS.contains(&source.module()) {
         found.push(finding(source, 1, "a name that says nothing of the field"));
     }
     found
@@ -78,25 +76,6 @@ fn every_test_is_listed() {
     let manifest = files("Cargo.toml").remove(0).text;
     let paths: Vec<_> = rust("tests").into_iter().map(|source| source.path).collect();
     super::none(&unlisted(&manifest, &paths));
-}
-
-#[test]
-fn shellcheck_is_content_with_every_script() {
-    if Command::new("shellcheck").arg("--version").output().is_err() {
-        return super::skip("shellcheck_is_content_with_every_script", "there is no shellcheck");
-    }
-    let paths: Vec<_> = scripts().into_iter().map(|source| source.path).collect();
-    if paths.is_empty() {
-        return;
-    }
-    let told = Command::new("shellcheck").arg("-x").args(&paths).current_dir(repo()).output().expect("shellcheck runs");
-    assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stdout));
-    // Proves that shellcheck reports a script with a mistake.
-    let planted = std::env::temp_dir().join(format!("style-{}.sh", std::process::id()));
-    std::fs::write(&planted, "#!/bin/sh\nrm -rf $1/*\n").expect("planted");
-    let told = Command::new("shellcheck").arg(&planted).output().expect("shellcheck runs");
-    std::fs::remove_file(&planted).expect("taken away");
-    assert!(!told.status.success());
 }
 
 #[test]

@@ -69,9 +69,9 @@ impl Source {
     }
 
     /// The folder below `src` that contains the file, or the name of a file directly in `src`.
-    pub fn room(&self) -> &str {
+    pub fn module(&self) -> &str {
         let below = self.path.strip_prefix("src/").unwrap_or_default();
-        below.split_once('/').map_or(below.trim_end_matches(".rs"), |(room, _)| room)
+        below.split_once('/').map_or(below.trim_end_matches(".rs"), |(module, _)| module)
     }
 
     /// The source with comments, strings and character literals replaced by spaces. Line numbers stay the same.
@@ -249,5 +249,5 @@ fn paths_are_expanded_and_resolved() {
     let paths: Vec<_> = source.paths().into_iter().map(|(line, path)| format!("{line} {path}")).collect();
     let expected = ["1 std::env", "1 std::fs::self", "1 std::fs::File", "3 crate::sys::Errno", "4 std::thread::spawn"];
     assert_eq!(paths, expected);
-    assert_eq!(source.room(), "unit");
+    assert_eq!(source.module(), "unit");
 }

@@ -4,13 +4,10 @@
 //! with every scene; above 1,000 nodes scenes that take hours are left out. `SWIM_SCENES="joins,killed"` runs only
 //! scenes whose names contain one of these words, however long they take. Memory grows with the square of the number of
 //! nodes: one scene with 10,000 takes 7 GB, or 13 GB with 20 % loss. `SWIM_FIGURES=tests/swim` writes the results to
-//! `figures.tsv` there, and updates the table and the plot.
+//! `figures.tsv` there, and prints the table for `src/docs/figures.md`.
 
 mod figures;
-mod plot;
 mod scenes;
-#[path = "../kit/seeded.rs"]
-mod seeded;
 mod world;
 
 use std::path::Path;
@@ -19,13 +16,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use figures::Figures;
-use scenes::{Doubt, Quiet};
+use scenes::{FalseFailures, IdleTraffic};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Up to this size every scene runs by default.
-const SMALL: usize = 100;
+const MAX_DEFAULT_NODES: usize = 100;
 /// Up to this size every scene runs if the size is asked for.
-const LARGE: usize = 1000;
+const MAX_FULL_RUN_NODES: usize = 1000;
 
 #[test]
 fn clusters_of_all_sizes_do_as_memberlist_does() {
@@ -36,20 +33,20 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
     let sizes: Vec<usize> = sizes.map(|size| size.parse().expect("SWIM_NODES is a list of numbers")).collect();
     let mut scenes: Vec<(usize, usize, &Scene)> = Vec::new();
     for (order, nodes) in sizes.iter().copied().enumerate() {
-        let all = !only.is_empty() || nodes <= if given.is_some() { LARGE } else { SMALL };
+        let all = !only.is_empty() || nodes <= if given.is_some() { MAX_FULL_RUN_NODES } else { MAX_DEFAULT_NODES };
         let chosen = SCENES.iter().filter(|scene| all || !scene.slow);
         let chosen = chosen.filter(|scene| only.split(',').any(|part| scene.name.contains(part)));
         scenes.extend(chosen.map(|scene| (order, nodes, scene)));
     }
-    let (next, rows, figures) = (AtomicUsize::new(0), Mutex::new(Vec::new()), Mutex::new(kept()));
-    let beside = std::thread::available_parallelism().map_or(1, usize::from);
-    let beside = if sizes.iter().any(|nodes| *nodes > LARGE) { 1 } else { beside };
+    let (next, rows, figures) = (AtomicUsize::new(0), Mutex::new(Vec::new()), Mutex::new(load_figures()));
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = if sizes.iter().any(|nodes| *nodes > MAX_FULL_RUN_NODES) { 1 } else { threads };
     std::thread::scope(|scope| {
-        for _ in 0..beside {
+        for _ in 0..threads {
             scope.spawn(|| {
                 while let Some((order, nodes, scene)) = scenes.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let began = Instant::now();
-                    let Told { text, figures: new } = (scene.play)(seed, *nodes);
+                    let SceneResult { text, figures: new } = (scene.play)(seed, *nodes);
                     let row =
                         format!("{nodes:>6}  {:<26} {text:<46} {:>5.1} s", scene.name, began.elapsed().as_secs_f64());
                     if given.is_some() {
@@ -58,67 +55,61 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
                     rows.lock().expect("no scene failed").push((*order, scene.name, row));
                     let mut figures = figures.lock().expect("no scene failed");
                     new.into_iter().for_each(|(name, value)| figures.set(*nodes, &name, value));
-                    keep(&figures);
+                    save_figures(&figures);
                 }
             });
         }
     });
     let mut rows = rows.into_inner().expect("no scene failed");
-    let place = |name: &str| SCENES.iter().position(|scene| scene.name == name);
-    rows.sort_by_key(|(order, name, _)| (std::cmp::Reverse(*order), place(name)));
+    let position = |name: &str| SCENES.iter().position(|scene| scene.name == name);
+    rows.sort_by_key(|(order, name, _)| (std::cmp::Reverse(*order), position(name)));
     eprintln!(" nodes  {:<26} {:<46} {:>7}", "scene", "what came of it", "took");
     rows.iter().for_each(|(_, _, row)| eprintln!("{row}"));
     eprintln!("{} scenes from seed {seed}, {:.1} s", rows.len(), began.elapsed().as_secs_f64());
-}
-
-#[test]
-fn the_table_and_the_plot_are_those_of_the_figures() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/swim");
-    let figures = Figures::read(&folder.join("figures.tsv"));
-    let there = |name: &str| std::fs::read_to_string(folder.join(name)).expect("it is there");
-    assert_eq!(there("FIGURES.md"), page(&figures));
-    assert_eq!(there("figures.svg"), plot::plot(&figures));
-}
-
-/// The Markdown page with the table and the plot.
-fn page(figures: &Figures) -> String {
-    format!("{}\n{}\n![The figures as a plot](figures.svg)\n", include_str!("figures.txt"), figures.table())
-}
-
-/// The figures of earlier runs, if this run adds to them.
-fn kept() -> Figures {
-    folder().map(|folder| Figures::read(&Path::new(&folder).join("figures.tsv"))).unwrap_or_default()
-}
-
-/// Writes the figures, the page and the plot, if `SWIM_FIGURES` is set.
-fn keep(figures: &Figures) {
-    let Some(folder) = folder() else { return };
-    for (name, text) in
-        [("figures.tsv", figures.text()), ("FIGURES.md", page(figures)), ("figures.svg", plot::plot(figures))]
-    {
-        std::fs::write(Path::new(&folder).join(name), text).expect("a folder to write to");
+    if std::env::var_os("SWIM_FIGURES").is_some() {
+        eprintln!("\n{}", figures.into_inner().expect("no scene failed").table());
     }
 }
 
-/// The folder for the results; `None` if they are not to be written.
-fn folder() -> Option<String> {
+#[test]
+fn the_documented_table_is_that_of_the_stored_figures() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let figures = Figures::read(&root.join("tests/swim/figures.tsv"));
+    assert!(!figures.sizes().is_empty(), "no figure is stored");
+    let page = std::fs::read_to_string(root.join("src/docs/figures.md")).expect("the page of figures");
+    assert!(page.contains(&figures.table()), "src/docs/figures.md lacks this table:\n{}", figures.table());
+}
+
+/// The figures of earlier runs, if this run adds to them.
+fn load_figures() -> Figures {
+    figures_directory().map(|directory| Figures::read(&Path::new(&directory).join("figures.tsv"))).unwrap_or_default()
+}
+
+/// Writes `figures.tsv`, if `SWIM_FIGURES` is set.
+fn save_figures(figures: &Figures) {
+    let Some(directory) = figures_directory() else { return };
+    std::fs::write(Path::new(&directory).join("figures.tsv"), figures.text()).expect("a writable directory");
+}
+
+/// The directory for the results; `None` if they are not to be written.
+fn figures_directory() -> Option<String> {
     std::env::var("SWIM_FIGURES").ok()
 }
 
 /// The result of a scene: a text and its figures.
-struct Told {
+struct SceneResult {
     text: String,
     figures: Vec<(String, f64)>,
 }
 
-impl Told {
-    fn new(text: String, figures: &[(&str, f64)]) -> Told {
-        Told { text, figures: figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect() }
+impl SceneResult {
+    fn new(text: String, figures: &[(&str, f64)]) -> SceneResult {
+        SceneResult { text, figures: figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect() }
     }
 
     /// A result with one duration, under this name.
-    fn span(text: &str, name: &str, span: Duration) -> Told {
-        Told::new(text.replace("{}", &secs(span)), &[(name, span.as_secs_f64())])
+    fn span(text: &str, name: &str, span: Duration) -> SceneResult {
+        SceneResult::new(text.replace("{}", &secs(span)), &[(name, span.as_secs_f64())])
     }
 }
 
@@ -127,30 +118,30 @@ struct Scene {
     /// Whether it is too slow to run at every size by default.
     slow: bool,
     /// Runs the scene with a seed and a number of nodes.
-    play: fn(u64, usize) -> Told,
+    play: fn(u64, usize) -> SceneResult,
 }
 
 const SCENES: &[Scene] = &[
     Scene {
         name: "all join at once",
         slow: true,
-        play: |seed, nodes| Told::span("all know all after {}", "gather", scenes::gather(seed, nodes)),
+        play: |seed, nodes| SceneResult::span("all know all after {}", "gather", scenes::gather(seed, nodes)),
     },
     Scene {
         name: "one joins",
         slow: false,
         play: |seed, nodes| {
-            let [median, ..] = lives(seed, nodes, |seed| scenes::arrive(seed, nodes));
-            Told::span("all know it after {}", "join", median)
+            let [median, ..] = repeat_runs(seed, nodes, |seed| scenes::arrive(seed, nodes));
+            SceneResult::span("all know it after {}", "join", median)
         },
     },
     Scene {
         name: "nothing happens",
         slow: false,
         play: |seed, nodes| {
-            let Quiet { datagrams, bytes, stream_bytes } = scenes::rest(seed, nodes);
+            let IdleTraffic { datagrams, bytes, stream_bytes } = scenes::rest(seed, nodes);
             let text = format!("{datagrams:.2} datagrams, {bytes:.0} + {stream_bytes:.0} bytes a node a second");
-            Told::new(text, &[("datagrams", datagrams), ("bytes", bytes), ("stream bytes", stream_bytes)])
+            SceneResult::new(text, &[("datagrams", datagrams), ("bytes", bytes), ("stream bytes", stream_bytes)])
         },
     },
     Scene { name: "one is killed", slow: false, play: |seed, nodes| killed(seed, nodes, false) },
@@ -161,7 +152,7 @@ const SCENES: &[Scene] = &[
         play: |seed, nodes| {
             let [known, departed] = scenes::leave(seed, nodes);
             let text = format!("all know after {}, it may go after {}", secs(known), secs(departed));
-            Told::new(text, &[("leave", known.as_secs_f64())])
+            SceneResult::new(text, &[("leave", known.as_secs_f64())])
         },
     },
     Scene {
@@ -169,7 +160,7 @@ const SCENES: &[Scene] = &[
         slow: false,
         play: |seed, nodes| {
             let known = scenes::come_back(seed, nodes, Duration::from_secs(1));
-            Told::span("its new tags are known after {}", "back", known)
+            SceneResult::span("its new tags are known after {}", "back", known)
         },
     },
     Scene {
@@ -177,7 +168,7 @@ const SCENES: &[Scene] = &[
         slow: false,
         play: |seed, nodes| {
             let known = scenes::come_back(seed, nodes, Duration::from_secs(25));
-            Told::span("its new tags are known after {}", "back when dead", known)
+            SceneResult::span("its new tags are known after {}", "back when dead", known)
         },
     },
     Scene {
@@ -185,32 +176,32 @@ const SCENES: &[Scene] = &[
         slow: true,
         play: |seed, nodes| {
             let text = format!("all know it again after {}", secs(scenes::reboot(seed, nodes)));
-            Told::new(text, &[])
+            SceneResult::new(text, &[])
         },
     },
-    Scene { name: "0 % is lost", slow: true, play: |seed, nodes| doubt(seed, nodes, 0, span(nodes)) },
-    Scene { name: "5 % is lost", slow: false, play: |seed, nodes| doubt(seed, nodes, 5, span(nodes)) },
-    Scene { name: "20 % is lost", slow: false, play: |seed, nodes| doubt(seed, nodes, 20, bad_span(nodes)) },
-    Scene { name: "one is back, 5 % is lost", slow: true, play: |seed, nodes| doubted(seed, nodes, 5) },
-    Scene { name: "one is back, 20 % is lost", slow: true, play: |seed, nodes| doubted(seed, nodes, 20) },
+    Scene { name: "0 % is lost", slow: true, play: |seed, nodes| false_failures(seed, nodes, 0, span(nodes)) },
+    Scene { name: "5 % is lost", slow: false, play: |seed, nodes| false_failures(seed, nodes, 5, span(nodes)) },
+    Scene { name: "20 % is lost", slow: false, play: |seed, nodes| false_failures(seed, nodes, 20, lossy_span(nodes)) },
+    Scene { name: "one is back, 5 % is lost", slow: true, play: |seed, nodes| recovery_under_loss(seed, nodes, 5) },
+    Scene { name: "one is back, 20 % is lost", slow: true, play: |seed, nodes| recovery_under_loss(seed, nodes, 20) },
     Scene {
         name: "cut in two for an hour",
         slow: true,
-        play: |seed, nodes| Told::span("all know all {} after that", "heal", scenes::split(seed, nodes, HOUR)),
+        play: |seed, nodes| SceneResult::span("all know all {} after that", "heal", scenes::split(seed, nodes, HOUR)),
     },
 ];
 
 /// The simulated time. It is chosen so that the computation takes seconds.
 fn span(nodes: usize) -> Duration {
-    if nodes <= SMALL { Duration::from_secs(600) } else { Duration::from_secs(60) }
+    if nodes <= MAX_DEFAULT_NODES { Duration::from_secs(600) } else { Duration::from_secs(60) }
 }
 
-/// The same if a fifth of all packets is lost, which takes more computation. In the largest cluster no wrong
-/// suspicion ends within 20 s.
-fn bad_span(nodes: usize) -> Duration {
-    if nodes <= SMALL {
+/// The simulated time with 20 % packet loss, which takes more computation. In the largest cluster no false suspicion
+/// times out within 20 s.
+fn lossy_span(nodes: usize) -> Duration {
+    if nodes <= MAX_DEFAULT_NODES {
         span(nodes)
-    } else if nodes <= LARGE {
+    } else if nodes <= MAX_FULL_RUN_NODES {
         Duration::from_secs(20)
     } else {
         Duration::from_secs(40)
@@ -219,34 +210,42 @@ fn bad_span(nodes: usize) -> Duration {
 
 /// Runs a scene several times, since one run means little in a small cluster. Returns the median, the
 /// smallest and the largest time.
-fn lives(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Duration; 3] {
-    let lives = (1000 / nodes).clamp(1, 50) as u64;
-    let mut all: Vec<_> = (0..lives).map(|number| life(seed.wrapping_add(number))).collect();
+fn repeat_runs(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Duration; 3] {
+    let runs = (1000 / nodes).clamp(1, 50) as u64;
+    let mut all: Vec<_> = (0..runs).map(|number| life(seed.wrapping_add(number))).collect();
     all.sort();
     [all[all.len() / 2], all[0], all[all.len() - 1]]
 }
 
 /// A node or its host is killed: measures the time until all know it.
-fn killed(seed: u64, nodes: usize, host: bool) -> Told {
-    let all = lives(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
+fn killed(seed: u64, nodes: usize, host: bool) -> SceneResult {
+    let all = repeat_runs(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
     let [median, least, most] = all.map(secs);
     let [middle, first, last] = all.map(|span| span.as_secs_f64());
     let text = format!("all know after {least} to {most}, mostly {median}");
     let what = if host { "silence" } else { "kill" };
     let figures = [(what.to_owned(), middle), (format!("{what} least"), first), (format!("{what} most"), last)];
-    Told { text, figures: figures.into() }
+    SceneResult { text, figures: figures.into() }
 }
 
 /// Packets are lost: measures how many members are wrongly considered dead, and for how long.
-fn doubt(seed: u64, nodes: usize, percent: u32, span: Duration) -> Told {
-    let runs = if nodes <= SMALL { many(nodes, 20) } else { many(nodes, 5) };
+fn false_failures(seed: u64, nodes: usize, percent: u32, span: Duration) -> SceneResult {
+    let runs = if nodes <= MAX_DEFAULT_NODES { run_count(nodes, 20) } else { run_count(nodes, 5) };
     let all: Vec<_> = (0..runs)
-        .map(|number| scenes::lose(seed.wrapping_add(number), nodes, f64::from(percent) / 100.0, span, nodes <= LARGE))
+        .map(|number| {
+            scenes::lose(
+                seed.wrapping_add(number),
+                nodes,
+                f64::from(percent) / 100.0,
+                span,
+                nodes <= MAX_FULL_RUN_NODES,
+            )
+        })
         .collect();
-    let mut spans: Vec<_> = all.iter().flat_map(|Doubt { spans, .. }| spans.iter().copied()).collect();
+    let mut spans: Vec<_> = all.iter().flat_map(|FalseFailures { spans, .. }| spans.iter().copied()).collect();
     spans.sort();
-    let settled = all.iter().map(|Doubt { settled, .. }| *settled).max().unwrap_or_default();
-    let incidents = || all.iter().map(|Doubt { incidents, .. }| *incidents);
+    let settled = all.iter().map(|FalseFailures { settled, .. }| *settled).max().unwrap_or_default();
+    let incidents = || all.iter().map(|FalseFailures { incidents, .. }| *incidents);
     let (wrong, most) = (incidents().sum::<usize>(), incidents().max().unwrap_or_default());
     let [median, longest] = [spans.len() / 2, spans.len().wrapping_sub(1)].map(|at| spans.get(at).copied());
     let [median, longest] = [median, longest].map(Option::unwrap_or_default);
@@ -262,18 +261,18 @@ fn doubt(seed: u64, nodes: usize, percent: u32, span: Duration) -> Told {
         ("longest", longest.as_secs_f64()),
         ("span", span.as_secs_f64()),
     ];
-    if nodes > LARGE {
+    if nodes > MAX_FULL_RUN_NODES {
         figures.push(("settled", settled.as_secs_f64()));
     }
     let figures = figures.into_iter().map(|(name, value)| (format!("{name}, {percent} % lost"), value));
-    Told { text, figures: figures.collect() }
+    SceneResult { text, figures: figures.collect() }
 }
 
 /// A member returns while packets are lost: measures how long the others still consider it dead.
-fn doubted(seed: u64, nodes: usize, percent: u32) -> Told {
-    let runs = (many(nodes, 2000) / nodes as u64).clamp(1, 200);
+fn recovery_under_loss(seed: u64, nodes: usize, percent: u32) -> SceneResult {
+    let runs = (run_count(nodes, 2000) / nodes as u64).clamp(1, 200);
     let mut spans: Vec<_> = (0..runs)
-        .flat_map(|number| scenes::doubted(seed.wrapping_add(number), nodes, f64::from(percent) / 100.0))
+        .flat_map(|number| scenes::recover_under_loss(seed.wrapping_add(number), nodes, f64::from(percent) / 100.0))
         .collect();
     spans.sort();
     let part = |part: usize| spans[(spans.len() * part / 1000).min(spans.len() - 1)];
@@ -281,12 +280,12 @@ fn doubted(seed: u64, nodes: usize, percent: u32) -> Told {
     let text = format!("back after {}, 99 % {}, at most {}", secs(median), secs(late), secs(longest));
     let figures = [("doubt", median), ("doubt 99 %", late), ("doubt longest", longest)];
     let figures = figures.map(|(name, span)| (format!("{name}, {percent} % lost"), span.as_secs_f64()));
-    Told { text, figures: figures.into() }
+    SceneResult { text, figures: figures.into() }
 }
 
 /// The number of runs: `runs` if figures are requested and the cluster is small enough, one otherwise.
-fn many(nodes: usize, runs: u64) -> u64 {
-    if std::env::var_os("SWIM_NODES").is_some() && nodes <= LARGE { runs } else { 1 }
+fn run_count(nodes: usize, runs: u64) -> u64 {
+    if std::env::var_os("SWIM_NODES").is_some() && nodes <= MAX_FULL_RUN_NODES { runs } else { 1 }
 }
 
 fn secs(span: Duration) -> String {

@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use clusteros_init::gossip::Dice;
 use clusteros_init::gossip::swim::State;
+use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
-use super::world::{Heard, Traffic, World};
+use super::world::{Change, Traffic, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The traffic of an idle cluster for each node and second: datagrams, their bytes, and the bytes of streams.
-pub struct Quiet {
+pub struct IdleTraffic {
     pub datagrams: f64,
     pub bytes: f64,
     pub stream_bytes: f64,
@@ -21,7 +21,7 @@ pub struct Quiet {
 /// All nodes start within a second, and join one of the first three. Returns the time until all know all.
 pub fn gather(seed: u64, nodes: usize) -> Duration {
     let mut world = World::new(seed);
-    let mut starts: Vec<_> = (0..nodes).map(|_| Duration::from_secs(1).mul_f64(world.dice.fraction())).collect();
+    let mut starts: Vec<_> = (0..nodes).map(|_| Duration::from_secs(1).mul_f64(world.rng.fraction())).collect();
     starts.sort();
     let began = world.now;
     for (node, start) in starts.into_iter().enumerate() {
@@ -29,46 +29,50 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
         world.pass(wait);
         world.start(node, b"tags");
         if node > 0 {
-            let seed = world.dice.below(node.min(3));
+            let seed = world.rng.below(node.min(3));
             world.join(node, seed);
         }
     }
     let last = world.now;
     let took = world.until(10 * MINUTE, World::is_settled).expect("all know all");
-    assert!(world.is_of_one_mind());
-    assert!(world.log.iter().all(|line| line.heard == Heard::Joined), "no member is lost on the way");
+    assert!(world.is_consistent());
+    assert!(world.log.iter().all(|line| line.change == Change::Joined), "no member is lost on the way");
     took + last.since(world.now)
 }
 
 /// Another node joins. Returns the time until all know it.
 pub fn arrive(seed: u64, nodes: usize) -> Duration {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
     world.start(nodes, b"tags");
-    let other = world.dice.below(nodes);
+    let other = world.rng.below(nodes);
     world.join(nodes, other);
     let took = world.until(MINUTE, World::is_settled).expect("every node knows it");
-    assert!(world.is_of_one_mind());
+    assert!(world.is_consistent());
     took
 }
 
 /// A minute without any event. Returns the traffic.
-pub fn rest(seed: u64, nodes: usize) -> Quiet {
-    let mut world = World::founded(seed, nodes);
+pub fn rest(seed: u64, nodes: usize) -> IdleTraffic {
+    let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(5));
     world.traffic = Traffic::default();
     world.pass(MINUTE);
     assert_eq!(world.log.len(), 0, "nothing happens");
     let each = nodes as f64 * MINUTE.as_secs_f64();
     let Traffic { datagrams, bytes, stream_bytes, .. } = world.traffic;
-    Quiet { datagrams: datagrams as f64 / each, bytes: bytes as f64 / each, stream_bytes: stream_bytes as f64 / each }
+    IdleTraffic {
+        datagrams: datagrams as f64 / each,
+        bytes: bytes as f64 / each,
+        stream_bytes: stream_bytes as f64 / each,
+    }
 }
 
 /// A node is killed, or its host. Returns the times until the first and the last node know it.
 pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(3));
-    let victim = world.dice.below(nodes);
+    let victim = world.rng.below(nodes);
     let killed = world.now;
     if host {
         world.cut_off(victim)
@@ -76,9 +80,9 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
         world.kill(victim)
     }
     world.until(5 * MINUTE, World::is_settled).expect("every node knows it");
-    assert!(world.is_of_one_mind());
+    assert!(world.is_consistent());
     assert!(
-        world.log.iter().all(|line| (line.heard, line.subject) == (Heard::Failed, victim)),
+        world.log.iter().all(|line| (line.change, line.subject) == (Change::Failed, victim)),
         "no other member fails"
     );
     let first = world.log.first().expect("a member hears of it").at;
@@ -88,11 +92,11 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     [first.since(killed), world.now.since(killed)]
 }
 
-/// A node leaves. Returns the times until all know it, and until it may end.
+/// A node leaves. Returns the times until all know it, and until it may exit.
 pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
-    let (chosen, began) = (world.dice.below(nodes), world.now);
+    let (chosen, began) = (world.rng.below(nodes), world.now);
     world.leave(chosen);
     let departed = world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
     let others = |world: &World| world.log.iter().filter(|line| line.observer != chosen).count();
@@ -101,20 +105,20 @@ pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let known = world.log.last().expect("a member hears of it").at.since(began);
     world.kill(chosen);
     world.pass(MINUTE);
-    assert!(world.is_of_one_mind());
+    assert!(world.is_consistent());
     assert!(
-        world.log.iter().all(|line| (line.heard, line.subject) == (Heard::Left, chosen)),
+        world.log.iter().all(|line| (line.change, line.subject) == (Change::Left, chosen)),
         "it left and did not fail"
     );
     [known, departed]
 }
 
-/// A node is killed, and restarts after the time `after` with an empty memory and other tags. Returns the time
-/// until all have those tags.
+/// A node is killed, and restarts after the time `after` without state and with other tags. Returns the time until all
+/// have those tags.
 pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.pass(Duration::from_secs(2));
-    let chosen = world.dice.below(nodes);
+    let chosen = world.rng.below(nodes);
     world.kill(chosen);
     world.pass(after);
     world.start(chosen, b"other tags");
@@ -135,15 +139,15 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
     }
     let took = world.now.since(began);
     world.pass(2 * MINUTE);
-    assert!(world.is_settled() && world.is_of_one_mind());
+    assert!(world.is_settled() && world.is_consistent());
     took
 }
 
 /// A node leaves, and restarts through a new node that has never heard of it. Returns the time until all have it again;
 /// no node may lose it after that.
 pub fn reboot(seed: u64, nodes: usize) -> Duration {
-    let mut world = World::founded(seed, nodes);
-    let chosen = world.dice.below(nodes);
+    let mut world = World::converged(seed, nodes);
+    let chosen = world.rng.below(nodes);
     world.leave(chosen);
     world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
     world.kill(chosen);
@@ -156,67 +160,67 @@ pub fn reboot(seed: u64, nodes: usize) -> Duration {
     let took = world.until(Duration::from_secs(10), World::is_settled).expect("every node has it again");
     world.log.clear();
     world.pass(2 * MINUTE);
-    assert!(world.log.is_empty() && world.is_of_one_mind());
+    assert!(world.log.is_empty() && world.is_consistent());
     took
 }
 
 /// The effects of packet loss.
-pub struct Doubt {
+pub struct FalseFailures {
     /// Number of members that were wrongly considered dead, at different times.
     pub incidents: usize,
-    /// How long each node held a wrong belief, the shortest first.
+    /// How long each node wrongly considered a member dead, the shortest first.
     pub spans: Vec<Duration>,
-    /// The time after the loss until no wrong belief was left.
+    /// The time from the end of the packet loss until no false failure was left.
     pub settled: Duration,
 }
 
 /// Packets are lost, delayed and reordered for the time `span`; if `goes_on`, also until no member is wrongly
 /// considered dead. No node really fails.
-pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -> Doubt {
+pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -> FalseFailures {
     let mut world = lossy(seed, nodes, loss);
     world.pass(span);
     if !goes_on {
         world.loss = 0.0;
     }
     let settled = world.until(2 * MINUTE, World::is_settled).expect("what was believed wrongly is taken back");
-    assert!(world.is_of_one_mind());
+    assert!(world.is_consistent());
     let mut open = HashMap::<(usize, usize), Time>::new();
     let mut last = HashMap::<usize, Time>::new();
-    let mut doubt = Doubt { incidents: 0, spans: Vec::new(), settled };
+    let mut failures = FalseFailures { incidents: 0, spans: Vec::new(), settled };
     for line in &world.log {
         let pair = (line.observer, line.subject);
-        match line.heard {
-            Heard::Failed => {
+        match line.change {
+            Change::Failed => {
                 let before = last.insert(line.subject, line.at);
-                doubt.incidents += usize::from(before.is_none_or(|before| line.at.since(before) > MINUTE));
+                failures.incidents += usize::from(before.is_none_or(|before| line.at.since(before) > MINUTE));
                 open.insert(pair, line.at);
             }
-            Heard::Joined => doubt.spans.extend(open.remove(&pair).map(|since| line.at.since(since))),
-            Heard::Left | Heard::Conflict | Heard::Updated => panic!("{line:?}: no node did that"),
+            Change::Joined => failures.spans.extend(open.remove(&pair).map(|since| line.at.since(since))),
+            Change::Left | Change::Conflict | Change::Updated => panic!("{line:?}: no node did that"),
         }
     }
-    doubt.spans.sort();
-    doubt
+    failures.spans.sort();
+    failures
 }
 
-/// A node is cut off until all others consider it dead, while datagrams are lost all the time. Returns for how long
-/// each node keeps that belief afterwards, the shortest first.
-pub fn doubted(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
+/// A node is partitioned until all others consider it dead, under constant packet loss. Returns for how long each node
+/// still considers it dead after the partition, the shortest first.
+pub fn recover_under_loss(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     let mut world = lossy(seed, nodes, loss);
     world.pass(Duration::from_secs(3));
-    let victim = world.dice.below(nodes);
+    let victim = world.rng.below(nodes);
     world.side(victim, 1);
     world.cut = true;
     let gone = |world: &World| {
-        let of_it = world.log.iter().filter(|line| (line.heard, line.subject) == (Heard::Failed, victim));
+        let of_it = world.log.iter().filter(|line| (line.change, line.subject) == (Change::Failed, victim));
         world.log.len() >= nodes - 1 && of_it.count() == nodes - 1
     };
     world.until(3 * MINUTE, gone).expect("all believe it dead");
     world.cut = false;
     let (began, told) = (world.now, world.log.len());
     world.until(10 * MINUTE, World::is_settled).expect("all take it back");
-    assert!(world.is_of_one_mind());
-    let back = world.log[told..].iter().filter(|line| (line.heard, line.subject) == (Heard::Joined, victim));
+    assert!(world.is_consistent());
+    let back = world.log[told..].iter().filter(|line| (line.change, line.subject) == (Change::Joined, victim));
     // Only the last return that each node saw.
     let last: HashMap<_, _> = back.map(|line| (line.observer, line.at)).collect();
     let mut spans: Vec<_> = last.into_values().map(|at| at.since(began)).collect();
@@ -224,33 +228,33 @@ pub fn doubted(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     spans
 }
 
-/// A cluster on a bad network. Its nodes try to reach lost members.
+/// A cluster on a lossy network. Its nodes reconnect to failed members.
 fn lossy(seed: u64, nodes: usize, loss: f64) -> World {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.loss = loss;
     world.delay = [Duration::from_millis(1), Duration::from_millis(60)];
     world.reconnect = true;
     world
 }
 
-/// Disconnects both halves of a cluster for this time. Returns the time until all know all again. Each disconnected
-/// pair takes 415 bytes on either side: 28 GB in all with 10,000 nodes.
+/// Partitions a cluster into halves for `span`. Returns the time until it has converged again. Each partitioned pair
+/// takes 415 bytes on either side: 28 GB in all with 10,000 nodes.
 pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
-    let mut world = World::founded(seed, nodes);
+    let mut world = World::converged(seed, nodes);
     world.reconnect = true;
     world.pass(Duration::from_secs(2));
     let half = nodes / 2;
     (0..nodes).for_each(|node| world.side(node, usize::from(node >= half)));
     world.cut = true;
     world.pass(span);
-    let crossing = |line: &&super::world::Line| (line.observer >= half) != (line.subject >= half);
+    let crossing = |line: &&super::world::LogEntry| (line.observer >= half) != (line.subject >= half);
     assert!(world.log.iter().all(|line| crossing(&line)), "only those of the other side fail");
     assert_eq!(world.log.len(), 2 * half * (nodes - half), "and all of them do");
     world.log = Vec::new();
     world.cut = false;
     let took = world.until(20 * MINUTE, World::is_settled).expect("all know all again");
-    assert!(world.is_of_one_mind());
+    assert!(world.is_consistent());
     world.pass(MINUTE);
-    assert!(world.is_of_one_mind(), "and it stays so");
+    assert!(world.is_consistent(), "and it stays so");
     took
 }

@@ -1,4 +1,4 @@
-//! A simulated network and its nodes, with delay, loss, reordering and cuts. The time advances to the next event.
+//! A simulated network and its nodes, with delay, loss, reordering and partitions. The time advances to the next event.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,21 +6,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::gossip::Name;
 use clusteros_init::gossip::swim::{
     Action, Config, Delegate, Event, LAN, Local, Notice, Outcome, Profile, Record, State, Swim,
 };
 use clusteros_init::gossip::wire::message::{Addr, Message, VSN};
 use clusteros_init::gossip::wire::push_pull::PushPull;
-use clusteros_init::gossip::{Dice, Name};
+use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::Time;
-
-use crate::seeded::Seeded;
 
 const PORT: u16 = 7946;
 
 /// A change of a member that a node was notified of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum Change {
     Joined,
     Failed,
     Left,
@@ -30,18 +29,18 @@ pub enum Heard {
 
 /// A notice: the node that got it, the member it is about, and the time.
 #[derive(Clone, Copy, Debug)]
-pub struct Line {
+pub struct LogEntry {
     pub at: Time,
     pub observer: usize,
-    pub heard: Heard,
+    pub change: Change,
     pub subject: usize,
 }
 
 /// The delegate of each node. It only stores the notices.
 #[derive(Default)]
-struct Ears(Vec<(Heard, usize)>);
+struct Recorder(Vec<(Change, usize)>);
 
-impl Delegate for Ears {
+impl Delegate for Recorder {
     fn user_message(&mut self, _: Time, _: &[u8]) {}
 
     fn broadcasts(&mut self, _: usize, _: usize) -> Vec<Vec<u8>> {
@@ -66,25 +65,25 @@ impl Delegate for Ears {
 
     fn notice(&mut self, _: Time, notice: &Notice) {
         self.0.push(match notice {
-            Notice::Joined(member) => (Heard::Joined, number(&member.name)),
-            Notice::Left(member) if member.state == State::Left => (Heard::Left, number(&member.name)),
-            Notice::Left(member) => (Heard::Failed, number(&member.name)),
-            Notice::Updated(member) => (Heard::Updated, number(&member.name)),
-            Notice::Conflict { known, .. } => (Heard::Conflict, number(&known.name)),
+            Notice::Joined(member) => (Change::Joined, number(&member.name)),
+            Notice::Left(member) if member.state == State::Left => (Change::Left, number(&member.name)),
+            Notice::Left(member) => (Change::Failed, number(&member.name)),
+            Notice::Updated(member) => (Change::Updated, number(&member.name)),
+            Notice::Conflict { known, .. } => (Change::Conflict, number(&known.name)),
         });
     }
 }
 
 struct Node {
     swim: Swim,
-    ears: Ears,
-    dice: Seeded,
+    recorder: Recorder,
+    rng: SplitMix64,
     up: bool,
     /// Whether its host is up, and refuses connections when the node is not running.
     answers: bool,
     departed: bool,
     tick_at: Option<Time>,
-    /// While the network is cut, nodes on different sides cannot reach each other.
+    /// While the network is partitioned (`cut`), nodes on different sides cannot reach each other.
     side: usize,
     /// Number of other members that it considers alive.
     sees: usize,
@@ -92,10 +91,10 @@ struct Node {
     failed: Vec<u32>,
 }
 
-enum What {
+enum SimEvent {
     Tick,
     Datagram { from: SocketAddr, parts: Vec<Vec<u8>> },
-    Told(Event),
+    Inject(Event),
     Half { from: usize, remote: PushPull, answer: bool },
     Reconnect,
 }
@@ -104,7 +103,7 @@ struct Entry {
     at: Time,
     order: u64,
     node: usize,
-    what: What,
+    what: SimEvent,
 }
 
 impl PartialEq for Entry {
@@ -138,8 +137,8 @@ pub struct Traffic {
 
 pub struct World {
     pub now: Time,
-    pub dice: Seeded,
-    /// The part of the datagrams that are lost, from 0 to 1.
+    pub rng: SplitMix64,
+    /// The packet loss rate, from 0 to 1.
     pub loss: f64,
     /// The shortest and the longest delay of a datagram.
     pub delay: [Duration; 2],
@@ -147,10 +146,10 @@ pub struct World {
     /// Whether nodes try to reach lost members, as in Serf (section 3.7).
     pub reconnect: bool,
     pub traffic: Traffic,
-    pub log: Vec<Line>,
+    pub log: Vec<LogEntry>,
     pub profile: Profile,
     nodes: Vec<Node>,
-    coming: BinaryHeap<Entry>,
+    queue: BinaryHeap<Entry>,
     order: u64,
     /// The sum of [`Node::sees`] over all running nodes.
     pairs: usize,
@@ -172,7 +171,7 @@ fn addr(node: usize) -> [u8; 4] {
 }
 
 /// The address of a node.
-fn home(node: usize) -> SocketAddr {
+fn address_of(node: usize) -> SocketAddr {
     SocketAddr::from((addr(node), PORT))
 }
 
@@ -190,7 +189,7 @@ impl World {
     pub fn new(seed: u64) -> World {
         World {
             now: Time::from_nanos(1_000_000_000),
-            dice: Seeded(seed),
+            rng: SplitMix64(seed),
             loss: 0.0,
             delay: [Duration::from_micros(200), Duration::from_millis(3)],
             cut: false,
@@ -199,7 +198,7 @@ impl World {
             log: Vec::new(),
             profile: LAN,
             nodes: Vec::new(),
-            coming: BinaryHeap::new(),
+            queue: BinaryHeap::new(),
             order: 0,
             pairs: 0,
             up: 0,
@@ -207,7 +206,7 @@ impl World {
     }
 
     /// A cluster whose members already know each other.
-    pub fn founded(seed: u64, nodes: usize) -> World {
+    pub fn converged(seed: u64, nodes: usize) -> World {
         let mut world = World::new(seed);
         let record = |node| {
             let (name, addr) = (name(node), Addr(addr(node).to_vec()));
@@ -217,8 +216,8 @@ impl World {
         for node in 0..nodes {
             world.start(node, b"tags");
             let now = world.now;
-            if let Some(Node { swim, dice, sees, .. }) = world.nodes.get_mut(node) {
-                swim.recall(&records, now, dice);
+            if let Some(Node { swim, rng, sees, .. }) = world.nodes.get_mut(node) {
+                swim.recall(&records, now, rng);
                 *sees = nodes - 1;
                 world.pairs += nodes - 1;
             }
@@ -228,19 +227,19 @@ impl World {
         world
     }
 
-    /// Starts a new node, or restarts one without any memory.
+    /// Starts a new node, or restarts one without its state.
     pub fn start(&mut self, node: usize, meta: &[u8]) {
         let local =
             Local { name: name(node), addr: Addr(addr(node).to_vec()), port: PORT, meta: meta.to_vec(), vsn: VSN };
         let config = Config { profile: self.profile, members: 100_000, ..Config::default() };
-        let (mut dice, mut ears) = (Seeded(self.dice.next()), Ears::default());
-        let swim = Swim::new(config, local, self.now, &mut dice, &mut ears);
-        ears.0.clear();
+        let (mut rng, mut recorder) = (SplitMix64(self.rng.next()), Recorder::default());
+        let swim = Swim::new(config, local, self.now, &mut rng, &mut recorder);
+        recorder.0.clear();
         let side = self.nodes.get(node).map_or(0, |node| node.side);
-        let born = Node {
+        let started = Node {
             swim,
-            ears,
-            dice,
+            recorder,
+            rng,
             up: true,
             answers: true,
             departed: false,
@@ -250,12 +249,12 @@ impl World {
             failed: Vec::new(),
         };
         match self.nodes.get_mut(node) {
-            Some(place) => *place = born,
-            None => self.nodes.push(born),
+            Some(state) => *state = started,
+            None => self.nodes.push(started),
         }
         self.up += 1;
-        let first = self.dice.fraction();
-        self.at(self.now + Duration::from_secs(30).mul_f64(first), node, What::Reconnect);
+        let first = self.rng.fraction();
+        self.at(self.now + Duration::from_secs(30).mul_f64(first), node, SimEvent::Reconnect);
         self.arm(node);
     }
 
@@ -265,20 +264,20 @@ impl World {
         self.nodes[node].answers = false;
     }
 
-    /// The node ends without a leave. Its host refuses connections.
+    /// Kills the node, without a leave. Its host refuses connections.
     pub fn kill(&mut self, node: usize) {
-        let place = &mut self.nodes[node];
-        (place.up, place.tick_at) = (false, None);
-        self.pairs -= place.sees;
+        let state = &mut self.nodes[node];
+        (state.up, state.tick_at) = (false, None);
+        self.pairs -= state.sees;
         self.up -= 1;
     }
 
     /// Starts a leave of the node.
     pub fn leave(&mut self, node: usize) {
-        self.told(node, Event::Leave { within: Duration::from_secs(5) });
+        self.inject(node, Event::Leave { within: Duration::from_secs(5) });
     }
 
-    /// Whether the node has left, so that its process may end.
+    /// Whether the node has left, so that its process may exit.
     pub fn has_departed(&self, node: usize) -> bool {
         self.nodes[node].departed
     }
@@ -300,7 +299,7 @@ impl World {
     }
 
     /// Whether each running node considers exactly the running nodes alive.
-    pub fn is_of_one_mind(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         let up: Vec<_> = self.nodes.iter().map(|node| node.up).collect();
         self.nodes.iter().filter(|node| node.up).all(|node| {
             let mut there = node.swim.members().filter(|member| !member.state.is_gone());
@@ -314,7 +313,7 @@ impl World {
     pub fn until(&mut self, limit: Duration, met: impl Fn(&World) -> bool) -> Option<Duration> {
         let (start, end) = (self.now, self.now + limit);
         while !met(self) {
-            match self.coming.peek() {
+            match self.queue.peek() {
                 Some(entry) if entry.at <= end => self.step(),
                 Some(_) | None => {
                     self.now = end;
@@ -330,79 +329,79 @@ impl World {
         self.until(span, |_| false);
     }
 
-    /// Exchanges the whole state with another node, as a join does.
+    /// Starts a push/pull with another node, as a join does.
     pub fn join(&mut self, node: usize, other: usize) {
         self.connect(node, other, true);
     }
 
     /// Processes the next event.
     fn step(&mut self) {
-        let Some(Entry { at, node, what, .. }) = self.coming.pop() else { return };
+        let Some(Entry { at, node, what, .. }) = self.queue.pop() else { return };
         self.now = at;
         if !self.nodes[node].up {
             return;
         }
         match what {
-            What::Tick => {
+            SimEvent::Tick => {
                 if self.nodes[node].tick_at != Some(at) {
                     return;
                 }
                 self.nodes[node].tick_at = None;
                 if self.deadline(node).is_some_and(|due| due <= at) {
-                    self.told(node, Event::Tick);
+                    self.inject(node, Event::Tick);
                 } else {
                     self.arm(node);
                 }
             }
-            What::Datagram { from, parts } => {
+            SimEvent::Datagram { from, parts } => {
                 for part in parts {
                     let message = Message::decode(&part).expect("a node sends what a node understands");
-                    let Node { swim, ears, dice, .. } = &mut self.nodes[node];
-                    swim.handle(at, Event::Message { from, message }, dice, ears);
+                    let Node { swim, recorder, rng, .. } = &mut self.nodes[node];
+                    swim.handle(at, Event::Message { from, message }, rng, recorder);
                 }
                 self.perform(node);
             }
-            What::Told(event) => self.told(node, event),
-            What::Half { from, remote, answer } => {
-                let Node { swim, ears, dice, .. } = &mut self.nodes[node];
-                let mine = (!answer).then(|| swim.local_state(remote.join, ears));
-                swim.merge(at, remote, dice, ears).expect("all are of one version");
+            SimEvent::Inject(event) => self.inject(node, event),
+            SimEvent::Half { from, remote, answer } => {
+                let Node { swim, recorder, rng, .. } = &mut self.nodes[node];
+                let mine = (!answer).then(|| swim.local_state(remote.join, recorder));
+                swim.merge(at, remote, rng, recorder).expect("all are of one version");
                 if let Some(mine) = mine {
                     self.send_half(node, from, mine, true);
                 }
                 self.perform(node);
             }
-            What::Reconnect => self.reconnect(node),
+            SimEvent::Reconnect => self.reconnect(node),
         }
     }
 
     /// Passes an event to a node.
-    fn told(&mut self, node: usize, event: Event) {
-        let Node { swim, ears, dice, .. } = &mut self.nodes[node];
-        swim.handle(self.now, event, dice, ears);
+    fn inject(&mut self, node: usize, event: Event) {
+        let Node { swim, recorder, rng, .. } = &mut self.nodes[node];
+        swim.handle(self.now, event, rng, recorder);
         self.perform(node);
     }
 
     fn deadline(&self, node: usize) -> Option<Time> {
-        self.nodes[node].swim.deadline(&self.nodes[node].ears)
+        self.nodes[node].swim.deadline(&self.nodes[node].recorder)
     }
 
     /// Schedules the next tick of the node.
     fn arm(&mut self, node: usize) {
         let due = self.deadline(node).map(|due| due.max(self.now));
-        let place = &mut self.nodes[node];
+        let state = &mut self.nodes[node];
         if let Some(due) = due
-            && place.tick_at.is_none_or(|at| due < at)
+            && state.tick_at.is_none_or(|at| due < at)
         {
-            place.tick_at = Some(due);
-            self.at(due, node, What::Tick);
+            state.tick_at = Some(due);
+            self.at(due, node, SimEvent::Tick);
         }
     }
 
     /// Schedules an event for a node.
-    fn at(&mut self, at: Time, node: usize, what: What) {
+    fn at(&mut self, at: Time, node: usize, what: SimEvent) {
         self.order += 1;
-        self.coming.push(Entry { at, order: self.order, node, what });
+        self.queue.push(Entry { at, order: self.order, node, what });
     }
 
     /// Performs the actions that a node has requested.
@@ -416,7 +415,7 @@ impl World {
                     let back = self.now + self.stream_trip() + self.stream_trip();
                     let outcome = if self.reaches(node, to) { Outcome::Answered } else { Outcome::Refused };
                     if (outcome == Outcome::Answered || self.is_refused(node, to)) && back < deadline {
-                        self.at(back, node, What::Told(Event::StreamPinged { probe, outcome }));
+                        self.at(back, node, SimEvent::Inject(Event::StreamPinged { probe, outcome }));
                     }
                 }
                 Action::PushPull { to, .. } => {
@@ -424,33 +423,33 @@ impl World {
                         self.connect(node, to, false);
                     }
                 }
-                Action::Departed { told } => {
-                    assert!(told, "leaving is told in time");
+                Action::Departed { disseminated } => {
+                    assert!(disseminated, "leaving is told in time");
                     self.nodes[node].departed = true;
                 }
                 Action::Warn(_) => {}
             }
         }
-        for (heard, subject) in std::mem::take(&mut self.nodes[node].ears.0) {
-            self.log.push(Line { at: self.now, observer: node, heard, subject });
+        for (change, subject) in std::mem::take(&mut self.nodes[node].recorder.0) {
+            self.log.push(LogEntry { at: self.now, observer: node, change, subject });
             if subject == node {
                 continue;
             }
-            let place = &mut self.nodes[node];
-            match heard {
-                Heard::Joined => {
-                    place.failed.retain(|other| *other as usize != subject);
-                    place.sees += 1;
+            let state = &mut self.nodes[node];
+            match change {
+                Change::Joined => {
+                    state.failed.retain(|other| *other as usize != subject);
+                    state.sees += 1;
                     self.pairs += 1;
                 }
-                Heard::Failed | Heard::Left => {
-                    if heard == Heard::Failed {
-                        place.failed.push(subject as u32);
+                Change::Failed | Change::Left => {
+                    if change == Change::Failed {
+                        state.failed.push(subject as u32);
                     }
-                    place.sees -= 1;
+                    state.sees -= 1;
                     self.pairs -= 1;
                 }
-                Heard::Updated | Heard::Conflict => {}
+                Change::Updated | Change::Conflict => {}
             }
         }
         self.arm(node);
@@ -470,16 +469,16 @@ impl World {
 
     /// Whether a datagram is lost, at random.
     fn lost(&mut self) -> bool {
-        self.loss > 0.0 && self.dice.fraction() < self.loss
+        self.loss > 0.0 && self.rng.fraction() < self.loss
     }
 
     /// A random delay for one datagram.
     fn trip(&mut self) -> Duration {
         let [shortest, longest] = self.delay;
-        shortest + (longest - shortest).mul_f64(self.dice.fraction())
+        shortest + (longest - shortest).mul_f64(self.rng.fraction())
     }
 
-    /// A stream repeats lost packets, with a longer delay each time.
+    /// The delay of a stream segment. Lost segments are retransmitted with exponential backoff.
     fn stream_trip(&mut self) -> Duration {
         let (mut trip, mut again) = (self.trip() * 2, Duration::from_millis(200));
         while self.lost() {
@@ -500,41 +499,41 @@ impl World {
         let (lost, trip) = (self.lost(), self.trip());
         let Some(other) = node_at(to).filter(|_| !lost) else { return };
         if self.reaches(node, other) {
-            self.at(self.now + trip, other, What::Datagram { from: home(node), parts });
+            self.at(self.now + trip, other, SimEvent::Datagram { from: address_of(node), parts });
         } else if self.is_refused(node, other) && !self.lost() {
             let back = self.trip();
-            self.at(self.now + trip + back, node, What::Told(Event::PortUnreachable { to }));
+            self.at(self.now + trip + back, node, SimEvent::Inject(Event::PortUnreachable { to }));
         }
     }
 
-    /// Opens a stream and exchanges the whole state.
+    /// Opens a stream for a push/pull.
     fn connect(&mut self, node: usize, to: usize, join: bool) {
         if self.reaches(node, to) {
-            let Node { swim, ears, .. } = &mut self.nodes[node];
-            let half = swim.local_state(join, ears);
+            let Node { swim, recorder, .. } = &mut self.nodes[node];
+            let half = swim.local_state(join, recorder);
             self.traffic.streams += 1;
             self.send_half(node, to, half, false);
         }
     }
 
-    /// Sends one half of a state exchange over a stream.
+    /// Sends the request or the reply of a push/pull.
     fn send_half(&mut self, node: usize, to: usize, remote: PushPull, answer: bool) {
         self.traffic.stream_bytes += remote.encode().len() as u64;
         let trip = self.stream_trip();
         if self.reaches(node, to) {
-            self.at(self.now + trip, to, What::Half { from: node, remote, answer });
+            self.at(self.now + trip, to, SimEvent::Half { from: node, remote, answer });
         }
     }
 
     /// Schedules the next call, and sometimes contacts a random lost member: the more are lost, the more often.
     fn reconnect(&mut self, node: usize) {
-        self.at(self.now + Duration::from_secs(30), node, What::Reconnect);
-        let Node { failed, sees, dice, .. } = &mut self.nodes[node];
+        self.at(self.now + Duration::from_secs(30), node, SimEvent::Reconnect);
+        let Node { failed, sees, rng, .. } = &mut self.nodes[node];
         if !self.reconnect || failed.is_empty() {
             return;
         }
-        if dice.fraction() < failed.len() as f64 / (*sees + 1) as f64 {
-            let other = failed[dice.below(failed.len())];
+        if rng.fraction() < failed.len() as f64 / (*sees + 1) as f64 {
+            let other = failed[rng.below(failed.len())];
             self.connect(node, other as usize, true);
         }
     }

@@ -3,29 +3,27 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::ctl::{Folder, said};
+use crate::ctl::{TempRoot, run};
 use crate::golden::golden;
 
-/// A folder with the status document of a node and the three scripts.
-fn node(name: &str) -> Folder {
-    let folder = Folder::new(name);
-    folder.put(&golden("status-units.json"));
+/// A directory with the status document of a node and the three scripts.
+fn node(name: &str) -> TempRoot {
+    let dir = TempRoot::new(name);
+    dir.put(&golden("status-units.json"));
     for shell in ["bash", "zsh", "fish"] {
-        let (code, script, err) = said(&["completions", shell]);
+        let (code, script, err) = run(&["completions", shell]);
         assert_eq!((code, err.as_str()), (0, ""));
-        std::fs::write(folder.path(&format!("_initctl.{shell}")), script).expect("written");
+        std::fs::write(dir.path(&format!("_initctl.{shell}")), script).expect("written");
     }
-    folder
+    dir
 }
 
 /// The output of `script` in this shell; `None` if the shell is not installed.
-fn answer(test: &str, folder: &Folder, shell: &[&str], script: &str) -> Option<String> {
-    let own = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a folder");
+fn answer(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<String> {
+    let own = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a directory");
     let path = format!("{}:{}", own.display(), std::env::var("PATH").unwrap_or_default());
-    if !path.split(':').any(|folder| Path::new(folder).join(shell[0]).exists()) {
-        let text = format!("skipped: {test}: there is no {}", shell[0]);
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        eprintln!("{text}");
+    if !path.split(':').any(|dir| Path::new(dir).join(shell[0]).exists()) {
+        crate::skip::skip(test, format!("there is no {}", shell[0]));
         return None;
     }
     let output = Command::new("timeout")
@@ -34,8 +32,8 @@ fn answer(test: &str, folder: &Folder, shell: &[&str], script: &str) -> Option<S
         .arg(script)
         .env("PATH", path)
         .env("TERM", "xterm")
-        .env("HOME", folder.root())
-        .env("NODE", folder.root())
+        .env("HOME", dir.root())
+        .env("NODE", dir.root())
         .stdin(Stdio::null())
         .output()
         .expect("timeout");
@@ -46,7 +44,7 @@ fn answer(test: &str, folder: &Folder, shell: &[&str], script: &str) -> Option<S
 
 #[test]
 fn bash_completes() {
-    let folder = node("bash");
+    let dir = node("bash");
     // Calls the function as bash does: with the current word, the one before it, and the line split at spaces and `=`.
     let script = "\
 . $NODE/_initctl.bash
@@ -65,7 +63,7 @@ try initctl check _initctl.b
 try initctl logs --root ru
 try initctl logs --root = ru
 ";
-    let Some(said) = answer("bash_completes", &folder, &["bash", "--norc", "-c"], script) else { return };
+    let Some(said) = answer("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
     let expected = [
         "status start",
         "boot-chart",
@@ -86,9 +84,9 @@ try initctl logs --root = ru
 /// In a container, root can write the files that `--root` and `--pid` read, so their contents must not be executed.
 #[test]
 fn bash_expands_no_name() {
-    let folder = Folder::new("expands");
-    folder.put(&golden("status-units.json").replace("\"gossip\"", "\"gossip$(touch${IFS}$NODE/pwned)\""));
-    assert_eq!(said(&["list", "--root", folder.root()]).1, "identity\nwg0\nnode-agent\nk3s\n");
+    let dir = TempRoot::new("expands");
+    dir.put(&golden("status-units.json").replace("\"gossip\"", "\"gossip$(touch${IFS}$NODE/pwned)\""));
+    assert_eq!(run(&["list", "--root", dir.root()]).1, "identity\nwg0\nnode-agent\nk3s\n");
     let script = "\
 . <(initctl completions bash)
 initctl() { printf '%s\n' 'go$(touch${IFS}$NODE/pwned)' '$HOME' '~'; }
@@ -96,14 +94,14 @@ COMP_WORDS=(initctl status go) COMP_CWORD=2
 _initctl initctl go status
 echo \"${COMPREPLY[*]}\"
 ";
-    let Some(said) = answer("bash_expands_no_name", &folder, &["bash", "--norc", "-c"], script) else { return };
+    let Some(said) = answer("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
     assert_eq!(said, "go$(touch${IFS}$NODE/pwned)\n");
-    assert!(!std::path::Path::new(&folder.path("pwned")).exists());
+    assert!(!std::path::Path::new(&dir.path("pwned")).exists());
 }
 
 #[test]
 fn fish_completes() {
-    let folder = node("fish");
+    let dir = node("fish");
     let script = "\
 source $NODE/_initctl.fish
 function try; complete -C $argv[1] | string replace \\t ': ' | string join '; '; echo; end
@@ -115,7 +113,7 @@ try 'initctl completions z'
 try 'initctl help boo'
 try 'initctl boot-chart --te'
 ";
-    let Some(said) = answer("fish_completes", &folder, &["fish", "--no-config", "-c"], script) else { return };
+    let Some(said) = answer("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
     let lines: Vec<&str> = said.lines().filter(|line| !line.is_empty()).collect();
     let expected = [
         "start status",
@@ -132,7 +130,7 @@ try 'initctl boot-chart --te'
 /// zsh completes only on a terminal. The script creates one, presses the tab key, and reads the list.
 #[test]
 fn zsh_completes() {
-    let folder = node("zsh");
+    let dir = node("zsh");
     let script = "\
 zmodload zsh/zpty
 zpty z zsh -f -i
@@ -148,6 +146,6 @@ try 'initctl completions z' 'completions zsh'
 try 'initctl logs --foll' '--follow'
 zpty -d z
 ";
-    let Some(said) = answer("zsh_completes", &folder, &["zsh", "-f", "-c"], script) else { return };
+    let Some(said) = answer("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
     assert_eq!(said.lines().count(), 5, "{said}");
 }

@@ -8,8 +8,8 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, SystemTime};
 
-use clusteros_init::control::{Node, Reload, Renewals, Status};
-use clusteros_init::unit::{Bonds, History, Tally, Time, UnitState, View};
+use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::unit::{DependencyNames, History, RequestCounts, Time, UnitState, UnitView};
 
 use crate::golden::{assert_golden, golden};
 
@@ -28,19 +28,19 @@ fn answer(output: &Output) -> (i32, String, String) {
 }
 
 /// Runs initctl. Returns exit code, standard output and standard error.
-pub fn said(arguments: &[&str]) -> (i32, String, String) {
+pub fn run(arguments: &[&str]) -> (i32, String, String) {
     answer(&initctl(arguments))
 }
 
 /// A temporary directory, which is deleted after the test.
-pub struct Folder(PathBuf);
+pub struct TempRoot(PathBuf);
 
-impl Folder {
-    pub fn new(name: &str) -> Folder {
+impl TempRoot {
+    pub fn new(name: &str) -> TempRoot {
         let path = std::env::temp_dir().join(format!("initctl-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(path.join("run/cluster-os")).expect("a folder for the test");
-        Folder(path)
+        fs::create_dir_all(path.join("run/cluster-os")).expect("a directory for the test");
+        TempRoot(path)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -57,24 +57,24 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempRoot {
     fn drop(&mut self) {
         drop(fs::remove_dir_all(&self.0));
     }
 }
 
 fn put(root: &Path, text: &str) {
-    let folder = root.join("run/cluster-os");
-    fs::write(folder.join("status.new"), text).expect("written");
-    fs::rename(folder.join("status.new"), folder.join("status.json")).expect("replaced");
+    let dir = root.join("run/cluster-os");
+    fs::write(dir.join("status.new"), text).expect("written");
+    fs::rename(dir.join("status.new"), dir.join("status.json")).expect("replaced");
 }
 
 static NO_HISTORY: LazyLock<History> = LazyLock::new(History::default);
 
 /// A status document with one unit in this state, written `age` ago.
 fn document(state: &'static str, age: Duration) -> Status {
-    let asked = Tally::default();
-    let view = View {
+    let asked = RequestCounts::default();
+    let view = UnitView {
         name: "gossip",
         description: "",
         state: UnitState::named(state).expect("a state"),
@@ -91,10 +91,10 @@ fn document(state: &'static str, age: Duration) -> Status {
         started: None,
         status: None,
         stop_failed: None,
-        asked: &asked,
+        requests: &asked,
         pending: None,
         history: &NO_HISTORY,
-        bonds: Bonds::default(),
+        dependencies: DependencyNames::default(),
     };
     let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().saturating_sub(age);
     let wall = u64::try_from(wall.as_millis()).unwrap_or(0);
@@ -102,9 +102,9 @@ fn document(state: &'static str, age: Duration) -> Status {
         program: "test".to_owned(),
         pid: 1,
         started: Time::ZERO,
-        requests: Tally::default(),
+        requests: RequestCounts::default(),
         table: Reload { generation: 1, ..Reload::default() },
-        renewals: Renewals::default(),
+        renewals: ReexecCounts::default(),
         locks: false,
     };
     Status::new(&[view], None, Time::from_nanos(5_000_000_000), wall, &node)
@@ -112,28 +112,28 @@ fn document(state: &'static str, age: Duration) -> Status {
 
 #[test]
 fn help_and_version() {
-    let (code, out, err) = said(&["help"]);
+    let (code, out, err) = run(&["help"]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert_golden("help.txt", &out);
     let mut pages = String::new();
     for command in
         ["status", "start", "shutdown", "logs", "graph", "boot-chart", "check", "list", "completions", "man", "help"]
     {
-        let (code, out, err) = said(&[command, "--help"]);
+        let (code, out, err) = run(&[command, "--help"]);
         assert_eq!((code, err.as_str()), (0, ""), "{command}");
-        assert_eq!(said(&["help", command]), (0, out.clone(), String::new()));
+        assert_eq!(run(&["help", command]), (0, out.clone(), String::new()));
         pages.push_str(&format!("{out}\n"));
     }
     assert_golden("help-commands.txt", &pages);
-    assert_eq!(said(&["help", "units"]), (0, golden("help-units.txt"), String::new()));
-    let (code, out, _) = said(&["--version"]);
+    assert_eq!(run(&["help", "units"]), (0, golden("help-units.txt"), String::new()));
+    let (code, out, _) = run(&["--version"]);
     assert_eq!((code, out), (0, format!("initctl {} (static)\n", env!("CARGO_PKG_VERSION"))));
 }
 
 #[test]
 fn a_wrong_command_line() {
     assert_eq!(
-        said(&["stauts"]),
+        run(&["stauts"]),
         (
             64,
             String::new(),
@@ -146,7 +146,7 @@ fn a_wrong_command_line() {
 #[test]
 fn check_says_every_mistake() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/units-mistakes.toml");
-    let (code, out, err) = said(&["check", path.to_str().expect("UTF-8")]);
+    let (code, out, err) = run(&["check", path.to_str().expect("UTF-8")]);
     let full = format!("{}:", path.display());
     let expected: String = golden("units-mistakes.txt")
         .lines()
@@ -163,36 +163,36 @@ fn check_says_the_order() {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("rootfs");
     let root = root.to_str().expect("UTF-8");
     let good = "7 units, order: identity, wg0, gossip, node-agent, k3s-pods, k3s, k3s-node\n".to_owned();
-    assert_eq!(said(&["check", "--root", root]), (0, good.clone(), String::new()));
-    assert_eq!(said(&["check", &format!("{root}/etc/cluster-os/units.toml")]), (0, good, String::new()));
+    assert_eq!(run(&["check", "--root", root]), (0, good.clone(), String::new()));
+    assert_eq!(run(&["check", &format!("{root}/etc/cluster-os/units.toml")]), (0, good, String::new()));
 }
 
 #[test]
 fn check_reads_the_folder_in_name_order() {
-    let folder = Folder::new("order");
-    let place = folder.path("etc/cluster-os/units.d");
-    fs::create_dir_all(&place).expect("made");
-    fs::write(folder.path("etc/cluster-os/units.toml"), "[unit.a]\nexec = [\"a\"]\n").expect("written");
-    fs::write(place.join("20.toml"), "[unit.b]\nwants = [\"a\"]\n").expect("written");
-    fs::write(place.join("10.toml"), "[unit.b]\nexec = [\"b\"]\n").expect("written");
-    fs::write(place.join("30.toml.old"), "not read").expect("written");
+    let dir = TempRoot::new("order");
+    let units_dir = dir.path("etc/cluster-os/units.d");
+    fs::create_dir_all(&units_dir).expect("made");
+    fs::write(dir.path("etc/cluster-os/units.toml"), "[unit.a]\nexec = [\"a\"]\n").expect("written");
+    fs::write(units_dir.join("20.toml"), "[unit.b]\nwants = [\"a\"]\n").expect("written");
+    fs::write(units_dir.join("10.toml"), "[unit.b]\nexec = [\"b\"]\n").expect("written");
+    fs::write(units_dir.join("30.toml.old"), "not read").expect("written");
     let good = (0, "2 units, order: a, b\n".to_owned(), String::new());
-    assert_eq!(said(&["check", "--root", folder.root()]), good);
+    assert_eq!(run(&["check", "--root", dir.root()]), good);
     // Checked as part of the whole table: alone it would be invalid, because its b has no exec.
-    assert_eq!(said(&["check", "--root", folder.root(), &place.join("20.toml").display().to_string()]), good);
+    assert_eq!(run(&["check", "--root", dir.root(), &units_dir.join("20.toml").display().to_string()]), good);
 }
 
 #[test]
 fn check_without_a_table() {
-    let folder = Folder::new("none");
-    let (code, out, err) = said(&["check", "--root", folder.root()]);
+    let dir = TempRoot::new("none");
+    let (code, out, err) = run(&["check", "--root", dir.root()]);
     assert_eq!((code, out.as_str()), (78, ""));
-    let path = folder.path("etc/cluster-os/units.toml");
+    let path = dir.path("etc/cluster-os/units.toml");
     let path = path.display();
     assert_eq!(err, format!("initctl: error: unable to read {path}: no such file or directory; nothing was checked\n"));
-    let binary = folder.path("binary.toml");
+    let binary = dir.path("binary.toml");
     fs::write(&binary, b"\xff").expect("written");
-    let (code, _, err) = said(&["check", binary.to_str().expect("UTF-8")]);
+    let (code, _, err) = run(&["check", binary.to_str().expect("UTF-8")]);
     let path = binary.display();
     assert_eq!(code, 78);
     assert_eq!(
@@ -205,21 +205,21 @@ fn check_without_a_table() {
 
 #[test]
 fn check_reads_what_people_leave_in_the_folder() {
-    let folder = Folder::new("parts");
-    let place = folder.path("etc/cluster-os/units.d");
-    fs::create_dir_all(&place).expect("a folder");
-    let table = folder.path("etc/cluster-os/units.toml");
+    let dir = TempRoot::new("parts");
+    let units_dir = dir.path("etc/cluster-os/units.d");
+    fs::create_dir_all(&units_dir).expect("a directory");
+    let table = dir.path("etc/cluster-os/units.toml");
     let wide: Vec<u8> = "\u{feff}[unit.a]\r\nexec = [\"a\"]\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(&table, wide).expect("written");
     for name in ["._b.toml", ".b.toml", "b.toml~", "b.toml.txt"] {
-        fs::write(place.join(name), "not TOML").expect("written");
+        fs::write(units_dir.join(name), "not TOML").expect("written");
     }
-    std::os::unix::fs::symlink("user@host.1:2", place.join(".#b.toml")).expect("an editor's lock");
+    std::os::unix::fs::symlink("user@host.1:2", units_dir.join(".#b.toml")).expect("an editor's lock");
     let named = format!(
         "initctl: warning: unable to read {}/b.toml.txt: only names with the right ending are read; rename it to b.toml\n",
-        place.display()
+        units_dir.display()
     );
-    let check = || said(&["check", "--root", folder.root()]);
+    let check = || run(&["check", "--root", dir.root()]);
     assert_eq!(check(), (0, "1 unit: a\n".to_owned(), named.clone()));
 
     fs::write(&table, "# nothing yet\n").expect("written");
@@ -237,12 +237,12 @@ fn check_reads_what_people_leave_in_the_folder() {
 
 #[test]
 fn check_prints_a_unit_file_of_systemd_as_a_table() {
-    let folder = Folder::new("systemd");
-    let path = folder.path("web.service");
+    let dir = TempRoot::new("systemd");
+    let path = dir.path("web.service");
     fs::write(&path, "[Unit]\nAfter=network.target\n\n[Service]\nExecStart=/usr/bin/web -p 80\nRestart=always\n")
         .expect("written");
     let path = path.display().to_string();
-    let (code, table, told) = said(&["check", &path]);
+    let (code, table, told) = run(&["check", &path]);
     assert_eq!(
         (code, table.as_str()),
         (78, "[unit.web]\nexec = [\"/usr/bin/web\", \"-p\", \"80\"]\nrestart = \"always\"\n")
@@ -256,19 +256,19 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
         "{told}"
     );
     fs::write(&path, table).expect("written");
-    assert_eq!(said(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
+    assert_eq!(run(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
 }
 
 #[test]
 fn check_reads_the_files_of_the_environment() {
-    let folder = Folder::new("environment");
-    fs::create_dir_all(folder.path("etc/cluster-os")).expect("a folder");
+    let dir = TempRoot::new("environment");
+    fs::create_dir_all(dir.path("etc/cluster-os")).expect("a directory");
     let unit = |name: &str, file: &str| format!("[unit.{name}]\nexec = [\"a\"]\nenv-file = \"/etc/{file}\"\n");
     let table = unit("a", "a.env") + &unit("b", "b.env?") + &unit("c", "c.env");
-    fs::write(folder.path("etc/cluster-os/units.toml"), table).expect("written");
+    fs::write(dir.path("etc/cluster-os/units.toml"), table).expect("written");
     let lines: String = (3..10_000).map(|line| format!("A{line}=1\n")).collect();
-    let file = folder.path("etc/a.env");
-    let of = |name: &str| format!("{}, the env-file of unit {name}", folder.path(&format!("etc/{name}.env")).display());
+    let file = dir.path("etc/a.env");
+    let of = |name: &str| format!("{}, the env-file of unit {name}", dir.path(&format!("etc/{name}.env")).display());
     let missing = format!(
         "initctl: warning: unable to read {}: no such file or directory; without it the unit does not start\n",
         of("c")
@@ -285,7 +285,7 @@ fn check_reads_the_files_of_the_environment() {
         ),
     ] {
         fs::write(&file, format!("A=1\n{second}\n{lines}")).expect("written");
-        let said = said(&["check", "--root", folder.root()]);
+        let said = run(&["check", "--root", dir.root()]);
         let mistake = cause.map(|cause| format!("initctl: error: unable to read {}: {cause}\n", of("a")));
         let code = if cause.is_some() { 78 } else { 0 };
         let expected = (code, "3 units, order: a, b, c\n".to_owned(), mistake.unwrap_or_default() + &missing);
@@ -295,7 +295,7 @@ fn check_reads_the_files_of_the_environment() {
 
 #[test]
 fn the_exit_code_says_whether_all_is_well() {
-    let folder = Folder::new("well");
+    let dir = TempRoot::new("well");
     for (state, code) in [
         ("up", 0),
         ("done", 0),
@@ -307,45 +307,41 @@ fn the_exit_code_says_whether_all_is_well() {
         ("failed", 1),
     ] {
         let status = document(state, Duration::ZERO);
-        folder.put(&status.to_json());
-        assert_eq!(
-            said(&["status", "--root", folder.root()]),
-            (code, status.fitted(80, false), String::new()),
-            "{state}"
-        );
-        let json = said(&["status", "--json", "--root", folder.root()]);
+        dir.put(&status.to_json());
+        assert_eq!(run(&["status", "--root", dir.root()]), (code, status.fitted(80, false), String::new()), "{state}");
+        let json = run(&["status", "--json", "--root", dir.root()]);
         assert_eq!(json, (code, status.to_json(), String::new()), "{state}");
     }
 }
 
 #[test]
 fn the_exit_code_says_whether_the_named_units_are_up() {
-    let folder = Folder::new("named");
+    let dir = TempRoot::new("named");
     for (state, code) in [("up", 0), ("done", 0), ("skipped", 0), ("off", 3), ("waiting", 3), ("failed", 3)] {
-        folder.put(&document(state, Duration::ZERO).to_json());
-        let (found, _, err) = said(&["status", "gossip", "--root", folder.root()]);
+        dir.put(&document(state, Duration::ZERO).to_json());
+        let (found, _, err) = run(&["status", "gossip", "--root", dir.root()]);
         assert_eq!((found, err.as_str()), (code, ""), "{state}");
     }
     let error =
         "initctl: error: unable to find a unit called \"gosip\": the table has none; did you mean \"gossip\"?\n";
-    let unknown = said(&["status", "gossip", "gosip", "--root", folder.root()]);
+    let unknown = run(&["status", "gossip", "gosip", "--root", dir.root()]);
     assert_eq!(unknown, (64, String::new(), error.to_owned()));
 }
 
 #[test]
 fn what_is_known_of_a_unit() {
-    let folder = Folder::new("known");
+    let dir = TempRoot::new("known");
     let status: Status = serde_json::from_str(&golden("status-units.json")).expect("a document");
-    folder.put(&status.to_json());
-    let logs = folder.path("var/log/cluster-os");
+    dir.put(&status.to_json());
+    let logs = dir.path("var/log/cluster-os");
     fs::create_dir_all(&logs).expect("made");
     let lines: String =
         (0..12).map(|line| format!("2026-01-31T23:59:{:02}.000Z line {line}\u{1b}[2J\n", line)).collect();
     fs::write(logs.join("gossip.log"), lines).expect("written");
-    let (code, out, err) = said(&["status", "gossip", "wg0", "--root", folder.root()]);
+    let (code, out, err) = run(&["status", "gossip", "wg0", "--root", dir.root()]);
     assert_eq!((code, err.as_str()), (3, ""));
     assert_golden("status-units.txt", &out);
-    let (code, out, _) = said(&["status", "wg0", "--json", "--root", folder.root()]);
+    let (code, out, _) = run(&["status", "wg0", "--json", "--root", dir.root()]);
     let one: Status = serde_json::from_str(&out).expect("a document");
     let names: Vec<&str> = one.units.iter().map(|unit| unit.name.as_str()).collect();
     assert_eq!((code, names), (0, vec!["wg0"]));
@@ -376,37 +372,37 @@ fn on_a_terminal(columns: u16, arguments: &[&str], environment: &[(&str, &str)])
 
 #[test]
 fn a_terminal_gets_its_width_and_colours() {
-    let folder = Folder::new("terminal");
+    let dir = TempRoot::new("terminal");
     let status: Status = serde_json::from_str(&golden("status-units.json")).expect("a document");
-    folder.put(&status.to_json());
-    let arguments = ["status", "--root", folder.root()];
+    dir.put(&status.to_json());
+    let arguments = ["status", "--root", dir.root()];
     assert_eq!(on_a_terminal(60, &arguments, &[]), status.fitted(60, true));
     assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "")]), status.fitted(200, true));
     assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "1")]), status.fitted(200, false));
     assert_eq!(on_a_terminal(0, &arguments, &[("TERM", "dumb")]), status.fitted(80, false));
-    let wide = ["status", "--wide", "--root", folder.root()];
-    assert_eq!(said(&wide).1, status.fitted(usize::MAX, false));
+    let wide = ["status", "--wide", "--root", dir.root()];
+    assert_eq!(run(&wide).1, status.fitted(usize::MAX, false));
 }
 
 #[test]
 fn no_document_and_bad_ones() {
-    let folder = Folder::new("bad");
-    let path = folder.path("run/cluster-os/status.json");
+    let dir = TempRoot::new("bad");
+    let path = dir.path("run/cluster-os/status.json");
     let path = path.display().to_string();
     let error = |text: &str| format!("initctl: error: unable to read {path}: {text}\n");
-    let (code, _, err) = said(&["status", "--root", folder.root()]);
+    let (code, _, err) = run(&["status", "--root", dir.root()]);
     assert_eq!((code, err), (111, error("no such file or directory; is clusteros-init running there?")));
-    folder.put("{");
-    let (code, _, err) = said(&["status", "--root", folder.root()]);
+    dir.put("{");
+    let (code, _, err) = run(&["status", "--root", dir.root()]);
     assert!(
         code == 1 && err.starts_with(&format!("initctl: error: unable to read {path}: it is not a status document (")),
         "{err}"
     );
-    folder.put(&Status { version: 2, ..document("up", Duration::ZERO) }.to_json());
-    let (code, _, err) = said(&["status", "--root", folder.root()]);
+    dir.put(&Status { version: 2, ..document("up", Duration::ZERO) }.to_json());
+    let (code, _, err) = run(&["status", "--root", dir.root()]);
     assert_eq!((code, err), (1, error("its version is 2, not 1; use its own initctl")));
-    let nowhere = folder.path("nowhere");
-    let (code, _, err) = said(&["status", "--root", nowhere.to_str().expect("UTF-8")]);
+    let nowhere = dir.path("nowhere");
+    let (code, _, err) = run(&["status", "--root", nowhere.to_str().expect("UTF-8")]);
     let path = nowhere.join("run/cluster-os");
     assert_eq!(code, 111);
     assert_eq!(
@@ -420,13 +416,13 @@ fn no_document_and_bad_ones() {
 
 #[test]
 fn a_foreign_process_gets_no_signal() {
-    let folder = Folder::new("not-ours");
-    folder.put(&document("up", Duration::ZERO).to_json());
+    let dir = TempRoot::new("not-ours");
+    dir.put(&document("up", Duration::ZERO).to_json());
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
-    let to = ["--root", folder.root(), "--pid", &pid];
-    let start = said(&[&["start", "gossip"][..], &to].concat());
-    let shutdown = said(&[&["shutdown"][..], &to].concat());
+    let to = ["--root", dir.root(), "--pid", &pid];
+    let start = run(&[&["start", "gossip"][..], &to].concat());
+    let shutdown = run(&[&["shutdown"][..], &to].concat());
     let alive = child.try_wait().expect("waited").is_none();
     drop(child.kill());
     drop(child.wait());
@@ -442,20 +438,18 @@ fn a_foreign_process_gets_no_signal() {
 /// must not send that init a signal.
 #[test]
 fn the_init_of_a_machine_is_not_asked() {
-    let folder = Folder::new("machine");
-    folder.put(&document("up", Duration::ZERO).to_json());
+    let dir = TempRoot::new("machine");
+    dir.put(&document("up", Duration::ZERO).to_json());
     let script = "trap 'echo harmed' USR1; mount -t tmpfs run /run && mkdir /run/cluster-os &&
         cp \"$1/run/cluster-os/status.json\" /run/cluster-os && { \"$2\" start gossip; echo \"code $?\"; }";
     let output = Command::new("unshare")
-        .args(["--pid", "--fork", "--mount", "--mount-proc", "bash", "-c", script, "bash", folder.root()])
+        .args(["--pid", "--fork", "--mount", "--mount-proc", "bash", "-c", script, "bash", dir.root()])
         .arg(env!("CARGO_BIN_EXE_initctl"))
         .output()
         .expect("unshare");
     let (code, out, err) = answer(&output);
     if err.starts_with("unshare:") {
-        let text = format!("skipped: the_init_of_a_machine_is_not_asked: {err}");
-        assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-        eprintln!("{text}");
+        crate::skip::skip("the_init_of_a_machine_is_not_asked", &err);
         return;
     }
     let text = "initctl: error: unable to ask process 1 for its status: it is not clusteros-init; nothing was asked\n";
@@ -464,8 +458,8 @@ fn the_init_of_a_machine_is_not_asked() {
 
 #[test]
 fn pid_1_is_known_whatever_its_file_is_called() {
-    let folder = Folder::new("called");
-    let init = folder.path("init");
+    let dir = TempRoot::new("called");
+    let init = dir.path("init");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_clusteros-init"), &init).expect("a link");
     let output = Command::new(init).args(["--", "sh", "-c", "cat /proc/$PPID/comm"]).output().expect("ran");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "clusteros-init\n");
@@ -473,16 +467,16 @@ fn pid_1_is_known_whatever_its_file_is_called() {
 
 #[test]
 fn a_process_that_would_be_harmed_is_not_asked() {
-    let folder = Folder::new("harm");
-    folder.put(&document("up", Duration::from_secs(90)).to_json());
+    let dir = TempRoot::new("harm");
+    dir.put(&document("up", Duration::from_secs(90)).to_json());
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
-    let (code, out, err) = said(&["status", "--root", folder.root(), "--pid", &pid]);
+    let (code, out, err) = run(&["status", "--root", dir.root(), "--pid", &pid]);
     let alive = child.try_wait().expect("waited").is_none();
     drop(child.kill());
     drop(child.wait());
     assert!(alive, "the process was ended by the question");
-    // Exit code 111, for health checks: the present state is unknown.
+    // Exit code 111, for health checks: the current state is unknown.
     assert!(code == 111 && out.contains("1 of 1 units up"), "{code}: {out}");
     assert_eq!(
         err,
@@ -493,7 +487,7 @@ fn a_process_that_would_be_harmed_is_not_asked() {
 }
 
 /// The test process acts as PID 1, and answers SIGUSR1 by replacing the document. Only one test at a time can do this.
-static PART: Mutex<()> = Mutex::new(());
+static FAKE_INIT_LOCK: Mutex<()> = Mutex::new(());
 
 /// Answers each request of initctl with the next of `documents`, and repeats the last one. Ends when `signals` is
 /// closed.
@@ -511,15 +505,15 @@ fn play(root: PathBuf, documents: Vec<String>, mut signals: UnixStream) -> std::
 
 #[test]
 fn pid_1_is_asked_for_what_is_true_now() {
-    let _part = PART.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let folder = Folder::new("asked");
+    let _lock = FAKE_INIT_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let dir = TempRoot::new("asked");
     let (near, far) = UnixStream::pair().expect("a pair");
     let hook = signal_hook::low_level::pipe::register(libc::SIGUSR1, far).expect("registered");
-    folder.put(&document("starting", Duration::from_secs(90)).to_json());
+    dir.put(&document("starting", Duration::from_secs(90)).to_json());
     let now = document("up", Duration::ZERO);
-    let player = play(folder.0.clone(), vec![now.to_json()], near);
+    let player = play(dir.0.clone(), vec![now.to_json()], near);
     let own = std::process::id().to_string();
-    let answer = said(&["status", "--root", folder.root(), "--pid", &own]);
+    let answer = run(&["status", "--root", dir.root(), "--pid", &own]);
     signal_hook::low_level::unregister(hook);
     player.join().expect("played");
     assert_eq!(answer, (0, now.fitted(80, false), String::new()));
@@ -527,11 +521,11 @@ fn pid_1_is_asked_for_what_is_true_now() {
 
 #[test]
 fn watching_shows_every_change() {
-    let _part = PART.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let folder = Folder::new("watched");
-    folder.put(&document("starting", Duration::ZERO).to_json());
+    let _lock = FAKE_INIT_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let dir = TempRoot::new("watched");
+    dir.put(&document("starting", Duration::ZERO).to_json());
     let mut child = Command::new(env!("CARGO_BIN_EXE_initctl"))
-        .args(["status", "--watch", "--root", folder.root()])
+        .args(["status", "--watch", "--root", dir.root()])
         .stdout(Stdio::piped())
         .spawn()
         .expect("initctl");
@@ -546,9 +540,9 @@ fn watching_shows_every_change() {
         }
     };
     until("0 of 1 units up; gossip is starting\n\n");
-    folder.put(&document("up", Duration::ZERO).to_json());
+    dir.put(&document("up", Duration::ZERO).to_json());
     until("1 of 1 units up\n\n");
-    folder.put(&document("failed", Duration::ZERO).to_json());
+    dir.put(&document("failed", Duration::ZERO).to_json());
     until("gossip is failed\n\n");
     drop(child.kill());
     drop(child.wait());
@@ -558,16 +552,16 @@ fn watching_shows_every_change() {
 /// that it has ended.
 #[test]
 fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
-    let folder = Folder::new("free-lock");
-    fs::create_dir(folder.path("run/cluster-os/notify")).expect("a folder");
-    fs::write(folder.path("run/cluster-os/notify/lock"), "").expect("a lock");
+    let dir = TempRoot::new("free-lock");
+    fs::create_dir(dir.path("run/cluster-os/notify")).expect("a directory");
+    fs::write(dir.path("run/cluster-os/notify/lock"), "").expect("a lock");
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
     let earlier = document("up", Duration::ZERO);
     let held = Status { lock: Some("notify/lock".to_owned()), ..earlier.clone() };
     let said = [earlier, held].map(|status| {
-        folder.put(&status.to_json());
-        said(&["start", "gossip", "--root", folder.root(), "--pid", &pid])
+        dir.put(&status.to_json());
+        run(&["start", "gossip", "--root", dir.root(), "--pid", &pid])
     });
     drop(child.kill());
     drop(child.wait());

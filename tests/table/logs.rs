@@ -9,34 +9,34 @@ use std::time::{Duration, Instant};
 
 use clusteros_init::control::Status;
 use clusteros_init::control::status::{UnitStatus, VERSION};
-use clusteros_init::logd::file::{Bounds, LogFile};
+use clusteros_init::logd::file::{LogFile, Retention};
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The root of a node with only log files. It is removed when the test ends.
 struct Node(PathBuf);
 
 impl Node {
-    /// A new root with an empty folder for logs.
+    /// A new root with an empty directory for logs.
     fn new(name: &str) -> Node {
         let path = std::env::temp_dir().join(format!("initctl-logs-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(path.join("var/log/cluster-os")).expect("a folder for the test");
+        fs::create_dir_all(path.join("var/log/cluster-os")).expect("a directory for the test");
         Node(path)
     }
 
-    fn folder(&self) -> PathBuf {
+    fn log_dir(&self) -> PathBuf {
         self.0.join("var/log/cluster-os")
     }
 
     /// Writes a log file.
     fn put(&self, file: &str, text: &str) {
-        fs::write(self.folder().join(file), text).expect("written");
+        fs::write(self.log_dir().join(file), text).expect("written");
     }
 
     /// Appends to a log file.
     fn add(&self, file: &str, text: &str) {
-        let path = self.folder().join(file);
+        let path = self.log_dir().join(file);
         let mut file = fs::File::options().create(true).append(true).open(path).expect("opened");
         file.write_all(text.as_bytes()).expect("written");
     }
@@ -50,7 +50,7 @@ impl Node {
     }
 
     /// The exit code, the output and the errors of `initctl logs`. Errors are without the path of the root.
-    fn said(&self, arguments: &str) -> (i32, String, String) {
+    fn run(&self, arguments: &str) -> (i32, String, String) {
         let output = self.command(arguments).output().expect("initctl");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let err = text(&output.stderr).replace(&self.0.display().to_string(), "");
@@ -83,7 +83,7 @@ struct Following {
 impl Following {
     /// The next line of output.
     fn line(&self) -> String {
-        self.lines.recv_timeout(LIMIT).expect("a line")
+        self.lines.recv_timeout(TIMEOUT).expect("a line")
     }
 }
 
@@ -109,11 +109,11 @@ fn lines_since_a_time_are_all_shown() {
     let node = Node::new("since");
     let many: String = (0..150).map(|number| at(number % 60, "x")).collect();
     node.put("web.log", &("2020-01-31T12:00:00.000Z old\n".to_owned() + &many));
-    assert_eq!(node.said("web --since 2026-01-31"), shown(&many));
-    assert_eq!(node.said("web --since=2026-01-31 --tail 1"), shown(&at(29, "x")));
+    assert_eq!(node.run("web --since 2026-01-31"), shown(&many));
+    assert_eq!(node.run("web --since=2026-01-31 --tail 1"), shown(&at(29, "x")));
     // A duration means that long ago, as in docker and kubectl.
-    assert_eq!(node.said("web.service --since 1s"), shown(""));
-    assert!(node.said("web --since soon").2.contains("\"soon\" is not a time (it is \"10m\", "));
+    assert_eq!(node.run("web.service --since 1s"), shown(""));
+    assert!(node.run("web --since soon").2.contains("\"soon\" is not a time (it is \"10m\", "));
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn a_folder_that_is_removed_and_made_again_is_followed() {
     for arguments in ["web", ""] {
         let following = node.follow(arguments);
         assert!(following.line().ends_with("one"), "{arguments}");
-        fs::remove_dir_all(node.folder()).expect("removed");
-        fs::create_dir_all(node.folder()).expect("made again");
+        fs::remove_dir_all(node.log_dir()).expect("removed");
+        fs::create_dir_all(node.log_dir()).expect("made again");
         node.put("web.log", &at(1, "two is one"));
         assert!(following.line().ends_with("two is one"), "{arguments}");
         node.add("web.log", &at(3, "three"));
@@ -141,13 +141,13 @@ fn the_last_lines_come_from_every_file() {
     node.put("web.log", &(at(4, "four") + "torn"));
     node.put("web.logs", "not a log");
     let all = at(1, "one") + &at(2, "two") + &at(3, "three") + &at(4, "four") + "torn\n";
-    assert_eq!(node.said("web"), shown(&all));
-    assert_eq!(node.said("web -n all"), shown(&all));
-    assert_eq!(node.said("web -n 2"), shown(&(at(3, "three") + &at(4, "four") + "torn\n")));
-    assert_eq!(node.said("-n 3 web"), shown(&(at(2, "two") + &at(3, "three") + &at(4, "four") + "torn\n")));
-    assert_eq!(node.said("web -n 0"), shown("torn\n"));
-    fs::remove_file(node.folder().join("web.log")).expect("removed");
-    assert_eq!(node.said("web -n 1"), shown(&at(3, "three")), "within a rotation");
+    assert_eq!(node.run("web"), shown(&all));
+    assert_eq!(node.run("web -n all"), shown(&all));
+    assert_eq!(node.run("web -n 2"), shown(&(at(3, "three") + &at(4, "four") + "torn\n")));
+    assert_eq!(node.run("-n 3 web"), shown(&(at(2, "two") + &at(3, "three") + &at(4, "four") + "torn\n")));
+    assert_eq!(node.run("web -n 0"), shown("torn\n"));
+    fs::remove_file(node.log_dir().join("web.log")).expect("removed");
+    assert_eq!(node.run("web -n 1"), shown(&at(3, "three")), "within a rotation");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn more_lines_than_a_chunk() {
     let text: String = (0..60).map(|second| at(second, &"x".repeat(7000))).collect();
     node.put("web.log", &text);
     for count in [1, 10, 59, 60, 61] {
-        let (code, out, _) = node.said(&format!("web -n {count}"));
+        let (code, out, _) = node.run(&format!("web -n {count}"));
         assert_eq!((code, out.lines().count()), (0, count.min(60)));
         assert!(text.ends_with(&out), "{count}");
     }
@@ -171,9 +171,9 @@ fn several_units_are_merged_by_time() {
     let line = |name: &str, line: &str| format!("{name:4} | {line}");
     let four = line("web", &at(3, "panic")) + &line("web", "  goes on without a time\n") + &line("init", &at(4, "end"));
     let all = line("init", &at(1, "start")) + &line("web", &at(2, "hello")) + &four;
-    assert_eq!(node.said(""), shown(&all));
-    assert_eq!(node.said("init web"), shown(&all));
-    assert_eq!(node.said("-n 3"), shown(&four));
+    assert_eq!(node.run(""), shown(&all));
+    assert_eq!(node.run("init web"), shown(&all));
+    assert_eq!(node.run("-n 3"), shown(&four));
 }
 
 #[test]
@@ -181,19 +181,19 @@ fn a_link_is_no_unit() {
     let node = Node::new("link");
     node.put("k3s.log", &at(1, "ready"));
     for (link, to) in [("k3s-server.log", "k3s.log"), ("gone.log", "nothing.log")] {
-        std::os::unix::fs::symlink(to, node.folder().join(link)).expect("a link");
+        std::os::unix::fs::symlink(to, node.log_dir().join(link)).expect("a link");
     }
-    assert_eq!(node.said(""), (0, format!("k3s | {}", at(1, "ready")), String::new()));
+    assert_eq!(node.run(""), (0, format!("k3s | {}", at(1, "ready")), String::new()));
     let none = "initctl: error: unable to show the lines of k3s-server: none are kept in /var/log/cluster-os; lines are kept of k3s\n";
-    assert_eq!(node.said("k3s-server"), (1, String::new(), none.to_owned()));
+    assert_eq!(node.run("k3s-server"), (1, String::new(), none.to_owned()));
 }
 
 #[test]
 fn a_folder_is_no_unit() {
     let node = Node::new("folder");
     node.put("web.log", &at(1, "ready"));
-    std::fs::create_dir_all(node.folder().join("archive.log")).expect("a folder");
-    assert_eq!(node.said(""), (0, format!("web | {}", at(1, "ready")), String::new()));
+    std::fs::create_dir_all(node.log_dir().join("archive.log")).expect("a directory");
+    assert_eq!(node.run(""), (0, format!("web | {}", at(1, "ready")), String::new()));
 }
 
 #[test]
@@ -216,28 +216,28 @@ fn what_is_not_there() {
     let node = Node::new("absent");
     let no = |text: &str| (1, String::new(), format!("initctl: error: {text}\n"));
     assert_eq!(
-        node.said("web"),
+        node.run("web"),
         no("unable to show the lines of web: none are kept in /var/log/cluster-os; nothing is kept of any unit")
     );
-    assert_eq!(node.said(""), shown(""));
+    assert_eq!(node.run(""), shown(""));
     node.put("web.log", "");
     assert_eq!(
-        node.said("wbe"),
+        node.run("wbe"),
         no("unable to show the lines of wbe: none are kept in /var/log/cluster-os; did you mean \"web\"?")
     );
     assert_eq!(
-        node.said("postgres"),
+        node.run("postgres"),
         no("unable to show the lines of postgres: none are kept in /var/log/cluster-os; lines are kept of web")
     );
-    fs::remove_dir_all(node.folder()).expect("removed");
+    fs::remove_dir_all(node.log_dir()).expect("removed");
     for arguments in ["", "web", "-f"] {
         assert_eq!(
-            node.said(arguments),
+            node.run(arguments),
             no("unable to read /var/log/cluster-os: no such file or directory; is clusteros-init running here? For a \
                 container seen from outside there is --pid")
         );
     }
-    let (code, _, err) = node.said("-q");
+    let (code, _, err) = node.run("-q");
     assert_eq!(code, 64);
     assert!(err.contains("logs takes no \"-q\"; \"initctl help\" lists what there is"), "{err}");
 }
@@ -246,9 +246,9 @@ fn what_is_not_there() {
 fn following_loses_nothing_across_rotations() {
     let node = Node::new("rotations");
     let following = node.follow("web -n all");
-    let folder = node.folder();
+    let log_dir = node.log_dir();
     let writing = thread::spawn(move || {
-        let mut file = LogFile::new(&folder, "web", Bounds { size: 16_384, keep: 99 });
+        let mut file = LogFile::new(&log_dir, "web", Retention { size: 16_384, keep: 99 });
         for number in 0..20_000 {
             assert!(file.append(at(0, &number.to_string()).as_bytes(), 1, Instant::now(), |_| {}).is_none());
         }
@@ -257,7 +257,7 @@ fn following_loses_nothing_across_rotations() {
         assert_eq!(following.line() + "\n", at(0, &number.to_string()));
     }
     writing.join().expect("wrote");
-    assert!(node.folder().join("web.log.30").exists());
+    assert!(node.log_dir().join("web.log.30").exists());
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn following_goes_on_after_a_file_was_emptied_and_takes_new_units_in() {
     let following = node.follow("-n 1");
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(2, "two"));
     node.put("web.log", "");
-    wait_until_read(&following, &node.folder().join("web.log"));
+    wait_until_read(&following, &node.log_dir().join("web.log"));
     node.add("web.log", "2026-01-31T12:00:03.000Z thr");
     node.add("web.log", "ee\n");
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(3, "three"));
@@ -282,10 +282,10 @@ fn a_line_that_was_taken_back_is_shown_as_it_came_again() {
     let following = node.follow("web -n 1");
     assert_eq!(following.line() + "\n", at(1, "one"));
     // A full disk cuts off a line in the middle.
-    let file = node.folder().join("web.log");
+    let file = node.log_dir().join("web.log");
     let whole = fs::metadata(&file).expect("its length").len();
     node.add("web.log", &at(2, "xxxxxxxx").trim_end()[..30]);
-    wait_until("what there is of it is read", || place(&following, &file) == Some(whole + 30));
+    wait_until("what there is of it is read", || position(&following, &file) == Some(whole + 30));
     fs::File::options().write(true).open(&file).and_then(|file| file.set_len(whole)).expect("taken back");
     wait_until_read(&following, &file);
     node.add("web.log", &at(3, "three"));
@@ -314,18 +314,18 @@ fn a_silent_unit_hides_no_others() {
     let unit = |name: &str| UnitStatus { name: name.to_owned(), ..UnitStatus::default() };
     let status = Status { version: VERSION, units: vec![unit("web"), unit("mute")], ..Status::default() };
     fs::write(node.0.join("run/cluster-os/status.json"), status.to_json()).expect("written");
-    let (code, out, err) = node.said("web mute");
+    let (code, out, err) = node.run("web mute");
     assert_eq!(
         (code, out, err),
         (0, format!("web  | {}", at(1, "one")), "initctl: warning: mute has written nothing yet\n".to_owned())
     );
-    assert_eq!(node.said("web absent").0, 1);
+    assert_eq!(node.run("web absent").0, 1);
 }
 
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + LIMIT;
+    let end = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert!(Instant::now() < end, "not within {TIMEOUT:?}: {what}");
         thread::park_timeout(Duration::from_millis(5));
     }
 }
@@ -333,11 +333,11 @@ fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 /// Waits until the follower's position is not beyond the end of the file.
 fn wait_until_read(following: &Following, file: &Path) {
     let length = || fs::metadata(file).map_or(0, |known| known.len());
-    wait_until("it looked", || place(following, file).is_some_and(|place| place <= length()));
+    wait_until("it looked", || position(following, file).is_some_and(|position| position <= length()));
 }
 
 /// The position of the follower in the file; `None` if it has not opened the file.
-fn place(following: &Following, file: &Path) -> Option<u64> {
+fn position(following: &Following, file: &Path) -> Option<u64> {
     let own = format!("/proc/{}", following.child.id());
     let entries = fs::read_dir(format!("{own}/fd")).expect("its descriptors").flatten();
     let mut open = entries.filter(|entry| fs::read_link(entry.path()).is_ok_and(|target| target == file));
@@ -388,19 +388,19 @@ fn what_was_written_before_the_last_start() {
     node.put("gossip.log", &format!("{crash}{trace}{new}"));
     let (before, after) = (line("23:56:49.039", "down"), line("23:56:49.040", "up"));
     node.put("wg0.log", &format!("{before}{after}"));
-    assert_eq!(node.said("gossip --previous"), shown(&format!("{old}{crash}{trace}")));
-    assert_eq!(node.said("gossip --previous -n 1"), shown(trace));
-    assert_eq!(node.said("gossip --previous -n all"), shown(&format!("{old}{crash}{trace}")));
+    assert_eq!(node.run("gossip --previous"), shown(&format!("{old}{crash}{trace}")));
+    assert_eq!(node.run("gossip --previous -n 1"), shown(trace));
+    assert_eq!(node.run("gossip --previous -n all"), shown(&format!("{old}{crash}{trace}")));
     let both = format!("gossip | {old}wg0    | {before}gossip | {crash}gossip | {trace}");
-    assert_eq!(node.said("gossip wg0 --previous"), shown(&both));
+    assert_eq!(node.run("gossip wg0 --previous"), shown(&both));
     let error = |code, text: &str| (code, String::new(), format!("initctl: error: {text}\n"));
     node.put("identity.log", &old);
     let unknown = "unable to show what identity wrote before its last start: no start of it is known; \
                    without --previous all its lines are shown";
-    assert_eq!(node.said("identity --previous"), error(1, unknown));
+    assert_eq!(node.run("identity --previous"), error(1, unknown));
     node.put("gone.log", &old);
-    let (code, _, err) = node.said("gone --previous");
+    let (code, _, err) = node.run("gone --previous");
     assert_eq!(code, 64, "{err}");
     fs::remove_dir_all(&run).expect("removed");
-    assert_eq!(node.said("gossip --previous").0, 111);
+    assert_eq!(node.run("gossip --previous").0, 111);
 }

@@ -11,10 +11,13 @@ mod logs;
 #[cfg(feature = "ctl")]
 mod man;
 #[cfg(feature = "ctl")]
+mod parsing;
+#[cfg(feature = "ctl")]
 mod pictures;
-mod reading;
 mod shipped;
 mod signals;
+#[path = "../kit/skip.rs"]
+mod skip;
 mod status;
 #[cfg(feature = "ctl")]
 mod systemd_compat;

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use clusteros_init::unit::keys::KEYS;
 
-use crate::ctl::said;
+use crate::ctl::run;
 use crate::golden::assert_golden;
 
 const PAGES: [&str; 6] = ["initctl", "clusteros-init", "logd", "units", "systemctl", "journalctl"];
@@ -13,7 +13,7 @@ const PAGES: [&str; 6] = ["initctl", "clusteros-init", "logd", "units", "systemc
 #[test]
 fn the_pages() {
     for page in PAGES {
-        let (code, roff, err) = said(&["man", page]);
+        let (code, roff, err) = run(&["man", page]);
         assert_eq!((code, err.as_str()), (0, ""));
         // The page `units` must have every key that the help about units has.
         if page == "units" {
@@ -24,13 +24,13 @@ fn the_pages() {
             assert_golden(&format!("man/{page}.roff"), &roff);
         }
     }
-    assert_eq!(said(&["man"]), said(&["man", "initctl"]));
+    assert_eq!(run(&["man"]), run(&["man", "initctl"]));
 }
 
 #[test]
 fn roff_takes_the_pages() {
     for page in PAGES {
-        let (_, roff, _) = said(&["man", page]);
+        let (_, roff, _) = run(&["man", page]);
         let groff = Command::new("groff")
             .args(["-man", "-Tutf8", "-ww", "-rLL=80n"])
             .stdin(Stdio::piped())
@@ -38,9 +38,7 @@ fn roff_takes_the_pages() {
             .stderr(Stdio::piped())
             .spawn();
         let Ok(mut groff) = groff else {
-            let text = "skipped: roff_takes_the_pages: there is no groff";
-            assert!(std::env::var_os("NEED").is_none_or(|need| need != "all"), "{text}");
-            eprintln!("{text}");
+            crate::skip::skip("roff_takes_the_pages", "there is no groff");
             return;
         };
         groff.stdin.take().expect("piped").write_all(roff.as_bytes()).expect("written");

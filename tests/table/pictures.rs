@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::ctl::{Folder, said};
+use crate::ctl::{TempRoot, run};
 use crate::golden::{assert_golden, golden};
 
 /// Checks that `text` is well-formed XML, as far as the images use it, and returns the number of elements. Checks
@@ -88,12 +88,12 @@ fn what_is_no_xml_is_found() {
 
 #[test]
 fn the_graph_of_a_running_node() {
-    let folder = Folder::new("graph");
-    folder.put(&golden("status-units.json"));
-    let (code, dot, err) = said(&["graph", "--root", folder.root()]);
+    let dir = TempRoot::new("graph");
+    dir.put(&golden("status-units.json"));
+    let (code, dot, err) = run(&["graph", "--root", dir.root()]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert_golden("graph.dot", &dot);
-    let (code, svg, err) = said(&["graph", "--svg", "--root", folder.root()]);
+    let (code, svg, err) = run(&["graph", "--svg", "--root", dir.root()]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(well_formed(&svg).is_ok_and(|count| count > 30), "{:?}", well_formed(&svg));
     assert_golden("graph.svg", &svg);
@@ -102,55 +102,55 @@ fn the_graph_of_a_running_node() {
 #[test]
 fn the_graph_of_a_table() {
     let table = format!("{}/rootfs/etc/cluster-os/units.toml", env!("CARGO_MANIFEST_DIR"));
-    let (code, dot, err) = said(&["graph", &table]);
+    let (code, dot, err) = run(&["graph", &table]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(dot.contains("  \"node-agent\" -> \"gossip\";\n"), "{dot}");
-    let (code, svg, _) = said(&["graph", "--svg", &table]);
+    let (code, svg, _) = run(&["graph", "--svg", &table]);
     assert!(code == 0 && well_formed(&svg).is_ok(), "{svg}");
     let wrong = format!("{}/tests/golden/units-mistakes.toml", env!("CARGO_MANIFEST_DIR"));
-    let (code, out, err) = said(&["graph", &wrong]);
+    let (code, out, err) = run(&["graph", &wrong]);
     assert_eq!((code, out.as_str()), (78, ""));
     assert!(err.starts_with("initctl: error: unable to draw this table: it has "), "{err}");
-    let (code, _, err) = said(&["graph", "/nowhere.toml"]);
+    let (code, _, err) = run(&["graph", "/nowhere.toml"]);
     let cause = "unable to read /nowhere.toml: no such file or directory; nothing is drawn";
     assert_eq!((code, err), (78, format!("initctl: error: {cause}\n")));
 }
 
 #[test]
 fn how_the_node_came_up() {
-    let folder = Folder::new("chart");
-    folder.put(&golden("status-units.json"));
-    let (code, svg, err) = said(&["boot-chart", "--root", folder.root()]);
+    let dir = TempRoot::new("chart");
+    dir.put(&golden("status-units.json"));
+    let (code, svg, err) = run(&["boot-chart", "--root", dir.root()]);
     assert_eq!((code, err.as_str()), (0, ""));
     assert!(well_formed(&svg).is_ok_and(|count| count > 20), "{:?}", well_formed(&svg));
     assert_golden("boot-chart.svg", &svg);
-    let (code, text, _) = said(&["boot-chart", "--text", "--root", folder.root()]);
+    let (code, text, _) = run(&["boot-chart", "--text", "--root", dir.root()]);
     assert!(code == 0 && text.lines().all(|line| line.chars().count() <= 80), "{text}");
     assert_golden("boot-chart.txt", &text);
 }
 
 #[test]
 fn no_text_of_a_unit_is_markup() {
-    let folder = Folder::new("markup");
+    let dir = TempRoot::new("markup");
     let evil = "</text><script>alert(1)</script>&amp;\\\"'\\u0000\\u001b[2J";
     let text = golden("status-units.json");
-    for place in ["gossip", "this node's identity", "clusteros-init 0.1.0"] {
-        folder.put(&text.replace(place, evil));
+    for original in ["gossip", "this node's identity", "clusteros-init 0.1.0"] {
+        dir.put(&text.replace(original, evil));
         for arguments in [&["graph", "--svg"][..], &["boot-chart"]] {
-            let (code, svg, err) = said(&[arguments, &["--root", folder.root()]].concat());
-            assert_eq!((code, well_formed(&svg).err(), err.as_str()), (0, None, ""), "{place}");
-            assert!(!svg.contains("<script"), "{place}: {svg}");
+            let (code, svg, err) = run(&[arguments, &["--root", dir.root()]].concat());
+            assert_eq!((code, well_formed(&svg).err(), err.as_str()), (0, None, ""), "{original}");
+            assert!(!svg.contains("<script"), "{original}: {svg}");
         }
         for arguments in [&["graph"][..], &["boot-chart", "--text"], &["status"], &["status", "wg0"]] {
-            let (_, out, _) = said(&[arguments, &["--root", folder.root()]].concat());
-            assert!(!out.contains(|letter: char| letter.is_control() && letter != '\n'), "{place}: {out:?}");
+            let (_, out, _) = run(&[arguments, &["--root", dir.root()]].concat());
+            assert!(!out.contains(|letter: char| letter.is_control() && letter != '\n'), "{original}: {out:?}");
         }
     }
-    folder.put(&text.replace("backoff", evil));
-    let (code, out, err) = said(&["graph", "--svg", "--root", folder.root()]);
+    dir.put(&text.replace("backoff", evil));
+    let (code, out, err) = run(&["graph", "--svg", "--root", dir.root()]);
     assert_eq!((code, out.as_str()), (1, ""), "a state that is not known");
     assert!(!err.contains(|letter: char| letter.is_control() && letter != '\n'), "{err:?}");
-    drop(fs::remove_dir_all(folder.path("run")));
-    assert_eq!(said(&["graph", "--root", folder.root()]).0, 111);
-    assert_eq!(said(&["boot-chart", "--root", folder.root()]).0, 111);
+    drop(fs::remove_dir_all(dir.path("run")));
+    assert_eq!(run(&["graph", "--root", dir.root()]).0, 111);
+    assert_eq!(run(&["boot-chart", "--root", dir.root()]).0, 111);
 }

@@ -1,8 +1,8 @@
-//! Tests the shipped unit table, and the reader on damaged copies of it.
+//! Tests the shipped unit table, and the parser on damaged copies of it.
 
 use std::path::PathBuf;
 
-use clusteros_init::unit::read::read;
+use clusteros_init::unit::parser::parse_table;
 
 /// The shipped unit table.
 fn text() -> String {
@@ -12,7 +12,7 @@ fn text() -> String {
 
 #[test]
 fn it_is_good() {
-    let table = read(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
+    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
     let name = |id: clusteros_init::unit::UnitId| table.units[id.index()].name.as_str();
     let order: Vec<&str> = table.order().into_iter().map(name).collect();
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
@@ -21,13 +21,13 @@ fn it_is_good() {
 /// `gossipd` does not need the cluster key.
 #[test]
 fn gossip_does_not_inherit_the_key_of_the_cluster() {
-    let table = read(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
+    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
     let gossip = table.units.iter().find(|unit| unit.name == "gossip").expect("the unit");
     assert!(gossip.attributes.clear_env && !gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
 }
 
-/// Damages the shipped table in 20,000 ways, from a single bit to whole moved pieces. The reader must not panic, and
-/// every mistake must name an existing line.
+/// Damages the shipped table in 20,000 ways, from a single bit to whole moved pieces. The parser must not panic, and
+/// every error must name an existing line.
 #[test]
 fn damaged_bytes_never_panic() {
     let whole = text().into_bytes();
@@ -40,7 +40,7 @@ fn damaged_bytes_never_panic() {
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let lines = text.split('\n').count();
-        match read(&[("units.toml".to_owned(), text)]) {
+        match parse_table(&[("units.toml".to_owned(), text)]) {
             Ok(table) => {
                 assert_eq!(table.order().len(), table.units.len(), "round {round}");
                 good += 1;

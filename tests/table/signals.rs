@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use clusteros_init::control::{Mode, meaning};
-use clusteros_init::sys::signal::{FAULTS, LAST};
+use clusteros_init::sys::signal::{FAULTS, MAX_SIGNAL};
 use clusteros_init::unit::{Signal, signal};
 
 use crate::golden::assert_golden;
@@ -22,7 +22,7 @@ fn every_signal_means_what_it_meant() {
     let mut notes: Vec<String> = Vec::new();
     let mut table = String::new();
     let _ = writeln!(table, "{:<4}{:<10}{:<10}{:<18}{:<18}appliance", "no", "name", "command", "pause", "container");
-    for number in 1..=LAST {
+    for number in 1..=MAX_SIGNAL {
         let modes = [Mode::Command, Mode::Pause, Mode::Container, Mode::Appliance];
         let [command, pause, container, appliance] = modes.map(|mode| match number {
             libc::SIGKILL | libc::SIGSTOP => "kernel".to_owned(),

@@ -3,23 +3,25 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use clusteros_init::control::{Node, Reload, Renewals, Status};
-use clusteros_init::unit::{Bonds, ExitReason, Goal, History, Pid, Signal, Tally, Time, UnitState, View, Wish};
+use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::unit::{
+    DependencyNames, ExitReason, Goal, History, Operation, Pid, RequestCounts, Signal, Time, UnitState, UnitView,
+};
 
 use crate::golden::assert_golden;
 
 const NOW: Time = Time::from_nanos(1_000_000_000_000);
 const WALL: u64 = 1_700_000_000_000;
 static NO_HISTORY: LazyLock<History> = LazyLock::new(History::default);
-static NOTHING: Tally = Tally { taken: 0, refused: 0, refusal: None };
+static NOTHING: RequestCounts = RequestCounts { taken: 0, refused: 0, refusal: None };
 
 /// The time `span` before `NOW`.
 fn ago(span: Duration) -> Time {
     Time::ZERO + NOW.since(Time::ZERO).saturating_sub(span)
 }
 
-fn view<'a>(name: &'a str, state: &'static str, seconds_ago: u64) -> View<'a> {
-    View {
+fn view<'a>(name: &'a str, state: &'static str, seconds_ago: u64) -> UnitView<'a> {
+    UnitView {
         name,
         description: "",
         state: UnitState::named(state).expect("a state"),
@@ -36,58 +38,58 @@ fn view<'a>(name: &'a str, state: &'static str, seconds_ago: u64) -> View<'a> {
         started: None,
         status: None,
         stop_failed: None,
-        asked: &NOTHING,
+        requests: &NOTHING,
         pending: None,
         history: &NO_HISTORY,
-        bonds: Bonds::default(),
+        dependencies: DependencyNames::default(),
     }
 }
 
 /// One unit in each state.
-fn everything() -> Vec<View<'static>> {
+fn everything() -> Vec<UnitView<'static>> {
     vec![
-        View {
+        UnitView {
             description: "this node's identity",
             last_exit: Some(ExitReason::Code(0)),
             ready_after: Some(Duration::from_millis(41)),
             ..view("identity", "done", 190)
         },
-        View {
+        UnitView {
             pid: Some(Pid(23)),
             ready_after: Some(Duration::from_micros(1_500_400)),
             status: Some("wg0 in user space: no WireGuard in this kernel \u{1b}[31m\"red\" \\ ä"),
             ..view("wg0", "up", 12)
         },
-        View {
+        UnitView {
             pid: Some(Pid(40_321)),
             restarts: 3,
             last_exit: Some(ExitReason::Signal { signal: Signal(11), core: true }),
             ..view("gossip", "up", 2)
         },
-        View { why: Some("waiting for gossip (up)".to_owned()), ..view("node-agent", "waiting", 7_500) },
-        View {
+        UnitView { why: Some("waiting for gossip (up)".to_owned()), ..view("node-agent", "waiting", 7_500) },
+        UnitView {
             why: Some("it exited with status 1; again in 3.2 s".to_owned()),
             until: Some(NOW + Duration::from_millis(3_250)),
             restarts: 12,
             last_exit: Some(ExitReason::Code(1)),
             ..view("k3s", "backoff", 0)
         },
-        View { why: Some("NODE_K3S_ENABLED is not set".to_owned()), ..view("extra", "skipped", 190) },
+        UnitView { why: Some("NODE_K3S_ENABLED is not set".to_owned()), ..view("extra", "skipped", 190) },
         view("unused", "off", 190),
-        View {
+        UnitView {
             pid: Some(Pid(9)),
             why: Some("not ready yet".to_owned()),
             until: Some(NOW + Duration::from_secs(29)),
             ..view("slow", "starting", 1)
         },
-        View {
+        UnitView {
             why: Some("SIGKILL did not end it".to_owned()),
-            asked: Box::leak(Box::new(Tally { taken: 2, refused: 1, refusal: Some("\"no\"".into()) })),
-            pending: Some(Wish::Stop),
+            requests: Box::leak(Box::new(RequestCounts { taken: 2, refused: 1, refusal: Some("\"no\"".into()) })),
+            pending: Some(Operation::Stop),
             last_exit: Some(ExitReason::Signal { signal: Signal(9), core: false }),
             ..view("disk", "stuck", 400_000)
         },
-        View { why: Some("exit 78 is permanent".to_owned()), ..view("broken", "failed", 5) },
+        UnitView { why: Some("exit 78 is permanent".to_owned()), ..view("broken", "failed", 5) },
     ]
 }
 
@@ -107,7 +109,7 @@ fn the_history_is_in_the_document() {
     history.record(ago(Duration::from_secs(80)), UnitState::Up, Some(Pid(23)));
     history.record(ago(Duration::from_secs(2)), UnitState::Backoff, None);
     history.explain("it was killed by SIGSEGV");
-    let status = status(&[View { history: &history, ..view("gossip", "backoff", 2) }], None);
+    let status = status(&[UnitView { history: &history, ..view("gossip", "backoff", 2) }], None);
     assert_golden("status-history.json", &status.to_json());
 }
 
@@ -116,18 +118,18 @@ fn node() -> Node {
         program: "clusteros-init 0.1.0".to_owned(),
         pid: 1,
         started: ago(Duration::from_secs(191)),
-        requests: Tally {
+        requests: RequestCounts {
             taken: 2,
             refused: 1,
             refusal: Some("unable to stop disk: \"no\"; nothing was changed".into()),
         },
         table: Reload { generation: 1, ..Reload::default() },
-        renewals: Renewals { done: 1, refused: 1, refusal: Some("unable".to_owned()), broken: 0 },
+        renewals: ReexecCounts { done: 1, refused: 1, refusal: Some("unable".to_owned()), broken: 0 },
         locks: false,
     }
 }
 
-fn status(views: &[View<'_>], goal: Option<Goal>) -> Status {
+fn status(views: &[UnitView<'_>], goal: Option<Goal>) -> Status {
     Status::new(views, goal, NOW, WALL, &node())
 }
 
@@ -143,21 +145,21 @@ fn the_document() {
 
 #[test]
 fn the_last_line() {
-    let summary = |views: &[View<'_>], goal| status(views, goal).summary();
+    let summary = |views: &[UnitView<'_>], goal| status(views, goal).summary();
     let up = view("a", "up", 1);
-    let waiting = View { why: Some("waiting for identity (starting)".to_owned()), ..view("gossip", "waiting", 1) };
+    let waiting = UnitView { why: Some("waiting for identity (starting)".to_owned()), ..view("gossip", "waiting", 1) };
     assert_eq!(summary(&[], None), "0 of 0 units up");
     assert_eq!(summary(std::slice::from_ref(&up), None), "1 of 1 units up");
     assert_eq!(summary(&[up.clone(), waiting], None), "1 of 2 units up; gossip is waiting for identity (starting)");
     let why = Some("its health probe has failed".to_owned());
-    let unhealthy = View { why, failed_probes: Some(1), ..view("web", "up", 1) };
+    let unhealthy = UnitView { why, failed_probes: Some(1), ..view("web", "up", 1) };
     assert_eq!(summary(&[unhealthy], None), "1 of 1 units up; web is unhealthy: its health probe has failed");
     assert_eq!(summary(&[up, view("b", "off", 1)], Some(Goal::Exit)), "stopping (exit): 1 of 1 units up");
 }
 
 #[test]
 fn times_before_the_epoch_and_after_now() {
-    let late = View { since: NOW + Duration::from_secs(1), until: Some(Time::ZERO), ..view("a", "up", 0) };
+    let late = UnitView { since: NOW + Duration::from_secs(1), until: Some(Time::ZERO), ..view("a", "up", 0) };
     let status = Status::new(&[late], None, NOW, 5, &node());
     assert_eq!((status.units[0].since, status.units[0].until, status.started), (1_005, Some(0), 0));
     assert!(status.table().contains("0ms"));
@@ -183,7 +185,7 @@ fn every_character_reads_back_equal() {
     for letter in (0..=0x17f).chain([0x2028, 0x2029, 0xfeff, 0xfffd, 0x1f600]).filter_map(char::from_u32) {
         all.push(letter);
     }
-    let status = status(&[View { why: Some(all), ..view("a", "up", 0) }], None);
+    let status = status(&[UnitView { why: Some(all), ..view("a", "up", 0) }], None);
     let back: Status = serde_json::from_str(&status.to_json()).unwrap_or_else(|e| panic!("{e}"));
     assert_eq!(back, status);
 }

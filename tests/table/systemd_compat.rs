@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use crate::ctl::Folder;
+use crate::ctl::TempRoot;
 use crate::golden::{assert_golden, golden};
 
 /// Runs a command line. Returns it with its output and exit code, as in a terminal session. A `_` in `line`
@@ -33,8 +33,8 @@ fn transcript(name: &str, root: &str, lines: &[&str]) {
 }
 
 /// The files of a node with five units. Its table came from two files, and its PID 1 has exited.
-fn node(name: &str) -> Folder {
-    let folder = Folder::new(name);
+fn node(name: &str) -> TempRoot {
+    let dir = TempRoot::new(name);
     let more =
         "[unit.gossip]\n# A burst of failures ends it.\nrestart = \"on-failure\"\n\n[unit.identity]\nlog = \"none\"\n";
     for (path, text) in [
@@ -49,12 +49,12 @@ fn node(name: &str) -> Folder {
         ),
         ("var/log/cluster-os/wg0.log", "2026-01-31T23:56:51.900Z up\n"),
     ] {
-        let path = folder.path(path);
-        fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        let path = dir.path(path);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         fs::write(path, text).expect("written");
     }
-    folder.put(&golden("status-units.json"));
-    folder
+    dir.put(&golden("status-units.json"));
+    dir
 }
 
 #[test]

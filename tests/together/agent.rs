@@ -1,5 +1,5 @@
-//! The shell of a simulated `node-agent start`: performs the actions of its [`Reconciler`] on a simulated disk, device
-//! and gossip.
+//! The I/O layer of a simulated `node-agent start`: performs the actions of its [`Reconciler`] on a simulated disk,
+//! device and gossip.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -10,25 +10,26 @@ use clusteros_init::cluster::membership::{self, Configured, Reply, Secret, Setup
 use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
 use clusteros_init::gossip::wire::crypt::{self, Key};
 use clusteros_init::gossip::wire::tags;
-use clusteros_init::gossip::{Dice, Name, node};
-use clusteros_init::mesh::peers::{OFTEN, Operation};
+use clusteros_init::gossip::{Name, node};
+use clusteros_init::mesh::peers::{NAT_KEEPALIVE_SECS, Operation};
 use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Subnet, WgKey, ula};
+use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
 use super::client::Call;
+use super::cluster::Cluster;
 use super::device::Device;
-use super::village::Village;
 use super::world::address;
 
 /// In clusters up to this size, each update of the device is compared with a complete one.
-const SMALL: usize = 100;
+const MAX_FULLY_CHECKED_NODES: usize = 100;
 
 /// The start of the simulation, in seconds since 1970.
-pub const EPOCH: u64 = 1_800_000_000;
+pub const START_UNIX_SECS: u64 = 1_800_000_000;
 
 /// Minimum interval between turns while the membership keeps changing.
-pub const TURN: Duration = Duration::from_millis(100);
+pub const TURN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port of every gossip.
 pub const GOSSIP_PORT: u16 = 7946;
@@ -55,7 +56,7 @@ pub struct Agent {
     /// Its response to the last direct request, and its reply to the last command.
     pub response: Option<Vec<u8>>,
     pub reply: Option<Reply>,
-    /// The run that has taken the last command.
+    /// The value of `run` when the last command arrived.
     pub commanded_run: Option<u64>,
     /// The number of its statements in the last note of the journal.
     pub noted: Option<usize>,
@@ -95,7 +96,7 @@ impl Disk {
             port: 51820,
             endpoints: Vec::new(),
             settled: false,
-            run: None,
+            boot_id: None,
             set_back: 0,
             generation: 0,
             first: None,
@@ -123,12 +124,12 @@ impl Disk {
     }
 
     /// Starts a reconciler with these files. As in the program, the record gets a new generation first.
-    fn load(&mut self, now: Now, dice: &mut dyn Dice) -> Reconciler {
+    fn load(&mut self, now: Now, rng: &mut dyn Rng) -> Reconciler {
         (self.own.keyring, self.own.expelled) = (self.keyring.clone(), self.expelled.clone());
         self.own.renew(now.unix_secs());
         let parsed = self.stored.as_ref().map(|stored| Stored::parse(stored.text().as_bytes()).expect("a valid file"));
         let mut seed = [0; 32];
-        dice.fill(&mut seed);
+        rng.fill(&mut seed);
         let setup = Setup {
             identity: Arc::clone(&self.own.identity),
             name: self.own.name.clone(),
@@ -146,8 +147,8 @@ impl Disk {
 
 impl Agent {
     /// Starts an agent on a machine with an empty device.
-    pub fn new(mut disk: Disk, now: Time, dice: &mut dyn Dice) -> Agent {
-        let reconciler = disk.load(clocks(now), dice);
+    pub fn new(mut disk: Disk, now: Time, rng: &mut dyn Rng) -> Agent {
+        let reconciler = disk.load(clocks(now), rng);
         let key = reconciler.local().record.key;
         let ula = ula::address(disk.own.identity.node_id(), disk.own.subnet);
         let mut device = Device::default();
@@ -196,19 +197,21 @@ impl Agent {
     /// other peers another endpoint may be due.
     fn assert_complete(&self, operations: &[Operation], now: Now) {
         let members = self.reconciler.members().map_or(0, <[_]>::len);
-        if members > SMALL {
+        if members > MAX_FULLY_CHECKED_NODES {
             return;
         }
         let mut whole = self.reconciler.peering().clone();
-        whole.widen();
+        whole.compare_all_next();
         let known = self.reconciler.observed().expect("the device is open");
-        let again = whole.difference(known, self.reconciler.roster(), OFTEN, members < 2, now.unix_secs()).operations;
+        let again = whole
+            .difference(known, self.reconciler.roster(), NAT_KEEPALIVE_SECS, members < 2, now.unix_secs())
+            .operations;
         let twice = again.iter().find(|again| operations.iter().any(|done| done.key() == again.key()));
         assert!(twice.is_none(), "what was done need not be done again: {twice:?}");
     }
 }
 
-impl Village {
+impl Cluster {
     /// Passes an event to the agent `at` if it runs, and performs the actions that follow.
     pub(super) fn handle(&mut self, at: usize, event: Event) {
         // A new reconciler has its first turn before its first event.
@@ -243,9 +246,9 @@ impl Village {
         self.agents[at].is_running
     }
 
-    /// Gives a machine that is off another configured key, and does what `node-agent init` does about it.
+    /// Gives a machine that is powered off another configured key, and does what `node-agent init` does about it.
     pub(super) fn configure(&mut self, at: usize, key: &Secret) -> Configured {
-        self.hold(at);
+        self.sync_keyring(at);
         let disk = &mut self.agents[at].disk;
         disk.configured = key.clone();
         let verdict = match &disk.stored {
@@ -265,13 +268,13 @@ impl Village {
 
     /// Reads the keyring and the expelled identities from the disk.
     pub(super) fn read_keys(&mut self, at: usize) -> Event {
-        self.hold(at);
+        self.sync_keyring(at);
         let disk = &self.agents[at].disk;
         Event::Keys { keyring: Some(disk.keyring.clone()), expelled: Some(disk.expelled.clone()) }
     }
 
     /// Copies the keyring that the node's gossip has written to the agent's disk.
-    pub(super) fn hold(&mut self, at: usize) {
+    pub(super) fn sync_keyring(&mut self, at: usize) {
         let disk = &mut self.agents[at].disk;
         if let Some(ring) = self.world.hosts[at].keyring.as_ref().filter(|ring| ring.keys().ne(disk.ring.keys())) {
             disk.store_ring(ring);
@@ -290,9 +293,9 @@ impl Village {
     /// Restarts the agent `at` with the files on its disk.
     pub(super) fn restart_agent(&mut self, at: usize) {
         self.stop_agent(at);
-        self.hold(at);
+        self.sync_keyring(at);
         let agent = &mut self.agents[at];
-        (agent.reconciler, agent.is_running) = (agent.disk.load(clocks(self.world.now), &mut self.dice), true);
+        (agent.reconciler, agent.is_running) = (agent.disk.load(clocks(self.world.now), &mut self.rng), true);
         agent.noted = None;
         self.note_statements(at);
     }
@@ -367,7 +370,7 @@ impl Village {
 /// Both clocks of a machine at the time `now` of the simulation.
 pub fn clocks(now: Time) -> Now {
     let boot_ms = now.nanos() / 1_000_000;
-    Now { boot_ms, unix_ms: EPOCH * 1000 + boot_ms }
+    Now { boot_ms, unix_ms: START_UNIX_SECS * 1000 + boot_ms }
 }
 
 /// The key that a gossip with this keyring uses.

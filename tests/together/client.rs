@@ -2,11 +2,11 @@
 
 use clusteros_init::cluster::membership::{Event, KeySet, KeyUse, Secret};
 use clusteros_init::cluster::{KeyStep, reconciler};
-use clusteros_init::gossip::node::{self, Link};
-use clusteros_init::gossip::wire::pack::{Flavour, Pack, Writer};
+use clusteros_init::gossip::node::{self, ConnectionId};
+use clusteros_init::gossip::wire::msgpack::{Flavour, Pack, Writer};
 
+use super::cluster::Cluster;
 use super::value::{Value, split};
-use super::village::Village;
 
 /// The sequence number of the request. The handshake has the one before.
 const SEQ: u64 = 2;
@@ -14,11 +14,11 @@ const SEQ: u64 = 2;
 /// A request that waits for gossip's answer.
 pub struct Call {
     /// `None` if gossip was down, or has ended since.
-    pub link: Option<Link>,
+    pub link: Option<ConnectionId>,
     purpose: Purpose,
 }
 
-/// Decides which event the answer becomes.
+/// The purpose of a request. It decides which event is made of the answer.
 #[derive(Clone, Copy)]
 pub enum Purpose {
     SetKey(KeyUse),
@@ -54,7 +54,7 @@ impl Purpose {
     }
 }
 
-impl Village {
+impl Cluster {
     /// Sends a request to the gossip of the machine `at`.
     pub(super) fn call(&mut self, at: usize, purpose: Purpose, command: &str, fields: &mut [(&str, &dyn Pack)]) {
         let host = &self.world.hosts[at];
@@ -108,8 +108,8 @@ impl Village {
     }
 
     /// Closes an RPC connection.
-    pub(super) fn hang_up(&mut self, at: usize, link: Link) {
+    pub(super) fn hang_up(&mut self, at: usize, link: ConnectionId) {
         self.world.told.remove(&(at, link));
-        self.world.handle(at, node::Event::Gone { link, why: None, refused: false });
+        self.world.handle(at, node::Event::Disconnected { conn_id: link, why: None, refused: false });
     }
 }

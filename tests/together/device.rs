@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use clusteros_init::mesh::WgKey;
-use clusteros_init::mesh::known::perform;
+use clusteros_init::mesh::device_cache::apply_operations;
 use clusteros_init::mesh::peers::{Observed, ObservedPeer, Operation};
 
 /// The bytes of a message without peers: the headers of netlink and generic netlink, the index of the link, and the
 /// nest (`netlink.h`, `genetlink.h` and `wireguard.h` of the kernel; attributes are padded to four bytes).
-const MESSAGE: usize = 16 + 4 + 8 + 4;
+const MESSAGE_HEADER_BYTES: usize = 16 + 4 + 8 + 4;
 
 #[derive(Default)]
 pub struct Device {
@@ -21,17 +21,17 @@ pub struct Device {
 
 impl Device {
     pub fn peer(&self, key: &WgKey) -> Option<&ObservedPeer> {
-        self.place(key).map(|at| &self.seen.peers[at])
+        self.index(key).map(|at| &self.seen.peers[at])
     }
 
     /// The peers are sorted by key.
-    fn place(&self, key: &WgKey) -> Option<usize> {
+    fn index(&self, key: &WgKey) -> Option<usize> {
         self.seen.peers.binary_search_by_key(key, |peer| peer.key).ok()
     }
 
     /// A packet from a peer arrives from this port; `now` is in seconds since 1970.
     pub fn hear(&mut self, key: &WgKey, port: u16, now: u64) {
-        if let Some(at) = self.place(key) {
+        if let Some(at) = self.index(key) {
             let peer = &mut self.seen.peers[at];
             peer.handshake = Some(now);
             if let Some(endpoint) = &mut peer.endpoint {
@@ -51,9 +51,9 @@ impl Device {
             return;
         }
         self.operations += operations.len();
-        self.bytes += MESSAGE + operations.iter().map(size).sum::<usize>();
+        self.bytes += MESSAGE_HEADER_BYTES + operations.iter().map(size).sum::<usize>();
         self.dropped += operations.iter().filter(|operation| matches!(operation, Operation::Remove(_))).count();
-        perform(&mut self.seen, operations);
+        apply_operations(&mut self.seen, operations);
         self.seen.peers.sort_by_key(|peer| peer.key);
     }
 }

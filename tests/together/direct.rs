@@ -3,24 +3,24 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use clusteros_init::cluster::membership::{Event, Silence, Ticket};
+use clusteros_init::cluster::membership::{Event, NoResponse, Ticket};
 use clusteros_init::cluster::reconciler;
-use clusteros_init::gossip::Dice;
 use clusteros_init::mesh::sealed;
+use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
+use super::cluster::Cluster;
 use super::journal::{Note, expelled_by, open};
-use super::village::Village;
 use super::world::address;
 
 /// The timeouts of the program for a connection, and for the response.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time that a message is under way.
+/// Maximum delay of a message.
 const MAX_DELAY: Duration = Duration::from_millis(200);
 
-/// A request on its way, or its response on the way back.
-pub struct Flight {
+/// A request or a response in flight.
+pub struct InFlight {
     due: Time,
     /// The machine that has sent the request, and the run of its agent.
     from: usize,
@@ -33,27 +33,27 @@ enum Leg {
     Request(SocketAddr, Vec<u8>),
     /// The machine that has responded, and its response.
     Response(usize, Vec<u8>),
-    Timeout(Silence),
+    Timeout(NoResponse),
 }
 
-impl Village {
+impl Cluster {
     /// Sends a direct request of the agent `from`.
     pub(super) fn send(&mut self, from: usize, ticket: Ticket, to: SocketAddr, bytes: Vec<u8>) {
-        let (due, run) = (self.world.now + MAX_DELAY.mul_f64(self.dice.fraction()), self.agents[from].run);
+        let (due, run) = (self.world.now + MAX_DELAY.mul_f64(self.rng.fraction()), self.agents[from].run);
         self.note(|| Note::Direct(bytes.clone()));
-        self.flights.push(Flight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
+        self.in_flight.push(InFlight { due, from, run, ticket, leg: Leg::Request(to, bytes) });
     }
 
     /// Delivers the requests and responses that are due.
     pub(super) fn deliver(&mut self) {
         let now = self.world.now;
-        let mut due: Vec<Flight> = self.flights.extract_if(.., |flight| flight.due <= now).collect();
+        let mut due: Vec<InFlight> = self.in_flight.extract_if(.., |flight| flight.due <= now).collect();
         due.sort_by_key(|flight| flight.due);
-        for Flight { from, run, ticket, leg, .. } in due {
+        for InFlight { from, run, ticket, leg, .. } in due {
             let response = |result| reconciler::Event::Membership(Event::Response(ticket, result));
             let (delay, leg) = match leg {
                 Leg::Request(to, bytes) => self.serve(from, to, bytes),
-                Leg::Response(to, _) if !self.passes(from, to) => (RESPONSE_TIMEOUT, Leg::Timeout(Silence::NoAgent)),
+                Leg::Response(to, _) if !self.passes(from, to) => (RESPONSE_TIMEOUT, Leg::Timeout(NoResponse::NoAgent)),
                 Leg::Response(to, bytes) => {
                     let bytes = self.receive(to, from, bytes);
                     self.answer(from, run, response(Ok(bytes)));
@@ -64,7 +64,7 @@ impl Village {
                     continue;
                 }
             };
-            self.flights.push(Flight { due: now + delay, from, run, ticket, leg });
+            self.in_flight.push(InFlight { due: now + delay, from, run, ticket, leg });
         }
     }
 
@@ -72,17 +72,17 @@ impl Village {
     fn serve(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) -> (Duration, Leg) {
         let listens = |at: &usize| address(*at) == to && self.world.hosts[*at].node.is_some();
         let Some(at) = (0..self.agents.len()).find(listens).filter(|at| self.passes(from, *at)) else {
-            return (CONNECT_TIMEOUT, Leg::Timeout(Silence::Unreachable));
+            return (CONNECT_TIMEOUT, Leg::Timeout(NoResponse::Unreachable));
         };
         let bytes = self.receive(from, at, bytes);
         self.handle(at, reconciler::Event::Membership(Event::Request(0, bytes)));
         let response = self.agents[at].response.take();
         response.iter().for_each(|bytes| self.note(|| Note::Direct(bytes.clone())));
-        let leg = response.map_or(Leg::Timeout(Silence::NoAgent), |bytes| Leg::Response(at, bytes));
-        (MAX_DELAY.mul_f64(self.dice.fraction()), leg)
+        let leg = response.map_or(Leg::Timeout(NoResponse::NoAgent), |bytes| Leg::Response(at, bytes));
+        (MAX_DELAY.mul_f64(self.rng.fraction()), leg)
     }
 
-    /// What the agent `at` gets of a message: a thief may have edited it, as the sender or as the receiver.
+    /// The message as the agent `at` receives it. A thief may have edited it, as the sender or as the receiver.
     fn receive(&mut self, from: usize, at: usize, message: Vec<u8>) -> Vec<u8> {
         self.regress_message(at, &message);
         let agent = &self.agents[at];
@@ -97,7 +97,7 @@ impl Village {
             content["report"]["holding"] = true.into();
         }
         let (kind, mut salt) = (&message[..1], [0; 32]);
-        self.dice.fill(&mut salt);
+        self.rng.fill(&mut salt);
         let text = [kind, content.to_string().as_bytes()].concat();
         [kind, &sealed::seal(&self.agents[from].disk.own.identity, agent.key, &salt, &text).expect("a good key")]
             .concat()
@@ -105,6 +105,6 @@ impl Village {
 
     /// Whether a message between the two machines arrives.
     fn passes(&mut self, one: usize, other: usize) -> bool {
-        self.world.hosts[one].side == self.world.hosts[other].side && self.dice.below(100) >= self.world.loss
+        self.world.hosts[one].side == self.world.hosts[other].side && self.rng.below(100) >= self.world.loss
     }
 }

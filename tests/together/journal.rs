@@ -1,4 +1,5 @@
-//! What the simulated shells record for the oracles: raw statements and messages, never a verdict of the ledger.
+//! The journal that the simulated agents write for the oracles. It has raw statements and messages, and no conclusion
+//! of the ledger, which is under test.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use clusteros_init::cluster::membership::{Ledger, Secret, Stored};
 use clusteros_init::mesh::{Identity, NodeId, sealed};
 use serde_json::Value;
 
-use super::village::Village;
+use super::cluster::Cluster;
 
 /// An entry of the journal. The number is that of the machine.
 pub enum Note {
@@ -84,7 +85,7 @@ pub fn expelled_by(statement: &Value) -> impl Iterator<Item = &str> {
     expels.map(|one| one["node_id"].as_str().expect("a node id"))
 }
 
-impl Village {
+impl Cluster {
     /// Adds a note to the journal, if one is kept.
     pub(super) fn note(&mut self, note: impl FnOnce() -> Note) {
         if let Some(journal) = &mut self.journal {

@@ -2,34 +2,32 @@
 //!
 //! `SWIM_SEED` replays a run. `MESH_NODES=1000` simulates a cluster of that size instead of a small one.
 //! `MESH_PREFIX=24` takes the addresses from a network of that size: of 100 nodes in 254 addresses a third must move.
-//! `RULES_RUNS=2000` tells that many random stories about expulsions and key changes instead of a sample.
-//! `MESH_FIGURES=tests/together` writes the results to `FIGURES.md` there.
+//! `RULES_RUNS=2000` runs that many random scenarios of expulsions and key changes instead of a sample. With
+//! `--nocapture`, the first test prints the table of costs for `src/docs/figures.md`.
 
 mod agent;
 mod client;
+mod cluster;
 mod device;
 mod direct;
 mod figures;
 mod journal;
+mod member_cache;
 mod membership;
 mod regression;
 mod rules;
-#[path = "../kit/seeded.rs"]
-mod seeded;
-mod told;
 #[expect(dead_code, reason = "the rest is for the tests of the RPC")]
 #[path = "../rpc/value.rs"]
 mod value;
-mod village;
 #[path = "../node/world.rs"]
 mod world;
 
 use std::time::{Duration, Instant};
 
+use cluster::{Cluster, KEEPALIVE};
 use clusteros_init::gossip::node::Event;
 use clusteros_init::gossip::serf::Status;
 use figures::Figures;
-use village::{KEEPALIVE, Village};
 use world::World;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -39,52 +37,52 @@ fn a_cluster_comes_together_and_each_change_costs_what_it_must() {
     let (seed, nodes) = (seed(), number("MESH_NODES", 25));
     let prefix = number("MESH_PREFIX", if nodes <= 100 { 24 } else { 16 });
     let began = Instant::now();
-    let mut figures = Figures::new(seed, nodes, prefix);
-    let mut village = Village::new(seed, prefix as u8);
+    let figures = Figures::new(seed, nodes, prefix);
+    let mut cluster = Cluster::new(seed, prefix as u8);
 
     // All start within a second.
-    let cost = village.gather(nodes);
+    let cost = cluster.start_all(nodes);
     figures.add("all join within a second", cost);
-    assert!(cost.dropped <= village.moved() * nodes, "only peers at another address were made anew");
+    assert!(cost.dropped <= cluster.moved() * nodes, "only peers at another address were made anew");
 
-    let cost = village.change("it joins", |village| village.arrive(nodes));
+    let cost = cluster.change("it joins", |cluster| cluster.start_one(nodes));
     // The old nodes add the new one as a peer, and the new one adds them.
     assert!(cost.operations >= 2 * nodes);
     figures.add("one more joins", cost);
 
     // Waits until all tunnels have a session.
-    village.pass(KEEPALIVE);
-    let cost = village.change("it listens on another port", |village| village.announce(3, 4242));
+    cluster.pass(KEEPALIVE);
+    let cost = cluster.change("it listens on another port", |cluster| cluster.announce(3, 4242));
     // Packets arrive from the new port, and WireGuard changes the endpoint by itself.
     assert_eq!((cost.operations, cost.dropped), (0, 0), "nothing is written over a session that lives");
     figures.add("one listens on another port", cost);
 
-    let cost = village.change("it is killed", |village| village.kill(5));
+    let cost = cluster.change("it is killed", |cluster| cluster.kill(5));
     assert_eq!(cost.operations, 0, "its tunnels stay");
     figures.add("one is killed", cost);
 
-    let cost = village.change("it is back", |village| village.back(5));
+    let cost = cluster.change("it is back", |cluster| cluster.back(5));
     // The device is unchanged: it belongs to the kernel and outlives the agent.
     assert_eq!((cost.operations, cost.dropped), (0, 0), "it is as it was");
     figures.add("it is back", cost);
 
-    let cost = village.change("it leaves", |village| village.leave(7));
+    let cost = cluster.change("it leaves", |cluster| cluster.leave(7));
     assert_eq!((cost.operations, cost.dropped), (nodes, nodes), "every node closes one tunnel");
     figures.add("one leaves", cost);
 
-    let cost = village.split(2 * MINUTE);
+    let cost = cluster.split(2 * MINUTE);
     assert_eq!(cost.operations, 0, "no tunnel is touched by a gossip that is cut in two");
     figures.add("cut in two for two minutes, and healed", cost);
 
-    eprintln!("seed {seed}, {} moved, {:.1} s", village.moved(), began.elapsed().as_secs_f64());
+    eprintln!("seed {seed}, {} moved, {:.1} s", cluster.moved(), began.elapsed().as_secs_f64());
 }
 
 #[test]
 fn all_are_together_within_a_minute_of_each_heal_in_a_week_of_a_cluster() {
     let began = Instant::now();
-    let mut village = Village::new(seed(), 24).calm();
-    village.gather(number("WEEK_NODES", 5));
-    let longest = village.live(number("WEEK_DAYS", 7));
+    let mut cluster = Cluster::new(seed(), 24).with_slow_gossip();
+    cluster.start_all(number("WEEK_NODES", 5));
+    let longest = cluster.simulate_days(number("WEEK_DAYS", 7));
     eprintln!("together again after {longest:?} at the latest; {:.1} s", began.elapsed().as_secs_f64());
     assert!(longest <= MINUTE, "{longest:?}");
 }
@@ -93,23 +91,23 @@ fn all_are_together_within_a_minute_of_each_heal_in_a_week_of_a_cluster() {
 fn many_that_are_forged_to_one_address_settle_the_same_way() {
     let seed = seed();
     for round in 0..5 {
-        let mut village = Village::new(seed.wrapping_add(round), 24);
-        village.forge(3);
-        let cost = village.meet();
+        let mut cluster = Cluster::new(seed.wrapping_add(round), 24);
+        cluster.forge(3);
+        let cost = cluster.meet();
         assert!(cost.took <= Duration::from_secs(2), "{:?} after they met", cost.took);
-        assert_eq!(village.moved(), 2, "one of three stays");
-        let held = village.addresses();
-        village.restart_all();
-        assert_eq!(village.addresses(), held, "and it stays so");
+        assert_eq!(cluster.moved(), 2, "one of three stays");
+        let held = cluster.addresses();
+        cluster.restart_all();
+        assert_eq!(cluster.addresses(), held, "and it stays so");
     }
 }
 
 #[test]
 fn every_address_has_one_holder_during_churn() {
     let seed = seed();
-    let mut village = Village::new(seed, 27);
-    village.gather(16);
-    village.churn(5 * MINUTE, 0.1);
+    let mut cluster = Cluster::new(seed, 27);
+    cluster.start_all(16);
+    cluster.churn(5 * MINUTE, 0.1);
 }
 
 #[test]

@@ -5,10 +5,10 @@ use clusteros_init::cluster::reconciler::{self, socket};
 
 use super::agent::GOSSIP_PORT;
 use super::client::Purpose;
+use super::cluster::Cluster;
 use super::journal::Note;
-use super::village::Village;
 
-impl Village {
+impl Cluster {
     /// Performs an action of the agent `at`. Returns its answer if that is due at once.
     pub(super) fn perform_membership(&mut self, at: usize, action: Action) -> Option<Event> {
         if let Some(answer) = self.regress_action(at, &action) {

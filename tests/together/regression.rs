@@ -1,12 +1,12 @@
-//! Faults of version 7fafa6c that the simulated shell can put back. They show that the oracles notice such faults.
+//! Bugs of version 7fafa6c that the simulation can inject. They prove that the oracles detect such bugs.
 
 use clusteros_init::cluster::KeyStep;
-use clusteros_init::cluster::membership::{Action, Command, Event, KeySet, KeyUse, Silence};
+use clusteros_init::cluster::membership::{Action, Command, Event, KeySet, KeyUse, NoResponse};
 use clusteros_init::mesh::peers::Operation;
 
 use super::client::Purpose;
+use super::cluster::Cluster;
 use super::journal::{expelled_by, open};
-use super::village::Village;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Regression {
@@ -16,12 +16,12 @@ pub enum Regression {
     StopsWithCaller,
     /// A peer stays on the device, as during the roster's grace period.
     GracePeriod,
-    /// A node takes every expulsion that it hears of, without a look at its author.
+    /// A node accepts every expulsion that it receives, without checking its author.
     TakesRelayedExpulsion,
 }
 
-impl Village {
-    /// The answer to an action of the agent `at`, if the regression takes the place of that action.
+impl Cluster {
+    /// The answer to an action of the agent `at`, if the regression replaces that action.
     pub(super) fn regress_action(&mut self, at: usize, action: &Action) -> Option<Event> {
         let agent = &self.agents[at];
         match (self.regression?, action) {
@@ -32,7 +32,7 @@ impl Village {
                 Some(Event::KeySet(KeySet::Failed("the key is being installed".to_owned())))
             }
             (Regression::StopsWithCaller, Action::Send(ticket, ..)) if agent.commanded_run != Some(agent.run) => {
-                Some(Event::Response(*ticket, Err(Silence::Unreachable)))
+                Some(Event::Response(*ticket, Err(NoResponse::Unreachable)))
             }
             _ => None,
         }

@@ -2,10 +2,8 @@
 //!
 //! `WIRE_ROUNDS` sets the number of generated inputs (default 20,000), `WIRE_SEED` the first seed.
 
-mod count;
-mod noise;
-#[path = "../kit/seeded.rs"]
-mod seeded;
+mod allocations;
+mod random_packets;
 
 use clusteros_init::gossip::wire::coordinate::Coordinate;
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
@@ -14,8 +12,8 @@ use clusteros_init::gossip::wire::serf::SerfMessage;
 use clusteros_init::gossip::wire::stream::{Incoming, Reply, Request};
 use clusteros_init::gossip::wire::{Layers, lzw, packet, tags};
 
-use count::peak;
-use noise::Noise;
+use allocations::peak;
+use random_packets::PacketGenerator;
 
 const PLAIN: Layers<'_> = Layers { keyring: None, compress: false };
 
@@ -85,7 +83,7 @@ fn vectors() -> Vec<Vector> {
     let lines = include_str!("../golden/serf/vectors.tsv").lines().filter(|line| !line.starts_with('#'));
     let vector = |line: &'static str| {
         let columns: Vec<_> = line.split('\t').collect();
-        let ring = |key| Keyring::new(Key::from_base64(key).expect("a key")).expect("room for it");
+        let ring = |key| Keyring::new(Key::from_base64(key).expect("a key")).expect("a keyring");
         Vector {
             name: columns[0],
             ring: (columns[2] != "-").then(|| ring(columns[2])),
@@ -112,7 +110,7 @@ fn layers_of(vector: &Vector) -> Vec<(Vec<u8>, bool)> {
     }
     if bytes[0] == 9 {
         let body = lzw::body(&bytes[1..]).expect("compressed bytes");
-        layers.push((lzw::expanded(&body, 1 << 20).expect("what they expand to"), false));
+        layers.push((lzw::decompressed(&body, 1 << 20).expect("what they expand to"), false));
     }
     layers
 }
@@ -144,28 +142,28 @@ fn cut_at_every_length_and_flipped_at_every_bit() {
 }
 
 #[test]
-fn what_is_made_up_takes_no_more_than_its_share() {
-    let ring = Keyring::new(Key::new(&[1; 16]).expect("a key")).expect("room for it");
+fn random_input_takes_memory_in_proportion_to_its_size() {
+    let ring = Keyring::new(Key::new(&[1; 16]).expect("a key")).expect("a keyring");
     let vectors = vectors();
     let (rounds, seed) = (number("WIRE_ROUNDS", 20_000), number("WIRE_SEED", 0));
-    let mut most = 0.0_f64;
+    let mut max = 0.0_f64;
     for round in seed..seed + rounds {
-        let mut noise = Noise::new(round);
-        let real = &vectors[noise.below(vectors.len())];
-        let bytes = noise.bytes(&real.bytes);
-        let layers = Layers { keyring: noise.one_of(4).then_some(&ring), ..PLAIN };
+        let mut generator = PacketGenerator::new(round);
+        let real = &vectors[generator.below(vectors.len())];
+        let bytes = generator.bytes(&real.bytes);
+        let layers = Layers { keyring: generator.one_of(4).then_some(&ring), ..PLAIN };
         let ((), peak) = peak(|| read_all(&bytes, &layers));
         // Allows for the tables of the decompression, and for bytes on the wire that become empty values, which need
         // much more memory.
         let bound = 160 * 1024 + bytes.len() * 200;
         assert!(peak <= bound, "WIRE_SEED={round}: {} bytes took {peak}", bytes.len());
-        most = most.max(peak as f64 / bound as f64);
+        max = max.max(peak as f64 / bound as f64);
     }
-    eprintln!("{rounds} made up, the largest {:.0} % of its bound", most * 100.0);
+    eprintln!("{rounds} made up, the largest {:.0} % of its bound", max * 100.0);
 }
 
 #[test]
-fn what_is_meant_to_take_memory_takes_little() {
+fn memory_bombs_take_little_memory() {
     let bomb = |bytes: &[u8]| lzw::compressed(bytes).expect("compressed");
     let names = |count: u32| [&[0xdd][..], &count.to_be_bytes(), &vec![0xa0; count as usize]].concat();
     let datagrams = [

@@ -4,33 +4,34 @@
 //! the interface. In between they belong to no process, so a crash or a restart of the agent opens nothing.
 
 mod expression;
-mod keeper;
 mod nftables;
 mod section;
 mod status;
+mod watcher;
 
 use std::io;
 
 use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 
-pub use keeper::Keeper;
 pub use section::Section;
 pub use status::{Mesh, Status};
+pub use watcher::Watcher;
 
 use super::config::Config;
 use super::node::Node;
 use super::paths::Paths;
 use super::{files, wg};
 use crate::cluster::k3s::ranges::Ranges;
+use crate::logging::reason;
 use crate::mesh::Subnet;
 use crate::mesh::firewall::rule::Chain;
 use crate::mesh::firewall::{self, Host, Policy};
-use crate::say::reason;
 use nftables::Nftables;
 
 /// Loads the tables for `node-agent wg0`. If the kernel refuses, the mesh works without them, and the status says so.
 pub fn load(paths: &Paths, node: &Node) {
-    let host = Host { holdings: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
+    let host =
+        Host { host_networks: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
     let plan = Plan::new(&configured(paths).unwrap_or_else(|| Section::read("")), &host);
     let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
         Ok(nftables) => plan.apply(&nftables),
@@ -73,11 +74,11 @@ fn host(node: &Node) -> Host {
         k3s: roles.k3s == Some(true),
         wireguard_port: networking.listen_port,
         gossip_port: discovery.bind_port,
-        holdings: Vec::new(),
+        host_networks: Vec::new(),
     }
 }
 
-/// The networks of pods and services. Only servers take them as options, so `k3s.server` counts on every node.
+/// The networks of pods and services. Only servers take them as options, so `k3s.server` is used on every node.
 fn ranges(config: &Config, mesh: Subnet) -> Vec<Subnet> {
     let configured = |key: &str| config.k3s.server.get(key)?.as_str();
     let ranges = Ranges::choose(mesh, configured("cluster-cidr"), configured("service-cidr"))
@@ -127,7 +128,8 @@ impl Plan {
         };
         let (loaded, error) = match nftables.replace(Family::Inet, inet) {
             Ok(()) => (inet, None),
-            // A lack of memory must not replace a loaded list by a table without one.
+            // Do not fall back after a transient error such as ENOMEM: that would replace a loaded port list by a table
+            // without one.
             Err(error) if !is_transient(&error) && nftables.replace(Family::Inet, mesh_only).is_ok() => {
                 (mesh_only, Some(error))
             }

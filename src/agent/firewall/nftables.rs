@@ -22,7 +22,7 @@ use crate::mesh::firewall::rule::{Chain, ChainName};
 /// The name of our table, in the families `inet` and `arp`.
 pub const TABLE: &str = "clusteros";
 
-/// The kernel sends no larger datagram to a reader that offers this much.
+/// Size of the receive buffer. The kernel sends no larger datagram to a reader with such a buffer.
 pub const DATAGRAM_BYTES: usize = 32 * 1024;
 /// The header of nfnetlink and that of an attribute have four bytes each.
 const FIRST_VALUE_OFFSET: usize = 8;
@@ -133,7 +133,8 @@ impl Nftables {
         for (index, request) in requests.into_iter().enumerate() {
             let creates = !matches!(request, NfTablesMessage::DeleteTable(_));
             let flags = if creates { NLM_F_CREATE | NLM_F_APPEND } else { 0 };
-            // The kernel reports every error unasked. An acknowledgement of each request could overflow the socket.
+            // The kernel reports errors even without NLM_F_ACK. An ack for each request could overflow the receive
+            // buffer.
             let flags = if index + 1 == count { flags | NLM_F_ACK } else { flags };
             batch.extend(encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), flags));
         }
@@ -154,7 +155,7 @@ impl Nftables {
             match self.socket.recv(&mut datagram, 0) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // The errors of a long batch overflow the socket, but the first one is still in it.
+                // The errors of a long batch overflow the receive buffer, but the first one is still queued.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => continue,
                 Err(error) => return Err(error),
             }

@@ -1,6 +1,7 @@
 //! `firewall:` of node.yaml.
 //!
-//! A mistake neither opens the mesh nor locks the owner out: what is valid applies, and SSH passes.
+//! An error in the section neither opens the mesh nor locks the operator out: the valid entries apply, and SSH stays
+//! open.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -12,30 +13,30 @@ use crate::mesh::firewall::ports::{Ports, Protocol};
 use crate::mesh::firewall::rule::Interface;
 use crate::text;
 
-const NAME: &str = "firewall";
+const SECTION_NAME: &str = "firewall";
 const EXAMPLE: &str = "write 'firewall: {allow: [22, 443]}', or 'firewall: false'";
 
 /// The parsed section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Section {
-    /// What is valid of it; `None` if the firewall is switched off.
+    /// The valid part of the section; `None` if the firewall is disabled.
     pub policy: Option<Policy>,
     /// Each mistake, as `line N: KEY: CAUSE; REMEDY`.
     pub mistakes: Vec<String>,
 }
 
-/// The only section that is read here.
+/// The only section of node.yaml that is parsed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct File {
+struct FirewallOnly {
     firewall: Value,
 }
 
 impl Section {
-    /// Reads the section from the text of node.yaml.
+    /// Parses the section from the text of node.yaml.
     pub fn read(text: &str) -> Section {
         let mut parser = Parser { text, mistakes: Vec::new() };
-        let file = if text.trim().is_empty() { Ok(File::default()) } else { read::<File>(text) };
+        let file = if text.trim().is_empty() { Ok(FirewallOnly::default()) } else { read::<FirewallOnly>(text) };
         let policy = match file {
             Ok(file) => parser.policy(&file.firewall),
             Err(cause) => {
@@ -78,7 +79,7 @@ impl Parser<'_> {
         };
         for (key, value) in keys {
             match key.as_str() {
-                // An empty text is what an unset variable leaves in a template. It must not close SSH.
+                // An empty string is what an unset variable leaves in a template. It must not close SSH.
                 "allow" | "trust" if value.is_null() || value.as_str().is_some_and(|text| text.trim().is_empty()) => {}
                 "allow" => policy.allow = Some(self.list(key, value, |entry| entry.parse::<Ports>())),
                 "trust" => policy.trust = self.list(key, value, interface),
@@ -117,12 +118,13 @@ impl Parser<'_> {
         valid
     }
 
-    /// Adds a mistake. `path` has the key within the section and the entry, as far as the mistake has them.
+    /// Records an error. `path` holds the key within the section and then the entry, where the error has them.
     fn report(&mut self, path: &[&str], cause: &str) {
-        // A word counts from the line of the one before it. One that YAML has rewritten is not found, and is skipped.
+        // Search for each word from the line of the previous one. A word that YAML has normalized is not found, and is
+        // skipped.
         let lines: Vec<&str> = self.text.lines().map(|line| line.split('#').next().unwrap_or_default()).collect();
         let is_header =
-            |line: &&str| line.split(':').next().is_some_and(|key| key.trim_matches([' ', '"', '\'']) == NAME);
+            |line: &&str| line.split(':').next().is_some_and(|key| key.trim_matches([' ', '"', '\'']) == SECTION_NAME);
         let mut index = lines.iter().position(is_header).unwrap_or(0);
         for word in path {
             let has_word = |line: &&str| {
@@ -132,7 +134,7 @@ impl Parser<'_> {
             index += lines.iter().skip(index).position(has_word).unwrap_or(0);
         }
         let key = path.first().map(|key| format!(".{}", text::printable(key))).unwrap_or_default();
-        self.mistakes.push(format!("line {}: {NAME}{key}: {cause}", index + 1));
+        self.mistakes.push(format!("line {}: {SECTION_NAME}{key}: {cause}", index + 1));
     }
 }
 
@@ -197,7 +199,7 @@ mod tests {
     fn the_template_of_the_disk_and_the_example_of_the_docs_allow_ssh() {
         let template = include_str!("../../../images/appliance/disk/config/node.yaml");
         assert_eq!(read(template), (Some("22".to_owned()), Vec::new()));
-        let (_, example) = include_str!("../../docs/mesh.md").split_once("```yaml\n").unwrap();
+        let (_, example) = include_str!("../../docs/reference/mesh.md").split_once("```yaml\n").unwrap();
         let ports = "22 80 443 53/udp 30000-32767".to_owned();
         assert_eq!(read(example.split_once("```").unwrap().0), (Some(ports), Vec::new()));
     }

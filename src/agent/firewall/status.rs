@@ -5,14 +5,14 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use serde::{Deserialize, Serialize};
 
 use super::nftables::Nftables;
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::mesh::firewall::ports::Ports;
 
 /// The state of the firewall.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Status {
-    /// Whether the mesh is closed to the outer interfaces.
+    /// Whether the mesh is closed to the external interfaces.
     pub mesh: Mesh,
     /// The list `firewall.allow`; `None` if node.yaml has none.
     pub allow: Option<Vec<Ports>>,
@@ -67,7 +67,7 @@ impl Status {
             log::warn!("unable to use all of {}: {mistake}", paths.node_yaml().display());
         }
         let (path, text) = (paths.firewall_json(), serde_json::to_string_pretty(self).unwrap_or_default() + "\n");
-        if let Err(error) = files::replace(&path, &text, false, Place::Run) {
+        if let Err(error) = files::replace(&path, &text, false, Location::Run) {
             log::warn!("unable to write {}: {error}; 'node-agent status' does not show the firewall", path.display());
         }
     }
@@ -85,8 +85,8 @@ impl Status {
         self.cause.as_ref().map_or_else(|| state.clone(), |cause| format!("{state}: {cause}"))
     }
 
-    /// Whether the health check fails. A node that works must not become unhealthy by a default, so it fails only if
-    /// the owner has asked for closed ports.
+    /// Whether the health check fails. A default must not make a working node unhealthy, so the check fails only if the
+    /// operator has asked for closed ports.
     pub fn is_unhealthy(&self) -> bool {
         self.allow.is_some() && !self.ports_closed
     }

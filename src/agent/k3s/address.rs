@@ -6,11 +6,11 @@ use std::path::Path;
 use log::{info, warn};
 
 use crate::agent::config::Config;
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
 use crate::agent::supervisor;
-use crate::cluster::k3s::relocation::{ETCD, Relocation, relocation, remedy};
+use crate::cluster::k3s::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
 
 /// The stored address; `None` if k3s was not started yet.
 pub(super) fn stored_address(paths: &Paths) -> Option<Ipv4Addr> {
@@ -18,14 +18,14 @@ pub(super) fn stored_address(paths: &Paths) -> Option<Ipv4Addr> {
 }
 
 /// Stores the address. A failure is only logged.
-pub(super) fn keep(paths: &Paths, address: Ipv4Addr) {
+pub(super) fn store(paths: &Paths, address: Ipv4Addr) {
     if stored_address(paths) == Some(address) {
         return;
     }
     let path = paths.k3s_address();
     let text = format!("{address}\n");
-    if let Err(error) = files::replace(&path, &text, false, Place::State) {
-        warn!("unable to keep the address of k3s in {}: {error}; if it changes, restart k3s by hand", path.display());
+    if let Err(error) = files::replace(&path, &text, false, Location::State) {
+        warn!("unable to store the address of k3s in {}: {error}; if it changes, restart k3s by hand", path.display());
     }
 }
 
@@ -37,7 +37,7 @@ pub fn must_keep_address(paths: &Paths, node: &Node) -> bool {
 
 /// Whether this node has the data of a k3s etcd.
 pub fn has_etcd(paths: &Paths) -> bool {
-    paths.resolve(Path::new(ETCD)).exists()
+    paths.resolve(Path::new(ETCD_WAL_DIR)).exists()
 }
 
 /// Called when the WireGuard link has the address `now`. Restarts k3s if it runs with another one. If k3s cannot change

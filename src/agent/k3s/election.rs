@@ -1,11 +1,11 @@
-//! The election of the server that begins the k3s cluster. This node writes its vote to disk, publishes it through
+//! The election of the server that bootstraps the k3s cluster. This node writes its vote to disk, publishes it through
 //! gossip, and counts it with the votes of the other servers.
 
 use std::time::{Duration, Instant};
 
 use log::info;
 
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::init::unwritable;
 use crate::agent::paths::Paths;
 use crate::agent::report::Document;
@@ -14,7 +14,7 @@ use crate::cluster::k3s::Role;
 use crate::cluster::k3s::election::{Ballot, Server, Step, step};
 
 /// Time without a change in the set of servers before this node votes. By then each server has seen the others.
-const CALM: Duration = Duration::from_secs(3);
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// The state of the election on this node.
 pub struct Election<'a> {
@@ -22,7 +22,7 @@ pub struct Election<'a> {
     own: Server,
     /// The ids of the other servers that are alive, and the time of the last change.
     present: (Vec<String>, Instant),
-    said: String,
+    last_reason: String,
 }
 
 impl Election<'_> {
@@ -36,22 +36,22 @@ impl Election<'_> {
         let mut ballot = Ballot { expect, vote: None };
         if let Some(vote) = text {
             ballot.vote = Some(vote);
-            if Ballot::read(&ballot.tag()).as_ref() != Some(&ballot) {
+            if Ballot::parse(&ballot.tag()).as_ref() != Some(&ballot) {
                 let next = "if there is no cluster of k3s yet, remove it on each server";
                 return Err(Failure::configuration(unable("it names no node", next)));
             }
         }
         let own = Server { id: id.to_owned(), name: name.to_owned(), alive: true, ballot };
-        let election = Election { paths, own, present: (Vec::new(), Instant::now()), said: String::new() };
-        election.tell(&election.own.ballot.tag())?;
+        let election = Election { paths, own, present: (Vec::new(), Instant::now()), last_reason: String::new() };
+        election.publish_tag(&election.own.ballot.tag())?;
         Ok(election)
     }
 
-    /// Votes if the conditions are met. `Ok(())`: this node begins the cluster. `Err`: call again after this time, or
-    /// when gossip shows a change; `None`: only then.
+    /// Votes if the conditions are met. `Ok(())` means that this node bootstraps the cluster. With `Err` the caller
+    /// calls again when gossip shows a change, or after the given time if there is one.
     pub fn turn(&mut self, document: Option<&Document>) -> Result<Result<(), Option<Duration>>, Failure> {
         let Some(document) = document else {
-            self.say("gossip has not shown the other nodes yet");
+            self.report_waiting("gossip has not shown the other nodes yet");
             return Ok(Err(None));
         };
         let others = others(document);
@@ -60,11 +60,11 @@ impl Election<'_> {
         if self.present.0 != present {
             self.present = (present, Instant::now());
         }
-        let left = CALM.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
+        let left = QUIET_PERIOD.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
         loop {
             match step(&self.own, &others, left.is_none()) {
                 Step::Wait(why) => {
-                    self.say(&why);
+                    self.report_waiting(&why);
                     return Ok(Err(left));
                 }
                 Step::Vote(mark) => {
@@ -74,11 +74,11 @@ impl Election<'_> {
                     self.own.ballot.vote = Some(mark);
                     // Published only after it is on disk: otherwise this node could vote again, differently, after a
                     // power failure.
-                    self.tell(&self.own.ballot.tag())?;
+                    self.publish_tag(&self.own.ballot.tag())?;
                 }
                 Step::Begin => {
                     info!("each of the {} first servers of k3s has voted for this node", self.own.ballot.expect);
-                    self.tell(Role::Server.word())?;
+                    self.publish_tag(Role::Server.word())?;
                     return Ok(Ok(()));
                 }
             }
@@ -86,22 +86,22 @@ impl Election<'_> {
     }
 
     /// Logs the reason for waiting and reports it to the supervisor, if it has changed.
-    fn say(&mut self, why: &str) {
-        if self.said != why {
+    fn report_waiting(&mut self, why: &str) {
+        if self.last_reason != why {
             info!("waiting for the first servers of k3s: {why}");
             notify::status(&format!("waiting for the first servers of k3s: {why}"));
-            why.clone_into(&mut self.said);
+            why.clone_into(&mut self.last_reason);
         }
     }
 
     /// Writes the file from which `node-agent start` reads this node's k3s tag for gossip.
-    fn tell(&self, tag: &str) -> Result<(), Failure> {
+    fn publish_tag(&self, tag: &str) -> Result<(), Failure> {
         self.write(&self.paths.k3s_tag(), tag)
     }
 
     /// Writes one line to a file of the election.
     fn write(&self, path: &std::path::Path, text: &str) -> Result<(), Failure> {
-        files::replace(path, &format!("{text}\n"), false, Place::State).map_err(|error| unwritable(path, &error))
+        files::replace(path, &format!("{text}\n"), false, Location::State).map_err(|error| unwritable(path, &error))
     }
 }
 
@@ -109,7 +109,7 @@ impl Election<'_> {
 fn others(document: &Document) -> Vec<Server> {
     let peers = document.peers.iter().filter(|peer| peer.verified);
     let server = |peer: &crate::agent::report::Peer| {
-        let ballot = Ballot::read(peer.k3s.as_deref()?)?;
+        let ballot = Ballot::parse(peer.k3s.as_deref()?)?;
         Some(Server { id: peer.node_id.clone()?, name: peer.name.clone(), alive: peer.status == "alive", ballot })
     };
     peers.filter_map(server).collect()

@@ -11,7 +11,7 @@ use crate::mesh::record::Tags;
 /// What the expelled node `name` still holds of Kubernetes; `None` if the cluster does not run k3s.
 ///
 /// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_api_closed` is whether the
-/// firewall of this node closes port 6443 on the outer interfaces.
+/// firewall of this node closes port 6443 on the external interfaces.
 pub fn exposure(
     paths: &Paths,
     config: &Config,

@@ -17,31 +17,32 @@ use nix::sys::statfs::statfs;
 use sha2::{Digest, Sha256};
 
 use super::Plan;
-use super::act::{place, sysctl_file};
+use super::host_changes::{resolve_path, sysctl_file};
 use crate::agent::paths::Paths;
-use crate::cluster::k3s::containerd::{OLD_TEMPLATE, SETTINGS, TEMPLATE, Texts};
+use crate::cluster::k3s::containerd::{ConfigFiles, DROP_IN, OLD_TEMPLATE, TEMPLATE};
 use crate::cluster::k3s::environment;
 use crate::cluster::k3s::facts::{
-    ASKED, Cgroup, DATA, Data, Facts, Link, Password, Read, SYSCTLS, capabilities, cgroup_path, in_user_namespace,
+    CHECKED_PATHS, Cgroup, DATA_DIR, DataDir, Facts, Link, Password, ReadResult, SYSCTLS, capabilities, cgroup_path,
+    in_user_namespace,
 };
 use crate::cluster::k3s::mounts;
 
-const CGROUP: &str = "/sys/fs/cgroup";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// `CGROUP2_SUPER_MAGIC` (linux/magic.h).
-const CGROUP2: i64 = 0x6367_7270;
+const CGROUP2_MAGIC: i64 = 0x6367_7270;
 /// The inode of the initial pid namespace (`PROC_PID_INIT_INO`, part of the kernel's interface).
-const FIRST_PID_NAMESPACE: &str = "pid:[4026531836]";
+const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Reads all facts. `overlay` is the result of the trial mount, if there was one. `arguments` are k3s's settings
 /// besides its usual configuration.
-pub(super) fn look(
+pub(super) fn inspect(
     paths: &Paths,
     plan: &Plan,
     overlay: Option<Result<(), String>>,
     arguments: Vec<(&'static str, String)>,
 ) -> Facts {
-    let text = |path: &str| fs::read_to_string(place(paths, path)).unwrap_or_default();
-    let there = |path: &str| place(paths, path).exists();
+    let text = |path: &str| fs::read_to_string(resolve_path(paths, path)).unwrap_or_default();
+    let there = |path: &str| resolve_path(paths, path).exists();
     let interface = plan.config.networking.interface.clone();
     let (link, networks) = links(&interface);
     Facts {
@@ -56,36 +57,36 @@ pub(super) fn look(
         sysctls: SYSCTLS.iter().map(|key| ((*key).to_owned(), sysctl(key))).collect(),
         cgroup: cgroup(),
         variables: std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect(),
-        data: data(&place(paths, DATA), overlay),
+        data: data(&resolve_path(paths, DATA_DIR), overlay),
         modules: modules(),
         open_files: getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(_, hard)| hard),
         pids_max: text("/sys/fs/cgroup/pids.max").trim().parse().ok(),
-        resolv_conf: fs::read_to_string(place(paths, "/etc/resolv.conf")).ok(),
+        resolv_conf: fs::read_to_string(resolve_path(paths, "/etc/resolv.conf")).ok(),
         iptables: iptables(),
         link,
         interface,
         address: plan.address(),
-        told: super::address::stored_address(paths),
+        last_address: super::address::stored_address(paths),
         networks,
         ranges: plan.ranges,
         routed: is_routed(plan.ranges.services.first()),
         password: Password {
-            kept: there("/etc/rancher/node/password"),
-            folder: there("/etc/rancher/node"),
+            exists: there("/etc/rancher/node/password"),
+            has_directory: there("/etc/rancher/node"),
             in_data: there("/var/lib/rancher/k3s/node/password"),
             joined: there("/var/lib/rancher/k3s/agent/client-kubelet.crt"),
         },
-        machine_id: fs::read_to_string(place(paths, "/etc/machine-id")).ok().map(|text| text.trim().to_owned()),
+        machine_id: fs::read_to_string(resolve_path(paths, "/etc/machine-id")).ok().map(|text| text.trim().to_owned()),
         own_machine_id: machine_id(plan.own.as_ref().map_or(&plan.name, |(id, _)| id)),
         clock: clock(),
-        present: ASKED.iter().filter(|path| there(path)).map(|path| (*path).to_owned()).collect(),
+        present: CHECKED_PATHS.iter().filter(|path| there(path)).map(|path| (*path).to_owned()).collect(),
         hosts: text("/etc/hosts"),
-        first: text("/proc/1/comm").trim().to_owned(),
+        pid1: text("/proc/1/comm").trim().to_owned(),
         version: plan.version,
-        containerd: Texts {
-            template: fs::read_to_string(place(paths, TEMPLATE)).ok(),
-            old_template: fs::read_to_string(place(paths, OLD_TEMPLATE)).ok(),
-            settings: fs::read_to_string(place(paths, SETTINGS)).ok(),
+        containerd: ConfigFiles {
+            template: fs::read_to_string(resolve_path(paths, TEMPLATE)).ok(),
+            old_template: fs::read_to_string(resolve_path(paths, OLD_TEMPLATE)).ok(),
+            settings: fs::read_to_string(resolve_path(paths, DROP_IN)).ok(),
         },
         arguments,
     }
@@ -93,12 +94,12 @@ pub(super) fn look(
 
 /// Whether this is a container: its manager has set `container`, or this is not the initial pid namespace.
 pub(super) fn in_container() -> bool {
-    std::env::var_os("container").is_some() || !in_first_pid_namespace()
+    std::env::var_os("container").is_some() || !in_initial_pid_namespace()
 }
 
 /// Whether this process sees all processes of the host.
-pub(super) fn in_first_pid_namespace() -> bool {
-    fs::read_link("/proc/self/ns/pid").is_ok_and(|link| link.as_os_str() == FIRST_PID_NAMESPACE)
+pub(super) fn in_initial_pid_namespace() -> bool {
+    fs::read_link("/proc/self/ns/pid").is_ok_and(|link| link.as_os_str() == INITIAL_PID_NAMESPACE)
 }
 
 fn errno(error: &std::io::Error) -> i32 {
@@ -106,12 +107,12 @@ fn errno(error: &std::io::Error) -> i32 {
 }
 
 /// Whether /dev/kmsg opens for reading, or the errno.
-fn kmsg() -> Read<()> {
+fn kmsg() -> ReadResult<()> {
     let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
     OpenOptions::new().read(true).custom_flags(flags).open("/dev/kmsg").map(drop).map_err(|error| errno(&error))
 }
 
-fn sysctl(key: &str) -> Read<String> {
+fn sysctl(key: &str) -> ReadResult<String> {
     fs::read_to_string(sysctl_file(key)).map_err(|error| errno(&error))
 }
 
@@ -119,9 +120,9 @@ pub(super) fn cgroup() -> Cgroup {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let words = |path: &str| text(path).split_whitespace().map(str::to_owned).collect();
     Cgroup {
-        unified: statfs(CGROUP).is_ok_and(|of| of.filesystem_type().0 == CGROUP2),
+        unified: statfs(CGROUP_ROOT).is_ok_and(|of| of.filesystem_type().0 == CGROUP2_MAGIC),
         own: cgroup_path(&text("/proc/self/cgroup")).to_owned(),
-        first: cgroup_path(&text("/proc/1/cgroup")).to_owned(),
+        pid1: cgroup_path(&text("/proc/1/cgroup")).to_owned(),
         kernel_root: !Path::new("/sys/fs/cgroup/cgroup.type").exists(),
         controllers: words("/sys/fs/cgroup/cgroup.controllers"),
         enabled: words("/sys/fs/cgroup/cgroup.subtree_control"),
@@ -129,11 +130,11 @@ pub(super) fn cgroup() -> Cgroup {
     }
 }
 
-/// The file system of the data directory, or of the nearest folder above it that exists.
-fn data(path: &Path, overlay: Option<Result<(), String>>) -> Data {
-    let of = path.ancestors().find_map(|folder| statfs(folder).ok());
+/// The file system of the data directory, or of the nearest existing ancestor.
+fn data(path: &Path, overlay: Option<Result<(), String>>) -> DataDir {
+    let of = path.ancestors().find_map(|directory| statfs(directory).ok());
     let percent = |of: &nix::sys::statfs::Statfs| of.blocks_available().saturating_mul(100) / of.blocks().max(1);
-    Data {
+    DataDir {
         magic: of.as_ref().map_or(0, |of| of.filesystem_type().0),
         free: of.as_ref().map_or(100, |of| u8::try_from(percent(of)).unwrap_or(100)),
         overlay,
@@ -154,23 +155,23 @@ fn modules() -> BTreeSet<String> {
     let signs =
         [("/proc/sys/net/bridge", "br_netfilter"), ("/proc/sys/net/netfilter/nf_conntrack_max", "nf_conntrack")];
     found.extend(signs.iter().filter(|(sign, _)| Path::new(sign).exists()).map(|(_, name)| (*name).to_owned()));
-    if FUNCTIONS.iter().any(|(_, name)| !found.contains(*name)) {
+    if MODULE_SYMBOLS.iter().any(|(_, name)| !found.contains(*name)) {
         found.extend(built_in().iter().map(|name| (*name).to_owned()));
     }
     found
 }
 
-/// A function of each module for the network of pods, and the module.
-const FUNCTIONS: &[(&str, &str)] = &[("veth_setup", "veth"), ("vxlan_setup", "vxlan"), ("br_dev_setup", "bridge")];
+/// For each module that pod networking needs: a kernel symbol that it defines, and its name.
+const MODULE_SYMBOLS: &[(&str, &str)] = &[("veth_setup", "veth"), ("vxlan_setup", "vxlan"), ("br_dev_setup", "bridge")];
 
-/// The modules of [`FUNCTIONS`] that are built in, by the functions of the kernel: a host without modules may have no
-/// list of them. The file is large, and is read once.
+/// The modules of [`MODULE_SYMBOLS`] that are built in, according to /proc/kallsyms: a host without loadable modules
+/// may have no modules.builtin. The file is large, so it is read once.
 fn built_in() -> &'static [&'static str] {
     static BUILT_IN: OnceLock<Vec<&str>> = OnceLock::new();
     BUILT_IN.get_or_init(|| {
         let symbols = fs::read_to_string("/proc/kallsyms").unwrap_or_default();
         let is_there = |function: &str| symbols.contains(&format!(" {function}\n"));
-        FUNCTIONS.iter().filter(|(function, _)| is_there(function)).map(|(_, name)| *name).collect()
+        MODULE_SYMBOLS.iter().filter(|(function, _)| is_there(function)).map(|(_, name)| *name).collect()
     })
 }
 
@@ -236,6 +237,8 @@ mod tests {
             let made = Command::new("unshare").args(["--net", "sh", "-c", &words]).output();
             if made.is_ok_and(|made| made.status.success()) {
                 assert!(known.contains(name), "{name}");
+            } else {
+                crate::skip::skip("a_module_whose_links_can_be_made_is_there", format!("unable to add a {name}"));
             }
         }
     }

@@ -1,30 +1,30 @@
 //! `node-agent k3s`: prepares this host for k3s, writes the configuration of k3s, and executes k3s in the same process.
 //! [`crate::cluster::k3s`] makes the decisions; this module reads the state of the host and performs the changes.
 
-mod act;
 mod address;
-mod call;
-mod down;
+mod cleanup;
 mod drain;
 mod election;
 mod exposure;
 mod facts;
-mod lines;
+mod host_changes;
+mod log_link;
+mod overlayfs_probe;
 mod pods;
 mod readiness;
-mod server;
+mod remote_drain;
+mod server_choice;
 mod start;
+mod subprocess;
 mod token;
-mod trial;
-mod vacate;
 
 pub(super) use address::{follow_address, has_etcd, must_keep_address};
-pub(super) use down::{clear, down};
-pub(super) use drain::{ENDING, drain, forget_node, uncordon};
+pub(super) use cleanup::{clear, down};
+pub(super) use drain::{EXIT_PODS_TERMINATING, drain, forget_node, uncordon};
 pub use exposure::exposure;
-pub(super) use readiness::{condition, place};
+pub(super) use readiness::{condition, kubernetes_node};
+pub(super) use remote_drain::{drain_remote, is_server, uncordon_drained};
 pub(super) use token::{server_token, token};
-pub(super) use vacate::{is_server, readmit, vacate};
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,16 +37,16 @@ use super::config::{Config, Discovery};
 use super::node::{self, Node};
 use super::paths::Paths;
 use super::report::Document;
-use super::{CONFIGURATION, Failure, files, notify, say, say_json};
-use crate::cluster::k3s::cgroups::{of_the_unit, take_v1};
-use crate::cluster::k3s::configuration::{self, Extra};
+use super::{EXIT_CONFIG, Failure, files, notify, print_json, print_text};
+use crate::cluster::k3s::address_change::{ETCD_WAL_DIR, SQLITE_FILE};
+use crate::cluster::k3s::cgroups::{accept_v1, unit_cgroup};
+use crate::cluster::k3s::checker::Failures;
+use crate::cluster::k3s::configuration::{self, ExtraConfig};
 use crate::cluster::k3s::election::Ballot;
 use crate::cluster::k3s::facts::Facts;
-use crate::cluster::k3s::finding::{Act, Finding, Need, State};
-use crate::cluster::k3s::judge::Failures;
+use crate::cluster::k3s::finding::{Finding, Fix, Need, State};
 use crate::cluster::k3s::plan::{NAMES, plan};
 use crate::cluster::k3s::ranges::{Range, Ranges};
-use crate::cluster::k3s::relocation::{ETCD, SQLITE};
 use crate::cluster::k3s::role::{self, Role};
 use crate::cluster::k3s::version::Version;
 use crate::cluster::k3s::{environment, table};
@@ -54,13 +54,13 @@ use crate::mesh::Subnet;
 use crate::unit::suggest::nearest;
 
 /// Environment variable with names of findings to ignore for one start.
-const IGNORE: &str = "NODE_K3S_IGNORE";
+const IGNORE_VARIABLE: &str = "NODE_K3S_IGNORE";
 
 /// Findings that may disappear without a change of this node: the link is recreated, the clock is set.
-const PASSING: [&str; 2] = ["wg0", "clock"];
+const TRANSIENT_FINDINGS: [&str; 2] = ["wg0", "clock"];
 
-/// Maximum number of checks of the host: one repair may reveal another problem.
-const ROUNDS: usize = 6;
+/// Maximum number of repair rounds: one repair may reveal another problem.
+const MAX_REPAIR_ROUNDS: usize = 6;
 
 /// The settings of this start, known before the host is checked.
 struct Plan {
@@ -86,12 +86,12 @@ pub(super) fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
     config.discovery.expect.filter(|_| role == Role::Server)?;
     let tag = files::read(&paths.k3s_tag()).ok().flatten()?;
     let tag = tag.trim();
-    (tag == Role::Server.word() || Ballot::read(tag).is_some()).then(|| tag.to_owned())
+    (tag == Role::Server.word() || Ballot::parse(tag).is_some()).then(|| tag.to_owned())
 }
 
 /// Whether this node has the data of a k3s server.
 fn has_data(paths: &Paths) -> bool {
-    [ETCD, SQLITE].iter().any(|path| paths.resolve(Path::new(path)).exists())
+    [ETCD_WAL_DIR, SQLITE_FILE].iter().any(|path| paths.resolve(Path::new(path)).exists())
 }
 
 /// Whether k3s is enabled on this node, or has run here and is not disabled.
@@ -120,12 +120,12 @@ pub(super) fn command(paths: &Paths, check: bool, json: bool) -> Result<(), Fail
     let Some(role) = role else { return skipped(check, "NODE_K3S_ENABLED is false") };
     if check {
         let plan = Plan::new(paths, config, role, binary.as_deref(), true)?;
-        let mut facts = plan.look(paths, None, Vec::new());
-        facts.cgroup.own = of_the_unit(&facts.cgroup).to_owned();
+        let mut facts = plan.inspect(paths, None, Vec::new());
+        facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
         return show(&plan, &facts, json);
     }
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
-    lines::name(paths, role);
+    log_link::link_log(paths, role);
     let plan = Plan::new(paths, config, role, Some(&binary), false)?;
     let facts = plan.prepare(paths)?;
     start::start(paths, &plan, &binary, &facts)
@@ -141,14 +141,14 @@ fn role_of(config: &Config) -> Result<Option<Role>, String> {
 fn binary() -> Option<PathBuf> {
     let path = environment::path(&std::env::var("PATH").unwrap_or_default());
     let runs = |file: &PathBuf| file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok();
-    path.split(':').map(|folder| PathBuf::from(folder).join("k3s")).find(runs)
+    path.split(':').map(|directory| PathBuf::from(directory).join("k3s")).find(runs)
 }
 
-/// Handles a node on which k3s does not run, which is not an error. A supervisor would treat the end of this process as
-/// a failure, so under a supervisor this waits for a signal.
+/// Handles a node on which k3s does not run, which is not an error. A supervisor would treat the exit of this process
+/// as a failure, so under a supervisor this waits for a signal.
 fn skipped(check: bool, why: &str) -> Result<(), Failure> {
     if check {
-        return say(&format!("k3s does not run here: {why}\n"));
+        return print_text(&format!("k3s does not run here: {why}\n"));
     }
     info!("K3S: skipped: {why}");
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
@@ -161,13 +161,13 @@ fn skipped(check: bool, why: &str) -> Result<(), Failure> {
 }
 
 impl Plan {
-    /// Reads and checks the settings of this start. With `check`, a missing identity is not an error.
+    /// Reads and validates the settings of this start. With `check`, a missing identity is not an error.
     fn new(paths: &Paths, config: Config, role: Role, binary: Option<&Path>, check: bool) -> Result<Plan, Failure> {
         let extra = extra(&config, role);
         let mut mistakes = configuration::mistakes(role, extra, "");
         if let Some(binary) = binary.filter(|_| !mistakes.is_empty()) {
             // A newer k3s may have more keys.
-            mistakes = configuration::mistakes(role, extra, &call::words(binary, &[role.word(), "--help"]));
+            mistakes = configuration::mistakes(role, extra, &subprocess::stdout_of(binary, &[role.word(), "--help"]));
         }
         let text = |key: &str| extra.get(key).and_then(|value| value.as_str());
         let mesh = config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT);
@@ -176,8 +176,8 @@ impl Plan {
         mistakes.extend(ranges.as_ref().err().map(|cause| format!("k3s.{}.{cause}", role.word())));
         mistakes.extend(ignored.iter().filter(|name| !NAMES.contains(&name.as_str())).map(|name| {
             match nearest(name, NAMES.iter().copied()) {
-                Some(near) => format!("{IGNORE}: {name} is not a finding; did you mean {near}?"),
-                None => format!("{IGNORE}: {name} is not a finding; 'node-agent k3s --check' names them"),
+                Some(near) => format!("{IGNORE_VARIABLE}: {name} is not a finding; did you mean {near}?"),
+                None => format!("{IGNORE_VARIABLE}: {name} is not a finding; 'node-agent k3s --check' names them"),
             }
         }));
         let ranges = match ranges {
@@ -197,7 +197,7 @@ impl Plan {
             Err(failure) if !check => return Err(failure),
             Err(_) => (node::name(&config)?, None),
         };
-        let version = binary.and_then(call::version);
+        let version = binary.and_then(subprocess::version);
         Ok(Plan { role, bootstrap, name: name.to_ascii_lowercase(), own, ranges, ignored, version, config })
     }
 
@@ -206,12 +206,12 @@ impl Plan {
     }
 
     /// The additional keys for config.yaml from node.yaml.
-    fn extra(&self) -> &Extra {
+    fn extra(&self) -> &ExtraConfig {
         extra(&self.config, self.role)
     }
 
     /// Reads the state of the host. `arguments` are the options chosen for k3s so far.
-    fn look(
+    fn inspect(
         &self,
         paths: &Paths,
         overlay: Option<Result<(), String>>,
@@ -225,7 +225,7 @@ impl Plan {
                 arguments.push((key, chosen.to_owned()));
             }
         }
-        facts::look(paths, self, overlay, arguments)
+        facts::inspect(paths, self, overlay, arguments)
     }
 
     /// Repairs the host where possible, and logs the changes and the remaining problems. Returns the state after the
@@ -235,26 +235,26 @@ impl Plan {
         let (mut failed, mut done) = (Failures::new(), BTreeSet::new());
         let mut arguments = Vec::new();
         // If there is an obstacle that cannot be repaired, nothing is changed.
-        self.judge(&plan(&self.look(paths, None, Vec::new()), &failed), false)?;
-        let mut overlay = trial::overlay(paths)?;
-        let mut facts = self.look(paths, Some(overlay.clone()), Vec::new());
-        for _ in 0..ROUNDS {
+        self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed), false)?;
+        let mut overlay = overlayfs_probe::probe(paths)?;
+        let mut facts = self.inspect(paths, Some(overlay.clone()), Vec::new());
+        for _ in 0..MAX_REPAIR_ROUNDS {
             let findings = plan(&facts, &failed).into_iter();
             let wanted = findings.filter(|finding| !self.ignored.contains(finding.name));
-            let acts: Vec<Act> = wanted.flat_map(|finding| finding.acts).collect();
+            let acts: Vec<Fix> = wanted.flat_map(|finding| finding.fixes).collect();
             if acts.is_empty() {
                 break;
             }
             for act in acts {
-                let told = if done.contains(&act) {
+                let result = if done.contains(&act) {
                     Err("it had no effect".to_owned())
-                } else if let Act::Argument { key, value } = &act {
+                } else if let Fix::Argument { key, value } = &act {
                     arguments.push((*key, value.clone()));
                     Ok(None)
                 } else {
-                    act::perform(paths, &act)
+                    host_changes::perform(paths, &act)
                 };
-                match told {
+                match result {
                     Ok(change) => {
                         change.iter().for_each(|change| info!("{change}"));
                         done.insert(act);
@@ -263,16 +263,16 @@ impl Plan {
                 }
             }
             if overlay.is_err() && !arguments.iter().any(|(key, _)| *key == "snapshotter") {
-                overlay = trial::overlay(paths)?;
+                overlay = overlayfs_probe::probe(paths)?;
             }
-            facts = self.look(paths, Some(overlay.clone()), arguments.clone());
+            facts = self.inspect(paths, Some(overlay.clone()), arguments.clone());
         }
         self.judge(&plan(&facts, &failed), true)?;
-        if let Some(act) = take_v1(&facts).filter(|_| self.ignored.contains("cgroup-v2")) {
-            let said = act::perform(paths, &act).map_err(|cause| {
+        if let Some(act) = accept_v1(&facts).filter(|_| self.ignored.contains("cgroup-v2")) {
+            let change_line = host_changes::perform(paths, &act).map_err(|cause| {
                 Failure::configuration(format!("unable to {act}: {cause}; without it kubelet refuses cgroup v1"))
             })?;
-            said.iter().for_each(|change| info!("{change}"));
+            change_line.iter().for_each(|change| info!("{change}"));
         }
         Ok(facts)
     }
@@ -291,7 +291,7 @@ impl Plan {
             match finding.need {
                 Need::Must if self.stops(finding) => obstacles.push(table::obstacle(finding)),
                 _ if !last => {}
-                _ if self.ignored.contains(finding.name) => warn!("overridden by {IGNORE}: {line}"),
+                _ if self.ignored.contains(finding.name) => warn!("overridden by {IGNORE_VARIABLE}: {line}"),
                 Need::Must | Need::Should => warn!("{line}"),
                 Need::May => info!("{line}"),
             }
@@ -306,7 +306,7 @@ impl Plan {
 
 /// The exit code for these obstacles: 1 if all of them may disappear without intervention.
 fn code(names: &[&str]) -> u8 {
-    if names.iter().all(|name| PASSING.contains(name)) { 1 } else { CONFIGURATION }
+    if names.iter().all(|name| TRANSIENT_FINDINGS.contains(name)) { 1 } else { EXIT_CONFIG }
 }
 
 /// Whether the error is a shortage of disk space, descriptors or memory, or an I/O error. These may disappear without
@@ -320,7 +320,7 @@ fn is_temporary(error: &io::Error) -> bool {
 /// that are chosen automatically never overlap it.
 pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
     let role = role_of(config).ok().flatten()?;
-    let range = |key: &str| Range::read(extra(config, role).get(key)?.as_str()?).ok();
+    let range = |key: &str| Range::parse(extra(config, role).get(key)?.as_str()?).ok();
     ["cluster-cidr", "service-cidr"].into_iter().find_map(|key| {
         let range = range(key).filter(|range| range.overlaps(mesh))?;
         Some(format!("k3s.{}.{key}: {range} overlaps the mesh, {mesh}", role.word()))
@@ -328,7 +328,7 @@ pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
 }
 
 /// The additional keys for config.yaml that node.yaml has for this role.
-fn extra(config: &Config, role: Role) -> &Extra {
+fn extra(config: &Config, role: Role) -> &ExtraConfig {
     match role {
         Role::Server => &config.k3s.server,
         Role::Agent => &config.k3s.agent,
@@ -337,7 +337,7 @@ fn extra(config: &Config, role: Role) -> &Extra {
 
 /// The findings to ignore: those in node.yaml, and for this start those in the environment.
 fn ignored(config: &Config) -> BTreeSet<String> {
-    let variable = std::env::var(IGNORE).unwrap_or_default();
+    let variable = std::env::var(IGNORE_VARIABLE).unwrap_or_default();
     let words = variable.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
     config.k3s.ignore.iter().cloned().chain(words).collect()
 }
@@ -346,14 +346,14 @@ fn ignored(config: &Config) -> BTreeSet<String> {
 fn show(shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
     let findings = plan(facts, &Failures::new());
     if json {
-        say_json(&serde_json::json!({
+        print_json(&serde_json::json!({
             "version": 1,
             "role": shown.role,
             "ignored": shown.ignored,
             "findings": findings,
         }))?;
     } else {
-        say(&table::table(&findings))?;
+        print_text(&table::table(&findings))?;
     }
     match findings.iter().filter(|finding| shown.stops(finding)).count() {
         0 => Ok(()),

@@ -11,14 +11,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::agent::paths::Paths;
-use crate::cluster::k3s::leftovers::{K3S_OWN_CGROUP, PODS, SLICE, descendants, is_shim, trees};
+use crate::boot::proc_stat::ProcStat;
+use crate::cluster::k3s::leftovers::{K3S_OWN_CGROUP, PODS_CGROUP, PODS_SLICE, descendants, is_shim, trees};
 use crate::cluster::k3s::mounts::read;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pid that the kernel shows for a process outside this pid namespace. Such a process is not a pod of this node.
-const OUTSIDE: i32 = 0;
-/// Killed processes end within this time, unless they sleep in the kernel.
-const KILLED: Duration = Duration::from_secs(5);
+const FOREIGN_PID: i32 = 0;
+/// Timeout for killed processes to exit. Only uninterruptible sleep takes longer.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pods of this node.
 pub(super) struct Pods {
@@ -36,37 +37,37 @@ impl Pods {
     }
 
     /// Whether there is a shim, or a cgroup of k3s or its pods.
-    pub fn are_there(&self) -> bool {
-        !self.cgroups(PODS).is_empty() || !self.cgroups(K3S_OWN_CGROUP).is_empty() || !self.shims().is_empty()
+    pub fn exist(&self) -> bool {
+        !self.cgroups(PODS_CGROUP).is_empty() || !self.cgroups(K3S_OWN_CGROUP).is_empty() || !self.shims().is_empty()
     }
 
     /// Whether a pod runs, of k3s or of another kubelet.
-    pub fn run(&self) -> bool {
-        [PODS, SLICE].iter().any(|name| self.cgroups(name).iter().any(|cgroup| populated(cgroup)))
+    pub fn are_running(&self) -> bool {
+        [PODS_CGROUP, PODS_SLICE].iter().any(|name| self.cgroups(name).iter().any(|cgroup| populated(cgroup)))
             || !self.shims().is_empty()
     }
 
     /// Sends TERM to the processes of all pods, and kills the remaining ones after `grace`. Then kills the shims.
-    /// `left` gets what is left.
-    pub fn end(&self, grace: Duration, left: &mut Vec<String>) {
-        let cgroups = self.own(PODS, left);
+    /// Appends to `left` what could not be removed.
+    pub fn terminate(&self, grace: Duration, left: &mut Vec<String>) {
+        let cgroups = self.own_cgroups(PODS_CGROUP, left);
         let all = self.processes(&cgroups);
         all.iter().for_each(|pid| send(*pid, Signal::SIGTERM));
         let until = Instant::now() + grace;
         while !self.processes(&cgroups).is_empty() && Instant::now() < until {
-            sleep(PAUSE);
+            sleep(POLL_INTERVAL);
         }
         let rest = kill_all(&cgroups, || self.processes(&cgroups));
         if all.len() > rest.len() {
             info!("ended {} processes of pods", all.len() - rest.len());
         }
-        left.extend(rest.into_iter().map(named));
+        left.extend(rest.into_iter().map(describe_survivor));
         let shims = self.shims();
         shims.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
         if !shims.is_empty() {
             info!("killed {} shims of pods", shims.len());
         }
-        let own = self.own(K3S_OWN_CGROUP, left);
+        let own = self.own_cgroups(K3S_OWN_CGROUP, left);
         kill_all(&own, || alive(&own, &parents()));
         cgroups.iter().chain(&own).for_each(|cgroup| remove(cgroup, left));
     }
@@ -91,11 +92,11 @@ impl Pods {
     }
 
     /// Like [`Pods::cgroups`], without those that have processes from outside this pid namespace. With cgroup v1
-    /// several containers may have the same tree. With v2 each has its own, so there `left` gets the cgroup.
-    fn own(&self, name: &str, left: &mut Vec<String>) -> Vec<PathBuf> {
+    /// several containers may have the same tree. With v2 each has its own, so such a cgroup is reported in `left`.
+    fn own_cgroups(&self, name: &str, left: &mut Vec<String>) -> Vec<PathBuf> {
         let is_own = |cgroup: &PathBuf| {
-            let own = !members(cgroup).contains(&OUTSIDE);
-            if !own && cgroup.join(EVENTS).exists() {
+            let own = !members(cgroup).contains(&FOREIGN_PID);
+            if !own && cgroup.join(EVENTS_FILE).exists() {
                 left.push(format!("{}: processes from outside of this container are in it", cgroup.display()));
             }
             own
@@ -105,7 +106,7 @@ impl Pods {
 }
 
 /// The file of cgroup v2 that tells whether a cgroup has processes.
-const EVENTS: &str = "cgroup.events";
+const EVENTS_FILE: &str = "cgroup.events";
 
 /// The agent's root as a prefix of paths; empty for `/`.
 pub(super) fn root(paths: &Paths) -> String {
@@ -113,8 +114,8 @@ pub(super) fn root(paths: &Paths) -> String {
     root.to_str().map_or("", |root| root.trim_end_matches('/')).to_owned()
 }
 
-/// The pids of the processes whose program `is` accepts, by its path. Those of containers have the same path, but
-/// another pid namespace.
+/// The pids of the processes whose executable path `is` accepts. Processes in containers may have the same path, so
+/// other pid namespaces are skipped.
 pub(super) fn processes(is: impl Fn(&str) -> bool) -> Vec<i32> {
     let space = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let own = space("self");
@@ -130,19 +131,16 @@ fn pids() -> impl Iterator<Item = i32> {
 /// The parent of each process, without those that have ended and wait for their parent.
 fn parents() -> BTreeMap<i32, i32> {
     let parent = |pid: i32| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name before it may contain spaces and brackets.
-        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-        let state = fields.next()?;
-        (!matches!(state, "Z" | "X")).then_some((pid, fields.next()?.parse().ok()?))
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        ProcStat::parse(&stat).filter(|stat| !stat.has_exited).map(|stat| (pid, stat.parent))
     };
     pids().filter_map(parent).collect()
 }
 
-/// Kills the processes that `rest` returns, in these cgroups and elsewhere, until there are none. Returns those that do
-/// not end.
+/// Kills the processes that `rest` returns, in these cgroups and elsewhere, until there are none. Returns the
+/// survivors.
 fn kill_all(cgroups: &[PathBuf], rest: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i32> {
-    let until = Instant::now() + KILLED;
+    let until = Instant::now() + KILL_TIMEOUT;
     loop {
         let now = rest();
         if now.is_empty() || Instant::now() >= until {
@@ -151,25 +149,25 @@ fn kill_all(cgroups: &[PathBuf], rest: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i
         // cgroup v2 has this file since Linux 5.14. No process can escape it by a fork.
         cgroups.iter().for_each(|cgroup| drop(fs::write(cgroup.join("cgroup.kill"), "1")));
         now.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
-        sleep(PAUSE);
+        sleep(POLL_INTERVAL);
     }
 }
 
-/// A process that does not end, for the log.
-fn named(pid: i32) -> String {
+/// Describes a process that has survived SIGKILL, for the log.
+fn describe_survivor(pid: i32) -> String {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     format!("process {pid} ({}) of a pod: SIGKILL has not ended it", name.trim())
 }
 
 /// Whether a process of this pid namespace is in the cgroup, or in one below it.
 fn populated(cgroup: &Path) -> bool {
-    match fs::read_to_string(cgroup.join(EVENTS)) {
+    match fs::read_to_string(cgroup.join(EVENTS_FILE)) {
         Ok(events) => events.lines().any(|line| line == "populated 1"),
-        Err(_) => members(cgroup).iter().any(|pid| *pid != OUTSIDE),
+        Err(_) => members(cgroup).iter().any(|pid| *pid != FOREIGN_PID),
     }
 }
 
-/// The processes in the cgroups that have not ended.
+/// The processes in the cgroups that have not exited.
 fn alive(cgroups: &[PathBuf], parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
     cgroups.iter().flat_map(|cgroup| members(cgroup)).filter(|pid| parents.contains_key(pid)).collect()
 }
@@ -178,19 +176,19 @@ fn alive(cgroups: &[PathBuf], parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
 fn members(cgroup: &Path) -> Vec<i32> {
     let own = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     let mut all: Vec<i32> = own.lines().filter_map(|pid| pid.parse().ok()).collect();
-    below(cgroup, |inner| all.extend(members(inner)));
+    for_each_child(cgroup, |inner| all.extend(members(inner)));
     all
 }
 
-/// Removes the cgroup and all below it. `left` gets it if it remains.
+/// Removes the cgroup and all below it. Appends it to `left` if it remains.
 fn remove(cgroup: &Path, left: &mut Vec<String>) {
     fn inner(cgroup: &Path) {
-        below(cgroup, inner);
+        for_each_child(cgroup, inner);
         // The caller checks whether the topmost one is gone.
         drop(fs::remove_dir(cgroup));
     }
-    // A killed process leaves its cgroup a moment after it has ended.
-    let until = Instant::now() + KILLED;
+    // A killed process leaves its cgroup a moment after it has exited.
+    let until = Instant::now() + KILL_TIMEOUT;
     loop {
         inner(cgroup);
         if !cgroup.exists() {
@@ -200,18 +198,18 @@ fn remove(cgroup: &Path, left: &mut Vec<String>) {
             left.push(format!("{}: it still has a process", cgroup.display()));
             return;
         }
-        sleep(PAUSE);
+        sleep(POLL_INTERVAL);
     }
 }
 
 /// Calls `act` for each direct child of the cgroup.
-fn below(cgroup: &Path, mut act: impl FnMut(&Path)) {
+fn for_each_child(cgroup: &Path, mut act: impl FnMut(&Path)) {
     let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| act(&entry.path()));
 }
 
-/// Sends a signal; that the process has already ended is not an error. Pid 0 is a process outside this pid namespace,
-/// and `kill` would signal our own group instead.
+/// Sends a signal, ignoring ESRCH. Pid 0 stands for a process outside this pid namespace, and is skipped: `kill` would
+/// signal our own process group.
 fn send(pid: i32, signal: Signal) {
     if pid > 1 {
         kill(Pid::from_raw(pid), signal).unwrap_or_default();
@@ -233,14 +231,14 @@ mod tests {
         fs::write(cgroup.join("burstable/cgroup.procs"), "0\n0\n").unwrap();
         let pods = Pods { trees: vec![tree.clone()], root: "/nowhere".to_owned() };
         let mut left = Vec::new();
-        pods.end(Duration::ZERO, &mut left);
+        pods.terminate(Duration::ZERO, &mut left);
         assert_eq!(left, [format!("{}: processes from outside of this container are in it", cgroup.display())]);
-        assert!(!cgroup.join("cgroup.kill").exists() && pods.run());
+        assert!(!cgroup.join("cgroup.kill").exists() && pods.are_running());
         // With cgroup v1 they are the pods of another node, which has the same tree.
         fs::remove_file(cgroup.join("cgroup.events")).unwrap();
         left.clear();
-        pods.end(Duration::ZERO, &mut left);
-        assert!(left.is_empty() && cgroup.join("burstable").exists() && !pods.run());
+        pods.terminate(Duration::ZERO, &mut left);
+        assert!(left.is_empty() && cgroup.join("burstable").exists() && !pods.are_running());
         fs::remove_dir_all(tree).unwrap();
     }
 }

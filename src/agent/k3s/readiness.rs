@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::drain::{Kubectl, name};
 use super::{Config, binary, role_of};
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::node;
 use crate::agent::paths::Paths;
 use crate::agent::supervisor;
@@ -14,20 +14,20 @@ use crate::cluster::k3s::Role;
 use crate::cluster::k3s::condition::{self, Condition};
 
 /// The credentials of kubelet, with which every node may read its own state.
-const KUBELET: &str = "/var/lib/rancher/k3s/agent/kubelet.kubeconfig";
-/// Timeout for the question. A healthcheck waits for it.
-const LIMIT: Duration = Duration::from_secs(5);
-/// For this many seconds healthchecks reuse the answer that the node is ready. Kubernetes itself calls a node ready for
-/// 40 s after its end.
-const KEPT: u64 = 60;
+const KUBELET_KUBECONFIG: &str = "/var/lib/rancher/k3s/agent/kubelet.kubeconfig";
+/// Timeout for kubectl. A health check waits for it.
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Health checks reuse the answer "ready" for this many seconds. Kubernetes itself reports a node as ready for 40 s
+/// after it has died.
+const READY_CACHE_SECS: u64 = 60;
 
 /// The state of this node in Kubernetes; `None` if k3s is disabled or has not started here yet. With `recent`, an
 /// earlier answer "ready" is reused, because kubectl takes much CPU time.
 pub fn condition(paths: &Paths, recent: bool) -> Option<Condition> {
     let (config, role) = member(paths)?;
-    let credentials = paths.resolve(Path::new(KUBELET));
+    let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
     let kubectl = Kubectl { binary: binary()?, credentials, node: name(paths, &config, role).ok()? };
-    // PID 1 keeps k3s waiting while its pods are stopped on request.
+    // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
     let condition = if ["k3s", "k3s-pods"].into_iter().any(supervisor::is_inactive) {
         Condition::off()
     } else if recent && was_ready(paths) {
@@ -40,7 +40,7 @@ pub fn condition(paths: &Paths, recent: bool) -> Option<Condition> {
 }
 
 /// The name of this node in Kubernetes, and whether it is a server; `None` as for [`condition`].
-pub fn place(paths: &Paths) -> Option<(String, bool)> {
+pub fn kubernetes_node(paths: &Paths) -> Option<(String, bool)> {
     let (config, role) = member(paths)?;
     Some((name(paths, &config, role).ok()?, role == Role::Server))
 }
@@ -49,29 +49,29 @@ pub fn place(paths: &Paths) -> Option<(String, bool)> {
 fn member(paths: &Paths) -> Option<(Config, Role)> {
     let (config, _) = node::configuration(paths).ok()?;
     let role = role_of(&config).ok().flatten()?;
-    let runs = config.roles.k3s == Some(true) && paths.resolve(Path::new(KUBELET)).exists();
+    let runs = config.roles.k3s == Some(true) && paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists();
     runs.then_some((config, role))
 }
 
 /// Asks kubectl, and stores the time if the node is ready.
 fn ask(paths: &Paths, kubectl: &Kubectl) -> Option<Condition> {
-    let condition = match kubectl.run(&condition::arguments(&kubectl.node), Instant::now() + LIMIT) {
-        Ok(answer) => Condition::read(&answer)?,
+    let condition = match kubectl.run(&condition::arguments(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT) {
+        Ok(answer) => Condition::parse(&answer)?,
         Err(why) => Condition { why: Some(why), ..Condition::default() },
     };
     if condition.ready == Some(true) {
         // Without the file, the next healthcheck asks again.
-        drop(files::replace(&paths.k3s_ready(), &node::since_boot().to_string(), false, Place::Run));
+        drop(files::replace(&paths.k3s_ready(), &node::since_boot().to_string(), false, Location::Run));
     } else {
         forget(paths);
     }
     Some(condition)
 }
 
-/// Whether the node was ready at most [`KEPT`] seconds ago.
+/// Whether the node was ready at most [`READY_CACHE_SECS`] seconds ago.
 fn was_ready(paths: &Paths) -> bool {
     let at = files::read(&paths.k3s_ready()).ok().flatten().and_then(|text| text.trim().parse::<u64>().ok());
-    at.and_then(|at| node::since_boot().checked_sub(at)).is_some_and(|age| age < KEPT)
+    at.and_then(|at| node::since_boot().checked_sub(at)).is_some_and(|age| age < READY_CACHE_SECS)
 }
 
 /// Deletes the stored answer, so that the next healthcheck asks k3s.

@@ -7,25 +7,25 @@ use std::process::Command;
 
 use log::info;
 
-use super::{Plan, address as kept, has_data, is_temporary, readiness, server, token};
-use crate::agent::files::{self, Place};
+use super::{Plan, address, has_data, is_temporary, readiness, server_choice, token};
+use crate::agent::files::{self, Location};
 use crate::agent::init::unwritable;
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, config, notify};
-use crate::cluster::k3s::configuration::{self, MARK, Wish};
+use crate::cluster::k3s::configuration::{self, HEADER, Inputs};
 use crate::cluster::k3s::environment;
 use crate::cluster::k3s::facts::Facts;
 use crate::cluster::k3s::role::{Role, Start};
 
-const CONFIGURATION: &str = "/etc/rancher/k3s/config.yaml";
+const CONFIG_PATH: &str = "/etc/rancher/k3s/config.yaml";
 /// Under /run, so that node-agent writes the token to no disk.
-const TOKEN: &str = "/run/cluster-os/k3s-token";
+const TOKEN_PATH: &str = "/run/cluster-os/k3s-token";
 
 /// Writes the configuration of k3s and executes k3s. Returns only after an error.
 pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Result<(), Failure> {
     let has_data = has_data(paths);
-    let begin = server::begin(paths, plan, has_data)?;
+    let begin = server_choice::choose_start(paths, plan, has_data)?;
     let Some(address) = plan.address() else {
         return Err(Failure::configuration(
             "unable to start k3s: this node has no address; run 'node-agent init' first",
@@ -35,22 +35,22 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         && plan.role == Role::Server
         && !has_data
     {
-        server::wait_for(binary, server);
+        server_choice::wait_for(binary, server);
     }
     write_token(paths, plan)?;
-    let text = configuration::text(&Wish {
+    let text = configuration::text(&Inputs {
         role: plan.role,
         start: &begin,
         name: &plan.name,
         address,
         interface: &plan.config.networking.interface,
         ranges: plan.ranges,
-        token_file: TOKEN,
+        token_file: TOKEN_PATH,
         arguments: &facts.arguments,
         extra: plan.extra(),
     });
     write_configuration(paths, &text)?;
-    kept::keep(paths, address);
+    address::store(paths, address);
     // From here on `node-agent start` restarts k3s if the address changes. It did not do so while this process waited
     // for a server, so the address is checked once more.
     let now = Node::load(paths)?.address;
@@ -62,7 +62,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
 
     readiness::forget(paths);
     let role = plan.role.word();
-    if matches!(begin, Start::Join(_)) && !(has_data || facts.password.kept || facts.password.in_data) {
+    if matches!(begin, Start::Join(_)) && !(has_data || facts.password.exists || facts.password.in_data) {
         info!(
             "this disk has no data of the cluster: if a node {name} was in the cluster before, k3s is refused ({}) until 'k3s kubectl delete node {name}' was run on a server",
             refusal(plan.role),
@@ -71,8 +71,8 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     }
     let how = match begin {
         Start::Join(server) => format!("joins {server}"),
-        Start::Found | Start::Wait if has_data => "goes on with its cluster".to_owned(),
-        Start::Found | Start::Wait => "begins the cluster".to_owned(),
+        Start::ClusterInit | Start::Wait if has_data => "goes on with its cluster".to_owned(),
+        Start::ClusterInit | Start::Wait => "begins the cluster".to_owned(),
     };
     info!(
         "K3S: condition: enabled, every need met or overridden; {role} {} {how}; binary {}; address {address} on {}; pid {}",
@@ -85,7 +85,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     notify::status(&format!("k3s {role} at {address}"));
     let mut command = Command::new(binary);
     command.arg(role);
-    clean(&mut command);
+    prepare_environment(&mut command);
     let error = command.exec();
     Err(Failure::internal(format!("unable to run {}: {error}; put a k3s for this machine there", binary.display())))
 }
@@ -99,36 +99,37 @@ fn refusal(role: Role) -> &'static str {
 }
 
 /// Prepares the environment for k3s: sets PATH and HOME, and removes variables that k3s would misinterpret.
-pub(super) fn clean(command: &mut Command) {
+pub(super) fn prepare_environment(command: &mut Command) {
     command.env("PATH", environment::path(&std::env::var("PATH").unwrap_or_default()));
     if std::env::var_os("HOME").is_none_or(|home| home.is_empty() || home == "/") {
         command.env("HOME", "/root");
     }
     for (name, _) in std::env::vars_os() {
-        if name.to_str().is_some_and(environment::is_kept_back) {
+        if name.to_str().is_some_and(environment::is_withheld) {
             command.env_remove(name);
         }
     }
 }
 
-/// Writes the token for k3s. It is read only now, because the owner may have changed it during the wait for a server.
+/// Writes the token for k3s. It is read only now, because the operator may have changed it during the wait for a
+/// server.
 fn write_token(paths: &Paths, plan: &Plan) -> Result<(), Failure> {
     let token = token(paths, &plan.config)?.ok_or_else(|| {
         let cause = match plan.config.cluster.auth_key {
             Some(_) => {
                 "the join key has none; take one from 'node-agent invite' on a server, or set k3s.token_file".to_owned()
             }
-            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::MAKE_A_KEY),
+            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::KEY_ADVICE),
         };
         Failure::configuration(format!("unable to make the token of k3s: {cause}"))
     })?;
-    let path = paths.resolve(Path::new(TOKEN));
-    files::replace(&path, token.as_str(), true, Place::Run).map_err(|error| unwritable(&path, &error))
+    let path = paths.resolve(Path::new(TOKEN_PATH));
+    files::replace(&path, token.as_str(), true, Location::Run).map_err(|error| unwritable(&path, &error))
 }
 
 /// Writes config.yaml if it has changed. Fails if the existing file was not written by this program.
 fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
-    let path = paths.resolve(Path::new(CONFIGURATION));
+    let path = paths.resolve(Path::new(CONFIG_PATH));
     let failed = |error: io::Error| {
         let text = format!("unable to write {}: {error}", path.display());
         if is_temporary(&error) {
@@ -137,7 +138,7 @@ fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
         Failure::configuration(format!("{text}; make /etc/rancher writable"))
     };
     let now = files::read(&path).map_err(failed)?;
-    if now.as_ref().is_some_and(|now| !now.starts_with(MARK) && !now.trim().is_empty()) {
+    if now.as_ref().is_some_and(|now| !now.starts_with(HEADER) && !now.trim().is_empty()) {
         return Err(Failure::configuration(format!(
             "unable to write {}: node-agent did not write it; copy its settings to k3s.server or k3s.agent in \
              node.yaml, and remove the file",
@@ -147,7 +148,7 @@ fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
     if now.is_some_and(|now| *now == text) && files::restrict_permissions(&path).is_ok() {
         return Ok(());
     }
-    files::replace(&path, text, true, Place::Configuration).map_err(failed)?;
+    files::replace(&path, text, true, Location::Configuration).map_err(failed)?;
     info!("wrote {}", path.display());
     Ok(())
 }

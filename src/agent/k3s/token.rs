@@ -11,7 +11,7 @@ use crate::agent::{Failure, files};
 use crate::cluster::k3s::token::Token;
 
 /// k3s on a server writes its token here at each start, and at `k3s token rotate`.
-const SERVER_TOKEN: &str = "/var/lib/rancher/k3s/server/token";
+const SERVER_TOKEN_PATH: &str = "/var/lib/rancher/k3s/server/token";
 
 /// The configured token; `None` if the configuration has none.
 pub fn token(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
@@ -24,7 +24,7 @@ pub fn token(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
 
 /// The token that k3s last used on this server; `None` on other nodes.
 pub fn server_token(paths: &Paths) -> Option<Token> {
-    Token::parse(&files::read(&paths.resolve(Path::new(SERVER_TOKEN))).ok()??).ok()
+    Token::parse(&files::read(&paths.resolve(Path::new(SERVER_TOKEN_PATH))).ok()??).ok()
 }
 
 /// The token in `k3s.token_file`; `None` if node.yaml names no file. A file that cannot be used is an error: with the
@@ -50,7 +50,7 @@ pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, F
 }
 
 fn remedy() -> String {
-    format!("write only the token into it, as {SERVER_TOKEN} on a server has it")
+    format!("write only the token into it, as {SERVER_TOKEN_PATH} on a server has it")
 }
 
 /// The error for the token file at `path`, which node.yaml has as `named`.
@@ -59,7 +59,7 @@ fn unreadable(path: &Path, named: &Path, error: &io::Error) -> Failure {
     if is_temporary(error) {
         return Failure::internal(text(&format!("{error}; trying again")));
     }
-    let copy = format!("no such file; copy {SERVER_TOKEN} from a server to it");
+    let copy = format!("no such file; copy {SERVER_TOKEN_PATH} from a server to it");
     Failure::configuration(text(&match error.kind() {
         ErrorKind::NotFound if named.starts_with("/var") => copy,
         ErrorKind::NotFound => format!(

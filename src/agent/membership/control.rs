@@ -1,4 +1,4 @@
-//! `/run/cluster-os/agent.sock`: carries the owner's commands to the running agent. A connection has one command and
+//! `/run/cluster-os/agent.sock`: carries the operator's commands to the running agent. A connection has one command and
 //! one reply, each as JSON. Only root and the agent's own user may use it.
 
 use std::fs::{self, File, Permissions};
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::gossip::Own;
 use crate::agent::paths::Paths;
 use crate::agent::rpc::Client;
@@ -25,16 +25,16 @@ use crate::cluster::membership::{Action, Command, Event, Reply};
 use crate::cluster::reconciler;
 
 /// Size limit of a command in bytes.
-const COMMAND_BYTES: u64 = 64 << 10;
+const MAX_COMMAND_BYTES: u64 = 64 << 10;
 /// Timeout for either side. The agent may be waiting for its device for ten seconds.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for the members of gossip. A gossip that hangs must not keep a node from being expelled.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends a command to the running agent, and waits for the reply.
 pub fn ask(paths: &Paths, command: &Command) -> io::Result<Reply> {
     let mut stream = by_short_path(&paths.agent_socket(), |path| std::os::unix::net::UnixStream::connect(path))?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     stream.write_all(&serde_json::to_vec(command)?)?;
     stream.shutdown(Shutdown::Write)?;
     let mut reply = Vec::new();
@@ -42,7 +42,7 @@ pub fn ask(paths: &Paths, command: &Command) -> io::Result<Reply> {
     Ok(serde_json::from_slice(&reply)?)
 }
 
-/// Takes commands until the reconciler is gone.
+/// Accepts commands until the reconciler is gone.
 pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
     let path = paths.agent_socket();
     let listener = match bind(&path) {
@@ -54,7 +54,7 @@ pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(tokio::spawn(timeout(TIMEOUT, answer(stream, own.clone(), mailbox.clone())))),
+                Ok((stream, _)) => drop(tokio::spawn(timeout(REQUEST_TIMEOUT, answer(stream, own.clone(), mailbox.clone())))),
                 Err(_) => sleep(RECONNECT_DELAY).await,
             },
             () = mailbox.closed() => return,
@@ -63,7 +63,7 @@ pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
 }
 
 fn bind(path: &Path) -> io::Result<UnixListener> {
-    files::folder(path, Place::Run)?;
+    files::create_parent(path, Location::Run)?;
     // An earlier agent has left its socket.
     drop(fs::remove_file(path));
     let listener = by_short_path(path, |path| UnixListener::bind(path))?;
@@ -77,10 +77,11 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
         return Ok(());
     }
     let mut text = Vec::new();
-    (&mut stream).take(COMMAND_BYTES).read_to_end(&mut text).await?;
+    (&mut stream).take(MAX_COMMAND_BYTES).read_to_end(&mut text).await?;
     let command = serde_json::from_slice(&text)?;
     if !matches!(command, Command::Progress | Command::Probe { .. }) {
-        // Gossip reports a new member up to a second late, and a barrier leaves out whom its author does not know.
+        // Gossip reports a new member up to a second late, and a barrier excludes every member that its author does not
+        // know.
         let members = async { Client::connect(&own.rpc, &own.password).await?.members().await };
         if let Ok(Ok(members)) = timeout(MEMBERS_TIMEOUT, members).await {
             drop(mailbox.events.send(reconciler::Event::Members(members)).await);
@@ -92,11 +93,11 @@ async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Resul
     Ok(())
 }
 
-/// Calls `open` with a name for `path` that fits into the 108 bytes of a socket's address.
+/// Calls `open` with an alias of `path` that fits into the 108 bytes of `sun_path`.
 fn by_short_path<T>(path: &Path, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let Some((folder, name)) = path.parent().zip(path.file_name()).filter(|_| path.as_os_str().len() >= 108) else {
+    let Some((directory, name)) = path.parent().zip(path.file_name()).filter(|_| path.as_os_str().len() >= 108) else {
         return open(path);
     };
-    let folder = File::open(folder)?;
-    open(&PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(name))
+    let directory = File::open(directory)?;
+    open(&PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())).join(name))
 }

@@ -1,4 +1,4 @@
-//! Sends direct requests to gossip's port on other nodes, and takes those that this node's gossip passes on.
+//! Sends direct requests to gossip's port on other nodes, and serves those that this node's gossip forwards.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,21 +10,21 @@ use tokio::time::{sleep, timeout};
 use super::Mailbox;
 use crate::agent::gossip::Own;
 use crate::agent::rpc::{Client, Error};
-use crate::cluster::membership::{Action, Event, Silence};
+use crate::cluster::membership::{Action, Event, NoResponse};
 use crate::cluster::reconciler::socket;
 use crate::gossip::wire::stream::{direct, direct_payload};
 
-/// Timeout for a connection. TCP repeats its first packet after one and after three seconds.
+/// Timeout for a connection. TCP retransmits the SYN after one and after three seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// Timeout for the response. The other gossip closes the connection after this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before gossip is connected to again.
+/// Delay before reconnecting to gossip.
 pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
 /// Sends a request, and waits for the response.
-pub(super) async fn send(address: SocketAddr, request: &[u8]) -> Result<Vec<u8>, Silence> {
+pub(super) async fn send(address: SocketAddr, request: &[u8]) -> Result<Vec<u8>, NoResponse> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let mut stream = connected.ok().and_then(Result::ok).ok_or(Silence::Unreachable)?;
+    let mut stream = connected.ok().and_then(Result::ok).ok_or(NoResponse::Unreachable)?;
     let exchange = async {
         stream.write_all(&direct(request)).await.ok()?;
         let mut bytes = Vec::new();
@@ -35,7 +35,7 @@ pub(super) async fn send(address: SocketAddr, request: &[u8]) -> Result<Vec<u8>,
         }
         None
     };
-    timeout(RESPONSE_TIMEOUT, exchange).await.ok().flatten().ok_or(Silence::NoAgent)
+    timeout(RESPONSE_TIMEOUT, exchange).await.ok().flatten().ok_or(NoResponse::NoAgent)
 }
 
 /// The addresses of a target to join. `port` is that of a target without one.
@@ -67,8 +67,8 @@ async fn listen(mut client: Client, own: &Own, mailbox: &Mailbox) -> Result<(), 
     let subscribed = client.take_direct_requests().await;
     if subscribed.as_ref().is_err_and(Error::is_unsupported) {
         mailbox.post(Event::Direct(false)).await;
-        // This gossip does not learn the request while it runs. An idle connection shows when it ends.
-        return Client::connect(&own.rpc, &own.password).await?.stirred().await;
+        // This gossip will never support the request. An idle connection detects when it exits.
+        return Client::connect(&own.rpc, &own.password).await?.next_event().await;
     }
     subscribed?;
     mailbox.post(Event::Direct(true)).await;

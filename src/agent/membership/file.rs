@@ -7,7 +7,7 @@ use std::path::Path;
 use log::warn;
 use zeroize::Zeroizing;
 
-use crate::agent::files::{self, Place};
+use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, init, node};
 use crate::cluster::membership::Stored;
@@ -15,8 +15,8 @@ use crate::cluster::membership::Stored;
 /// Reads the file at `path`; `None` if there is none. A damaged file is renamed, and counts as none: the other members
 /// have the statements, and the key is also in the keyring.
 pub fn read(path: &Path) -> Result<Option<Stored>, Failure> {
-    let mend = "move it away, and it is fetched from the other nodes";
-    let bytes = files::read_shared(path).map_err(|error| node::unreadable(path, &error, mend))?;
+    let advice = "move it away, and it is fetched from the other nodes";
+    let bytes = files::read_shared(path).map_err(|error| node::unreadable(path, &error, advice))?;
     let Some(bytes) = bytes.map(Zeroizing::new) else { return Ok(None) };
     Ok(Stored::parse(&bytes)
         .inspect_err(|cause| {
@@ -31,12 +31,12 @@ pub fn read(path: &Path) -> Result<Option<Stored>, Failure> {
 /// Replaces the file. The error is the start of a log line.
 pub fn write(paths: &Paths, stored: &Stored) -> Result<(), String> {
     let path = paths.membership();
-    files::replace(&path, &stored.text(), true, Place::State)
+    files::replace(&path, &stored.text(), true, Location::State)
         .map_err(|error| format!("unable to write {}: {error}", path.display()))
 }
 
-/// Takes the state of this node's cluster out of use. It is kept for the case that the new key was a mistake, unless it
-/// is itself the result of such a mistake.
+/// Moves the state of this node's cluster aside. It is preserved in case the new key was a mistake, unless it is itself
+/// the result of such a mistake.
 pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     let (path, previous) = (paths.membership(), paths.previous_membership());
     if stored.contested {
@@ -47,7 +47,7 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     moved.map_err(|error| init::unwritable(&path, &error))
 }
 
-/// Takes the state that [`set_aside`] has kept into use again.
+/// Restores the state that [`set_aside`] has preserved.
 pub fn restore(paths: &Paths) -> Result<(), Failure> {
     fs::rename(paths.previous_membership(), paths.membership())
         .map_err(|error| init::unwritable(&paths.membership(), &error))

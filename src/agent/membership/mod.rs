@@ -1,10 +1,10 @@
 //! Performs the actions of [`Membership`](crate::cluster::membership::Membership), and feeds it the requests of other
-//! nodes and of the owner.
+//! nodes and of the operator.
 
 pub mod control;
 mod direct;
 pub mod file;
-mod older;
+mod legacy_queries;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,24 +18,24 @@ use super::gossip::{self, Own};
 use super::node::Node;
 use super::paths::Paths;
 use super::rpc::{Client, Error};
-use super::{Failure, expelled, keys, random, serf};
+use super::{Failure, expelled, keys, random, serf_config};
 use crate::cluster::KeyStep;
 use crate::cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored, Ticket};
 use crate::cluster::reconciler;
 
-/// What the machine of this node starts from.
+/// Loads the initial state of this node's membership state machine.
 pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let stored = match (file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
         (Some(stored), _) => stored,
         (None, Some(key)) => Stored::new(key),
         (None, None) => {
-            let cause = serf::gossip_key(&node.config).err().unwrap_or_default();
+            let cause = serf_config::gossip_key(&node.config).err().unwrap_or_default();
             return Err(Failure::configuration(format!("unable to start: {cause}")));
         }
     };
-    // `discovery.encrypt_key` hides the key of `auth_key`, which counts again when node.yaml is lost.
+    // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
     let hidden = node.config.auth_key().ok().flatten().map(|key| key.gossip_key());
-    let configured = serf::gossip_key(&node.config).into_iter().chain(hidden);
+    let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
     let mut seed = Zeroizing::new([0; 32]);
     random(&mut seed)?;
@@ -43,7 +43,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     Ok(Setup { identity, name, port, stored, configured, seed })
 }
 
-/// The way of a task to the reconciler, and of the answer back.
+/// The channel from a task to the reconciler, and for the reply.
 #[derive(Clone)]
 struct Mailbox {
     events: mpsc::Sender<reconciler::Event>,
@@ -56,7 +56,7 @@ impl Mailbox {
         drop(self.events.send(reconciler::Event::Membership(event)).await);
     }
 
-    /// Passes an event with a new ticket, and waits for the action that has it; `None` if the reconciler is gone.
+    /// Sends an event with a new ticket, and waits for the action with that ticket; `None` if the reconciler is gone.
     async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Option<Action> {
         let (ticket, (sender, answer)) = (self.last_ticket.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, sender);
@@ -87,16 +87,16 @@ pub(super) struct Performer {
     paths: Paths,
     own: Own,
     mailbox: Mailbox,
-    /// Whether the file was there when it was last written or looked for.
+    /// Whether membership.json existed when it was last written or checked.
     is_stored: bool,
 }
 
 impl Performer {
-    /// Starts the tasks that take requests. They end when `events` is closed.
+    /// Starts the tasks that serve requests. They end when `events` is closed.
     pub(super) fn start(paths: &Paths, own: Own, events: mpsc::Sender<reconciler::Event>) -> Performer {
         let mailbox = Mailbox { events, last_ticket: Arc::default(), waiting: Arc::default() };
         tokio::spawn(direct::serve(own.clone(), mailbox.clone()));
-        tokio::spawn(older::serve(paths.clone(), own.clone(), mailbox.clone()));
+        tokio::spawn(legacy_queries::serve(paths.clone(), own.clone(), mailbox.clone()));
         tokio::spawn(control::serve(paths.clone(), own.clone(), mailbox.clone()));
         Performer { paths: paths.clone(), own, mailbox, is_stored: paths.membership().exists() }
     }
@@ -110,17 +110,20 @@ impl Performer {
 
     /// Fetches the identities that the older node `name` refuses.
     pub(super) fn fetch_expelled(&self, name: String) {
-        self.spawn(move |own| async move { Some(Event::Listed(name.clone(), older::list(&own, &name).await?)) });
+        self.spawn(
+            move |own| async move { Some(Event::Listed(name.clone(), legacy_queries::list(&own, &name).await?)) },
+        );
     }
 
-    /// Looks up `target`. The machine then asks it whether this node's key is superseded.
+    /// Resolves `target`. The state machine then asks that host whether this node's key is superseded.
     pub(super) fn resolve(&self, target: String) {
         self.spawn(move |own| async move {
             Some(Event::Resolved(target.clone(), direct::resolve(&target, own.port).await))
         });
     }
 
-    /// Performs an action. Returns its answer if that is due at once; any other one comes through the channel.
+    /// Performs an action. Returns the resulting event if it is available at once; otherwise the event arrives through
+    /// the channel.
     pub(super) fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
             Action::Log(level, text) => log!(level, "{text}"),
@@ -151,7 +154,7 @@ impl Performer {
             }
             Action::Order(name, sealed) => {
                 self.spawn(move |own| async move {
-                    Some(Event::Ordered(name.clone(), older::order(&own, &name, &sealed).await))
+                    Some(Event::Ordered(name.clone(), legacy_queries::order(&own, &name, &sealed).await))
                 });
             }
             Action::Join(address) => {
@@ -182,8 +185,8 @@ async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Pat
     let done = async { client?.own_key(step.word(), &key.text()).await };
     match done.await {
         Ok(()) => KeySet::Done,
-        // A gossip that passes direct requests on refuses a switch only if it cannot save the key.
-        Err(error @ Error::Said(_)) if step == KeyUse::Switch && !error.is_unauthorized() => {
+        // A gossip that forwards direct requests refuses a switch only if it cannot save the key.
+        Err(error @ Error::Rejected(_)) if step == KeyUse::Switch && !error.is_unauthorized() => {
             KeySet::Unsaved(format!("unable to write {}: {error}", keyring.display()))
         }
         Err(error) => KeySet::Failed(error.to_string()),

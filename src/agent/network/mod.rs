@@ -1,7 +1,7 @@
-//! `node-agent network`: brings up the network below the mesh on a machine without another program for that: `lo`, and
-//! the addresses from the environment or from node.yaml. Running it again changes nothing.
+//! `node-agent network`: configures the underlay network on a machine without a network manager: `lo`, and the
+//! addresses from the environment or from node.yaml. Running it again changes nothing.
 
-mod configured;
+mod apply;
 mod plan;
 mod settings;
 
@@ -19,28 +19,28 @@ use super::wg::{Changes, Error, Link, Links};
 use super::{Failure, runtime};
 
 /// Timeout for an interface to appear. A USB or virtual one takes a few seconds after boot.
-const LIMIT: Duration = Duration::from_secs(30);
+const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brings up `lo`, and if NODE_ADDRESS is set, an interface with that address. Exit code 78 if the environment is
 /// invalid, 1 if the interface did not appear. Without NODE_ADDRESS the links get what `network:` in node.yaml says.
 /// `dhcp`: also prints the links that need an address by DHCP.
 pub fn network(paths: &Paths, dhcp: bool) -> Result<(), Failure> {
-    let wish = Wish::read(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    let env_settings = EnvSettings::read(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
         .map_err(|cause| Failure::configuration(format!("unable to use the environment: {cause}; correct it")))?;
-    runtime()?.block_on(bring_up(paths, wish, dhcp))
+    runtime()?.block_on(bring_up(paths, env_settings, dhcp))
 }
 
 /// The settings from the environment.
 #[derive(Debug, PartialEq, Eq)]
-struct Wish {
+struct EnvSettings {
     address: Option<(Ipv4Addr, u8)>,
     interface: Option<String>,
     gateway: Option<Ipv4Addr>,
 }
 
-impl Wish {
-    /// Reads and checks the variables.
-    fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Wish, String> {
+impl EnvSettings {
+    /// Reads and validates the variables.
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Result<EnvSettings, String> {
         let address = match variable("NODE_ADDRESS") {
             Some(text) => Some(with_prefix(&text).ok_or(format!(
                 "NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)"
@@ -55,9 +55,9 @@ impl Wish {
         };
         let interface = variable("NODE_INTERFACE");
         if address.is_none() && gateway.is_some() {
-            return Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no way to it".to_owned());
+            return Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it".to_owned());
         }
-        Ok(Wish { address, interface, gateway })
+        Ok(EnvSettings { address, interface, gateway })
     }
 }
 
@@ -69,30 +69,30 @@ fn with_prefix(text: &str) -> Option<(Ipv4Addr, u8)> {
 }
 
 /// Configures `lo`, then the link of the environment, or those of node.yaml.
-async fn bring_up(paths: &Paths, wish: Wish, dhcp: bool) -> Result<(), Failure> {
+async fn bring_up(paths: &Paths, env_settings: EnvSettings, dhcp: bool) -> Result<(), Failure> {
     let links = Links::open().map_err(|cause| failed("read the links", refused(cause)))?;
     let lo = links.find("lo").await.map_err(|cause| failed("read the links", refused(cause)))?;
     if let Some(lo) = lo.filter(|lo| !lo.up) {
         links.set_up(lo.index).await.map_err(|cause| failed("bring lo up", refused(cause)))?;
     }
-    match wish.address {
+    match env_settings.address {
         Some(_) if dhcp => Ok(()),
-        Some(address) => set(&links, &wish, address).await,
-        None => configured::bring_up(paths, &links, dhcp).await,
+        Some(address) => set(&links, &env_settings, address).await,
+        None => apply::bring_up(paths, &links, dhcp).await,
     }
 }
 
 /// Gives the interface of the environment its address and the default route.
-async fn set(links: &Links, wish: &Wish, (address, prefix): (Ipv4Addr, u8)) -> Result<(), Failure> {
-    let link = wait(links, wish.interface.as_deref()).await?;
+async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4Addr, u8)) -> Result<(), Failure> {
+    let link = wait(links, env_settings.interface.as_deref()).await?;
     let name = &link.name;
     if !link.up {
         links.set_up(link.index).await.map_err(|cause| failed(&format!("bring {name} up"), refused(cause)))?;
     }
     let added = links.add_address(link.index, address.into(), prefix).await;
     added.map_err(|cause| failed(&format!("give {name} the address {address}/{prefix}"), refused(cause)))?;
-    if let Some(gateway) = wish.gateway {
-        // An address of a rented server may be its whole network.
+    if let Some(gateway) = env_settings.gateway {
+        // Hosting providers often assign a /32, whose gateway must be set `onlink`.
         let set = links.set_default_route(link.index, gateway.into(), 0, prefix == 32).await;
         set.map_err(|cause| {
             let what = format!("set the default route over {gateway} on {name}");
@@ -104,7 +104,7 @@ async fn set(links: &Links, wish: &Wish, (address, prefix): (Ipv4Addr, u8)) -> R
             }
         })?;
     }
-    let over = wish.gateway.map(|gateway| format!(", default route over {gateway}")).unwrap_or_default();
+    let over = env_settings.gateway.map(|gateway| format!(", default route over {gateway}")).unwrap_or_default();
     info!("{name} is up: {address}/{prefix}{over}");
     Ok(())
 }
@@ -125,15 +125,15 @@ async fn wait(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
             }
         }
     };
-    timeout(LIMIT, found).await.unwrap_or_else(|_| {
+    timeout(INTERFACE_TIMEOUT, found).await.unwrap_or_else(|_| {
         let text = match wanted {
             Some(name) => format!(
                 "unable to find the interface {name}: it did not appear within {} s; correct NODE_INTERFACE, or load its driver",
-                LIMIT.as_secs()
+                INTERFACE_TIMEOUT.as_secs()
             ),
             None => format!(
                 "unable to find an interface: no Ethernet interface appeared within {} s; load its driver, or name another kind with NODE_INTERFACE",
-                LIMIT.as_secs()
+                INTERFACE_TIMEOUT.as_secs()
             ),
         };
         Err(Failure { code: 1, text })
@@ -166,12 +166,12 @@ fn failed(what: &str, error: Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{Link, Wish, chosen};
+    use super::{EnvSettings, Link, chosen};
 
-    fn wish(variables: &[(&str, &str)]) -> Result<Wish, String> {
+    fn env_settings(variables: &[(&str, &str)]) -> Result<EnvSettings, String> {
         let find =
             |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-        Wish::read(find)
+        EnvSettings::read(find)
     }
 
     fn link(index: u32, name: &str, kind: Option<&str>, ethernet: bool) -> Link {
@@ -185,19 +185,19 @@ mod tests {
             mtu: None,
             ethernet,
             mac: None,
-            cable: false,
+            carrier: false,
         }
     }
 
     #[test]
     fn nothing_asked_is_nothing_but_lo() {
-        assert_eq!(wish(&[]), Ok(Wish { address: None, interface: None, gateway: None }));
-        assert!(wish(&[("NODE_INTERFACE", "eth1")]).is_ok());
+        assert_eq!(env_settings(&[]), Ok(EnvSettings { address: None, interface: None, gateway: None }));
+        assert!(env_settings(&[("NODE_INTERFACE", "eth1")]).is_ok());
     }
 
     #[test]
     fn an_address_and_a_gateway_are_read() {
-        let read = wish(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "10.0.0.254")]).expect("a wish");
+        let read = env_settings(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "10.0.0.254")]).expect("a wish");
         assert_eq!(read.address, Some(("10.0.0.1".parse().expect("an address"), 24)));
         assert_eq!(read.gateway, Some("10.0.0.254".parse().expect("an address")));
     }
@@ -207,15 +207,15 @@ mod tests {
         for text in ["10.0.0.1", "10.0.0.1/33", "10.0.0.1/0", "10.0.0/24", "fd00::1/64", "dhcp"] {
             let expected =
                 format!("NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)");
-            assert_eq!(wish(&[("NODE_ADDRESS", text)]), Err(expected));
+            assert_eq!(env_settings(&[("NODE_ADDRESS", text)]), Err(expected));
         }
         assert_eq!(
-            wish(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "router")]),
+            env_settings(&[("NODE_ADDRESS", "10.0.0.1/24"), ("NODE_GATEWAY", "router")]),
             Err("NODE_GATEWAY is \"router\", which is not an IPv4 address".to_owned())
         );
         assert_eq!(
-            wish(&[("NODE_GATEWAY", "10.0.0.254")]),
-            Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no way to it".to_owned())
+            env_settings(&[("NODE_GATEWAY", "10.0.0.254")]),
+            Err("NODE_GATEWAY is set and NODE_ADDRESS is not, so there is no route to it".to_owned())
         );
     }
 

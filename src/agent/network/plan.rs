@@ -1,116 +1,127 @@
-//! Decides which link of the machine gets which settings.
+//! Decides which interface of the host gets which settings.
 
-use super::settings::{Setting, Which};
+use super::settings::{LinkSettings, Selector};
 
-/// A link of the machine.
+/// An interface of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Port {
+pub struct Interface {
     /// Its name.
     pub name: String,
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: Option<[u8; 6]>,
-    /// Whether it is an Ethernet card, not a link that a program made.
-    pub card: bool,
-    /// Whether it has a cable with something at the other end.
-    pub cable: bool,
-    /// Whether it has an address of [`Which::Cabled`] from an earlier run.
-    pub holds: bool,
+    /// Whether it is a physical Ethernet NIC, not a virtual link.
+    pub is_nic: bool,
+    /// Whether it has carrier.
+    pub carrier: bool,
+    /// Whether an earlier run has given it an address of [`Selector::WithCarrier`].
+    pub has_address: bool,
 }
 
-/// What a link gets.
+/// The configuration that an interface is assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share<'a> {
+pub enum Assignment<'a> {
     /// These settings.
-    Set(&'a Setting),
+    Set(&'a LinkSettings),
     /// An address by DHCP.
     Dhcp,
-    /// Nothing yet: it may be the one that has the cable.
-    Waits,
+    /// Nothing yet: no NIC has carrier, and this one may be the first to get it.
+    Pending,
 }
 
-/// Returns each link that is to be used, with what it gets. `ports` are in the order of their numbers.
-pub fn shares<'a, 'p>(settings: &'a [Setting], ports: &'p [Port]) -> Vec<(&'p Port, Share<'a>)> {
-    let named = |port: &Port| {
+/// Returns each interface to configure, with its assignment. `interfaces` must be sorted by index.
+pub fn assignments<'a, 'p>(
+    settings: &'a [LinkSettings],
+    interfaces: &'p [Interface],
+) -> Vec<(&'p Interface, Assignment<'a>)> {
+    let named = |interface: &Interface| {
         settings.iter().find(|setting| match &setting.of {
-            Which::Cabled => false,
-            Which::Name(name) => *name == port.name,
-            Which::Mac(mac) => port.card && port.mac == Some(*mac),
+            Selector::WithCarrier => false,
+            Selector::Name(name) => *name == interface.name,
+            Selector::Mac(mac) => interface.is_nic && interface.mac == Some(*mac),
         })
     };
-    let cabled = settings.iter().find(|setting| setting.of == Which::Cabled);
-    let free: Vec<&Port> = ports.iter().filter(|port| port.card && named(port).is_none()).collect();
+    let with_carrier = settings.iter().find(|setting| setting.of == Selector::WithCarrier);
+    let free: Vec<&Interface> =
+        interfaces.iter().filter(|interface| interface.is_nic && named(interface).is_none()).collect();
     let chosen = match free.as_slice() {
         [only] => Some(*only),
-        all => all.iter().find(|port| port.holds).or_else(|| all.iter().find(|port| port.cable)).copied(),
+        all => all
+            .iter()
+            .find(|interface| interface.has_address)
+            .or_else(|| all.iter().find(|interface| interface.carrier))
+            .copied(),
     };
-    let used = ports.iter().filter_map(|port| {
-        let share = match (named(port), cabled) {
-            (Some(setting), _) => Share::Set(setting),
-            (None, _) if !port.card => return None,
-            (None, None) => Share::Dhcp,
-            (None, Some(setting)) if chosen == Some(port) => Share::Set(setting),
-            (None, Some(_)) if chosen.is_none() => Share::Waits,
-            (None, Some(_)) => Share::Dhcp,
+    let used = interfaces.iter().filter_map(|interface| {
+        let assignment = match (named(interface), with_carrier) {
+            (Some(setting), _) => Assignment::Set(setting),
+            (None, _) if !interface.is_nic => return None,
+            (None, None) => Assignment::Dhcp,
+            (None, Some(setting)) if chosen == Some(interface) => Assignment::Set(setting),
+            (None, Some(_)) if chosen.is_none() => Assignment::Pending,
+            (None, Some(_)) => Assignment::Dhcp,
         };
-        Some((port, share))
+        Some((interface, assignment))
     });
     used.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Port, Setting, Share, Which, shares};
+    use super::{Assignment, Interface, LinkSettings, Selector, assignments};
 
-    /// `eth0+`: has a cable; `eth0*`: has the address; `br0-`: no card.
-    fn ports(names: &str) -> Vec<Port> {
-        let port = |(at, text): (usize, &str)| Port {
+    /// Parses a list of interfaces. `eth0+` has carrier, `eth0*` has the address, and `br0-` is not a NIC.
+    fn interfaces(names: &str) -> Vec<Interface> {
+        let interface = |(at, text): (usize, &str)| Interface {
             name: text.trim_end_matches(['+', '*', '-']).to_owned(),
             mac: Some([0, 0, 0, 0, 0, u8::try_from(at).expect("a few")]),
-            card: !text.ends_with('-'),
-            cable: text.contains('+'),
-            holds: text.contains('*'),
+            is_nic: !text.ends_with('-'),
+            carrier: text.contains('+'),
+            has_address: text.contains('*'),
         };
-        names.split(' ').enumerate().map(port).collect()
+        names.split(' ').enumerate().map(interface).collect()
     }
 
-    fn told(settings: &[Which], names: &str) -> String {
-        let settings: Vec<_> = settings.iter().map(|of| Setting { of: of.clone(), ..Setting::default() }).collect();
-        let ports = ports(names);
-        let word = |(port, share): &(&Port, Share)| {
-            let share = match share {
-                Share::Set(setting) => format!("{}", settings.iter().position(|one| one == *setting).expect("ours")),
-                Share::Dhcp => "dhcp".to_owned(),
-                Share::Waits => "waits".to_owned(),
+    fn summary(settings: &[Selector], names: &str) -> String {
+        let settings: Vec<_> =
+            settings.iter().map(|of| LinkSettings { of: of.clone(), ..LinkSettings::default() }).collect();
+        let interfaces = interfaces(names);
+        let word = |(interface, assignment): &(&Interface, Assignment)| {
+            let assignment = match assignment {
+                Assignment::Set(setting) => {
+                    format!("{}", settings.iter().position(|one| one == *setting).expect("ours"))
+                }
+                Assignment::Dhcp => "dhcp".to_owned(),
+                Assignment::Pending => "waits".to_owned(),
             };
-            format!("{}:{share}", port.name)
+            format!("{}:{assignment}", interface.name)
         };
-        shares(&settings, &ports).iter().map(word).collect::<Vec<_>>().join(" ")
+        assignments(&settings, &interfaces).iter().map(word).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
     fn without_settings_each_card_asks() {
-        assert_eq!(told(&[], "eth0+ br0- eth1"), "eth0:dhcp eth1:dhcp");
+        assert_eq!(summary(&[], "eth0+ br0- eth1"), "eth0:dhcp eth1:dhcp");
     }
 
     #[test]
     fn the_only_card_needs_no_cable_and_no_name() {
-        assert_eq!(told(&[Which::Cabled], "eth0 docker0-"), "eth0:0");
+        assert_eq!(summary(&[Selector::WithCarrier], "eth0 docker0-"), "eth0:0");
     }
 
     #[test]
     fn of_several_cards_the_one_with_the_cable_is_meant() {
-        let cabled = [Which::Cabled];
-        assert_eq!(told(&cabled, "eth0 eth1"), "eth0:waits eth1:waits");
-        assert_eq!(told(&cabled, "eth0 eth1+"), "eth0:dhcp eth1:0");
-        assert_eq!(told(&cabled, "eth0+ eth1+"), "eth0:0 eth1:dhcp");
-        // It stays where it is.
-        assert_eq!(told(&cabled, "eth0+ eth1*"), "eth0:dhcp eth1:0");
+        let with_carrier = [Selector::WithCarrier];
+        assert_eq!(summary(&with_carrier, "eth0 eth1"), "eth0:waits eth1:waits");
+        assert_eq!(summary(&with_carrier, "eth0 eth1+"), "eth0:dhcp eth1:0");
+        assert_eq!(summary(&with_carrier, "eth0+ eth1+"), "eth0:0 eth1:dhcp");
+        // The address stays on the interface that has it.
+        assert_eq!(summary(&with_carrier, "eth0+ eth1*"), "eth0:dhcp eth1:0");
     }
 
     #[test]
     fn names_and_hardware_addresses_go_first() {
-        let settings = [Which::Cabled, Which::Name("br0".to_owned()), Which::Mac([0, 0, 0, 0, 0, 1])];
-        assert_eq!(told(&settings, "eth0 eth1+ br0-"), "eth0:0 eth1:2 br0:1");
-        assert_eq!(told(&settings[1..], "eth0 eth1 br0-"), "eth0:dhcp eth1:1 br0:0");
+        let settings = [Selector::WithCarrier, Selector::Name("br0".to_owned()), Selector::Mac([0, 0, 0, 0, 0, 1])];
+        assert_eq!(summary(&settings, "eth0 eth1+ br0-"), "eth0:0 eth1:2 br0:1");
+        assert_eq!(summary(&settings[1..], "eth0 eth1 br0-"), "eth0:dhcp eth1:1 br0:0");
     }
 }

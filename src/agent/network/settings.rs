@@ -1,6 +1,6 @@
 //! `network:` of node.yaml: the addresses of the machine itself. `networking:` is the mesh.
 //!
-//! Read apart from the rest of the file, so that a mistake elsewhere leaves the machine its address.
+//! The section is parsed separately, so that an error elsewhere in the file does not cost the machine its address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,10 +14,10 @@ use crate::mesh::peers::network;
 
 /// The settings of one link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Setting {
-    /// The link.
-    pub of: Which,
-    /// Its addresses with their prefix lengths; by DHCP if there are none.
+pub struct LinkSettings {
+    /// The link that the settings apply to.
+    pub of: Selector,
+    /// Its addresses with their prefix lengths; the link uses DHCP if there are none.
     pub addresses: Vec<(IpAddr, u8)>,
     /// The default routes, at most one for each family.
     pub gateways: Vec<IpAddr>,
@@ -25,7 +25,7 @@ pub struct Setting {
     pub vlan: Option<u16>,
 }
 
-impl Setting {
+impl LinkSettings {
     /// Whether a network of the link's own addresses contains the gateway. A link-local address is on every link.
     pub fn reaches(&self, gateway: IpAddr) -> bool {
         let reached = |(own, prefix): &(IpAddr, u8)| {
@@ -34,88 +34,88 @@ impl Setting {
         matches!(gateway, IpAddr::V6(v6) if v6.is_unicast_link_local()) || self.addresses.iter().any(reached)
     }
 
-    /// Whether the link may have a gateway outside of its networks, as many rented servers do: with an IPv4 address
-    /// that is its whole network, or with any IPv6 address.
-    fn may_be_alone(&self, gateway: IpAddr) -> bool {
+    /// Whether the link may have an on-link gateway outside its subnets, as many hosting providers require. That needs
+    /// an IPv4 /32, or any IPv6 address.
+    fn allows_onlink_gateway(&self, gateway: IpAddr) -> bool {
         self.addresses
             .iter()
             .any(|(own, prefix)| own.is_ipv4() == gateway.is_ipv4() && (own.is_ipv6() || *prefix == 32))
     }
 }
 
-/// Names a link.
+/// Selects a link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Which {
-    /// The one that has a cable.
+pub enum Selector {
+    /// The NIC that has carrier.
     #[default]
-    Cabled,
+    WithCarrier,
     /// By its name.
     Name(String),
-    /// By its hardware address.
+    /// By its MAC address.
     Mac([u8; 6]),
 }
 
-/// What `network:` says.
+/// The parsed section `network:`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The links with settings.
-    pub links: Vec<Setting>,
-    /// The name servers. They take the place of those of DHCP.
+    pub links: Vec<LinkSettings>,
+    /// The name servers. They override those from DHCP.
     pub dns: Vec<IpAddr>,
-    /// The time servers. They take the place of those of DHCP.
+    /// The time servers. They override those from DHCP.
     pub ntp: Vec<String>,
 }
 
-/// The only section that is read here.
+/// The only section of node.yaml that is parsed here.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct File {
-    network: Option<Keys>,
+struct NetworkOnly {
+    network: Option<NetworkKeys>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Keys {
-    address: Option<Spanned<Texts>>,
-    gateway: Option<Spanned<Texts>>,
-    dns: Option<Spanned<Texts>>,
+struct NetworkKeys {
+    address: Option<Spanned<StringList>>,
+    gateway: Option<Spanned<StringList>>,
+    dns: Option<Spanned<StringList>>,
     vlan: Option<Spanned<u32>>,
-    ntp: Option<Spanned<Texts>>,
+    ntp: Option<Spanned<StringList>>,
     links: Option<BTreeMap<String, Option<LinkKeys>>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LinkKeys {
-    address: Option<Spanned<Texts>>,
-    gateway: Option<Spanned<Texts>>,
-    dns: Option<Spanned<Texts>>,
+    address: Option<Spanned<StringList>>,
+    gateway: Option<Spanned<StringList>>,
+    dns: Option<Spanned<StringList>>,
     vlan: Option<Spanned<u32>>,
 }
 
-/// A list, or a single text.
-struct Texts(Vec<String>);
+/// A list of strings, or a single string.
+struct StringList(Vec<String>);
 
-impl<'de> Deserialize<'de> for Texts {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Texts, D::Error> {
-        list(from).map(Texts)
+impl<'de> Deserialize<'de> for StringList {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<StringList, D::Error> {
+        list(from).map(StringList)
     }
 }
 
 impl Settings {
-    /// Reads the section from the text of node.yaml. Returns each mistake with its line.
+    /// Parses the section from the text of node.yaml. Fails with every error and its line number.
     pub fn read(text: &str) -> Result<Settings, Vec<String>> {
         if text.trim().is_empty() {
             return Ok(Settings::default());
         }
-        let Some(keys) = read::<File>(text).map_err(|cause| vec![cause])?.network else {
+        let Some(keys) = read::<NetworkOnly>(text).map_err(|cause| vec![cause])?.network else {
             return Ok(Settings::default());
         };
         let (mut settings, mut mistakes) = (Settings::default(), Vec::new());
-        let Keys { address, gateway, dns, vlan, ntp, links } = keys;
-        let cabled = LinkKeys { address, gateway, dns, vlan };
+        let NetworkKeys { address, gateway, dns, vlan, ntp, links } = keys;
+        let with_carrier = LinkKeys { address, gateway, dns, vlan };
         for (name, keys) in links.unwrap_or_default() {
-            match which(&name) {
+            match selector(&name) {
                 Ok(of) => settings.add(of, keys.unwrap_or_default(), &mut mistakes),
                 Err(cause) => {
                     let line = text.lines().position(|line| line.contains(&name)).map_or(1, |before| before + 1);
@@ -123,7 +123,7 @@ impl Settings {
                 }
             }
         }
-        settings.add(Which::Cabled, cabled, &mut mistakes);
+        settings.add(Selector::WithCarrier, with_carrier, &mut mistakes);
         for (server, line) in texts(ntp.as_ref()) {
             match is_host(server) {
                 true => settings.ntp.push(server.to_owned()),
@@ -133,9 +133,9 @@ impl Settings {
         if mistakes.is_empty() { Ok(settings) } else { Err(mistakes) }
     }
 
-    /// Checks the keys of a link, and adds what they say.
-    fn add(&mut self, of: Which, keys: LinkKeys, mistakes: &mut Vec<String>) {
-        let mut setting = Setting { of, ..Setting::default() };
+    /// Validates the keys of a link, and adds its settings.
+    fn add(&mut self, of: Selector, keys: LinkKeys, mistakes: &mut Vec<String>) {
+        let mut setting = LinkSettings { of, ..LinkSettings::default() };
         let mut wrong = |line: u64, key: &str, cause: String| mistakes.push(format!("line {line}: {key}: {cause}"));
         for (text, line) in texts(keys.address.as_ref()) {
             match address(text) {
@@ -146,7 +146,7 @@ impl Settings {
         for (text, line) in texts(keys.gateway.as_ref()) {
             match gateway(text, &setting) {
                 Ok(found) => setting.gateways.push(found),
-                // The mistake is that of the address.
+                // The address was invalid, and is already reported.
                 Err(_) if setting.addresses.is_empty() && keys.address.is_some() => {}
                 Err(cause) => wrong(line, "gateway", cause),
             }
@@ -164,16 +164,16 @@ impl Settings {
                 _ => wrong(vlan.referenced.line(), "vlan", format!("{} is not between 1 and 4094", vlan.value)),
             }
         }
-        // A link that is named and has no address asks for one by DHCP, also beside a fixed one for the link with a
-        // cable.
-        if setting.of != Which::Cabled || !setting.addresses.is_empty() || setting.vlan.is_some() {
+        // A named link without an address uses DHCP, so it is listed too: that keeps it from getting the static address
+        // of the NIC with carrier.
+        if setting.of != Selector::WithCarrier || !setting.addresses.is_empty() || setting.vlan.is_some() {
             self.links.push(setting);
         }
     }
 }
 
-/// The texts of a key, each with its line.
-fn texts(key: Option<&Spanned<Texts>>) -> impl Iterator<Item = (&str, u64)> {
+/// The strings of a key, each with its line number.
+fn texts(key: Option<&Spanned<StringList>>) -> impl Iterator<Item = (&str, u64)> {
     key.into_iter().flat_map(|key| key.value.0.iter().map(|text| (text.as_str(), key.referenced.line())))
 }
 
@@ -183,15 +183,15 @@ fn is_host(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || !text.is_empty() && text.chars().all(fits)
 }
 
-/// Parses the name or the hardware address of a link.
-fn which(text: &str) -> Result<Which, String> {
+/// Parses the name or the MAC address of a link.
+fn selector(text: &str) -> Result<Selector, String> {
     if !text.contains(':') {
-        return Ok(Which::Name(text.to_owned()));
+        return Ok(Selector::Name(text.to_owned()));
     }
     let parts: Vec<u8> = text.split(':').filter_map(|part| u8::from_str_radix(part, 16).ok()).collect();
     match <[u8; 6]>::try_from(parts) {
-        Ok(mac) if text.len() == 17 => Ok(Which::Mac(mac)),
-        _ => Err(format!("{text:?} is neither the name of a link (eth0) nor its hardware address (52:54:00:12:34:56)")),
+        Ok(mac) if text.len() == 17 => Ok(Selector::Mac(mac)),
+        _ => Err(format!("{text:?} is neither the name of a link (eth0) nor its MAC address (52:54:00:12:34:56)")),
     }
 }
 
@@ -210,9 +210,9 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, String> {
     };
     let no = || format!("{text:?} is not an address with a prefix, such as 192.168.1.10/24");
     let address: IpAddr = address.parse().map_err(|_| no())?;
-    let most = if address.is_ipv4() { 32 } else { 128 };
+    let max_prefix = if address.is_ipv4() { 32 } else { 128 };
     let length = prefix.parse().ok().or_else(|| netmask(prefix).filter(|_| address.is_ipv4()));
-    let prefix = length.filter(|length| (1..=most).contains(length)).ok_or_else(no)?;
+    let prefix = length.filter(|length| (1..=max_prefix).contains(length)).ok_or_else(no)?;
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err(format!("{address} cannot be the address of a link"));
     }
@@ -232,7 +232,7 @@ fn netmask(text: &str) -> Option<u8> {
 }
 
 /// Parses a gateway of a link that has these addresses.
-fn gateway(text: &str, of: &Setting) -> Result<IpAddr, String> {
+fn gateway(text: &str, of: &LinkSettings) -> Result<IpAddr, String> {
     let gateway: IpAddr = text.parse().map_err(|_| format!("{text:?} is not an IP address"))?;
     if of.addresses.is_empty() {
         return Err("it needs an address beside it; DHCP brings its own gateway".to_owned());
@@ -243,7 +243,7 @@ fn gateway(text: &str, of: &Setting) -> Result<IpAddr, String> {
     if of.gateways.iter().any(|other| other.is_ipv4() == gateway.is_ipv4()) {
         return Err(format!("{gateway} is a second one"));
     }
-    if !of.reaches(gateway) && !of.may_be_alone(gateway) {
+    if !of.reaches(gateway) && !of.allows_onlink_gateway(gateway) {
         let (own, prefix) = of.addresses[0];
         return Err(format!("{gateway} is not in the network of {own}/{prefix}"));
     }
@@ -252,15 +252,15 @@ fn gateway(text: &str, of: &Setting) -> Result<IpAddr, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Setting, Settings, Which};
+    use super::{LinkSettings, Selector, Settings};
 
-    fn said(text: &str) -> String {
+    fn outcome(text: &str) -> String {
         Settings::read(text).map_or_else(|mistakes| mistakes.join("\n"), |settings| format!("{settings:?}"))
     }
 
-    fn setting(of: Which, address: &str, prefix: u8, gateway: &[&str], vlan: Option<u16>) -> Setting {
+    fn setting(of: Selector, address: &str, prefix: u8, gateway: &[&str], vlan: Option<u16>) -> LinkSettings {
         let gateways = gateway.iter().map(|text| text.parse().expect("a gateway")).collect();
-        Setting { of, addresses: vec![(address.parse().expect("an address"), prefix)], gateways, vlan }
+        LinkSettings { of, addresses: vec![(address.parse().expect("an address"), prefix)], gateways, vlan }
     }
 
     #[test]
@@ -269,14 +269,14 @@ mod tests {
             "cluster:\n  auth_key: x\nnetwork:\n  address: 192.168.1.10/24\n  gateway: 192.168.1.1\n  dns: [1.1.1.1, 9.9.9.9]\n  ntp: pool.example.org\n",
         );
         let read = read.expect("settings");
-        assert_eq!(read.links, [setting(Which::Cabled, "192.168.1.10", 24, &["192.168.1.1"], None)]);
+        assert_eq!(read.links, [setting(Selector::WithCarrier, "192.168.1.10", 24, &["192.168.1.1"], None)]);
         assert_eq!(read.dns.iter().map(ToString::to_string).collect::<Vec<_>>(), ["1.1.1.1", "9.9.9.9"]);
         assert_eq!(read.ntp, ["pool.example.org"]);
     }
 
     #[test]
     fn the_examples_of_the_docs_are_good() {
-        let page = include_str!("../../docs/machines.md");
+        let page = include_str!("../../docs/guide/machines.md");
         let examples = page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
         let links: Vec<_> = examples.map(|text| Settings::read(text).expect("settings").links.len()).collect();
         assert_eq!(links, [1, 2, 1, 0]);
@@ -288,12 +288,12 @@ mod tests {
             "network:\n  links:\n    eth0: {address: 10.0.0.7/8, vlan: 20}\n    52:54:00:99:00:0A:\n      address:\n        - fd00::7/64\n      \
              gateway: fe80::1\n    eth2: {address: dhcp}\n    eth3:\n",
         );
-        let mac = Which::Mac([0x52, 0x54, 0, 0x99, 0, 0x0a]);
+        let mac = Selector::Mac([0x52, 0x54, 0, 0x99, 0, 0x0a]);
         let expected = [
             setting(mac, "fd00::7", 64, &["fe80::1"], None),
-            setting(Which::Name("eth0".to_owned()), "10.0.0.7", 8, &[], Some(20)),
-            Setting { of: Which::Name("eth2".to_owned()), ..Setting::default() },
-            Setting { of: Which::Name("eth3".to_owned()), ..Setting::default() },
+            setting(Selector::Name("eth0".to_owned()), "10.0.0.7", 8, &[], Some(20)),
+            LinkSettings { of: Selector::Name("eth2".to_owned()), ..LinkSettings::default() },
+            LinkSettings { of: Selector::Name("eth3".to_owned()), ..LinkSettings::default() },
         ];
         assert_eq!(read.expect("settings").links, expected);
     }
@@ -320,7 +320,7 @@ mod tests {
             let read = Settings::read(&format!("network:\n  address: {address}\n  gateway: {gateway}\n"));
             let (address, _) = address.split_once('/').expect("a prefix");
             let links = read.expect("settings").links;
-            assert_eq!(links, [setting(Which::Cabled, address, prefix, &[gateway], None)]);
+            assert_eq!(links, [setting(Selector::WithCarrier, address, prefix, &[gateway], None)]);
             assert!(!links[0].reaches(links[0].gateways[0]));
         }
         assert_eq!(super::netmask("255.255.240.0"), Some(20));
@@ -361,14 +361,14 @@ mod tests {
             ),
             (
                 "links: {\"52:54\": {vlan: 1}}",
-                "line 2: links: \"52:54\" is neither the name of a link (eth0) nor its hardware address (52:54:00:12:34:56)",
+                "line 2: links: \"52:54\" is neither the name of a link (eth0) nor its MAC address (52:54:00:12:34:56)",
             ),
             (
                 "adress: 10.0.0.7/24",
                 "line 2, column 3: unknown field `adress`, expected one of address, gateway, dns, vlan, ntp, links",
             ),
         ] {
-            assert_eq!(said(&format!("network:\n  {text}\n")), expected);
+            assert_eq!(outcome(&format!("network:\n  {text}\n")), expected);
         }
     }
 }

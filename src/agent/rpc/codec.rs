@@ -9,31 +9,31 @@ use crate::cluster::{Member, Status};
 use crate::gossip::serf::Coordinate;
 use crate::gossip::wire::coordinate;
 use crate::gossip::wire::message::Addr;
-use crate::gossip::wire::pack::{Extent, Flavour, Malformed, Pack, Reader, Writer, read, record};
+use crate::gossip::wire::msgpack::{Extent, Flavour, Malformed, Pack, Reader, Writer, read, record};
 use crate::mesh::record::Tags;
 use crate::text::replace_control;
 
 /// Maximum size of one object: enough for 10,000 members.
-pub const LIMIT: usize = 16 << 20;
+pub const MAX_OBJECT_BYTES: usize = 16 << 20;
 
 /// An empty body.
 pub const NIL: &[u8] = &[0xc0];
 
 /// Initial size of the buffer for a request. A request with a key is always shorter.
-const SHORT: usize = 256;
+const REQUEST_BUFFER_BYTES: usize = 256;
 
 /// The length of the first object in `bytes`; `None` if it is incomplete.
 pub fn end(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
     let mut extent = Extent::default();
     let end = extent.end(bytes)?;
-    if extent.least() > LIMIT { Err(Malformed("an object that is too long")) } else { Ok(end) }
+    if extent.min_length() > MAX_OBJECT_BYTES { Err(Malformed("an object that is too long")) } else { Ok(end) }
 }
 
 /// Encodes a request: the header, and a body if there are any fields.
 pub fn request(command: &str, seq: u64, fields: &mut [(&str, &dyn Pack)]) -> Zeroizing<Vec<u8>> {
     let mut out = Writer::new(Flavour::Rpc);
     // The buffer must not grow when it contains a key: the old buffer would keep a copy that is not wiped.
-    out.reserve(SHORT);
+    out.reserve(REQUEST_BUFFER_BYTES);
     out.fields(&mut [("Command", &command), ("Seq", &seq)]);
     if !fields.is_empty() {
         out.fields(fields);
@@ -53,7 +53,7 @@ impl Pack for Payload<'_> {
 /// The header of an answer.
 #[derive(Debug, Default)]
 pub struct Header {
-    /// The number of the request that is answered.
+    /// The sequence number of the request that is answered.
     pub seq: u64,
     /// The error message; empty on success.
     pub error: String,
@@ -62,21 +62,21 @@ record!(Header { "Seq" => seq, "Error" => error });
 
 /// A member as encoded by gossip.
 #[derive(Default)]
-struct Shown {
+struct WireMember {
     name: String,
     addr: Addr,
     port: u16,
     tags: Tags,
     status: String,
 }
-record!(Shown { "Name" => name, "Addr" => addr, "Port" => port, "Tags" => tags, "Status" => status });
+record!(WireMember { "Name" => name, "Addr" => addr, "Port" => port, "Tags" => tags, "Status" => status });
 
-impl Shown {
+impl WireMember {
     /// Converts the member; `None` without a name or an address.
     fn member(self) -> Option<Member> {
-        let Shown { name, addr, port, tags, status } = self;
+        let WireMember { name, addr, port, tags, status } = self;
         let name = Some(printable(&name)).filter(|name| !name.is_empty())?;
-        Some(Member { name, addr: addr.ip()?, port, tags: tags.into(), status: Status::of(&status) })
+        Some(Member { name, addr: addr.ip()?, port, tags: tags.into(), status: Status::parse(&status) })
     }
 }
 
@@ -85,7 +85,7 @@ pub fn members(body: &[u8]) -> Result<Vec<Member>, Malformed> {
     let mut members = Vec::new();
     Reader::new(body).fields(&["Members"], |_, reader| {
         for _ in 0..reader.array()? {
-            members.extend(read(reader.value()?).ok().and_then(Shown::member));
+            members.extend(read(reader.value()?).ok().and_then(WireMember::member));
         }
         Ok(())
     })?;
@@ -102,13 +102,13 @@ record!(LogLine { "Log" => log });
 
 /// The answer to a request for the network coordinate of a member.
 #[derive(Default)]
-pub struct Place {
+pub struct CoordinateAnswer {
     known: bool,
     coordinate: coordinate::Coordinate,
 }
-record!(Place { "Ok" => known, "Coord" => coordinate });
+record!(CoordinateAnswer { "Ok" => known, "Coord" => coordinate });
 
-impl Place {
+impl CoordinateAnswer {
     /// The coordinate; `None` if gossip has none for this member.
     pub fn coordinate(&self) -> Option<Coordinate> {
         Coordinate::try_from(&self.coordinate).ok().filter(|_| self.known)
@@ -169,8 +169,8 @@ pub fn keys(body: &[u8]) -> Result<KeyAnswer, Malformed> {
             "NumResp" => answer.answered = reader.get()?,
             "NumErr" => answer.failed = reader.get()?,
             "Messages" => {
-                let said: BTreeMap<String, String> = reader.get()?;
-                answer.messages = said.iter().map(|(node, said)| (printable(node), printable(said))).collect();
+                let text: BTreeMap<String, String> = reader.get()?;
+                answer.messages = text.iter().map(|(node, text)| (printable(node), printable(text))).collect();
             }
             _ => {
                 for _ in 0..reader.map()? {
@@ -195,7 +195,7 @@ mod tests {
     use super::{Header, Payload, Question, Reply, end, keys, members, request};
     use crate::cluster::Status;
     use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::pack::{Flavour, Pack, Writer, read};
+    use crate::gossip::wire::msgpack::{Flavour, Pack, Writer, read};
     use crate::mesh::record::Tags;
 
     fn transcript(text: &str, side: &str) -> Vec<Vec<u8>> {

@@ -1,7 +1,7 @@
 //! A client of Serf's RPC: members, tags, join, leave, keys, queries, and membership events.
 
 pub mod codec;
-mod listener;
+mod peer_user;
 
 use std::collections::VecDeque;
 use std::fmt::{self, Display, Formatter};
@@ -14,31 +14,31 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use self::codec::{Header, Joined, KeyAnswer, LogLine, Payload, Place, Question, Reply, request};
+use self::codec::{CoordinateAnswer, Header, Joined, KeyAnswer, LogLine, Payload, Question, Reply, request};
 use crate::cluster::{KeyStep, Member};
 use crate::gossip::serf::Coordinate;
-use crate::gossip::wire::pack::{Malformed, Pack, Unpack, read};
+use crate::gossip::wire::msgpack::{Malformed, Pack, Unpack, read};
 use crate::mesh::record::Tags;
 
 /// Timeout for most requests. Gossip answers them from memory; only a very busy machine needs longer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for key operations. Serf's query to all nodes takes 3.2 s (16 gossip intervals of 0.2 s) for each decimal
 /// digit of the number of nodes.
-const KEY_PATIENCE: Duration = Duration::from_secs(60);
+const KEY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a join. Serf tries each target for 10 s.
-const JOIN_PATIENCE: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The events that report a change of the membership.
-const EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap,user:mesh";
+const MEMBERSHIP_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap,user:mesh";
 /// Name of an event that makes all other nodes read the membership at once. Serf delays its own membership events until
 /// a second has passed without another one.
-const LOOK: &str = "mesh";
+const REFRESH_EVENT: &str = "mesh";
 
 /// Gossip's error for a client without a password, or with a wrong one.
-const UNKNOWN: &str = "Authentication required";
-/// Its error for a request that it does not know.
+const UNAUTHORIZED: &str = "Authentication required";
+/// Gossip's error for an unknown command.
 const UNSUPPORTED: &str = "Unsupported command";
 
-/// Why a request failed. After any error but [`Error::Said`] the connection cannot be used any more.
+/// Why a request failed. After any error but [`Error::Rejected`] the connection cannot be used any more.
 #[derive(Debug)]
 pub enum Error {
     /// The connection failed.
@@ -48,10 +48,10 @@ pub enum Error {
     /// No answer came in time.
     Timeout,
     /// Gossip refused the request; the text is its own.
-    Said(String),
+    Rejected(String),
     /// The process at the other end runs as this user, which is neither root nor ours: it must not receive the
     /// password.
-    Stranger(u32),
+    ForeignUser(u32),
 }
 
 impl Display for Error {
@@ -61,9 +61,11 @@ impl Display for Error {
             Error::Io(cause) => Display::fmt(cause, f),
             Error::Malformed => f.write_str("its answer cannot be read"),
             Error::Timeout => f.write_str("no answer in time"),
-            Error::Said(text) if text == UNKNOWN => f.write_str("it has another password than this node's serf.json"),
-            Error::Said(text) => f.write_str(text.trim()),
-            Error::Stranger(user) => write!(f, "a process of user {user} is there, which is not told the password"),
+            Error::Rejected(text) if text == UNAUTHORIZED => {
+                f.write_str("it has another password than this node's serf.json")
+            }
+            Error::Rejected(text) => f.write_str(text.trim()),
+            Error::ForeignUser(user) => write!(f, "a process of user {user} is there, which is not told the password"),
         }
     }
 }
@@ -71,12 +73,12 @@ impl Display for Error {
 impl Error {
     /// Whether gossip does not know the request.
     pub fn is_unsupported(&self) -> bool {
-        matches!(self, Error::Said(text) if text == UNSUPPORTED)
+        matches!(self, Error::Rejected(text) if text == UNSUPPORTED)
     }
 
     /// Whether gossip has another password.
     pub fn is_unauthorized(&self) -> bool {
-        matches!(self, Error::Said(text) if text == UNKNOWN)
+        matches!(self, Error::Rejected(text) if text == UNAUTHORIZED)
     }
 }
 
@@ -97,7 +99,7 @@ impl From<Malformed> for Error {
 /// An answer: its header, and its body, which is nil if there is none.
 type Answer = (Header, Zeroizing<Vec<u8>>);
 
-/// The state of the request that subscribes to events, with its number.
+/// The state of the request that subscribes to events, with its sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subscription {
     None,
@@ -113,8 +115,8 @@ pub struct Client {
     unread: Zeroizing<Vec<u8>>,
     seq: u64,
     subscription: Subscription,
-    /// Whether an event has arrived since the last call of [`Client::stirred`].
-    stirred: bool,
+    /// Whether an event has arrived since the last call of [`Client::next_event`].
+    has_event: bool,
     /// The bodies of events that have not been read yet; `None` if the client does not need them.
     events: Option<VecDeque<Zeroizing<Vec<u8>>>>,
 }
@@ -122,36 +124,36 @@ pub struct Client {
 impl Client {
     /// Connects to `address`, performs the handshake, and authenticates if `password` is not empty.
     pub async fn connect(address: &str, password: &str) -> Result<Client, Error> {
-        let stream = timeout(PATIENCE, TcpStream::connect(address)).await.map_err(|_| Error::Timeout)??;
+        let stream = timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| Error::Timeout)??;
         stream.set_nodelay(true)?;
         let mut client = Client {
             stream,
             unread: Zeroizing::default(),
             seq: 0,
             subscription: Subscription::None,
-            stirred: false,
+            has_event: false,
             events: None,
         };
         client.ask("handshake", &mut [("Version", &1_u64)]).await?;
         if !password.is_empty() {
             // The server has answered the handshake, so the kernel now knows the user of its socket.
-            if let Some(user) = listener::stranger(client.stream.local_addr()?, client.stream.peer_addr()?)? {
-                return Err(Error::Stranger(user));
+            if let Some(user) = peer_user::foreign_user(client.stream.local_addr()?, client.stream.peer_addr()?)? {
+                return Err(Error::ForeignUser(user));
             }
             match client.ask("auth", &mut [("AuthKey", &password)]).await {
                 // A gossip without a password refuses this request but accepts the following ones. One with another
                 // password refuses them all.
-                Ok(()) | Err(Error::Said(_)) => {}
+                Ok(()) | Err(Error::Rejected(_)) => {}
                 Err(error) => return Err(error),
             }
         }
         Ok(client)
     }
 
-    /// Subscribes to changes of the membership, for [`Client::stirred`].
+    /// Subscribes to changes of the membership, for [`Client::next_event`].
     pub async fn subscribe(&mut self) -> Result<(), Error> {
         self.subscription = Subscription::Asked(self.seq + 1);
-        self.ask("stream", &mut [("Type", &EVENTS)]).await
+        self.ask("stream", &mut [("Type", &MEMBERSHIP_EVENTS)]).await
     }
 
     /// Sends a request that is answered several times. The later answers are stored as events.
@@ -185,19 +187,19 @@ impl Client {
     /// Answers a query. An answer that comes too late for the node that asked is dropped.
     pub async fn respond(&mut self, id: u64, payload: &[u8]) -> Result<(), Error> {
         match self.ask("respond", &mut [("ID", &id), ("Payload", &Payload(payload))]).await {
-            Err(Error::Said(_)) => Ok(()),
+            Err(Error::Rejected(_)) => Ok(()),
             other => other,
         }
     }
 
-    /// Sends a query to the node `node` and waits for its answer; `None` if it does not answer within `patience`. The
+    /// Sends a query to the node `node` and waits for its answer; `None` if it does not answer within `limit`. The
     /// connection cannot be used for other requests afterwards.
     pub async fn query(
         &mut self,
         name: &str,
         payload: &[u8],
         node: &str,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Option<Vec<u8>>, Error> {
         let fields: &mut [(&str, &dyn Pack)] = &mut [
             ("FilterNodes", &vec![node]),
@@ -206,7 +208,7 @@ impl Client {
             ("Payload", &Payload(payload)),
             ("RelayFactor", &0_u64),
             ("RequestAck", &false),
-            ("Timeout", &patience),
+            ("Timeout", &limit),
         ];
         self.follow("query", fields).await?;
         let answer = async {
@@ -219,7 +221,7 @@ impl Client {
                 }
             }
         };
-        timeout(patience + PATIENCE, answer).await.unwrap_or(Ok(None))
+        timeout(limit + REQUEST_TIMEOUT, answer).await.unwrap_or(Ok(None))
     }
 
     /// Waits for the next event and decodes it.
@@ -260,14 +262,14 @@ impl Client {
     }
 
     /// The network coordinate of the member `name`; `None` if gossip has none.
-    pub async fn place(&mut self, name: &str) -> Result<Option<Coordinate>, Error> {
-        let body = self.body("get-coordinate", &mut [("Node", &name)], PATIENCE).await?;
-        Ok(read::<Place>(&body)?.coordinate())
+    pub async fn coordinate(&mut self, name: &str) -> Result<Option<Coordinate>, Error> {
+        let body = self.body("get-coordinate", &mut [("Node", &name)], REQUEST_TIMEOUT).await?;
+        Ok(read::<CoordinateAnswer>(&body)?.coordinate())
     }
 
     /// All members that gossip knows, including this node, sorted by name.
     pub async fn members(&mut self) -> Result<Vec<Member>, Error> {
-        let mut members = codec::members(&self.body("members", &mut [], PATIENCE).await?)?;
+        let mut members = codec::members(&self.body("members", &mut [], REQUEST_TIMEOUT).await?)?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(members)
     }
@@ -286,12 +288,12 @@ impl Client {
     /// Joins other nodes through `targets`. Returns how many of them answered; fails if none did.
     pub async fn join(&mut self, targets: &[String]) -> Result<u64, Error> {
         let fields: &mut [(&str, &dyn Pack)] = &mut [("Existing", &targets.to_vec()), ("Replay", &false)];
-        Ok(read::<Joined>(&self.body("join", fields, JOIN_PATIENCE).await?)?.count)
+        Ok(read::<Joined>(&self.body("join", fields, JOIN_TIMEOUT).await?)?.count)
     }
 
     /// Sends an event that makes every node read the membership at once.
-    pub async fn have_all_look(&mut self) -> Result<(), Error> {
-        self.ask("event", &mut [("Name", &LOOK), ("Payload", &Payload(&[])), ("Coalesce", &false)]).await
+    pub async fn broadcast_refresh(&mut self) -> Result<(), Error> {
+        self.ask("event", &mut [("Name", &REFRESH_EVENT), ("Payload", &Payload(&[])), ("Coalesce", &false)]).await
     }
 
     /// Performs `step` with `key`, in base64, on every node. Without a step, requests the keys of every node.
@@ -299,26 +301,26 @@ impl Client {
         let (Header { error, .. }, body) = match step {
             Some(step) => {
                 let command = format!("{}-key", step.word());
-                self.exchange(&command, &mut [("Key", &key)], true, KEY_PATIENCE).await?
+                self.exchange(&command, &mut [("Key", &key)], true, KEY_TIMEOUT).await?
             }
-            None => self.exchange("list-keys", &mut [], true, KEY_PATIENCE).await?,
+            None => self.exchange("list-keys", &mut [], true, KEY_TIMEOUT).await?,
         };
         // Without a body the error is the cause. With a body the error only repeats its counts.
         match codec::keys(&body)? {
-            KeyAnswer { nodes: 0, .. } => Err(Error::Said(error)),
+            KeyAnswer { nodes: 0, .. } => Err(Error::Rejected(error)),
             answer => Ok(answer),
         }
     }
 
-    /// Makes gossip leave the cluster and exit. Waits until the other nodes are informed, at most for `patience`.
-    pub async fn leave(&mut self, patience: Duration) -> Result<(), Error> {
-        done(self.exchange("leave", &mut [], false, patience).await?).map(drop)
+    /// Makes gossip leave the cluster and exit. Waits until the other nodes are informed, at most for `limit`.
+    pub async fn leave(&mut self, limit: Duration) -> Result<(), Error> {
+        done(self.exchange("leave", &mut [], false, limit).await?).map(drop)
     }
 
     /// Waits for the next event. If the future is dropped, no event is lost.
-    pub async fn stirred(&mut self) -> Result<(), Error> {
+    pub async fn next_event(&mut self) -> Result<(), Error> {
         loop {
-            if std::mem::take(&mut self.stirred) {
+            if std::mem::take(&mut self.has_event) {
                 return Ok(());
             }
             match self.take(true)? {
@@ -331,7 +333,7 @@ impl Client {
 
     /// Sends a request and waits for an answer without a body.
     async fn ask(&mut self, command: &str, fields: &mut [(&str, &dyn Pack)]) -> Result<(), Error> {
-        done(self.exchange(command, fields, false, PATIENCE).await?).map(drop)
+        done(self.exchange(command, fields, false, REQUEST_TIMEOUT).await?).map(drop)
     }
 
     /// Sends a request and waits for the body of its answer.
@@ -339,9 +341,9 @@ impl Client {
         &mut self,
         command: &str,
         fields: &mut [(&str, &dyn Pack)],
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Zeroizing<Vec<u8>>, Error> {
-        done(self.exchange(command, fields, true, patience).await?)
+        done(self.exchange(command, fields, true, limit).await?)
     }
 
     /// Sends a request and waits for its answer. `answered`: the answer has a body.
@@ -350,11 +352,11 @@ impl Client {
         command: &str,
         fields: &mut [(&str, &dyn Pack)],
         answered: bool,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Answer, Error> {
         self.seq += 1;
         let request = request(command, self.seq, fields);
-        timeout(patience, async {
+        timeout(limit, async {
             self.stream.write_all(&request).await?;
             loop {
                 match self.take(answered)? {
@@ -368,7 +370,7 @@ impl Client {
         .map_err(|_| Error::Timeout)?
     }
 
-    /// Takes one complete answer or event from the received bytes; `None` if more bytes are needed. Stores events.
+    /// Parses one complete answer or event from the received bytes; `None` if more bytes are needed. Stores events.
     fn take(&mut self, answered: bool) -> Result<Option<Answer>, Error> {
         let Some(size) = codec::end(&self.unread)? else { return Ok(None) };
         let header: Header = read(&self.unread)?;
@@ -377,7 +379,7 @@ impl Client {
         }
         // The first answer to a subscription has no body. All later ones are events with a body.
         let event = self.subscription == Subscription::Open(header.seq);
-        let bodied = event || answered && header.seq == self.seq && !bare(&header.error);
+        let bodied = event || answered && header.seq == self.seq && !has_no_body(&header.error);
         let (body, size) = if bodied {
             let rest = self.unread.get(size..).unwrap_or_default();
             let Some(length) = codec::end(rest)? else { return Ok(None) };
@@ -387,7 +389,7 @@ impl Client {
         };
         let body = Zeroizing::new(body.to_vec());
         self.unread.drain(..size);
-        self.stirred |= event;
+        self.has_event |= event;
         if let Some(events) = self.events.as_mut().filter(|_| event) {
             events.push_back(body);
             return Ok(Some((header, Zeroizing::default())));
@@ -409,10 +411,10 @@ impl Client {
 
 /// The body of an answer; fails if the answer has an error.
 fn done((Header { error, .. }, body): Answer) -> Result<Zeroizing<Vec<u8>>, Error> {
-    if error.is_empty() { Ok(body) } else { Err(Error::Said(error)) }
+    if error.is_empty() { Ok(body) } else { Err(Error::Rejected(error)) }
 }
 
 /// Whether gossip sends no body after this error, and closes the connection.
-fn bare(error: &str) -> bool {
-    matches!(error, UNKNOWN | "Handshake required" | UNSUPPORTED)
+fn has_no_body(error: &str) -> bool {
+    matches!(error, UNAUTHORIZED | "Handshake required" | UNSUPPORTED)
 }

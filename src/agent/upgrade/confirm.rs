@@ -1,4 +1,5 @@
-//! The unit `upgrade`: keeps a new system once it is good, and says after a fall-back why the new one was given up.
+//! The unit `upgrade`: marks the image of a trial boot good once it is healthy, and reports after a rollback why the
+//! new image failed.
 
 use std::process::{Command, Stdio};
 use std::thread::sleep;
@@ -7,107 +8,110 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use super::super::paths::Paths;
-use super::{Disk, Failure, Running, cards, files, has_address, note, tell, units};
-use crate::say::reason;
-use crate::upgrade::entry::{given_up, is_on_trial};
-use crate::upgrade::trial::Verdict;
-use crate::upgrade::{Standing, Trial, Version};
+use super::{CurrentImage, Esp, Failure, count_nics, files, has_address, store_trial, units, write_status};
+use crate::logging::reason;
+use crate::upgrade::boot_assessment::Assessment;
+use crate::upgrade::boot_entry::{is_on_trial, rolled_back_from};
+use crate::upgrade::{Baseline, UpgradeStatus, Version};
 
-/// How long a new system has until it must be good, unless the unit table says otherwise.
-pub const LIMIT: Duration = Duration::from_secs(600);
+/// Time limit for a trial boot to become healthy, unless the unit table sets another.
+pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The pause between two looks at the units.
-const PACE: Duration = Duration::from_secs(2);
+/// Interval between polls of the units.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// So many looks in a row must find all units up.
-const LOOKS: u32 = 3;
+/// Number of consecutive polls that must find all units up.
+const REQUIRED_GOOD_POLLS: u32 = 3;
 
-/// Waits until the running system is good, if it is on trial. After `limit` it restarts the machine: a try is used up.
+/// During a trial boot, waits until the image is healthy, and marks it good. Reboots if it is not healthy after
+/// `limit`, which uses up one boot attempt.
 pub fn confirm(paths: &Paths, limit: Duration) -> Result<(), Failure> {
-    let Some((running, disk)) = Running::read(paths).zip(Disk::open(paths, false)?) else {
-        info!("this system did not boot from a disk of images/appliance/build: there is nothing to confirm");
+    let Some((running, disk)) = CurrentImage::read(paths).zip(Esp::open(paths, false)?) else {
+        info!("this node is not a disk appliance: there is nothing to confirm");
         return Ok(());
     };
     let version = running.version;
     let entries = disk.entries().map_err(|error| failed(&version, &error))?;
-    // Unmounted while the trial lasts.
+    // Unmount the ESP for the duration of the trial.
     drop(disk);
-    let noted = noted(paths);
+    let stored_trial = stored_trial(paths);
     if !is_on_trial(&entries, &version) {
-        let mut standing = Standing::Good;
-        if let Some(other) = given_up(&entries, &version) {
-            let tried = noted.filter(|noted| noted.version == other.to_string()).unwrap_or_default();
-            standing = Standing::Back(other.to_string(), tried.reason());
+        let mut standing = UpgradeStatus::Good;
+        if let Some(other) = rolled_back_from(&entries, &version) {
+            let tried =
+                stored_trial.filter(|stored_trial| stored_trial.version == other.to_string()).unwrap_or_default();
+            standing = UpgradeStatus::RolledBack(other.to_string(), tried.reason());
             warn!("{}; correct it, and install another build", standing.text(&version));
         }
-        tell(paths, &standing.text(&version));
+        write_status(paths, &standing.text(&version));
         return Ok(());
     }
-    // `/init` gives such a system up, unless the loader could not count this start. Then each restart would bring it back.
+    // `/init` rolls back a trial boot without a data disk, unless systemd-boot could not count the boot attempt. A
+    // reboot would then only boot the same image again.
     if paths.in_memory().exists() {
-        warn!("unable to keep {version} or to give it up: the disk cannot be written; it stays on trial");
-        tell(paths, &Standing::OnTrial.text(&version));
+        warn!("unable to mark {version} good or to roll it back: the disk cannot be written; it stays on trial");
+        write_status(paths, &UpgradeStatus::OnTrial.text(&version));
         return Ok(());
     }
-    let trial = noted.filter(|noted| noted.version == version.to_string());
-    let trial = trial.unwrap_or_else(|| Trial::unknown(version.to_string()));
-    info!("{version} is new: it stays if its units are up within {} s", limit.as_secs());
-    tell(paths, &Standing::OnTrial.text(&version));
-    watch(paths, trial, limit)?;
-    let disk = Disk::open(paths, true)?;
-    disk.map_or(Ok(()), |disk| disk.keep(&version)).map_err(|error| failed(&version, &error))?;
-    info!("{version} is good: it stays");
-    tell(paths, &Standing::Good.text(&version));
+    let trial = stored_trial.filter(|stored_trial| stored_trial.version == version.to_string());
+    let trial = trial.unwrap_or_else(|| Baseline::unknown(version.to_string()));
+    info!("trial boot of {version}: it is marked good if its units are up within {} s", limit.as_secs());
+    write_status(paths, &UpgradeStatus::OnTrial.text(&version));
+    await_healthy(paths, trial, limit)?;
+    let disk = Esp::open(paths, true)?;
+    disk.map_or(Ok(()), |disk| disk.mark_good(&version)).map_err(|error| failed(&version, &error))?;
+    info!("{version} is marked good");
+    write_status(paths, &UpgradeStatus::Good.text(&version));
     Ok(())
 }
 
 fn failed(version: &Version, error: &std::io::Error) -> Failure {
-    Failure { code: 1, text: format!("unable to keep {version}, which is on trial: {}; trying again", reason(error)) }
+    Failure { code: 1, text: format!("unable to mark {version} good: {}; trying again", reason(error)) }
 }
 
-/// What the system before has noted.
-fn noted(paths: &Paths) -> Option<Trial> {
+/// Reads the trial record that an earlier boot has stored.
+fn stored_trial(paths: &Paths) -> Option<Baseline> {
     serde_json::from_str(&files::read(&paths.trial()).ok()??).ok()
 }
 
-/// Returns when the system is good. Restarts the machine if it is not after `limit`.
-fn watch(paths: &Paths, mut trial: Trial, limit: Duration) -> Result<(), Failure> {
+/// Returns when the image is healthy. Reboots the machine if it is not healthy after `limit`.
+fn await_healthy(paths: &Paths, mut trial: Baseline, limit: Duration) -> Result<(), Failure> {
     let (began, mut good) = (Instant::now(), 0);
     loop {
-        let verdict = trial.judge(&units(), cards(), has_address());
-        good = if verdict == Verdict::Good { good + 1 } else { 0 };
+        let verdict = trial.assess(&units(), count_nics(), has_address());
+        good = if verdict == Assessment::Good { good + 1 } else { 0 };
         let is_late = began.elapsed() >= limit;
         let wrong = match &verdict {
-            Verdict::Good => None,
-            Verdict::Alone => Some("it had no address".to_owned()),
-            Verdict::Bad(wrong) => Some(wrong.clone()),
+            Assessment::Good => None,
+            Assessment::NoAddress => Some("it had no address".to_owned()),
+            Assessment::Bad(wrong) => Some(wrong.clone()),
         };
-        // The next system reads it, whatever ends this one.
+        // Store the failure now, so that the next boot can report it even after a crash.
         if wrong.is_some() && wrong != trial.wrong {
             trial.wrong = wrong;
-            note(paths, &trial);
+            store_trial(paths, &trial);
         }
         match verdict {
-            Verdict::Good if good >= LOOKS => return Ok(()),
-            Verdict::Alone if is_late => {
-                info!("this machine has no address, and nothing else is wrong: that is no fault of the new system");
+            Assessment::Good if good >= REQUIRED_GOOD_POLLS => return Ok(()),
+            Assessment::NoAddress if is_late => {
+                info!("this machine has no address, and nothing else is wrong: that is no fault of the new image");
                 return Ok(());
             }
-            Verdict::Bad(wrong) if is_late => return Err(restart(&trial.version, &wrong, limit)),
+            Assessment::Bad(wrong) if is_late => return Err(reboot(&trial.version, &wrong, limit)),
             _ => {}
         }
-        sleep(PACE);
+        sleep(POLL_INTERVAL);
     }
 }
 
-/// Restarts the machine.
-fn restart(version: &str, wrong: &str, limit: Duration) -> Failure {
-    let cause = format!("unable to keep {version}: after {} s {wrong}", limit.as_secs());
+/// Reboots the machine, and returns the error of the failed trial boot.
+fn reboot(version: &str, wrong: &str, limit: Duration) -> Failure {
+    let cause = format!("unable to mark {version} good: after {} s {wrong}", limit.as_secs());
     let asked = Command::new("initctl").arg("reboot").stdin(Stdio::null()).status();
     let next = match asked {
-        Ok(status) if status.success() => "the machine restarts".to_owned(),
-        Ok(status) => format!("unable to restart the machine: initctl ended with {status}"),
-        Err(error) => format!("unable to restart the machine: initctl: {error}"),
+        Ok(status) if status.success() => "the machine reboots".to_owned(),
+        Ok(status) => format!("unable to reboot: initctl ended with {status}"),
+        Err(error) => format!("unable to reboot: initctl: {error}"),
     };
     Failure { code: 1, text: format!("{cause}; {next}") }
 }

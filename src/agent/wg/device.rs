@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::error::Error;
 use super::kernel::Kernel;
-use super::link::{Links, described};
+use super::link::{Links, parse_link};
 use super::uapi;
 use crate::mesh::peers::{Observed, Operation, WgKey};
 
@@ -140,16 +140,16 @@ pub struct Changes {
     task: JoinHandle<()>,
 }
 
-type Messages = futures_util::stream::BoxStream<'static, Subject>;
+type Messages = futures_util::stream::BoxStream<'static, LinkEvent>;
 
-/// The subject of a netlink message.
-enum Subject {
+/// What a netlink message reports.
+enum LinkEvent {
     /// A link was added, removed or changed: its name and its alias.
     Link(String, Option<String>),
     /// The link with this index has lost an address or a route.
-    Loss(u32),
-    /// The link with this index has got an address or a route.
-    Gain(u32),
+    Removed(u32),
+    /// The link with this index has gained an address or a route.
+    Added(u32),
     /// Messages were lost: anything may have changed.
     Any,
     /// Nothing that matters here.
@@ -174,7 +174,7 @@ impl Changes {
     }
 
     /// Subscribes to the changes of the link `name`, and to the loss of its addresses and routes.
-    pub fn and_losses(name: &str) -> Result<Changes, Error> {
+    pub fn with_addresses_and_routes(name: &str) -> Result<Changes, Error> {
         let groups = [
             MulticastGroup::Link,
             MulticastGroup::Ipv4Ifaddr,
@@ -191,15 +191,15 @@ impl Changes {
         let (connection, _, messages) =
             opened.map_err(|cause| Error::refused("listening for changes of links", cause))?;
         let messages = messages.map(|(message, _)| match message.payload {
-            NetlinkPayload::InnerMessage(message) => subject(&message),
-            _ => Subject::Any,
+            NetlinkPayload::InnerMessage(message) => event(&message),
+            _ => LinkEvent::Any,
         });
         let names = name.map(str::to_owned).into_iter().collect();
         Ok(Changes { names, alias: None, messages: messages.boxed(), task: tokio::spawn(connection) })
     }
 
     /// Like [`Changes::next`]; without a subscription it waits for ever.
-    pub async fn heard(changes: &mut Option<Changes>) -> bool {
+    pub async fn next_or_pending(changes: &mut Option<Changes>) -> bool {
         match changes {
             Some(changes) => changes.next().await,
             None => std::future::pending().await,
@@ -207,12 +207,12 @@ impl Changes {
     }
 
     /// Waits until a watched link is added, removed or changed; returns `false` if the subscription has ended. Changes
-    /// that arrive together are reported once. Dropping the future loses nothing.
+    /// that arrive together are reported once. Cancel-safe.
     pub async fn next(&mut self) -> bool {
-        while let Some(subject) = self.messages.next().await {
-            if self.concerns(&subject) {
+        while let Some(event) = self.messages.next().await {
+            if self.is_relevant(&event) {
                 while let Some(Some(more)) = self.messages.next().now_or_never() {
-                    self.concerns(&more);
+                    self.is_relevant(&more);
                 }
                 return true;
             }
@@ -220,7 +220,7 @@ impl Changes {
         false
     }
 
-    /// Also watches the link `name`, instead of the one that was last given here, with its addresses and routes.
+    /// Also watches the underlay link `name`, with its addresses and routes. Replaces the link of an earlier call.
     pub fn also(&mut self, name: &str) {
         self.names.truncate(1);
         self.names.push(name.to_owned());
@@ -231,21 +231,21 @@ impl Changes {
         self.alias.as_deref()
     }
 
-    /// Whether the subject is a watched link. Remembers the alias of the first one.
-    fn concerns(&mut self, subject: &Subject) -> bool {
-        match subject {
-            Subject::Link(name, alias) => {
+    /// Whether the event concerns a watched link. Remembers the alias of the first watched link.
+    fn is_relevant(&mut self, event: &LinkEvent) -> bool {
+        match event {
+            LinkEvent::Link(name, alias) => {
                 if self.names.first() == Some(name) {
                     self.alias.clone_from(alias);
                 }
                 self.names.is_empty() || self.names.contains(name)
             }
-            Subject::Loss(index) => link_name(*index).is_some_and(|name| self.names.contains(&name)),
-            Subject::Gain(index) => {
+            LinkEvent::Removed(index) => link_name(*index).is_some_and(|name| self.names.contains(&name)),
+            LinkEvent::Added(index) => {
                 link_name(*index).is_some_and(|name| self.names.iter().skip(1).any(|below| *below == name))
             }
-            Subject::Any => true,
-            Subject::Nothing => false,
+            LinkEvent::Any => true,
+            LinkEvent::Nothing => false,
         }
     }
 }
@@ -255,21 +255,21 @@ fn link_name(index: u32) -> Option<String> {
     if_indextoname(index).ok().and_then(|name| name.into_string().ok())
 }
 
-/// The subject of a message.
-fn subject(message: &RouteNetlinkMessage) -> Subject {
+/// Classifies a netlink message.
+fn event(message: &RouteNetlinkMessage) -> LinkEvent {
     match message {
         RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
-            let link = described(link);
-            Subject::Link(link.name, link.alias)
+            let link = parse_link(link);
+            LinkEvent::Link(link.name, link.alias)
         }
-        RouteNetlinkMessage::NewAddress(address) => Subject::Gain(address.header.index),
-        RouteNetlinkMessage::DelAddress(address) => Subject::Loss(address.header.index),
-        // A new route over the link below the mesh may take away packets for the mesh.
+        RouteNetlinkMessage::NewAddress(address) => LinkEvent::Added(address.header.index),
+        RouteNetlinkMessage::DelAddress(address) => LinkEvent::Removed(address.header.index),
+        // A new route over the underlay link may divert packets of the mesh.
         RouteNetlinkMessage::NewRoute(route) if route.header.address_family == AddressFamily::Inet => {
-            output_link(route).map_or(Subject::Nothing, Subject::Gain)
+            output_link(route).map_or(LinkEvent::Nothing, LinkEvent::Added)
         }
-        RouteNetlinkMessage::DelRoute(route) => output_link(route).map_or(Subject::Nothing, Subject::Loss),
-        _ => Subject::Nothing,
+        RouteNetlinkMessage::DelRoute(route) => output_link(route).map_or(LinkEvent::Nothing, LinkEvent::Removed),
+        _ => LinkEvent::Nothing,
     }
 }
 
@@ -288,13 +288,13 @@ mod tests {
 
     #[test]
     fn a_device_with_another_key_is_foreign() {
-        let said = |key: Option<u8>| {
+        let outcome = |key: Option<u8>| {
             let observed = Observed { public_key: key.map(|byte| WgKey([byte; 32])), ..Observed::default() };
             owned("wg0", &observed, WgKey([1; 32])).map_err(|error| (error.exit_code(), error.to_string()))
         };
-        assert_eq!(said(Some(1)), Ok(()));
+        assert_eq!(outcome(Some(1)), Ok(()));
         assert_eq!(
-            said(Some(2)),
+            outcome(Some(2)),
             Err((
                 78,
                 "wg0 is there already and is not ours (its WireGuard key is \
@@ -302,6 +302,6 @@ mod tests {
                     .to_owned()
             ))
         );
-        assert_eq!(said(None), Err((1, "there is no WireGuard link wg0; is `node-agent wg0` up?".to_owned())));
+        assert_eq!(outcome(None), Err((1, "there is no WireGuard link wg0; is `node-agent wg0` up?".to_owned())));
     }
 }

@@ -29,19 +29,19 @@ use crate::mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
 
 /// Maximum bytes of peers in one message. The length of an attribute has 16 bits, and nothing checks for an overflow.
 /// Between small messages the kernel also releases the lock of the device.
-const BATCH: usize = 16 * 1024;
+const MAX_BATCH_BYTES: usize = 16 * 1024;
 
-/// Maximum networks of one peer in one message. Each takes at most 40 bytes, so they fit into [`BATCH`].
-const NETWORKS: usize = 400;
+/// Maximum networks of one peer in one message. Each takes at most 40 bytes, so they fit into [`MAX_BATCH_BYTES`].
+const MAX_NETWORKS_PER_MESSAGE: usize = 400;
 
 /// Maximum number of reads of a device that changes while it is read.
-const DUMPS: usize = 5;
+const MAX_DUMP_ATTEMPTS: usize = 5;
 
 /// A connection to the kernel's WireGuard. A task in the tokio runtime reads the answers to dumps.
 pub struct Kernel {
     name: String,
     family: u16,
-    /// A separate socket for changes: to pass them through the task would cost more than the change itself.
+    /// A separate socket for changes: passing them through the task would cost more than the change itself.
     changes: Socket,
     handle: ConnectionHandle<GenlMessage<WireguardMessage>>,
     task: JoinHandle<()>,
@@ -62,17 +62,17 @@ impl Kernel {
         changes.bind_auto()?;
         changes.connect(&SocketAddr::new(0, 0))?;
         changes.set_non_blocking(true)?;
-        quiet(&changes)?;
+        cap_acks(&changes)?;
         Ok(Kernel { name: name.to_owned(), family, changes, handle, task })
     }
 
     /// Reads the state of the device. ENODEV if there is no such link, EOPNOTSUPP if it is not a WireGuard link.
     pub async fn dump(&self) -> io::Result<Observed> {
-        for _ in 0..DUMPS {
+        for _ in 0..MAX_DUMP_ATTEMPTS {
             let mut request = self.message(WireguardCmd::GetDevice, Vec::new());
             request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
             let answers = self.handle.request(request, SocketAddr::new(0, 0)).map_err(closed)?;
-            if let Some(observed) = whole(answers.collect().await)? {
+            if let Some(observed) = consistent_dump(answers.collect().await)? {
                 return Ok(observed);
             }
         }
@@ -87,7 +87,7 @@ impl Kernel {
         self.set(attributes)
     }
 
-    /// Removes all peers in one request. To delete a link that still has peers takes 12 ms for each.
+    /// Removes all peers in one request. Deleting a link that still has peers takes 12 ms for each.
     pub fn clear(&self) -> io::Result<()> {
         let attributes =
             vec![WireguardAttribute::Flags(WireguardDeviceFlags::ReplacePeers), WireguardAttribute::Peers(Vec::new())];
@@ -143,7 +143,7 @@ pub fn weight(operations: &[Operation]) -> usize {
     batches(operations).into_iter().map(message).sum()
 }
 
-/// The number that the kernel has given to WireGuard's messages. This request loads the module.
+/// Resolves WireGuard's generic netlink family id. This request loads the module.
 async fn family() -> io::Result<u16> {
     let (handle, task) = connect::<GenlMessage<GenlCtrl>>()?;
     let asked = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![GenlCtrlAttrs::FamilyName("wireguard".to_owned())] };
@@ -177,12 +177,12 @@ where
 {
     let (mut connection, handle, _) =
         netlink_proto::new_connection_with_socket::<T, TokioSocket>(protocols::NETLINK_GENERIC)?;
-    quiet(connection.socket_mut().socket_mut())?;
+    cap_acks(connection.socket_mut().socket_mut())?;
     Ok((handle, tokio::spawn(connection)))
 }
 
 /// Makes the kernel omit the request from its error messages: it may contain the private key.
-fn quiet(socket: &Socket) -> io::Result<()> {
+fn cap_acks(socket: &Socket) -> io::Result<()> {
     socket.set_cap_ack(true)?;
     socket.set_ext_ack(true)
 }
@@ -200,7 +200,7 @@ fn batches(operations: &[Operation]) -> Vec<Vec<WireguardPeer>> {
         for piece in pieces(operation) {
             let size = piece.value_len() + 4;
             match all.last_mut() {
-                Some(batch) if bytes + size <= BATCH && !keys.contains(operation.key()) => {
+                Some(batch) if bytes + size <= MAX_BATCH_BYTES && !keys.contains(operation.key()) => {
                     batch.push(piece);
                     bytes += size;
                 }
@@ -234,7 +234,8 @@ fn pieces(operation: &Operation) -> Vec<WireguardPeer> {
     }
 }
 
-/// The entries that set these values of a peer. Networks beyond the first [`NETWORKS`] get entries of their own.
+/// The entries that set these values of a peer. Networks beyond the first [`MAX_NETWORKS_PER_MESSAGE`] get entries of
+/// their own.
 fn peer(
     key: WgKey,
     flags: WireguardPeerFlags,
@@ -248,7 +249,7 @@ fn peer(
     first.extend(psk.map(|psk| WireguardPeerAttribute::PresharedKey(*psk.bytes())));
     first.extend(endpoint.map(WireguardPeerAttribute::Endpoint));
     first.extend(keepalive.map(WireguardPeerAttribute::PersistentKeepalive));
-    let mut networks = allowed.map(Vec::as_slice).unwrap_or_default().chunks(NETWORKS);
+    let mut networks = allowed.map(Vec::as_slice).unwrap_or_default().chunks(MAX_NETWORKS_PER_MESSAGE);
     first.extend(networks.next().map(|chunk| WireguardPeerAttribute::AllowedIps(allowed_ips(chunk))));
     let mut peers = vec![WireguardPeer(first)];
     peers.extend(networks.map(|chunk| {
@@ -277,7 +278,7 @@ fn allowed_ips(networks: &[(IpAddr, u8)]) -> Vec<WireguardAllowedIp> {
 }
 
 /// The state of the device from the answers to one request; `None` if it changed between two of them.
-fn whole(answers: Vec<NetlinkMessage<GenlMessage<WireguardMessage>>>) -> io::Result<Option<Observed>> {
+fn consistent_dump(answers: Vec<NetlinkMessage<GenlMessage<WireguardMessage>>>) -> io::Result<Option<Observed>> {
     let mut pieces = Vec::new();
     let mut changed = false;
     for answer in answers {
@@ -288,14 +289,14 @@ fn whole(answers: Vec<NetlinkMessage<GenlMessage<WireguardMessage>>>) -> io::Res
             _ => {}
         }
     }
-    Ok((!changed).then(|| joined(pieces)))
+    Ok((!changed).then(|| merge_dump(pieces)))
 }
 
 /// The state of the device from all messages of a dump. In a long dump a peer may be split: only its first part has all
 /// attributes.
-fn joined(pieces: Vec<Vec<WireguardAttribute>>) -> Observed {
+fn merge_dump(pieces: Vec<Vec<WireguardAttribute>>) -> Observed {
     let mut observed = Observed::default();
-    let mut places: BTreeMap<WgKey, usize> = BTreeMap::new();
+    let mut indices: BTreeMap<WgKey, usize> = BTreeMap::new();
     for attribute in pieces.into_iter().flatten() {
         match attribute {
             WireguardAttribute::PublicKey(key) => observed.public_key = Some(WgKey(key)),
@@ -303,11 +304,11 @@ fn joined(pieces: Vec<Vec<WireguardAttribute>>) -> Observed {
             WireguardAttribute::Peers(peers) => {
                 for attributes in peers {
                     let Some(key) = key(&attributes) else { continue };
-                    let place = *places.entry(key).or_insert_with(|| {
-                        observed.peers.push(unheard(key));
+                    let index = *indices.entry(key).or_insert_with(|| {
+                        observed.peers.push(empty_peer(key));
                         observed.peers.len() - 1
                     });
-                    if let Some(peer) = observed.peers.get_mut(place) {
+                    if let Some(peer) = observed.peers.get_mut(index) {
                         read(peer, attributes.0);
                     }
                 }
@@ -328,7 +329,7 @@ fn key(attributes: &WireguardPeer) -> Option<WgKey> {
 }
 
 /// A peer of which only the key is known.
-fn unheard(key: WgKey) -> ObservedPeer {
+fn empty_peer(key: WgKey) -> ObservedPeer {
     let psk = Psk::none();
     ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake: None, rx: 0, tx: 0 }
 }
@@ -366,7 +367,7 @@ fn network(attributes: &WireguardAllowedIp) -> Option<(IpAddr, u8)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BATCH, batches, joined, pieces, whole};
+    use super::{MAX_BATCH_BYTES, batches, consistent_dump, merge_dump, pieces};
     use crate::mesh::Psk;
     use crate::mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
     use netlink_packet_core::{NLM_F_DUMP, NLM_F_DUMP_INTR, NetlinkMessage, Nla};
@@ -414,7 +415,7 @@ mod tests {
         let batches = batches(&operations);
         for batch in &batches {
             let bytes = WireguardAttribute::Peers(batch.clone()).value_len();
-            assert!(bytes <= BATCH, "{bytes}");
+            assert!(bytes <= MAX_BATCH_BYTES, "{bytes}");
         }
         let keys: Vec<WgKey> = batches.iter().flatten().map(key).collect();
         assert_eq!(keys, operations.iter().map(|operation| *operation.key()).collect::<Vec<_>>());
@@ -466,7 +467,7 @@ mod tests {
         assert!(flags(pieces[0]).contains(WireguardPeerFlags::ReplaceAllowedIps));
         assert!(pieces[1..].iter().all(|piece| flags(piece) == WireguardPeerFlags::UpdateOnly));
         for batch in batches {
-            assert!(WireguardAttribute::Peers(batch).value_len() <= BATCH);
+            assert!(WireguardAttribute::Peers(batch).value_len() <= MAX_BATCH_BYTES);
         }
     }
 
@@ -512,10 +513,10 @@ mod tests {
                     rx: 7,
                     tx: 0,
                 },
-                super::unheard(WgKey([6; 32])),
+                super::empty_peer(WgKey([6; 32])),
             ],
         };
-        assert_eq!(joined(dump), expected);
+        assert_eq!(merge_dump(dump), expected);
     }
 
     #[test]
@@ -527,7 +528,7 @@ mod tests {
             answer.header.flags = flags;
             answer
         };
-        let port = |answers| whole(answers).expect("no error").map(|observed| observed.port);
+        let port = |answers| consistent_dump(answers).expect("no error").map(|observed| observed.port);
         assert_eq!(port(vec![answer(NLM_F_DUMP), answer(0)]), Some(51820));
         assert_eq!(port(vec![answer(0), answer(NLM_F_DUMP_INTR)]), None);
     }

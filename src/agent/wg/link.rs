@@ -36,16 +36,16 @@ pub struct Link {
     pub kind: Option<String>,
     /// Its alias, which contains our mark.
     pub alias: Option<String>,
-    /// Whether an administrator has set it up.
+    /// Whether it is administratively up.
     pub up: bool,
     /// Its MTU in bytes.
     pub mtu: Option<u32>,
     /// Whether it is an Ethernet link.
     pub ethernet: bool,
-    /// Its hardware address.
+    /// Its MAC address.
     pub mac: Option<[u8; 6]>,
-    /// Whether it is up and has a cable with something at the other end.
-    pub cable: bool,
+    /// Whether it is up and has carrier (IFF_LOWER_UP).
+    pub carrier: bool,
 }
 
 impl Drop for Links {
@@ -68,7 +68,7 @@ impl Links {
     /// Returns the link `name`; `None` if there is no such link.
     pub async fn find(&self, name: &str) -> io::Result<Option<Link>> {
         match self.handle.link().get().match_name(name).execute().try_next().await {
-            Ok(found) => Ok(found.as_ref().map(described)),
+            Ok(found) => Ok(found.as_ref().map(parse_link)),
             Err(error) => match cause(error) {
                 error if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
                 error => Err(error),
@@ -79,7 +79,7 @@ impl Links {
     /// Returns all links.
     pub async fn all(&self) -> io::Result<Vec<Link>> {
         let found: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(cause)?;
-        Ok(found.iter().map(described).collect())
+        Ok(found.iter().map(parse_link).collect())
     }
 
     /// Creates a WireGuard link of the kernel. EEXIST if a link of any kind has the name, EOPNOTSUPP if the kernel has
@@ -185,8 +185,8 @@ impl Links {
     /// All addresses of all links: the index of the link, the address, and its prefix length.
     pub async fn every_address(&self) -> io::Result<Vec<(u32, IpAddr, u8)>> {
         let found: Vec<AddressMessage> = self.handle.address().get().execute().try_collect().await.map_err(cause)?;
-        let described = |one: &AddressMessage| Some((one.header.index, local(one)?, one.header.prefix_len));
-        Ok(found.iter().filter_map(described).collect())
+        let parse_link = |one: &AddressMessage| Some((one.header.index, local(one)?, one.header.prefix_len));
+        Ok(found.iter().filter_map(parse_link).collect())
     }
 
     /// All IPv4 routes of all tables.
@@ -203,7 +203,7 @@ impl Links {
             IpAddr::V6(_) => RouteMessageBuilder::<Ipv6Addr>::new().build(),
         };
         let all: Vec<RouteMessage> = self.handle.route().get(every).execute().try_collect().await.map_err(cause)?;
-        Ok(all.into_iter().find(|route| leads(route, index, network, prefix)))
+        Ok(all.into_iter().find(|route| is_route_to(route, index, network, prefix)))
     }
 
     /// Deletes a route.
@@ -257,7 +257,7 @@ impl Links {
 }
 
 /// Whether this is the route in the main table over the link to the network.
-fn leads(route: &RouteMessage, index: u32, network: IpAddr, prefix: u8) -> bool {
+fn is_route_to(route: &RouteMessage, index: u32, network: IpAddr, prefix: u8) -> bool {
     let has = |wanted: &RouteAttribute| route.attributes.contains(wanted);
     let to = match network {
         IpAddr::V4(v4) => RouteAddress::Inet(v4),
@@ -269,8 +269,8 @@ fn leads(route: &RouteMessage, index: u32, network: IpAddr, prefix: u8) -> bool 
         && has(&RouteAttribute::Oif(index))
 }
 
-/// The link's own address. If the other end of the link has an address, too, `Local` is the own one. Otherwise IPv6 has
-/// only `Address`.
+/// The local address. On a point-to-point link `Address` is the peer's, and `Local` is ours. Otherwise IPv6 has only
+/// `Address`.
 fn local(address: &AddressMessage) -> Option<IpAddr> {
     let own = address.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
@@ -285,7 +285,7 @@ fn local(address: &AddressMessage) -> Option<IpAddr> {
 }
 
 /// The fields of a link message that are used here.
-pub(super) fn described(message: &LinkMessage) -> Link {
+pub(super) fn parse_link(message: &LinkMessage) -> Link {
     let mut link = Link {
         index: message.header.index,
         name: String::new(),
@@ -295,7 +295,7 @@ pub(super) fn described(message: &LinkMessage) -> Link {
         mtu: None,
         ethernet: message.header.link_layer_type == LinkLayerType::Ether,
         mac: None,
-        cable: message.header.flags.contains(LinkFlags::LowerUp),
+        carrier: message.header.flags.contains(LinkFlags::LowerUp),
     };
     for attribute in &message.attributes {
         match attribute {

@@ -4,18 +4,18 @@
 //! `mesh::peers` decides what to change, this module performs it.
 
 #[cfg(feature = "userspace")]
-mod cutter;
+mod buffer_pool;
 mod device;
+mod endpoint_probe;
 mod error;
-mod holdings;
 #[cfg(feature = "userspace")]
-mod joined;
+mod gro;
+#[cfg(feature = "userspace")]
+mod gso;
+mod host_routes;
 mod kernel;
 mod link;
 mod repair;
-#[cfg(feature = "userspace")]
-mod room;
-mod scout;
 mod settings;
 #[cfg(feature = "userspace")]
 mod sockets;
@@ -30,12 +30,12 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
 pub use device::{Changes, Device, Mode, changes, owned};
+pub use endpoint_probe::{EndpointProber, ProbeTarget};
 pub use error::Error;
-pub(super) use holdings::{held, holdings};
+pub(super) use host_routes::{held, holdings};
 pub use kernel::weight;
 pub use link::{Link, Links};
 pub use repair::repair;
-pub use scout::{Question, Scout};
 pub use settings::{Settings, command};
 pub use up::{down, restore, up};
 
@@ -51,7 +51,7 @@ pub struct LinkStatus {
 }
 
 /// Reads the properties of the link `name`; `ula` is its expected IPv6 address. Unknown values are `None` or false.
-pub async fn sight(name: &str, ula: Option<Ipv6Addr>) -> LinkStatus {
+pub async fn link_status(name: &str, ula: Option<Ipv6Addr>) -> LinkStatus {
     let look = async || {
         let links = Links::open()?;
         let Some(link) = links.find(name).await? else { return Ok(LinkStatus::default()) };
@@ -87,8 +87,8 @@ pub async fn presence(settings: &Settings) -> io::Result<Presence> {
 /// Adds the IPv6 address to the link. Returns false if it already has it. The error is the reason why it cannot have
 /// one.
 async fn set_ula(links: &Links, link: &Link, ula: Ipv6Addr) -> Result<bool, String> {
-    if link.mtu.is_some_and(|mtu| mtu < ula::SMALLEST_MTU) {
-        return Err(format!("its packets are smaller than the {} bytes of IPv6", ula::SMALLEST_MTU));
+    if link.mtu.is_some_and(|mtu| mtu < ula::MIN_MTU) {
+        return Err(format!("its packets are smaller than the {} bytes of IPv6", ula::MIN_MTU));
     }
     let switch = format!("/proc/sys/net/ipv6/conf/{}/disable_ipv6", link.name);
     match std::fs::read_to_string(switch) {
@@ -97,7 +97,7 @@ async fn set_ula(links: &Links, link: &Link, ula: Ipv6Addr) -> Result<bool, Stri
         // If the file cannot be read, the attempt to add the address shows the cause.
         _ => {}
     }
-    links.set_ula(link.index, ula, ula::LENGTH).await.map_err(|cause| cause.to_string())
+    links.set_ula(link.index, ula, ula::PREFIX_LENGTH).await.map_err(|cause| cause.to_string())
 }
 
 /// The result of [`configure_link`].
@@ -129,7 +129,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
     if set.map_err(asked(&format!("setting the address {address}/{prefix}")))? {
         changed.push("its address");
     }
-    let mtu = match (settings.mtu, &settings.below) {
+    let mtu = match (settings.mtu, &settings.underlay) {
         (Some(fixed), _) => fixed,
         (None, None) => settings::mtu(None),
         (None, Some(below)) => {
@@ -138,7 +138,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         }
     };
     let in_user_space = link.kind.as_deref() == Some("tun");
-    let mtu = if in_user_space { mtu.min(settings::LARGEST_IN_USER_SPACE) } else { mtu };
+    let mtu = if in_user_space { mtu.min(settings::MAX_USERSPACE_MTU) } else { mtu };
     if link.mtu != Some(mtu) {
         links.set_mtu(index, mtu).await.map_err(asked(&format!("setting the MTU {mtu}")))?;
         changed.push("its MTU");
@@ -152,9 +152,9 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         changed.push("that it is up");
     }
     // The IPv6 address requires the new MTU.
-    let dressed = Link { mtu: Some(mtu), ..link };
+    let configured = Link { mtu: Some(mtu), ..link };
     let lacks_ipv6 = match settings.ula {
-        Some(ula) => match set_ula(links, &dressed, ula).await {
+        Some(ula) => match set_ula(links, &configured, ula).await {
             Ok(set) => {
                 changed.extend(set.then_some("its IPv6 address"));
                 None
@@ -164,7 +164,7 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         None => None,
     };
     let ula = settings.ula.filter(|_| lacks_ipv6.is_none());
-    for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::LENGTH)] {
+    for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::PREFIX_LENGTH)] {
         let Some(source) = source else { continue };
         if links.restore_route(index, source, length).await.map_err(asked("setting the route of the mesh"))? {
             changed.push("its route");
@@ -174,10 +174,10 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
 }
 
 /// Configures a new link, and logs why it has no IPv6 address, if so. Returns the index of the link.
-async fn dress_anew(settings: &Settings, links: &Links) -> Result<u32, Error> {
-    let dressed = configure_link(settings, links).await?;
-    if let Some(cause) = dressed.lacks_ipv6 {
+async fn configure_new_link(settings: &Settings, links: &Links) -> Result<u32, Error> {
+    let configured = configure_link(settings, links).await?;
+    if let Some(cause) = configured.lacks_ipv6 {
         log::info!("{} has no IPv6 address: {cause}; the other nodes are reached by IPv4", settings.interface);
     }
-    Ok(dressed.index)
+    Ok(configured.index)
 }

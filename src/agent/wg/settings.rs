@@ -11,21 +11,21 @@ use crate::agent::paths::Paths;
 use crate::agent::{Failure, clock, firewall, hosts, init, k3s, runtime, underlay};
 use crate::mesh::overlap;
 use crate::mesh::peers::WgKey;
-use crate::unit::stopping::{REASON, Reason};
+use crate::unit::stop_env::{REASON_VARIABLE, Reason};
 
-/// The MTU of the mesh's link, unless the link below has a small one. With what WireGuard adds, a packet fits into 1500
+/// The MTU of the mesh interface, unless the underlay's is small. With WireGuard's overhead a packet fits into 1500
 /// bytes, also over IPv6.
-const MTU: u32 = 1420;
+const DEFAULT_MTU: u32 = 1420;
 
 /// Bytes that WireGuard adds to a packet, over IPv6.
-const OVERHEAD: u32 = 80;
+const OVERHEAD_BYTES: u32 = 80;
 
 /// The largest MTU in user space. Peers with older programs have buffers of 4096 bytes, 32 of them for WireGuard, and
 /// lose larger packets.
-pub(super) const LARGEST_IN_USER_SPACE: u32 = 4064;
+pub(super) const MAX_USERSPACE_MTU: u32 = 4064;
 
 /// Every IPv4 host must accept packets of this size (RFC 791).
-const SMALLEST: u32 = 576;
+const MIN_MTU: u32 = 576;
 
 /// `node-agent wg0`; if `down`, `node-agent wg0 --down`. `userspace`: WireGuard in user space is requested.
 pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure> {
@@ -34,7 +34,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     if down {
         super::down(&settings)?;
         // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
-        if std::env::var(REASON).as_deref() != Ok(Reason::Restart.word()) {
+        if std::env::var(REASON_VARIABLE).as_deref() != Ok(Reason::Restart.word()) {
             firewall::remove(paths);
         }
         if let Err(error) = hosts::clear(paths) {
@@ -72,7 +72,7 @@ fn check_overlap(node: &Node) -> Result<(), Failure> {
     });
     let Some(clash) = overlap::overlap(mesh, &holdings) else { return Ok(()) };
     let cause = format!("the mesh {mesh} overlaps what this host has: {clash}");
-    // The overlap is newer than this node's place in the mesh, and must not exclude the node for good.
+    // The overlap appeared after this node joined the mesh, and must not exclude the node permanently.
     if node.settled && overlap::can_continue(mesh, &holdings) {
         log::warn!("{cause}; nodes there are not reached until that is gone; going on without them");
         return Ok(());
@@ -101,16 +101,16 @@ pub struct Settings {
     pub prefix: u8,
     /// The IPv6 address of this node in the mesh; `None` if it gets none.
     pub ula: Option<Ipv6Addr>,
-    /// The MTU in bytes; `None` to derive it from the link below.
+    /// The MTU in bytes; `None` to derive it from the underlay link.
     pub mtu: Option<u32>,
     /// The link that carries the tunnels; `None` if there is none yet.
-    pub below: Option<String>,
+    pub underlay: Option<String>,
     /// The id of this node, which marks the link as ours.
     pub node_id: String,
 }
 
 impl Settings {
-    /// The settings of this node. Without an MTU in the configuration, it follows from the link below.
+    /// The settings of this node. Without an MTU in the configuration, it follows from the underlay link.
     pub fn of(node: &Node) -> Settings {
         let networking = &node.config.networking;
         Settings {
@@ -121,13 +121,13 @@ impl Settings {
             prefix: node.subnet.length(),
             ula: node.ula(),
             mtu: networking.mtu,
-            below: below(node),
+            underlay: underlay_link(node),
             node_id: node.identity.node_id().to_string(),
         }
     }
 
-    /// The private key as the kernel stores it. It takes an unclamped key for a new one each time, and ends all
-    /// sessions.
+    /// The private key, clamped as the kernel stores it. The kernel would treat an unclamped key as a new one each
+    /// time, and drop all sessions.
     pub(super) fn clamped(&self) -> Zeroizing<[u8; 32]> {
         let mut key = self.private_key.clone();
         key[0] &= 0b1111_1000;
@@ -157,14 +157,14 @@ impl Settings {
     }
 }
 
-/// The MTU of the mesh's link, from that of the link below.
+/// The MTU of the mesh's link, from that of the underlay link.
 pub(super) fn mtu(below: Option<u32>) -> u32 {
-    below.map_or(MTU, |below| below.saturating_sub(OVERHEAD).clamp(SMALLEST, MTU))
+    below.map_or(DEFAULT_MTU, |below| below.saturating_sub(OVERHEAD_BYTES).clamp(MIN_MTU, DEFAULT_MTU))
 }
 
 /// The link that carries the tunnels: the one with the address that this node announces or, if this host does not have
 /// that address, the one with the source address of its routes. `None` if there is none yet.
-fn below(node: &Node) -> Option<String> {
+fn underlay_link(node: &Node) -> Option<String> {
     let addresses = underlay::addresses();
     let link = |own: IpAddr| addresses.iter().find(|(_, address)| *address == own).map(|(name, _)| name.clone());
     let routed = || underlay::announced(&[], &node.config.networking.interface, node.subnet);

@@ -18,22 +18,22 @@ use nix::sys::socket::{
 };
 use tokio::io::Interest;
 
-use super::room::PacketMemory;
+use super::buffer_pool::BufferPool;
 
 /// Size of the receive buffer in bytes. With the system's default, one packet in seven is lost.
-const BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// Maximum number of packets in one sent message (UDP_MAX_SEGMENTS before Linux 5.19).
-const MOST: usize = 64;
+const MAX_GSO_SEGMENTS: usize = 64;
 
-/// Maximum size of one sent message, leaving room for the IP and UDP headers.
-const LARGEST: usize = 65_000;
+/// Maximum size of one sent message, leaving space for the IP and UDP headers.
+const MAX_SEND_BYTES: usize = 65_000;
 
 /// Maximum size of one received message.
-const MESSAGE: usize = 65_536;
+const MAX_RECEIVE_BYTES: usize = 65_536;
 
 /// Maximum number of messages that one system call receives.
-const AT_ONCE: usize = 16;
+const RECEIVE_BATCH_MESSAGES: usize = 16;
 
 /// Creates the UDP sockets for the library.
 #[derive(Default)]
@@ -46,10 +46,10 @@ impl UdpTransportFactory for Sockets {
     async fn bind(&mut self, params: &UdpTransportFactoryParams) -> io::Result<(Sender, Receiver)> {
         let (socket, receiver) = self.0.bind(params).await?;
         // Exceeding the system's limit requires CAP_NET_ADMIN. This process has it, because it created the TUN device.
-        if setsockopt(&socket.as_fd(), sockopt::RcvBufForce, &BUFFER).is_err() {
-            let _ = setsockopt(&socket.as_fd(), sockopt::RcvBuf, &BUFFER);
+        if setsockopt(&socket.as_fd(), sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).is_err() {
+            let _ = setsockopt(&socket.as_fd(), sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES);
         }
-        Ok((Sender { socket, joins: Arc::new(AtomicBool::new(true)) }, Receiver(receiver)))
+        Ok((Sender { socket, has_gso: Arc::new(AtomicBool::new(true)) }, Receiver(receiver)))
     }
 }
 
@@ -58,7 +58,7 @@ impl UdpTransportFactory for Sockets {
 pub struct Sender {
     socket: UdpSocket,
     /// Whether the kernel supports splitting messages; false after the first failure.
-    joins: Arc<AtomicBool>,
+    has_gso: Arc<AtomicBool>,
 }
 
 impl UdpSend for Sender {
@@ -77,18 +77,18 @@ impl UdpSend for Sender {
         plain: &mut Self::SendManyBuf,
         packets: &mut Vec<(Packet, SocketAddr)>,
     ) -> io::Result<()> {
-        while self.joins.load(Ordering::Relaxed) {
-            let count = run(packets.iter().map(|(packet, to)| (packet.len(), *to)));
+        while self.has_gso.load(Ordering::Relaxed) {
+            let count = gso_batch_len(packets.iter().map(|(packet, to)| (packet.len(), *to)));
             if count < 2 {
                 break;
             }
-            match self.send_joined(packets.get(..count).unwrap_or_default()).await {
+            match self.send_segmented(packets.get(..count).unwrap_or_default()).await {
                 Ok(()) => drop(packets.drain(..count)),
                 Err(error) => {
                     // EIO: the network device cannot compute checksums. ENOPROTOOPT: the kernel is older than 4.18.
                     let never = [Errno::EIO, Errno::ENOPROTOOPT].map(|errno| Some(errno as i32));
                     if never.contains(&error.raw_os_error()) {
-                        self.joins.store(false, Ordering::Relaxed);
+                        self.has_gso.store(false, Ordering::Relaxed);
                     }
                     break;
                 }
@@ -107,8 +107,8 @@ impl UdpSend for Sender {
 }
 
 impl Sender {
-    /// Sends `packets` as one message. They must satisfy the conditions of [`run`].
-    async fn send_joined(&self, packets: &[(Packet, SocketAddr)]) -> io::Result<()> {
+    /// Sends `packets` as one message. They must satisfy the conditions of [`gso_batch_len`].
+    async fn send_segmented(&self, packets: &[(Packet, SocketAddr)]) -> io::Result<()> {
         let Some((first, to)) = packets.first() else { return Ok(()) };
         let size = u16::try_from(first.len()).map_err(io::Error::other)?;
         let to = SockaddrStorage::from(*to);
@@ -126,19 +126,19 @@ impl Sender {
 pub struct Receiver(UdpSocket);
 
 /// The buffers for received messages, and the memory for the packets in them.
-pub struct Inbox {
+pub struct ReceiveBuffers {
     messages: Vec<u8>,
-    room: PacketMemory,
+    pool: BufferPool,
 }
 
-impl Default for Inbox {
-    fn default() -> Inbox {
-        Inbox { messages: vec![0; AT_ONCE * MESSAGE], room: PacketMemory::default() }
+impl Default for ReceiveBuffers {
+    fn default() -> ReceiveBuffers {
+        ReceiveBuffers { messages: vec![0; RECEIVE_BATCH_MESSAGES * MAX_RECEIVE_BYTES], pool: BufferPool::default() }
     }
 }
 
 impl UdpRecv for Receiver {
-    type RecvManyBuf = Inbox;
+    type RecvManyBuf = ReceiveBuffers;
 
     async fn recv_from(&mut self, pool: &mut PacketBufPool) -> io::Result<(Packet, SocketAddr)> {
         self.0.recv_from(pool).await
@@ -146,20 +146,21 @@ impl UdpRecv for Receiver {
 
     async fn recv_many_from(
         &mut self,
-        inbox: &mut Inbox,
+        buffers: &mut ReceiveBuffers,
         _: &mut PacketBufPool,
         packets: &mut Vec<(Packet, SocketAddr)>,
     ) -> io::Result<()> {
         let socket = self.0.socket();
-        socket.async_io(Interest::READABLE, || inbox.take(socket.as_raw_fd(), packets)).await
+        socket.async_io(Interest::READABLE, || buffers.take(socket.as_raw_fd(), packets)).await
     }
 }
 
-impl Inbox {
+impl ReceiveBuffers {
     /// Receives the waiting messages and splits them into packets.
     fn take(&mut self, socket: RawFd, packets: &mut Vec<(Packet, SocketAddr)>) -> io::Result<()> {
-        let Inbox { messages, room } = self;
-        let mut slices: Vec<_> = messages.chunks_mut(MESSAGE).map(|message| [IoSliceMut::new(message)]).collect();
+        let ReceiveBuffers { messages, pool } = self;
+        let mut slices: Vec<_> =
+            messages.chunks_mut(MAX_RECEIVE_BYTES).map(|message| [IoSliceMut::new(message)]).collect();
         let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(slices.len(), Some(cmsg_space!(i32)));
         let received = recvmmsg(socket, &mut headers, &mut slices, MsgFlags::MSG_DONTWAIT, None)?;
         for message in received {
@@ -173,7 +174,7 @@ impl Inbox {
                 })
             });
             let size = size.filter(|size| *size > 0).unwrap_or(bytes.len()).max(1);
-            packets.extend(bytes.chunks(size).map(|packet| (room.copy(packet), from)));
+            packets.extend(bytes.chunks(size).map(|packet| (pool.copy(packet), from)));
         }
         Ok(())
     }
@@ -191,13 +192,13 @@ fn address(from: &SockaddrStorage) -> Option<SocketAddr> {
 
 /// The number of packets, from the first one, that can be sent as one message. All must have the same address and size;
 /// only the last one may be smaller. Each packet is given as size and address.
-fn run(packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
+fn gso_batch_len(packets: impl Iterator<Item = (usize, SocketAddr)>) -> usize {
     let mut first = None;
     let (mut count, mut total) = (0, 0);
-    for (size, to) in packets.take(MOST) {
+    for (size, to) in packets.take(MAX_GSO_SEGMENTS) {
         let (whole, target) = *first.get_or_insert((size, to));
         total += size;
-        if to != target || size > whole || size == 0 || total > LARGEST {
+        if to != target || size > whole || size == 0 || total > MAX_SEND_BYTES {
             break;
         }
         count += 1;
@@ -215,14 +216,14 @@ mod tests {
     #[test]
     fn packets_of_one_size_to_one_peer_are_one_message() {
         let [a, b] = ["10.0.0.1:1", "10.0.0.1:2"].map(|text| text.parse::<SocketAddr>().expect("an address"));
-        let of = |packets: &[(usize, SocketAddr)]| run(packets.iter().copied());
+        let of = |packets: &[(usize, SocketAddr)]| gso_batch_len(packets.iter().copied());
         assert_eq!(of(&[]), 0);
         assert_eq!(of(&[(9, a)]), 1);
         assert_eq!(of(&[(9, a), (9, a), (9, b), (9, a)]), 2);
         // A smaller packet is the last of a message; a larger one is not included.
         assert_eq!(of(&[(9, a), (9, a), (4, a), (4, a)]), 3);
         assert_eq!(of(&[(9, a), (9, a), (10, a)]), 2);
-        assert_eq!(of(&[(9, a); 100]), MOST);
-        assert_eq!(of(&[(1452, a); 100]), LARGEST / 1452);
+        assert_eq!(of(&[(9, a); 100]), MAX_GSO_SEGMENTS);
+        assert_eq!(of(&[(1452, a); 100]), MAX_SEND_BYTES / 1452);
     }
 }

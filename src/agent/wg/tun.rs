@@ -10,8 +10,8 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinHandle;
 use tun_rs::{AsyncDevice, DeviceBuilder};
 
-use super::cutter::PacketSplitter;
-use super::joined::MergedPacket;
+use super::gro::MergedPacket;
+use super::gso::PacketSplitter;
 
 /// The TUN device, divided into the ends that the WireGuard library needs.
 pub struct Tun {
@@ -34,7 +34,7 @@ impl Tun {
         let device = Arc::new(device);
         let writer = Writer::new(Arc::clone(&device));
         let watcher = mtu.subscribe().into();
-        let reader = Reader { device, cutter: PacketSplitter::default(), mtu: watcher };
+        let reader = Reader { device, splitter: PacketSplitter::default(), mtu: watcher };
         Ok(Tun { writer, reader, mtu })
     }
 }
@@ -49,21 +49,21 @@ pub struct Writer {
 /// The state shared by [`Writer`] and its task.
 struct Shared {
     device: Arc<AsyncDevice>,
-    joined: Mutex<MergedPacket>,
-    /// Signals that `joined` contains a packet.
+    merged: Mutex<MergedPacket>,
+    /// Signals that `merged` contains a packet.
     begun: Notify,
 }
 
 impl Writer {
     fn new(device: Arc<AsyncDevice>) -> Writer {
-        let shared = Arc::new(Shared { device, joined: Mutex::default(), begun: Notify::new() });
+        let shared = Arc::new(Shared { device, merged: Mutex::default(), begun: Notify::new() });
         let flushed = Arc::clone(&shared);
         // This task runs when the sending task has no more packets.
         let flush = tokio::spawn(async move {
             loop {
                 flushed.begun.notified().await;
                 // If the error persists, the next packet reports it.
-                let _ = flushed.write(&mut *flushed.joined.lock().await).await;
+                let _ = flushed.write(&mut *flushed.merged.lock().await).await;
             }
         });
         Writer { shared, flush }
@@ -77,13 +77,13 @@ impl Drop for Writer {
 }
 
 impl Shared {
-    /// Writes the packets in `joined` and clears it.
-    async fn write(&self, joined: &mut MergedPacket) -> io::Result<()> {
-        let written = match joined.finish() {
+    /// Writes the packets in `merged` and clears it.
+    async fn write(&self, merged: &mut MergedPacket) -> io::Result<()> {
+        let written = match merged.finish() {
             [] => Ok(0),
             bytes => self.device.send(bytes).await,
         };
-        joined.clear();
+        merged.clear();
         written.map(drop)
     }
 }
@@ -91,15 +91,15 @@ impl Shared {
 impl IpSend for Writer {
     async fn send(&mut self, packet: Packet<Ip>) -> io::Result<()> {
         let packet = packet.into_bytes();
-        let mut joined = self.shared.joined.lock().await;
-        if joined.add(&packet) {
-            if joined.count() == 1 {
+        let mut merged = self.shared.merged.lock().await;
+        if merged.add(&packet) {
+            if merged.count() == 1 {
                 self.shared.begun.notify_one();
             }
             return Ok(());
         }
-        let written = self.shared.write(&mut joined).await;
-        joined.add(&packet);
+        let written = self.shared.write(&mut merged).await;
+        merged.add(&packet);
         self.shared.begun.notify_one();
         // A packet that the kernel refuses is dropped, as on any link.
         written.or_else(|error| if is_gone(&error) { Err(error) } else { Ok(()) })
@@ -114,16 +114,16 @@ fn is_gone(error: &io::Error) -> bool {
 /// Reads packets from the device.
 pub struct Reader {
     device: Arc<AsyncDevice>,
-    cutter: PacketSplitter,
+    splitter: PacketSplitter,
     mtu: MtuWatcher,
 }
 
 impl IpRecv for Reader {
     async fn recv<'a>(&'a mut self, _: &mut PacketBufPool) -> io::Result<impl Iterator<Item = Packet<Ip>> + Send + 'a> {
-        let length = self.device.recv(&mut self.cutter.whole).await;
+        let length = self.device.recv(&mut self.splitter.buffer).await;
         // The library treats errors of some kinds as the end of the device.
         let length = length.map_err(|error| if is_gone(&error) { error } else { io::Error::other(error) })?;
-        Ok(self.cutter.packets(length))
+        Ok(self.splitter.packets(length))
     }
 
     fn mtu(&self) -> MtuWatcher {

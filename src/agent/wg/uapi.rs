@@ -15,23 +15,23 @@ use zeroize::{Zeroize, Zeroizing};
 use crate::mesh::Psk;
 use crate::mesh::peers::{Observed, ObservedPeer, Operation, WgKey};
 
-/// The folder where the `wg` program looks for sockets.
-const DIRECTORY: &str = "/var/run/wireguard";
+/// The directory where the `wg` program looks for sockets.
+const SOCKET_DIRECTORY: &str = "/var/run/wireguard";
 
 /// Time limit for an answer. The other process works in memory only.
-const LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of operations in one request.
-const BATCH: usize = 256;
+const MAX_OPERATIONS_PER_REQUEST: usize = 256;
 
 /// The path of the socket of the interface `name`.
 pub fn socket(name: &str) -> PathBuf {
-    Path::new(DIRECTORY).join(format!("{name}.sock"))
+    Path::new(SOCKET_DIRECTORY).join(format!("{name}.sock"))
 }
 
 /// Whether a process listens at the socket. Without one the socket is a leftover.
 pub async fn answers(socket: &Path) -> bool {
-    timeout(LIMIT, UnixStream::connect(socket)).await.is_ok_and(|connected| connected.is_ok())
+    timeout(REQUEST_TIMEOUT, UnixStream::connect(socket)).await.is_ok_and(|connected| connected.is_ok())
 }
 
 /// Reads the state of the device. ENOENT or ECONNREFUSED if no process serves it.
@@ -40,7 +40,7 @@ pub async fn dump(socket: &Path) -> io::Result<Observed> {
     parsed(&text)
 }
 
-/// Performs the operations in order, up to [`BATCH`] in one request.
+/// Performs the operations in order, up to [`MAX_OPERATIONS_PER_REQUEST`] in one request.
 pub async fn apply(socket: &Path, operations: &[Operation]) -> io::Result<()> {
     for request in requests(operations) {
         let text = ask(socket, &request).await?;
@@ -80,7 +80,7 @@ async fn ask(socket: &Path, request: &str) -> io::Result<Zeroizing<String>> {
             }
         }
     };
-    timeout(LIMIT, exchange).await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
+    timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
 }
 
 /// Divides the operations into requests, in order. A key occurs only once in a request.
@@ -89,7 +89,7 @@ fn requests(operations: &[Operation]) -> Vec<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::new());
     let mut keys = BTreeSet::new();
     for operation in operations {
-        if keys.len() >= BATCH || !keys.insert(*operation.key()) {
+        if keys.len() >= MAX_OPERATIONS_PER_REQUEST || !keys.insert(*operation.key()) {
             all.push(ended(&mut text));
             keys.clear();
             keys.insert(*operation.key());

@@ -9,11 +9,11 @@ use tokio::time::timeout;
 use super::error::Error;
 use super::kernel::Kernel;
 use super::link::{Link, Links};
-use super::{Settings, changes, dress_anew, uapi};
+use super::{Settings, changes, configure_new_link, uapi};
 use crate::agent::{Failure, notify};
 
-/// Time limit for the end of the process in user space, which stops its tasks within two seconds.
-const FAREWELL: Duration = Duration::from_secs(4);
+/// Timeout for the userspace process to exit. It stops its tasks within two seconds.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Brings the link up and reports that to the supervisor. With the kernel's WireGuard it then returns. In user space,
 /// which `userspace` requests, it returns when the device has ended.
@@ -107,7 +107,7 @@ async fn set_up(settings: &Settings, links: &Links) -> Result<(), Error> {
             _ => Error::refused("setting the key and the port", cause),
         })?;
     }
-    dress_anew(settings, links).await.map(drop)
+    configure_new_link(settings, links).await.map(drop)
 }
 
 async fn kernel(settings: &Settings) -> Result<Kernel, Error> {
@@ -141,9 +141,9 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
         Some("wireguard") => {
             adopt(settings, &link).await?;
             // This mark tells `node-agent start` that the link is deleted on purpose.
-            let said = links.set_alias(link.index, &settings.removal_mark()).await;
-            said.map_err(|cause| Error::refused("marking the link", cause))?;
-            // To delete a link that still has peers takes 12 ms for each.
+            let marked = links.set_alias(link.index, &settings.removal_mark()).await;
+            marked.map_err(|cause| Error::refused("marking the link", cause))?;
+            // Deleting a link that still has peers takes 12 ms for each.
             let cleared = kernel(settings).await?.clear();
             cleared.map_err(|cause| Error::refused("clearing the peers", cause))?;
         }
@@ -159,7 +159,7 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
     links.delete(link.index).await.map_err(|cause| Error::refused("deleting the link", cause))
 }
 
-/// Requests the end of the process that serves the link, and waits for it up to a time limit.
+/// Asks the process that serves the link to exit, and waits for that with a timeout.
 async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<(), Error> {
     let read = |cause| Error::refused("reading the link", cause);
     let mut changes = changes(&settings.interface).await?;
@@ -173,13 +173,13 @@ async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<
         }
         Ok(())
     };
-    match timeout(FAREWELL, gone).await {
+    match timeout(EXIT_TIMEOUT, gone).await {
         Ok(gone) => gone.map_err(read),
         Err(_) => {
             log::warn!(
-                "unable to see the end of the process that serves {} within {} s; deleting the link under it",
+                "unable to stop the process that serves {} within {} s; deleting the link anyway",
                 settings.interface,
-                FAREWELL.as_secs()
+                EXIT_TIMEOUT.as_secs()
             );
             Ok(())
         }

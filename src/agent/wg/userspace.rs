@@ -25,31 +25,31 @@ use zeroize::Zeroizing;
 
 use super::error::Error;
 use super::link::Links;
-use super::settings::LARGEST_IN_USER_SPACE;
+use super::settings::MAX_USERSPACE_MTU;
 use super::sockets::Sockets;
 use super::tun::{Reader, Tun, Writer};
 use super::{Changes, Settings, changes, uapi};
 use crate::agent::{node, notify};
 
-const TUN: &str = "/dev/net/tun";
+const TUN_PATH: &str = "/dev/net/tun";
 
 /// Maximum bytes of one request: about 20 000 peers.
-const REQUEST: u64 = 4 * 1024 * 1024;
+const MAX_REQUEST_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Time limit for the end of the device.
-const END: Duration = Duration::from_secs(2);
+/// Timeout for stopping the device.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between the checks for idle sessions.
-const TICK: Duration = Duration::from_secs(5);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A session is renewed at this age (WireGuard's Rekey-After-Time).
-const RENEWED_AFTER: Duration = Duration::from_secs(120);
+const REKEY_AFTER_TIME: Duration = Duration::from_secs(120);
 
-/// Time limit for sending the first messages of handshakes. The answers are not waited for.
-const SENT: Duration = Duration::from_millis(50);
+/// Timeout for sending handshake initiations. The answers are not waited for.
+const HANDSHAKE_SEND_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// If a tick comes this many seconds too late, the host or this process was suspended.
-const SUSPENDED: u64 = 30;
+const SUSPEND_THRESHOLD_SECS: u64 = 30;
 
 type Wireguard = Device<(Sockets, Writer, Reader)>;
 
@@ -58,13 +58,13 @@ type UapiRequest = (Zeroizing<String>, oneshot::Sender<Zeroizing<String>>);
 
 /// Fails if no TUN device can be created here. A missing /dev/net/tun is created first.
 pub fn possible() -> io::Result<()> {
-    let open = || -> io::Result<File> { OpenOptions::new().read(true).write(true).open(TUN) };
+    let open = || -> io::Result<File> { OpenOptions::new().read(true).write(true).open(TUN_PATH) };
     match open() {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
-            // If the node cannot be created, the error of the first `open` is returned: it says more.
+            // If the device node cannot be created, the error of the first `open` is returned: it says more.
             let made = DirBuilder::new().recursive(true).mode(0o755).create("/dev/net").and_then(|()| {
                 let mode = Mode::from_bits_truncate(0o600);
-                mknod(TUN, SFlag::S_IFCHR, mode, makedev(10, 200)).map_err(io::Error::from)
+                mknod(TUN_PATH, SFlag::S_IFCHR, mode, makedev(10, 200)).map_err(io::Error::from)
             });
             match made {
                 Ok(()) => open().map(drop),
@@ -78,7 +78,7 @@ pub fn possible() -> io::Result<()> {
 /// Creates the device, and serves it until TERM or INT, or until the link is taken down. Then the link and the socket
 /// are removed. `asked`: user space was requested, not chosen because the kernel has no WireGuard.
 pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<(), Error> {
-    let mut end = Ends::listen().map_err(|cause| Error::Refused("listening for signals".to_owned(), cause))?;
+    let mut end = StopSignals::listen().map_err(|cause| Error::Refused("listening for signals".to_owned(), cause))?;
     let path = uapi::socket(&settings.interface);
     let listener = claim(&path).await?;
     let changes = changes(&settings.interface).await?;
@@ -94,7 +94,7 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
             .await
             .map_err(|error| Error::Refused("making the device".to_owned(), io::Error::other(error)))?;
         configure(&device, settings).await?;
-        let index = super::dress_anew(settings, links).await?;
+        let index = super::configure_new_link(settings, links).await?;
         let Settings { interface, address, prefix, .. } = settings;
         if asked {
             log::info!("{interface} is up in user space, as asked: {address}/{prefix}");
@@ -104,17 +104,17 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
                  load the wireguard module on the host"
             );
         }
-        if let Some(mtu) = settings.mtu.filter(|mtu| *mtu > LARGEST_IN_USER_SPACE) {
+        if let Some(mtu) = settings.mtu.filter(|mtu| *mtu > MAX_USERSPACE_MTU) {
             log::warn!(
-                "unable to give {interface} the MTU {mtu}: WireGuard in user space carries {LARGEST_IN_USER_SPACE} \
-                 bytes at most, so its MTU is now {LARGEST_IN_USER_SPACE}; set networking.mtu to this value on every \
+                "unable to give {interface} the MTU {mtu}: WireGuard in user space carries {MAX_USERSPACE_MTU} \
+                 bytes at most, so its MTU is now {MAX_USERSPACE_MTU}; set networking.mtu to this value on every \
                  node, or larger packets to this node are lost"
             );
         }
         notify::ready("USERSPACE WireGuard");
-        let place = Place { settings, links, index, changes, mtu };
-        place.measure(links.find(&settings.interface).await.ok().flatten().and_then(|link| link.mtu));
-        turn(device, client, &listener, &mut end, place).await
+        let served_link = ServedLink { settings, links, index, changes, mtu };
+        served_link.set_mtu(links.find(&settings.interface).await.ok().flatten().and_then(|link| link.mtu));
+        event_loop(device, client, &listener, &mut end, served_link).await
     }
     .await;
     remove(&path);
@@ -128,14 +128,14 @@ pub async fn serve(settings: &Settings, asked: bool, links: &Links) -> Result<()
 }
 
 /// The signals that end the device.
-struct Ends {
+struct StopSignals {
     term: Signal,
     int: Signal,
 }
 
-impl Ends {
-    fn listen() -> io::Result<Ends> {
-        Ok(Ends { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
+impl StopSignals {
+    fn listen() -> io::Result<StopSignals> {
+        Ok(StopSignals { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
     }
 
     async fn wait(&mut self) {
@@ -147,7 +147,7 @@ impl Ends {
 }
 
 /// The link that this process serves, and the subscription to its changes.
-struct Place<'a> {
+struct ServedLink<'a> {
     settings: &'a Settings,
     links: &'a Links,
     index: u32,
@@ -156,9 +156,9 @@ struct Place<'a> {
     mtu: watch::Sender<u16>,
 }
 
-impl Place<'_> {
+impl ServedLink<'_> {
     /// Passes the MTU to the device, if it has changed.
-    fn measure(&self, mtu: Option<u32>) {
+    fn set_mtu(&self, mtu: Option<u32>) {
         if let Some(mtu) = mtu.and_then(|mtu| u16::try_from(mtu).ok()) {
             self.mtu.send_if_modified(|known| std::mem::replace(known, mtu) != mtu);
         }
@@ -172,7 +172,7 @@ impl Place<'_> {
             let found = self.links.find(&self.settings.interface).await;
             match found.map_err(|cause| Error::refused("reading the link", cause))? {
                 Some(link) if link.index == self.index => {
-                    self.measure(link.mtu);
+                    self.set_mtu(link.mtu);
                     if link.alias == Some(self.settings.removal_mark()) {
                         return Ok(());
                     }
@@ -191,19 +191,20 @@ impl Place<'_> {
 
 /// The event loop. This process only waits here: for requests, signals, changes of the link, and the next check for
 /// idle sessions.
-async fn turn(
+async fn event_loop(
     mut device: Wireguard,
     client: UapiClient,
     listener: &UnixListener,
-    end: &mut Ends,
-    mut place: Place<'_>,
+    end: &mut StopSignals,
+    mut served_link: ServedLink<'_>,
 ) -> Result<(), Error> {
     let (asks, mut asked) = mpsc::channel::<UapiRequest>(16);
-    let mut ticks = tokio::time::interval(TICK);
+    let mut ticks = tokio::time::interval(IDLE_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut ticked = node::since_boot();
-    // This future outlives the turns of the loop: if another event dropped it during a read, the change would be lost.
-    let lost = place.lost();
+    // This future outlives the iterations of the loop: if another event dropped it during a read, the change would be
+    // lost.
+    let lost = served_link.lost();
     tokio::pin!(lost);
     loop {
         tokio::select! {
@@ -214,7 +215,7 @@ async fn turn(
             }
             () = device.wait() => {
                 // The device fails when its link is deleted. The message about the deletion may arrive later.
-                if let Ok(lost) = timeout(END, &mut lost).await {
+                if let Ok(lost) = timeout(STOP_TIMEOUT, &mut lost).await {
                     lost?;
                     break;
                 }
@@ -222,42 +223,42 @@ async fn turn(
                 return Err(Error::Refused("the device cannot go on".to_owned(), cause));
             }
             Ok((stream, _)) = listener.accept() => {
-                drop(tokio::spawn(converse(stream, asks.clone())));
+                drop(tokio::spawn(serve_connection(stream, asks.clone())));
             }
             Some((text, answer)) = asked.recv() => {
                 let _ = answer.send(answered(&device, &client, &text).await);
             }
             _ = ticks.tick() => {
                 let now = node::since_boot();
-                if now.saturating_sub(std::mem::replace(&mut ticked, now)) > TICK.as_secs() + SUSPENDED {
-                    begin_anew(&device).await?;
+                if now.saturating_sub(std::mem::replace(&mut ticked, now)) > IDLE_CHECK_INTERVAL.as_secs() + SUSPEND_THRESHOLD_SECS {
+                    reset_sessions(&device).await?;
                 }
                 renew_idle_sessions(&device).await;
             }
         }
     }
-    if timeout(END, device.stop()).await.is_err() {
-        log::warn!("unable to stop the device within {} s; ending without it", END.as_secs());
+    if timeout(STOP_TIMEOUT, device.stop()).await.is_err() {
+        log::warn!("unable to stop the device within {} s; ending without it", STOP_TIMEOUT.as_secs());
     }
     Ok(())
 }
 
-/// Begins a handshake with each peer that has a keepalive and no young session. The library renews a session only after
-/// it has carried data, and gives up after 90 s without an answer. The kernel's WireGuard does both with each
+/// Begins a handshake with each peer that has a keepalive and no recent session. The library renews a session only
+/// after it has carried data, and gives up after 90 s without an answer. The kernel's WireGuard does both with each
 /// keepalive: it renews, and tries again.
 async fn renew_idle_sessions(device: &Wireguard) {
     let peers = device.read(async |reading| reading.peers().await).await;
     let due = peers.iter().filter(|PeerStats { peer, stats, .. }| {
-        let young = stats.last_handshake.is_some_and(|age| age < RENEWED_AFTER);
+        let young = stats.last_handshake.is_some_and(|age| age < REKEY_AFTER_TIME);
         peer.keepalive.is_some() && peer.endpoint.is_some() && !young
     });
     // Errors do not matter: the peer may have been removed in the meantime, or be unreachable.
-    join_all(due.map(|known| timeout(SENT, device.force_handshake(&known.peer.public_key)))).await;
+    join_all(due.map(|known| timeout(HANDSHAKE_SEND_TIMEOUT, device.force_handshake(&known.peer.public_key)))).await;
 }
 
 /// Drops all sessions, and the packets that wait in the sockets. After a suspension the peers have other sessions, and
 /// old handshakes from the sockets would overwrite the new ones.
-async fn begin_anew(device: &Wireguard) -> Result<(), Error> {
+async fn reset_sessions(device: &Wireguard) -> Result<(), Error> {
     device.suspend().await;
     let resumed = device.resume().await;
     resumed.map_err(|error| Error::Refused("going on after a suspension".to_owned(), io::Error::other(error)))?;
@@ -266,12 +267,12 @@ async fn begin_anew(device: &Wireguard) -> Result<(), Error> {
 }
 
 /// Serves one connection. Each request and each answer ends with an empty line.
-async fn converse(stream: UnixStream, asks: mpsc::Sender<UapiRequest>) {
+async fn serve_connection(stream: UnixStream, asks: mpsc::Sender<UapiRequest>) {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
     loop {
         let mut text = Zeroizing::new(String::new());
-        let mut limited = (&mut reader).take(REQUEST);
+        let mut limited = (&mut reader).take(MAX_REQUEST_BYTES);
         loop {
             let before = text.len();
             match limited.read_line(&mut text).await {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The state of this node in Kubernetes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Condition {
-    /// Whether Kubernetes gives it pods; `None` if k3s did not tell.
+    /// Whether the node's condition is `Ready`; `None` if k3s did not answer.
     pub ready: Option<bool>,
     /// Why it is not ready, or why that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -23,7 +23,7 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// The arguments for kubectl to ask for the state of `node`, for [`Condition::read`].
+/// The arguments for kubectl to query the state of `node`, for [`Condition::parse`].
 pub fn arguments(node: &str) -> Vec<String> {
     let line = "--output=jsonpath={range .status.conditions[?(@.type==\"Ready\")]}{.status}|{.reason}: {.message}{end}";
     ["get", "node", node, line].map(str::to_owned).into()
@@ -35,8 +35,8 @@ impl Condition {
         Condition { off: true, ..Condition::default() }
     }
 
-    /// Parses the answer of kubectl; `None` if the node has no state yet.
-    pub fn read(answer: &str) -> Option<Condition> {
+    /// Parses the output of kubectl; `None` if the node has no state yet.
+    pub fn parse(answer: &str) -> Option<Condition> {
         let (status, why) = answer.trim().split_once('|')?;
         let ready = status == "True";
         Some(Condition { ready: Some(ready), why: (!ready).then(|| why.to_owned()), ..Condition::default() })
@@ -66,12 +66,12 @@ mod tests {
 
     #[test]
     fn a_node_is_ready_or_it_is_said_why_not() {
-        let ready = Condition::read("True|KubeletReady: kubelet is posting ready status\n").expect("a state");
+        let ready = Condition::parse("True|KubeletReady: kubelet is posting ready status\n").expect("a state");
         assert_eq!((ready.problem(), ready.text().as_str()), (None, "Ready"));
-        let not = Condition::read("False|KubeletNotReady: cni plugin not initialized").expect("a state");
+        let not = Condition::parse("False|KubeletNotReady: cni plugin not initialized").expect("a state");
         let text = "not ready; KubeletNotReady: cni plugin not initialized";
         assert_eq!(not.problem().as_deref(), Some(text));
-        assert_eq!(Condition::read(""), None);
+        assert_eq!(Condition::parse(""), None);
         assert_eq!(Condition::default().problem().as_deref(), Some("not known"));
         assert_eq!((Condition::off().problem(), Condition::off().text().as_str()), (None, "off: k3s was stopped"));
     }

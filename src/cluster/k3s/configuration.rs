@@ -5,16 +5,16 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use super::keys;
+use super::config_keys;
 use super::ranges::Ranges;
 use super::role::{Role, Start};
 
 /// The keys that the operator adds under `k3s.server` or `k3s.agent` in node.yaml.
-pub type Extra = BTreeMap<String, Value>;
+pub type ExtraConfig = BTreeMap<String, Value>;
 
 /// The input for a configuration.
 #[derive(Clone, Debug)]
-pub struct Wish<'a> {
+pub struct Inputs<'a> {
     /// The node's role in k3s.
     pub role: Role,
     /// How the node starts. One that waits for a server has no configuration yet.
@@ -32,24 +32,24 @@ pub struct Wish<'a> {
     /// The settings that the findings require.
     pub arguments: &'a [(&'static str, String)],
     /// The operator's additions.
-    pub extra: &'a Extra,
+    pub extra: &'a ExtraConfig,
 }
 
-/// The first line, which tells this file from one that a person wrote.
-pub const MARK: &str = "# The configuration of k3s, written by 'node-agent k3s' at every start.";
+/// The first line, which distinguishes the generated file from a hand-written one.
+pub const HEADER: &str = "# The configuration of k3s, written by 'node-agent k3s' at every start.";
 
 /// The port of k3s's API, for servers and agents.
-pub const PORT: u16 = 6443;
+pub const API_PORT: u16 = 6443;
 
 /// Keys whose additions are appended to the list; others replace the value.
-const LISTS: &[&str] = &["kubelet-arg", "tls-san"];
+const LIST_KEYS: &[&str] = &["kubelet-arg", "tls-san"];
 
-/// The mistakes in the operator's additions, each as `KEY: CAUSE`. `help` is the help of the k3s that is installed, or
+/// The errors in the operator's additions, each as `KEY: CAUSE`. `help` is the help of the k3s that is installed, or
 /// empty.
-pub fn mistakes(role: Role, extra: &Extra, help: &str) -> Vec<String> {
+pub fn mistakes(role: Role, extra: &ExtraConfig, help: &str) -> Vec<String> {
     let scalar = |value: &Value| matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_));
     let fits = |value: &Value| scalar(value) || value.as_array().is_some_and(|list| list.iter().all(scalar));
-    let of_key = |(key, value): (&String, &Value)| match keys::check(role, key, help) {
+    let of_key = |(key, value): (&String, &Value)| match config_keys::check(role, key, help) {
         Err(cause) => Some(format!("k3s.{}.{key}: {cause}", role.word())),
         Ok(()) if !fits(value) => {
             Some(format!("k3s.{}.{key}: neither a text, a number, true, false, nor a list of them", role.word()))
@@ -60,42 +60,42 @@ pub fn mistakes(role: Role, extra: &Extra, help: &str) -> Vec<String> {
 }
 
 /// The text of config.yaml.
-pub fn text(wish: &Wish<'_>) -> String {
+pub fn text(inputs: &Inputs<'_>) -> String {
     let mut all: BTreeMap<String, Value> = BTreeMap::new();
     let mut set = |key: &str, value: Value| drop(all.insert(key.to_owned(), value));
-    set("node-name", wish.name.into());
-    set("node-ip", wish.address.to_string().into());
-    set("flannel-iface", wish.interface.into());
-    set("token-file", wish.token_file.into());
-    match wish.start {
-        Start::Found => set("cluster-init", true.into()),
-        Start::Join(server) => set("server", format!("https://{server}:{PORT}").into()),
+    set("node-name", inputs.name.into());
+    set("node-ip", inputs.address.to_string().into());
+    set("flannel-iface", inputs.interface.into());
+    set("token-file", inputs.token_file.into());
+    match inputs.start {
+        Start::ClusterInit => set("cluster-init", true.into()),
+        Start::Join(server) => set("server", format!("https://{server}:{API_PORT}").into()),
         Start::Wait => {}
     }
-    if wish.role == Role::Server {
+    if inputs.role == Role::Server {
         set("flannel-backend", "vxlan".into());
-        set("cluster-cidr", wish.ranges.pods.to_string().into());
-        set("service-cidr", wish.ranges.services.to_string().into());
-        set("tls-san", vec![wish.address.to_string()].into());
+        set("cluster-cidr", inputs.ranges.pods.to_string().into());
+        set("service-cidr", inputs.ranges.services.to_string().into());
+        set("tls-san", vec![inputs.address.to_string()].into());
         set("write-kubeconfig-mode", "0600".into());
     }
-    for (key, value) in wish.arguments {
+    for (key, value) in inputs.arguments {
         match value.as_str() {
-            value if LISTS.contains(key) => add(&mut all, key, vec![value.into()]),
+            value if LIST_KEYS.contains(key) => add(&mut all, key, vec![value.into()]),
             "true" => drop(all.insert((*key).to_owned(), true.into())),
             value => drop(all.insert((*key).to_owned(), value.into())),
         }
     }
-    for (key, value) in wish.extra {
+    for (key, value) in inputs.extra {
         let list = value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
-        if LISTS.contains(&key.as_str()) {
+        if LIST_KEYS.contains(&key.as_str()) {
             add(&mut all, key, list);
         } else {
             all.insert(key.clone(), value.clone());
         }
     }
-    gate(&mut all);
-    format!("{MARK}\n# What you add under k3s.{} in node.yaml comes in here.\n{}", wish.role.word(), yaml(&all))
+    merge_feature_gates(&mut all);
+    format!("{HEADER}\n# What you add under k3s.{} in node.yaml comes in here.\n{}", inputs.role.word(), yaml(&all))
 }
 
 /// Appends to the list of a key the values that it does not have yet.
@@ -111,7 +111,7 @@ fn add(all: &mut BTreeMap<String, Value>, key: &str, values: Vec<Value>) {
 }
 
 /// kubelet uses only the last `feature-gates` argument, so all are joined into one.
-fn gate(all: &mut BTreeMap<String, Value>) {
+fn merge_feature_gates(all: &mut BTreeMap<String, Value>) {
     let Some(list) = all.get_mut("kubelet-arg").and_then(Value::as_array_mut) else { return };
     let gates: Vec<String> =
         list.iter().filter_map(|value| value.as_str()?.strip_prefix("feature-gates=").map(str::to_owned)).collect();
@@ -121,7 +121,7 @@ fn gate(all: &mut BTreeMap<String, Value>) {
     }
 }
 
-/// Writes each text in quotes, as in JSON: YAML reads it in the same way.
+/// Formats the settings as YAML. Values are written as JSON, which is valid YAML.
 fn yaml(all: &BTreeMap<String, Value>) -> String {
     let mut text = String::new();
     for (key, value) in all {
@@ -138,18 +138,18 @@ fn yaml(all: &BTreeMap<String, Value>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Extra, Wish, mistakes, text};
+    use super::{ExtraConfig, Inputs, mistakes, text};
     use crate::cluster::k3s::ranges::Ranges;
     use crate::cluster::k3s::role::{Role, Start};
     use crate::mesh::Subnet;
     use serde_json::json;
 
-    fn extra(value: serde_json::Value) -> Extra {
+    fn extra(value: serde_json::Value) -> ExtraConfig {
         serde_json::from_value(value).expect("a map")
     }
 
-    fn written(role: Role, start: &Start, arguments: &[(&'static str, String)], added: &Extra) -> String {
-        let text = text(&Wish {
+    fn written(role: Role, start: &Start, arguments: &[(&'static str, String)], added: &ExtraConfig) -> String {
+        let text = text(&Inputs {
             role,
             start,
             name: "node1",
@@ -167,7 +167,7 @@ mod tests {
     fn the_first_server() {
         let added = extra(json!({"disable": ["traefik", "servicelb"], "tls-san": "k3s.example"}));
         assert_eq!(
-            written(Role::Server, &Start::Found, &[], &added),
+            written(Role::Server, &Start::ClusterInit, &[], &added),
             "cluster-cidr: \"10.44.0.0/16\"\n\
              cluster-init: true\n\
              disable:\n  - \"traefik\"\n  - \"servicelb\"\n\
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn a_further_server_joins_and_says_the_same_of_the_cluster() {
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
-        let text = written(Role::Server, &join, &[], &Extra::new());
+        let text = written(Role::Server, &join, &[], &ExtraConfig::new());
         assert!(text.contains("server: \"https://10.42.0.9:6443\"\n") && !text.contains("cluster-init"));
         assert!(text.contains("cluster-cidr: \"10.44.0.0/16\"\n") && text.contains("service-cidr: \"10.43.0.0/16\"\n"));
     }

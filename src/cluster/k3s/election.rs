@@ -1,18 +1,18 @@
-//! Elects the server that begins the cluster of k3s, if `NODE_EXPECT` is set and no server is named.
+//! Elects the server that initializes the cluster of k3s, if `NODE_EXPECT` is set and no server is named.
 //!
 //! Each server has one vote, for ever. It votes once the expected number of servers is present: for the server with the
-//! most votes so far, or else for the one with the smallest node id. A server begins the cluster when it has as many
-//! votes as servers are expected. With fewer than twice the expected servers, only one of them can get that many votes.
-//! So there is never a second cluster, even if the network is divided or servers lose their power.
+//! most votes so far, or else for the one with the smallest node id. A server initializes the cluster when it has as
+//! many votes as servers are expected. With fewer than twice the expected servers, only one of them can get that many
+//! votes. So there is never a second cluster, even if the network is partitioned or servers lose power.
 
 use std::cmp::Reverse;
 use std::iter::once;
 
-/// A vote names a server by this many characters of its node id: gossip's tags have no room for more.
-const MARK: usize = 8;
+/// A vote names a server by this many characters of its node id: more would exceed the size limit of gossip's tags.
+const ID_PREFIX_CHARS: usize = 8;
 
 /// The maximum number of expected servers: the tag has one digit for it.
-pub const MOST: u8 = 9;
+pub const MAX_EXPECTED_SERVERS: u8 = 9;
 
 /// The advice if no server can get all votes any more.
 const REMEDY: &str = "if there is no cluster and none comes, remove /var/lib/cluster-os/k3s-vote on each server, and then run 'initctl \
@@ -34,11 +34,11 @@ impl Ballot {
     }
 
     /// Parses the value of the tag; `None` if it has another meaning, such as `server`.
-    pub fn read(tag: &str) -> Option<Ballot> {
+    pub fn parse(tag: &str) -> Option<Ballot> {
         let (first, vote) = tag.split_at_checked(1)?;
-        let expect = first.parse().ok().filter(|expect| (1..=MOST).contains(expect))?;
-        let is_mark = vote.len() == MARK && vote.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        (vote.is_empty() || is_mark).then(|| Ballot { expect, vote: is_mark.then(|| vote.to_owned()) })
+        let expect = first.parse().ok().filter(|expect| (1..=MAX_EXPECTED_SERVERS).contains(expect))?;
+        let is_prefix = vote.len() == ID_PREFIX_CHARS && vote.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        (vote.is_empty() || is_prefix).then(|| Ballot { expect, vote: is_prefix.then(|| vote.to_owned()) })
     }
 }
 
@@ -56,9 +56,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// The characters of its id that a vote for it has.
-    pub fn mark(&self) -> &str {
-        self.id.get(..MARK).unwrap_or(&self.id)
+    /// The prefix of its id by which a vote names it.
+    pub fn id_prefix(&self) -> &str {
+        self.id.get(..ID_PREFIX_CHARS).unwrap_or(&self.id)
     }
 }
 
@@ -69,13 +69,13 @@ pub enum Step {
     Wait(String),
     /// It writes this vote to its disk, and then announces it.
     Vote(String),
-    /// It begins the cluster.
+    /// It initializes the cluster.
     Begin,
 }
 
-/// The next step of `own`. `others` are the other servers without a cluster that gossip shows. `calm`: the same servers
-/// have been present for a while, so all of them have seen the same.
-pub fn step(own: &Server, others: &[Server], calm: bool) -> Step {
+/// The next step of `own`. `others` are the other servers without a cluster that gossip shows. `is_stable`: the same
+/// servers have been present for a while, so all of them have seen the same.
+pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     let Ballot { expect, vote } = &own.ballot;
     let all = || once(own).chain(others);
     let present = || all().filter(|server| server.alive);
@@ -86,26 +86,26 @@ pub fn step(own: &Server, others: &[Server], calm: bool) -> Step {
         ));
     }
     let needed = usize::from(*expect);
-    let voters = |mark: &str| all().filter(|server| server.ballot.vote.as_deref() == Some(mark)).count();
+    let voters = |id_prefix: &str| all().filter(|server| server.ballot.vote.as_deref() == Some(id_prefix)).count();
     let Some(vote) = vote else {
         let missing = needed.saturating_sub(present().count());
         if missing > 0 {
             return Step::Wait(format!("{missing} of {needed} servers missing; here: {}", names(present())));
         }
-        let first = present().min_by_key(|server| (Reverse(voters(server.mark())), &server.id));
+        let first = present().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id));
         return match first {
-            Some(first) if calm => Step::Vote(first.mark().to_owned()),
+            Some(first) if is_stable => Step::Vote(first.id_prefix().to_owned()),
             _ => Step::Wait(format!("all {needed} servers are here; about to vote")),
         };
     };
-    if voters(vote) >= needed && vote == own.mark() {
+    if voters(vote) >= needed && vote == own.id_prefix() {
         return Step::Begin;
     }
-    if !all().any(|server| server.mark() == vote) {
+    if !all().any(|server| server.id_prefix() == vote) {
         return Step::Wait(format!("this node has voted for {vote}, which gossip does not show; {REMEDY}"));
     }
-    let first = all().min_by_key(|server| (Reverse(voters(server.mark())), &server.id)).unwrap_or(own);
-    let (first, count) = (&first.name, voters(first.mark()));
+    let first = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
+    let (first, count) = (&first.name, voters(first.id_prefix()));
     if count >= needed {
         return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
     }
@@ -148,7 +148,7 @@ mod tests {
         let all = servers(text, 3);
         match step(&all[0], &all[1..], true) {
             Step::Wait(why) => why.replace(REMEDY, "REMEDY"),
-            Step::Vote(mark) => format!("> {}", &mark[..1]),
+            Step::Vote(id_prefix) => format!("> {}", &id_prefix[..1]),
             Step::Begin => "begins".to_owned(),
         }
     }
@@ -181,10 +181,10 @@ mod tests {
     fn a_ballot_is_a_short_tag() {
         for (expect, vote, tag) in [(3, None, "3"), (9, Some("9Ktvie8d"), "99Ktvie8d")] {
             let ballot = Ballot { expect, vote: vote.map(str::to_owned) };
-            assert_eq!((ballot.tag(), Ballot::read(tag)), (tag.to_owned(), Some(ballot)));
+            assert_eq!((ballot.tag(), Ballot::parse(tag)), (tag.to_owned(), Some(ballot)));
         }
         for tag in ["", "server", "0", "3x", "3123456789", "3........", "é"] {
-            assert_eq!(Ballot::read(tag), None, "{tag}");
+            assert_eq!(Ballot::parse(tag), None, "{tag}");
         }
     }
 }

@@ -9,12 +9,12 @@ use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
 use super::TAG;
-use super::configuration::PORT;
+use super::configuration::API_PORT;
 use super::role::Role;
 use crate::mesh::record::Tags;
 
 /// The line of node.yaml that closes the API on the outer interfaces.
-const CLOSING: &str = "'firewall: {allow: [...]}' without 6443";
+const FIREWALL_SETTING: &str = "'firewall: {allow: [...]}' without 6443";
 
 /// What an expelled node can still do to Kubernetes, as far as one node can tell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -85,7 +85,7 @@ impl Credential {
     pub const fn remedy(self) -> &'static str {
         match self {
             Credential::Token => {
-                "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in k3s.md"
+                "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in k3s-operations.md"
             }
             Credential::ClientCertificates | Credential::AdminKubeconfig => {
                 "Kubernetes revokes no certificate, so keep port 6443 closed or replace the CA"
@@ -144,18 +144,21 @@ impl Display for Exposure {
         match self.api_port {
             ApiPort::Open => writeln!(
                 f,
-                "Port {PORT} of this server is open to {node} on the outer interfaces: write {CLOSING} into node.yaml, \
+                "Port {API_PORT} of this server is open to {node} on the outer interfaces: write {FIREWALL_SETTING} into node.yaml, \
                  and restart this node"
             )?,
-            ApiPort::Closed => writeln!(f, "Port {PORT} of this server is closed on the outer interfaces")?,
-            ApiPort::Unused => writeln!(f, "This node is not a server: k3s does not listen on its port {PORT}")?,
+            ApiPort::Closed => writeln!(f, "Port {API_PORT} of this server is closed on the outer interfaces")?,
+            ApiPort::Unused => writeln!(f, "This node is not a server: k3s does not listen on its port {API_PORT}")?,
         }
         let others = match (self.other_servers.as_slice(), self.api_port) {
             ([], ApiPort::Unused) => "each server".to_owned(),
             ([], ApiPort::Open | ApiPort::Closed) => "any other server".to_owned(),
             (names, _) => format!("{} and any other server", names.join(", ")),
         };
-        writeln!(f, "Check node.yaml on {others}: port {PORT} is open to {node} there unless it has {CLOSING}")
+        writeln!(
+            f,
+            "Check node.yaml on {others}: port {API_PORT} is open to {node} there unless it has {FIREWALL_SETTING}"
+        )
     }
 }
 

@@ -1,20 +1,20 @@
-//! The state of the host, as the shell has read it, without any judgement.
+//! The facts about the host that `agent::k3s` gathers, and parsers for some of them. The checks evaluate them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::containerd::Texts;
-use super::finding::{Act, Right};
+use super::address_change::ETCD_WAL_DIR;
+use super::containerd::ConfigFiles;
+use super::finding::{Fix, Privilege};
 use super::mounts::Mount;
-use super::relocation::ETCD;
 use super::role::Role;
 use super::version::Version;
 
 /// k3s's data directory.
-pub const DATA: &str = "/var/lib/rancher/k3s";
+pub const DATA_DIR: &str = "/var/lib/rancher/k3s";
 
 /// A value, or the errno of the failed read.
-pub type Read<T> = Result<T, i32>;
+pub type ReadResult<T> = Result<T, i32>;
 
 /// The input for the plan.
 #[derive(Clone, Debug)]
@@ -34,15 +34,15 @@ pub struct Facts {
     /// All mounts.
     pub mounts: Vec<Mount>,
     /// Whether /dev/kmsg opens for reading.
-    pub kmsg: Read<()>,
+    pub kmsg: ReadResult<()>,
     /// The values of [`SYSCTLS`], by their names with dots.
-    pub sysctls: BTreeMap<String, Read<String>>,
+    pub sysctls: BTreeMap<String, ReadResult<String>>,
     /// The cgroups.
     pub cgroup: Cgroup,
     /// Names of the environment's variables.
     pub variables: Vec<String>,
     /// The data directory.
-    pub data: Data,
+    pub data: DataDir,
     /// The kernel modules that are loaded or known to be built in.
     pub modules: BTreeSet<String>,
     /// The hard limit for open files.
@@ -60,7 +60,7 @@ pub struct Facts {
     /// This node's address in the mesh; `None` before it has an identity.
     pub address: Option<Ipv4Addr>,
     /// The address that k3s was last started with; `None` before its first start.
-    pub told: Option<Ipv4Addr>,
+    pub last_address: Option<Ipv4Addr>,
     /// The networks of the host's other links: name, address and prefix length.
     pub networks: Vec<(String, Ipv4Addr, u8)>,
     /// The networks of pods and services.
@@ -75,22 +75,22 @@ pub struct Facts {
     pub own_machine_id: String,
     /// Seconds since 1970, negative before.
     pub clock: i64,
-    /// The paths of [`ASKED`] that exist.
+    /// The paths of [`CHECKED_PATHS`] that exist.
     pub present: BTreeSet<String>,
     /// /etc/hosts.
     pub hosts: String,
     /// The name of PID 1's program.
-    pub first: String,
+    pub pid1: String,
     /// The version of k3s; `None` if it has none that is known.
     pub version: Option<Version>,
     /// The files that shape the configuration of containerd.
-    pub containerd: Texts,
+    pub containerd: ConfigFiles,
     /// The settings for k3s besides its usual configuration.
     pub arguments: Vec<(&'static str, String)>,
 }
 
-/// The paths whose existence is a fact for the findings.
-pub const ASKED: &[&str] = &[
+/// The paths whose existence the checks need to know.
+pub const CHECKED_PATHS: &[&str] = &[
     "/etc/ssl/certs",
     "/etc/nsswitch.conf",
     "/etc/passwd",
@@ -102,10 +102,10 @@ pub const ASKED: &[&str] = &[
     "/dev/fuse",
     "/dev/mapper",
     "/lib/modules",
-    ETCD,
+    ETCD_WAL_DIR,
 ];
 
-/// The kernel settings to read.
+/// The sysctls to read.
 pub const SYSCTLS: &[&str] = &[
     "vm.overcommit_memory",
     "vm.panic_on_oom",
@@ -130,7 +130,7 @@ pub struct Cgroup {
     /// The cgroup of this process: the line `0::` in /proc/self/cgroup.
     pub own: String,
     /// The cgroup of PID 1.
-    pub first: String,
+    pub pid1: String,
     /// Whether /sys/fs/cgroup is the kernel's root cgroup, which may have processes.
     pub kernel_root: bool,
     /// cgroup.controllers of the root.
@@ -143,7 +143,7 @@ pub struct Cgroup {
 
 /// The state of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Data {
+pub struct DataDir {
     /// `f_type` of its file system (linux/magic.h).
     pub magic: i64,
     /// Whether overlayfs can be mounted in it, or the error; `None` if it was not tried.
@@ -165,9 +165,9 @@ pub struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Password {
     /// Whether /etc/rancher/node/password exists.
-    pub kept: bool,
+    pub exists: bool,
     /// Whether /etc/rancher/node exists.
-    pub folder: bool,
+    pub has_directory: bool,
     /// Whether the password is in the data directory, to which a link pointed.
     pub in_data: bool,
     /// Whether this node has been in a cluster: its certificate is in the data directory.
@@ -175,24 +175,24 @@ pub struct Password {
 }
 
 impl Facts {
-    /// Whether the kernel allows the act. The error says what is missing.
-    pub(super) fn may(&self, act: &Act) -> Result<(), String> {
+    /// Whether the kernel allows the fix. The error says what is missing.
+    pub(super) fn permits(&self, fix: &Fix) -> Result<(), String> {
         let has = |number: u8| self.capabilities >> number & 1 == 1;
-        match act.right() {
-            Right::Anyone => Ok(()),
-            Right::Here(capability) | Right::First(capability) if !has(capability.0) => {
+        match fix.privilege() {
+            Privilege::Unprivileged => Ok(()),
+            Privilege::OwnNamespace(capability) | Privilege::InitialNamespace(capability) if !has(capability.0) => {
                 Err(format!("needs {}", capability.1))
             }
-            Right::First(_) | Right::Root if self.user_namespace => {
+            Privilege::InitialNamespace(_) | Privilege::Root if self.user_namespace => {
                 Err("is the host's to do: this is a user namespace".to_owned())
             }
-            Right::Root if self.user != 0 => Err("needs root".to_owned()),
-            Right::Here(_) | Right::First(_) | Right::Root => Ok(()),
+            Privilege::Root if self.user != 0 => Err("needs root".to_owned()),
+            Privilege::OwnNamespace(_) | Privilege::InitialNamespace(_) | Privilege::Root => Ok(()),
         }
     }
 
-    /// The value of a kernel setting.
-    pub(super) fn sysctl(&self, key: &str) -> Read<&str> {
+    /// The value of a sysctl.
+    pub(super) fn sysctl(&self, key: &str) -> ReadResult<&str> {
         match self.sysctls.get(key) {
             Some(Ok(value)) => Ok(value.trim()),
             Some(Err(errno)) => Err(*errno),
@@ -205,7 +205,7 @@ impl Facts {
     }
 
     /// Whether k3s will be started with this setting.
-    pub(super) fn says(&self, key: &str, value: &str) -> bool {
+    pub(super) fn has_argument(&self, key: &str, value: &str) -> bool {
         self.arguments.iter().any(|(known, with)| *known == key && with == value)
     }
 }

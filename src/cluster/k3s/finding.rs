@@ -1,10 +1,10 @@
-//! A finding about one need of k3s: how important it is, whether it is met, and what to do.
+//! A finding about one requirement of k3s: how important it is, whether it is met, and how to fix it.
 
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
 
-/// The importance of a need.
+/// The importance of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Need {
@@ -16,24 +16,24 @@ pub enum Need {
     May,
 }
 
-/// The state of a need.
+/// The state of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// The need is met.
+    /// The requirement is met.
     Fine,
     /// Not needed here, or covered by another finding.
     Moot,
-    /// The acts will meet the need.
+    /// The fixes will meet the requirement.
     ToDo,
-    /// No act can meet the need: a person has to follow the remedy.
+    /// No fix can meet the requirement: the operator has to follow the remedy.
     Cannot,
 }
 
-/// A finding about one need.
+/// A finding about one requirement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// The number of the need, among the 24 that k3s has.
+    /// The number of the requirement, 1 to 24.
     pub item: u8,
     /// Its name, with which it can be overridden.
     pub name: &'static str,
@@ -43,10 +43,10 @@ pub struct Finding {
     pub state: State,
     /// The evidence.
     pub seen: String,
-    /// The acts that meet the need, in order.
-    #[serde(serialize_with = "sentences")]
-    pub acts: Vec<Act>,
-    /// The advice for a person, if no act can meet the need.
+    /// The fixes that meet the requirement, in order.
+    #[serde(rename = "acts", serialize_with = "as_sentences")]
+    pub fixes: Vec<Fix>,
+    /// The advice for the operator, if no fix can meet the requirement.
     pub remedy: Option<String>,
 }
 
@@ -57,9 +57,10 @@ impl Finding {
     }
 }
 
-/// An act that meets a need. A file, link or device that exists already is left as it is.
+/// A change of the host or of k3s's configuration that meets a requirement. A file, link or device that exists already
+/// is left as it is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Act {
+pub enum Fix {
     /// Creates a character device.
     Device {
         /// Its path.
@@ -76,11 +77,11 @@ pub enum Act {
         /// Its text.
         text: String,
     },
-    /// Creates a symbolic link, and the folder that it points to.
+    /// Creates a symbolic link, and the directory that it points to.
     Link {
         /// Its path.
         path: &'static str,
-        /// The folder.
+        /// The directory.
         target: &'static str,
     },
     /// Bind-mounts one file over another.
@@ -94,7 +95,7 @@ pub enum Act {
     Writable(&'static str),
     /// Makes a mount shared: mounts below it appear in all mount namespaces that are copied from this one.
     Shared(&'static str),
-    /// Sets a kernel setting.
+    /// Sets a sysctl.
     Sysctl {
         /// Its name, with dots.
         key: &'static str,
@@ -114,15 +115,15 @@ pub enum Act {
     },
 }
 
-/// The permission that an act needs.
+/// The privilege that a fix needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum Privilege {
     /// None.
-    Anyone,
+    Unprivileged,
     /// This capability in the process's own user namespace.
-    Here(Capability),
+    OwnNamespace(Capability),
     /// This capability in the initial user namespace.
-    First(Capability),
+    InitialNamespace(Capability),
     /// Root of the initial user namespace.
     Root,
 }
@@ -142,40 +143,40 @@ pub const SYS_RESOURCE: Capability = Capability(24, "CAP_SYS_RESOURCE");
 /// Creating device files.
 pub const MKNOD: Capability = Capability(27, "CAP_MKNOD");
 
-impl Act {
-    /// The permission that the kernel requires.
-    pub fn right(&self) -> Right {
+impl Fix {
+    /// The privilege that the kernel requires.
+    pub fn privilege(&self) -> Privilege {
         match self {
-            Act::Device { .. } => Right::First(MKNOD),
-            Act::Bind { .. } | Act::Writable(_) | Act::Shared(_) => Right::Here(SYS_ADMIN),
-            Act::Sysctl { key, .. } if key.starts_with("net.") => Right::Here(NET_ADMIN),
-            Act::Sysctl { .. } => Right::Root,
-            Act::Module(_) => Right::First(SYS_MODULE),
-            Act::OpenFiles(_) => Right::First(SYS_RESOURCE),
-            Act::File { .. } | Act::Link { .. } | Act::Argument { .. } => Right::Anyone,
+            Fix::Device { .. } => Privilege::InitialNamespace(MKNOD),
+            Fix::Bind { .. } | Fix::Writable(_) | Fix::Shared(_) => Privilege::OwnNamespace(SYS_ADMIN),
+            Fix::Sysctl { key, .. } if key.starts_with("net.") => Privilege::OwnNamespace(NET_ADMIN),
+            Fix::Sysctl { .. } => Privilege::Root,
+            Fix::Module(_) => Privilege::InitialNamespace(SYS_MODULE),
+            Fix::OpenFiles(_) => Privilege::InitialNamespace(SYS_RESOURCE),
+            Fix::File { .. } | Fix::Link { .. } | Fix::Argument { .. } => Privilege::Unprivileged,
         }
     }
 }
 
-/// For a sentence after "unable to" and "to do:".
-impl Display for Act {
+/// Writes a verb phrase, which follows "unable to" or "to do:".
+impl Display for Fix {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Act::Device { path, major, minor } => write!(f, "make the device {path} ({major}:{minor})"),
-            Act::File { path, .. } => write!(f, "write {path}"),
-            Act::Link { path, target } => write!(f, "link {path} to {target}"),
-            Act::Bind { from, over } => write!(f, "bind {from} over {over}"),
-            Act::Writable(mount) => write!(f, "remount {mount} for writing"),
-            Act::Shared(mount) => write!(f, "make {mount} shared"),
-            Act::Sysctl { key, value } => write!(f, "set {key} to {value}"),
-            Act::Module(name) => write!(f, "load the module {name}"),
-            Act::OpenFiles(number) => write!(f, "raise the limit of open files to {number}"),
-            Act::Argument { key, value } => write!(f, "start k3s with {key}: {value}"),
+            Fix::Device { path, major, minor } => write!(f, "make the device {path} ({major}:{minor})"),
+            Fix::File { path, .. } => write!(f, "write {path}"),
+            Fix::Link { path, target } => write!(f, "link {path} to {target}"),
+            Fix::Bind { from, over } => write!(f, "bind {from} over {over}"),
+            Fix::Writable(mount) => write!(f, "remount {mount} for writing"),
+            Fix::Shared(mount) => write!(f, "make {mount} shared"),
+            Fix::Sysctl { key, value } => write!(f, "set {key} to {value}"),
+            Fix::Module(name) => write!(f, "load the module {name}"),
+            Fix::OpenFiles(number) => write!(f, "raise the limit of open files to {number}"),
+            Fix::Argument { key, value } => write!(f, "start k3s with {key}: {value}"),
         }
     }
 }
 
-/// Writes the acts to JSON as their texts.
-fn sentences<S: serde::Serializer>(acts: &[Act], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(acts.iter().map(ToString::to_string))
+/// Writes the fixes to JSON as their texts.
+fn as_sentences<S: serde::Serializer>(fixes: &[Fix], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(fixes.iter().map(ToString::to_string))
 }

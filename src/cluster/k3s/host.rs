@@ -1,67 +1,67 @@
 //! Checks the host for k3s: limits, names, the clock, files, and the reaper of orphans.
 
+use super::checker::{Check, Checker};
 use super::containerd;
 use super::facts::Facts;
-use super::finding::{Act, Finding, Need};
-use super::judge::{Judge, Title};
-use crate::mesh::hosts::is_host;
+use super::finding::{Finding, Fix, Need};
+use crate::mesh::hosts::is_hostname;
 
-/// The limit in k3s's own unit file.
-const OPEN_FILES: u64 = 1_048_576;
-/// With a lower limit, a few dozen pods use up all processes of the container.
-const PIDS: u64 = 4096;
+/// The `RLIMIT_NOFILE` of k3s's own systemd unit.
+const WANTED_OPEN_FILES: u64 = 1_048_576;
+/// Minimum of `pids.max`: a few dozen pods would exhaust a lower limit.
+const MIN_PIDS: u64 = 4096;
 /// 1980-01-01: k3s does not start if the clock shows an earlier time.
-const OLDEST: i64 = 315_532_800;
+const MIN_CLOCK_SECS: i64 = 315_532_800;
 
 /// The directory of k3s's node password, and its replacement in the data directory. The first becomes a link to the
 /// second.
-const NODE: &str = "/etc/rancher/node";
-const KEPT: &str = "/var/lib/rancher/k3s/node";
+const PASSWORD_DIR: &str = "/etc/rancher/node";
+const PERSISTENT_PASSWORD_DIR: &str = "/var/lib/rancher/k3s/node";
 
 /// Runs all checks of this file.
-pub(super) fn all(judge: &Judge<'_>) -> Vec<Finding> {
+pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
     vec![
-        open_files(judge),
-        pids(judge.facts),
-        containerd::oom_score(judge),
-        node_name(judge.facts),
-        node_password(judge),
-        machine_id(judge),
-        clock(judge.facts),
-        files(judge),
-        reaper(judge.facts),
+        open_files(checker),
+        pids(checker.facts),
+        containerd::oom_score(checker),
+        node_name(checker.facts),
+        node_password(checker),
+        machine_id(checker),
+        clock(checker.facts),
+        files(checker),
+        reaper(checker.facts),
     ]
 }
 
-fn open_files(judge: &Judge<'_>) -> Finding {
-    let title = Title(15, "open-files", Need::Should);
-    let limit = judge.facts.open_files;
-    if limit >= OPEN_FILES {
-        return title.fine("enough files can be open");
+fn open_files(checker: &Checker<'_>) -> Finding {
+    let check = Check(15, "open-files", Need::Should);
+    let limit = checker.facts.open_files;
+    if limit >= WANTED_OPEN_FILES {
+        return check.fine("enough files can be open");
     }
-    let remedy = format!("start the container with --ulimit nofile={OPEN_FILES}:{OPEN_FILES}");
-    judge.todo(title, &format!("{limit} files can be open"), vec![Act::OpenFiles(OPEN_FILES)], remedy)
+    let remedy = format!("start the container with --ulimit nofile={WANTED_OPEN_FILES}:{WANTED_OPEN_FILES}");
+    checker.todo(check, &format!("{limit} files can be open"), vec![Fix::OpenFiles(WANTED_OPEN_FILES)], remedy)
 }
 
 fn pids(facts: &Facts) -> Finding {
-    let title = Title(15, "pids", Need::Should);
+    let check = Check(15, "pids", Need::Should);
     match facts.pids_max {
-        Some(most) if most < PIDS => title.cannot(
-            format!("{most} processes are allowed, for all pods together"),
+        Some(max) if max < MIN_PIDS => check.cannot(
+            format!("{max} processes are allowed, for all pods together"),
             "start the container with --pids-limit=-1",
         ),
-        Some(most) => title.fine(format!("{most} processes are allowed")),
-        None => title.fine("no limit of processes"),
+        Some(max) => check.fine(format!("{max} processes are allowed")),
+        None => check.fine("no limit of processes"),
     }
 }
 
 fn node_name(facts: &Facts) -> Finding {
-    let title = Title(19, "node-name", Need::Must);
+    let check = Check(19, "node-name", Need::Must);
     let name = &facts.node_name;
-    if is_host(name) {
-        title.fine(format!("this node is {name}"))
+    if is_hostname(name) {
+        check.fine(format!("this node is {name}"))
     } else {
-        title.cannot(
+        check.cannot(
             format!("{name:?} is not a name for a node of Kubernetes"),
             "set NODE_NAME to lower-case letters, digits and '-'",
         )
@@ -70,42 +70,42 @@ fn node_name(facts: &Facts) -> Finding {
 
 /// The password and the data directory belong together: if a node loses one of them, the server refuses it as a
 /// different node with the same name.
-fn node_password(judge: &Judge<'_>) -> Finding {
-    let title = Title(19, "node-password", Need::Must);
-    let password = judge.facts.password;
-    if password.kept {
-        return title.fine("it was kept");
+fn node_password(checker: &Checker<'_>) -> Finding {
+    let check = Check(19, "node-password", Need::Must);
+    let password = checker.facts.password;
+    if password.exists {
+        return check.fine("it was kept");
     }
-    let again = password.in_data && !password.folder;
+    let again = password.in_data && !password.has_directory;
     if password.joined && !again {
-        let name = &judge.facts.node_name;
-        return title.cannot(
+        let name = &checker.facts.node_name;
+        return check.cannot(
             "this node was in a cluster, and /etc/rancher/node/password is lost",
             format!("on a server: k3s kubectl delete node {name}; then start again with NODE_K3S_IGNORE=node-password"),
         );
     }
-    if password.folder {
-        return title.fine("k3s will make one");
+    if password.has_directory {
+        return check.fine("k3s will make one");
     }
-    let acts = vec![Act::Link { path: NODE, target: KEPT }];
-    judge.todo(title, "it would be lost when the data directory is kept", acts, "make /etc/rancher writable")
+    let fixes = vec![Fix::Link { path: PASSWORD_DIR, target: PERSISTENT_PASSWORD_DIR }];
+    checker.todo(check, "it would be lost when the data directory is kept", fixes, "make /etc/rancher writable")
 }
 
-fn machine_id(judge: &Judge<'_>) -> Finding {
-    let title = Title(19, "machine-id", Need::Should);
-    if judge.facts.machine_id.as_deref().is_some_and(|id| !id.is_empty()) {
-        return title.fine("there is one");
+fn machine_id(checker: &Checker<'_>) -> Finding {
+    let check = Check(19, "machine-id", Need::Should);
+    if checker.facts.machine_id.as_deref().is_some_and(|id| !id.is_empty()) {
+        return check.fine("there is one");
     }
-    let act = Act::File { path: "/etc/machine-id", text: format!("{}\n", judge.facts.own_machine_id) };
-    judge.todo(title, "/etc/machine-id is missing", vec![act], "make /etc/machine-id: 32 digits, each node its own")
+    let fix = Fix::File { path: "/etc/machine-id", text: format!("{}\n", checker.facts.own_machine_id) };
+    checker.todo(check, "/etc/machine-id is missing", vec![fix], "make /etc/machine-id: 32 digits, each node its own")
 }
 
 fn clock(facts: &Facts) -> Finding {
-    let title = Title(20, "clock", Need::Must);
-    if facts.clock >= OLDEST {
-        return title.fine("it is after 1980");
+    let check = Check(20, "clock", Need::Must);
+    if facts.clock >= MIN_CLOCK_SECS {
+        return check.fine("it is after 1980");
     }
-    title.cannot(
+    check.cannot(
         "it is before 1980, and k3s does not start then",
         "set the clock of the host: date -s, or an NTP client",
     )
@@ -113,21 +113,21 @@ fn clock(facts: &Facts) -> Finding {
 
 /// Checks the files that k3s reads. Only `/etc/nsswitch.conf` and `/etc/hosts` can be created: the others belong to the
 /// image.
-fn files(judge: &Judge<'_>) -> Finding {
-    let title = Title(21, "files", Need::Should);
-    let facts = judge.facts;
-    let mut acts = Vec::new();
+fn files(checker: &Checker<'_>) -> Finding {
+    let check = Check(21, "files", Need::Should);
+    let facts = checker.facts;
+    let mut fixes = Vec::new();
     let mut missing = Vec::new();
     if !facts.has("/etc/nsswitch.conf") {
         missing.push("/etc/nsswitch.conf");
-        acts.push(Act::File { path: "/etc/nsswitch.conf", text: "hosts: files dns\n".to_owned() });
+        fixes.push(Fix::File { path: "/etc/nsswitch.conf", text: "hosts: files dns\n".to_owned() });
     }
     if facts.hosts.trim().is_empty() {
         missing.push("/etc/hosts");
         let name = &facts.node_name;
         let own = facts.address.map(|address| format!("{address} {name}\n")).unwrap_or_default();
         let text = format!("127.0.0.1 localhost\n::1 localhost\n{own}");
-        acts.push(Act::File { path: "/etc/hosts", text });
+        fixes.push(Fix::File { path: "/etc/hosts", text });
     }
     let given: Vec<_> = ["/etc/ssl/certs", "/etc/passwd", "/etc/group", "/etc/os-release"]
         .into_iter()
@@ -135,24 +135,24 @@ fn files(judge: &Judge<'_>) -> Finding {
         .collect();
     missing.extend(&given);
     if missing.is_empty() {
-        return title.fine("the files that k3s reads are there");
+        return check.fine("the files that k3s reads are there");
     }
     let seen = format!("missing: {}", missing.join(", "));
     let remedy = "put them into the image (Debian: ca-certificates, base-files, base-passwd); images are pulled only with certificates";
-    if acts.is_empty() { title.cannot(seen, remedy) } else { judge.todo(title, &seen, acts, remedy) }
+    if fixes.is_empty() { check.cannot(seen, remedy) } else { checker.todo(check, &seen, fixes, remedy) }
 }
 
 /// The shims of containers detach from their parents. The processes that they leave behind become children of PID 1,
 /// which has to reap them.
 fn reaper(facts: &Facts) -> Finding {
-    let title = Title(24, "reaper", Need::May);
-    const REAP: &[&str] =
+    let check = Check(24, "reaper", Need::May);
+    const REAPERS: &[&str] =
         &["clusteros-init", "systemd", "init", "tini", "docker-init", "dumb-init", "catatonit", "s6-svscan"];
-    if REAP.contains(&facts.first.as_str()) {
-        return title.fine(format!("PID 1 is {}", facts.first));
+    if REAPERS.contains(&facts.pid1.as_str()) {
+        return check.fine(format!("PID 1 is {}", facts.pid1));
     }
-    title.cannot(
-        format!("PID 1 is {}, which may not reap what pods leave", facts.first),
+    check.cannot(
+        format!("PID 1 is {}, which may not reap what pods leave", facts.pid1),
         "let clusteros-init be the container's first process",
     )
 }

@@ -1,30 +1,30 @@
-//! What remains after k3s has ended. k3s leaves its pods running, so that a restart does not harm them; a full end
-//! (`node-agent k3s --down`) removes them. `wg0` is never removed.
+//! Identifies what k3s leaves behind when it exits: pods, mounts, links, iptables rules and leases. k3s leaves its pods
+//! running, so that a restart does not harm them; `node-agent k3s --down` removes them. `wg0` is never removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::DATA;
+use super::facts::DATA_DIR;
 use super::mounts::Mount;
 
 /// The cgroup of the pods, in every cgroup tree.
-pub const PODS: &str = "kubepods";
+pub const PODS_CGROUP: &str = "kubepods";
 /// The cgroup to which k3s moves itself if PID 1 is not in the one that it expects.
 pub const K3S_OWN_CGROUP: &str = "k3s";
 /// The links of flannel and kube-proxy.
 pub const LINKS: &[&str] = &["cni0", "flannel.1", "flannel-v6.1", "flannel-wg", "flannel-wg-v6", "kube-ipvs0"];
 /// The cgroup of the pods where another distribution's kubelet uses systemd.
-pub const SLICE: &str = "kubepods.slice";
-/// Address leases of pods that no longer exist: folders, and the names in them that belong to k3s's network (named in
-/// k3s's pkg/agent/flannel). A name that ends with `-` is a prefix.
+pub const PODS_SLICE: &str = "kubepods.slice";
+/// Address leases of pods that no longer exist: directories, and the names in them that belong to k3s's network (named
+/// in k3s's pkg/agent/flannel). A name that ends with `-` is a prefix.
 pub const LEASES: &[(&str, &str)] =
     &[("/var/lib/cni/networks", "cbr0"), ("/var/lib/cni/results", "cbr0-"), ("/var/lib/cni", "flannel")];
-/// The folder of the pods' network namespaces, and the prefix of their names.
+/// The directory of the pods' network namespaces, and the prefix of their names.
 pub const NAMESPACES: (&str, &str) = ("/run/netns", "cni-");
 
 /// The name of k3s's network in the comments of the rules that CNI plugins make.
-const NETWORK: &str = "\\\"cbr0\\\"";
+const CNI_NETWORK: &str = "\\\"cbr0\\\"";
 
-const MOUNTS: &[&str] = &["/run/k3s", "/var/lib/kubelet/pods", "/var/lib/kubelet/plugins", "/run/netns/cni-"];
+const MOUNT_PREFIXES: &[&str] = &["/run/k3s", "/var/lib/kubelet/pods", "/var/lib/kubelet/plugins", "/run/netns/cni-"];
 
 /// The mount points of all cgroup trees: one with cgroup v2, and with v1 one for each controller.
 pub fn trees(mounts: &[Mount]) -> Vec<&str> {
@@ -34,7 +34,7 @@ pub fn trees(mounts: &[Mount]) -> Vec<&str> {
     mounts.iter().filter(is_tree).map(|mount| mount.point.as_str()).collect()
 }
 
-/// The processes below `roots`, without these. `parents` has the parent of each process.
+/// The descendants of the processes `roots`. `parents` maps each pid to the pid of its parent.
 pub fn descendants(parents: &BTreeMap<i32, i32>, roots: &[i32]) -> BTreeSet<i32> {
     let mut found: BTreeSet<i32> = roots.iter().copied().collect();
     loop {
@@ -59,15 +59,15 @@ pub fn is_lease(name: &str, known: &str) -> bool {
 pub fn mounts(mounts: &[Mount], root: &str) -> Vec<String> {
     let ours = |point: &str| {
         let Some(point) = point.strip_prefix(root) else { return false };
-        MOUNTS.iter().any(|place| {
-            let rest = point.strip_prefix(place);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || place.ends_with('-'))
+        MOUNT_PREFIXES.iter().any(|prefix| {
+            let rest = point.strip_prefix(prefix);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.ends_with('-'))
         })
     };
     // A later mount may cover an earlier one.
     let mut points: Vec<String> =
         mounts.iter().rev().map(|mount| mount.point.clone()).filter(|point| ours(point)).collect();
-    // The sort is stable: of several mounts at one place, the last is unmounted first.
+    // The sort is stable: of several mounts on one mount point, the last is unmounted first.
     points.sort_by_key(|point| std::cmp::Reverse(point.matches('/').count()));
     points
 }
@@ -86,14 +86,14 @@ pub fn rules(saved: &str) -> String {
             words.nth(1).unwrap_or_default().to_owned()
         };
         let of_cni: BTreeSet<String> =
-            rules.iter().filter(|(_, rule)| rule.contains(NETWORK)).map(|(_, rule)| target(rule)).collect();
+            rules.iter().filter(|(_, rule)| rule.contains(CNI_NETWORK)).map(|(_, rule)| target(rule)).collect();
         let ours = |chain: &str| {
             ["KUBE-", "FLANNEL-"].iter().any(|prefix| chain.starts_with(prefix))
                 || chain.starts_with("CNI-") && of_cni.contains(chain)
         };
         let foreign = rules.iter().filter(|(chain, _)| !ours(chain));
         let to_us = foreign.filter(|(_, rule)| {
-            ours(&target(rule)) || rule.contains("--comment \"flanneld ") || rule.contains(NETWORK)
+            ours(&target(rule)) || rule.contains("--comment \"flanneld ") || rule.contains(CNI_NETWORK)
         });
         let mut lines: Vec<String> = to_us.map(|(chain, rule)| format!("-D {chain} {rule}\n")).collect();
         let ours: Vec<&str> = chains.filter(|chain| ours(chain)).collect();
@@ -108,7 +108,7 @@ pub fn rules(saved: &str) -> String {
 
 /// Whether `exe` is the k3s program in the data directory. Its parts run with the same program under other names.
 pub fn is_k3s(exe: &str, root: &str) -> bool {
-    brought(exe, root) == Some("k3s")
+    bundled_program(exe, root) == Some("k3s")
 }
 
 /// Whether a process with this name is a server or an agent, not kubectl or another part.
@@ -118,14 +118,14 @@ pub fn is_k3s_name(name: &str) -> bool {
 
 /// Whether `exe` is a pod's shim of k3s's own containerd, not another one's. `root` is as for [`mounts`].
 pub fn is_shim(exe: &str, root: &str) -> bool {
-    brought(exe, root).is_some_and(|name| name.starts_with("containerd-shim"))
+    bundled_program(exe, root).is_some_and(|name| name.starts_with("containerd-shim"))
 }
 
 /// The name of a program in k3s's data directory; `None` for any other program.
-fn brought<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
+fn bundled_program<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
     // The file was replaced by a newer one while the program runs.
     let exe = exe.strip_suffix(" (deleted)").unwrap_or(exe);
-    let within = exe.strip_prefix(root)?.strip_prefix(DATA)?.strip_prefix("/data/")?;
+    let within = exe.strip_prefix(root)?.strip_prefix(DATA_DIR)?.strip_prefix("/data/")?;
     within.split_once("/bin/").map(|(_, name)| name)
 }
 

@@ -1,39 +1,40 @@
-//! k3s on a node of the cluster. [`plan()`] turns [`Facts`] about the host into findings about what k3s needs. Other
-//! modules decide its role, configuration, token and environment. `agent::k3s` gathers the facts and performs the acts.
+//! k3s on a node of the cluster. [`plan()`] turns [`Facts`] about the host into findings about the requirements of k3s.
+//! Other modules decide its role, configuration, token and environment. `agent::k3s` gathers the facts and applies the
+//! fixes.
 
-pub mod cgroups;
-pub mod condition;
-pub mod configuration;
-pub mod containerd;
+pub mod address_change;
+pub(crate) mod cgroups;
+pub(crate) mod checker;
+pub(crate) mod cluster_settings;
+pub(crate) mod condition;
+mod config_keys;
+pub(crate) mod configuration;
+pub(crate) mod containerd;
+pub(crate) mod disabled_components;
+pub(crate) mod drain;
 pub mod election;
-pub mod ending;
-pub mod environment;
-pub mod equal;
+pub(crate) mod environment;
 pub mod exposure;
-pub mod facts;
-pub mod finding;
-pub mod host;
-pub mod judge;
-pub mod kernel;
-pub mod keys;
-pub mod leftovers;
-pub mod mounts;
-pub mod network;
-pub mod packaged;
-pub mod plan;
-pub mod ranges;
-pub mod relocation;
-pub mod role;
-pub mod storage;
-pub mod table;
-pub mod token;
-pub mod version;
+pub(crate) mod facts;
+pub(crate) mod finding;
+mod host;
+mod kernel;
+pub(crate) mod leftovers;
+pub(crate) mod mounts;
+mod network;
+pub(crate) mod plan;
+pub(crate) mod ranges;
+pub(crate) mod role;
+mod storage;
+pub(crate) mod table;
+pub(crate) mod token;
+pub(crate) mod version;
 
-/// The gossip tag with the node's role in k3s. It is not signed. But only a node with the cluster key can set it, and
-/// the token is derived from that key; the address that belongs to it is signed.
+/// The gossip tag with the node's role in k3s. It is not signed, but only a holder of the cluster key can set it, and
+/// by default the token is derived from that key anyway. The node's address is signed.
 pub const TAG: &str = "k3s";
 
 pub use facts::Facts;
-pub use finding::{Act, Finding, Need, State};
+pub use finding::{Finding, Fix, Need, State};
 pub use plan::plan;
 pub use role::Role;

@@ -1,99 +1,100 @@
-//! Items 14, 16, 17 and 18: packet forwarding, name servers, iptables, and the mesh itself.
+//! Checks the network for k3s (requirements 14, 16, 17 and 18): packet forwarding, name servers, iptables, and the mesh
+//! itself.
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use super::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
+use super::checker::{Check, Checker};
 use super::facts::Facts;
-use super::finding::{Act, Finding, Need};
-use super::judge::{Judge, Title};
+use super::finding::{Finding, Fix, Need};
 use super::kernel::differing;
-use super::relocation::{ETCD, Relocation, relocation, remedy};
 
 /// The file for the name servers that pods can reach.
 const RESOLV_CONF: &str = "/run/cluster-os/resolv.conf";
 
 /// The findings of this file.
-pub(super) fn all(judge: &Judge<'_>) -> Vec<Finding> {
+pub(super) fn all(checker: &Checker<'_>) -> Vec<Finding> {
     vec![
-        forwarding(judge),
-        default_route(judge.facts),
-        inotify(judge),
-        dns(judge),
-        iptables(judge),
-        link(judge),
-        node_ip(judge),
-        ranges(judge),
+        forwarding(checker),
+        default_route(checker.facts),
+        inotify(checker),
+        dns(checker),
+        iptables(checker),
+        link(checker),
+        node_ip(checker),
+        ranges(checker),
     ]
 }
 
 /// The kernel has to forward the packets of pods.
-fn forwarding(judge: &Judge<'_>) -> Finding {
-    let title = Title(14, "forwarding", Need::Should);
+fn forwarding(checker: &Checker<'_>) -> Finding {
+    let check = Check(14, "forwarding", Need::Should);
     let mut wanted = vec![("net.ipv4.conf.all.forwarding", "1"), ("net.ipv4.conf.default.forwarding", "1")];
     // A strict reverse-path filter drops packets from vxlan.
     for key in ["net.ipv4.conf.all.rp_filter", "net.ipv4.conf.default.rp_filter"] {
-        if judge.facts.sysctl(key) == Ok("1") {
+        if checker.facts.sysctl(key) == Ok("1") {
             wanted.push((key, "2"));
         }
     }
     wanted.push(("net.bridge.bridge-nf-call-iptables", "1"));
-    differing(judge, title, &wanted)
+    differing(checker, check, &wanted)
 }
 
 /// kube-proxy redirects a packet to a service only after the kernel has found a route for it.
 fn default_route(facts: &Facts) -> Finding {
-    let title = Title(14, "default-route", Need::Should);
+    let check = Check(14, "default-route", Need::Should);
     let services = facts.ranges.services;
     if facts.routed {
-        return title.fine(format!("there is a route to services, {services}"));
+        return check.fine(format!("there is a route to services, {services}"));
     }
-    title.cannot(
+    check.cannot(
         format!("there is no route to services, {services}, so processes of the host network do not reach them"),
         "ip route add default via GATEWAY; or, in a network without a gateway, ip route add default dev DEVICE",
     )
 }
 
 /// k3s and its pods watch many files, for which the kernel's limits must be high enough.
-fn inotify(judge: &Judge<'_>) -> Finding {
-    let title = Title(14, "inotify", Need::Should);
+fn inotify(checker: &Checker<'_>) -> Finding {
+    let check = Check(14, "inotify", Need::Should);
     let low: Vec<_> = [("fs.inotify.max_user_watches", "524288"), ("fs.inotify.max_user_instances", "512")]
         .into_iter()
-        .filter(|(key, least)| {
-            let now = judge.facts.sysctl(key).ok().and_then(|now| now.parse::<u64>().ok());
-            now.is_some_and(|now| least.parse().is_ok_and(|least| now < least))
+        .filter(|(key, min)| {
+            let now = checker.facts.sysctl(key).ok().and_then(|now| now.parse::<u64>().ok());
+            now.is_some_and(|now| min.parse().is_ok_and(|min| now < min))
         })
         .collect();
-    if low.is_empty() { title.fine("enough files can be watched") } else { differing(judge, title, &low) }
+    if low.is_empty() { check.fine("enough files can be watched") } else { differing(checker, check, &low) }
 }
 
 /// Pods need name servers that they can reach.
-fn dns(judge: &Judge<'_>) -> Finding {
-    let title = Title(16, "dns", Need::Should);
-    if judge.facts.arguments.iter().any(|(key, _)| *key == "resolv-conf") {
-        return title.fine("k3s is told which servers of names pods ask");
+fn dns(checker: &Checker<'_>) -> Finding {
+    let check = Check(16, "dns", Need::Should);
+    if checker.facts.arguments.iter().any(|(key, _)| *key == "resolv-conf") {
+        return check.fine("k3s is told which name servers pods use");
     }
-    let text = judge.facts.resolv_conf.as_deref().unwrap_or_default();
-    let (near, far) = servers(text);
-    if near.is_empty() && !far.is_empty() {
-        return title.fine("/etc/resolv.conf names servers that pods can reach");
+    let text = checker.facts.resolv_conf.as_deref().unwrap_or_default();
+    let (local_only, reachable) = servers(text);
+    if local_only.is_empty() && !reachable.is_empty() {
+        return check.fine("/etc/resolv.conf names servers that pods can reach");
     }
-    let seen = match near.first() {
-        Some(near) => format!("/etc/resolv.conf names {near}, which pods cannot reach"),
+    let seen = match local_only.first() {
+        Some(local_only) => format!("/etc/resolv.conf names {local_only}, which pods cannot reach"),
         None => "/etc/resolv.conf names no server".to_owned(),
     };
-    if far.is_empty() {
-        let role = judge.facts.role.word();
+    if reachable.is_empty() {
+        let role = checker.facts.role.word();
         let remedy = format!(
             "start the container with --dns ADDRESS of a server that pods can reach, or set resolv-conf under k3s.{role} in \
              node.yaml; without either k3s has pods ask 8.8.8.8"
         );
-        return title.cannot(seen, remedy);
+        return check.cannot(seen, remedy);
     }
-    let text: String = far.iter().map(|address| format!("nameserver {address}\n")).collect();
-    let acts = vec![
-        Act::File { path: RESOLV_CONF, text },
-        Act::Argument { key: "resolv-conf", value: RESOLV_CONF.to_owned() },
+    let text: String = reachable.iter().map(|address| format!("nameserver {address}\n")).collect();
+    let fixes = vec![
+        Fix::File { path: RESOLV_CONF, text },
+        Fix::Argument { key: "resolv-conf", value: RESOLV_CONF.to_owned() },
     ];
-    judge.todo(title, &seen, acts, "make /run/cluster-os writable")
+    checker.todo(check, &seen, fixes, "make /run/cluster-os writable")
 }
 
 /// The name servers that only this host can reach, and those that pods can reach, too. Docker lists the servers behind
@@ -119,45 +120,45 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
     })
 }
 
-/// 1.8.0 to 1.8.4 lose rules; k3s has a newer version of its own.
-fn iptables(judge: &Judge<'_>) -> Finding {
-    let title = Title(17, "iptables", Need::Must);
-    let Some(text) = &judge.facts.iptables else { return title.fine("none here, so k3s uses its own") };
+/// iptables 1.8.0 to 1.8.4 loses rules; k3s bundles a newer version of its own.
+fn iptables(checker: &Checker<'_>) -> Finding {
+    let check = Check(17, "iptables", Need::Must);
+    let Some(text) = &checker.facts.iptables else { return check.fine("none here, so k3s uses its own") };
     let version = text.split_whitespace().find_map(|word| word.strip_prefix('v')).unwrap_or("?");
     if matches!(version, "1.8.0" | "1.8.1" | "1.8.2" | "1.8.3" | "1.8.4") {
         let seen = format!("iptables {version} is known to lose rules");
-        return judge.told(title, &seen, "prefer-bundled-bin", "true".to_owned());
+        return checker.require_argument(check, &seen, "prefer-bundled-bin", "true".to_owned());
     }
-    title.fine(format!("iptables {version}"))
+    check.fine(format!("iptables {version}"))
 }
 
 /// flannel reads the link's address only once, at its start.
-fn link(judge: &Judge<'_>) -> Finding {
-    let title = Title(18, "wg0", Need::Must);
-    let name = &judge.facts.interface;
-    let Some(address) = &judge.facts.address else {
-        return title.cannot("this node has no identity, and so no address", "run 'node-agent init' first");
+fn link(checker: &Checker<'_>) -> Finding {
+    let check = Check(18, "wg0", Need::Must);
+    let name = &checker.facts.interface;
+    let Some(address) = &checker.facts.address else {
+        return check.cannot("this node has no identity, and so no address", "run 'node-agent init' first");
     };
     let remedy = "start the unit wg0 first ('node-agent wg0'), and look at 'initctl logs wg0'";
-    match &judge.facts.link {
-        None => title.cannot(format!("there is no {name}"), remedy),
-        Some(link) if !link.up => title.cannot(format!("{name} is down"), remedy),
+    match &checker.facts.link {
+        None => check.cannot(format!("there is no {name}"), remedy),
+        Some(link) if !link.up => check.cannot(format!("{name} is down"), remedy),
         Some(link) if !link.addresses.contains(address) => {
-            title.cannot(format!("{name} does not have {address}"), remedy)
+            check.cannot(format!("{name} does not have {address}"), remedy)
         }
-        Some(_) => title.fine(format!("{name} is up with {address}")),
+        Some(_) => check.fine(format!("{name} is up with {address}")),
     }
 }
 
 /// etcd identifies a server by its first address for ever.
-fn node_ip(judge: &Judge<'_>) -> Finding {
-    let title = Title(18, "node-ip", Need::Must);
-    let facts = judge.facts;
-    let Some(now) = facts.address else { return title.moot("see wg0") };
-    match relocation(facts.role, facts.told, now, facts.has(ETCD)) {
-        Relocation::Settled => title.fine(format!("k3s uses {now}")),
-        Relocation::Restart { from } => title.fine(format!("k3s used {from}, and will use {now} at its next start")),
-        Relocation::Stranded { from } => title.cannot(
+fn node_ip(checker: &Checker<'_>) -> Finding {
+    let check = Check(18, "node-ip", Need::Must);
+    let facts = checker.facts;
+    let Some(now) = facts.address else { return check.moot("see wg0") };
+    match relocation(facts.role, facts.last_address, now, facts.has(ETCD_WAL_DIR)) {
+        Relocation::Settled => check.fine(format!("k3s uses {now}")),
+        Relocation::Restart { from } => check.fine(format!("k3s used {from}, and will use {now} at its next start")),
+        Relocation::Stranded { from } => check.cannot(
             format!("this node's mesh address is {now}, and its etcd knows it by {from}"),
             remedy(&facts.node_name, now),
         ),
@@ -165,16 +166,16 @@ fn node_ip(judge: &Judge<'_>) -> Finding {
 }
 
 /// The networks of pods and services must not overlap any other.
-fn ranges(judge: &Judge<'_>) -> Finding {
-    let title = Title(18, "ranges", Need::Should);
-    let ranges = &judge.facts.ranges;
-    let clash = judge.facts.networks.iter().find_map(|(name, network, length)| {
+fn ranges(checker: &Checker<'_>) -> Finding {
+    let check = Check(18, "ranges", Need::Should);
+    let ranges = &checker.facts.ranges;
+    let overlap = checker.facts.networks.iter().find_map(|(name, network, length)| {
         let range = ranges.both().into_iter().find(|range| range.overlaps_network(*network, *length))?;
         Some((range, name, network, length))
     });
-    match clash {
-        None => title.fine(format!("pods get {}, services {}, and no link has either", ranges.pods, ranges.services)),
-        Some((range, name, network, length)) => title.cannot(
+    match overlap {
+        None => check.fine(format!("pods get {}, services {}, and no link has either", ranges.pods, ranges.services)),
+        Some((range, name, network, length)) => check.cannot(
             format!("{range} overlaps {} of {name}", network_of(*network, *length)),
             "set cluster-cidr and service-cidr under k3s.server in node.yaml, the same on every server, before the first start",
         ),
@@ -196,8 +197,8 @@ mod tests {
     fn dockers_resolver_names_those_behind_it() {
         let text = "# Generated by Docker Engine.\nnameserver 127.0.0.11\noptions ndots:0\n\
                     # Based on host file: '/etc/resolv.conf' (internal resolver)\n# ExtServers: [host(127.0.0.53) 10.0.0.2]\n";
-        let (near, far) = servers(text);
-        assert_eq!((near.len(), far), (2, vec!["10.0.0.2".parse().expect("an address")]));
+        let (local_only, reachable) = servers(text);
+        assert_eq!((local_only.len(), reachable), (2, vec!["10.0.0.2".parse().expect("an address")]));
         let text = "nameserver 127.0.0.11\n# ExtServers: [host(10.0.0.2) host(fd00::2)]\n";
         let expected: Vec<IpAddr> = ["10.0.0.2", "fd00::2"].map(|address| address.parse().expect("an address")).into();
         assert_eq!(servers(text).1, expected);

@@ -1,19 +1,19 @@
-//! All needs of k3s, in the order in which they are met.
+//! Runs all checks of k3s's requirements, in the order in which their fixes are applied.
 
+use super::checker::{Check, Checker, Failures};
 use super::facts::Facts;
 use super::finding::{Finding, Need};
-use super::judge::{Failures, Judge, Title};
 use super::{cgroups, host, kernel, network, storage};
 
-/// All findings; together they cover the 24 items. `failed` are acts that have failed already.
+/// All findings; together they cover the 24 requirements. `failed` are fixes that have failed already.
 pub fn plan(facts: &Facts, failed: &Failures) -> Vec<Finding> {
-    let judge = &Judge { facts, failed };
-    let mut all = vec![kernel::kmsg(judge), kernel::user_namespace(judge), kernel::sysctls(judge)];
-    all.extend(cgroups::all(judge));
-    all.extend(storage::all(judge));
-    all.push(kernel::modules(judge));
-    all.extend(network::all(judge));
-    all.extend(host::all(judge));
+    let checker = &Checker { facts, failed };
+    let mut all = vec![kernel::kmsg(checker), kernel::user_namespace(checker), kernel::sysctls(checker)];
+    all.extend(cgroups::all(checker));
+    all.extend(storage::all(checker));
+    all.push(kernel::modules(checker));
+    all.extend(network::all(checker));
+    all.extend(host::all(checker));
     all
 }
 
@@ -55,24 +55,25 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// The finding `environment`. It is always fine, since unwanted variables are always removed.
-pub(super) fn environment(judge: &Judge<'_>) -> Finding {
-    let title = Title(8, "environment", Need::Must);
-    let kept: Vec<_> = judge.facts.variables.iter().filter(|name| super::environment::is_kept_back(name)).collect();
-    if kept.is_empty() {
-        return title.fine("nothing in it misleads k3s");
+pub(super) fn environment(checker: &Checker<'_>) -> Finding {
+    let check = Check(8, "environment", Need::Must);
+    let withheld: Vec<_> =
+        checker.facts.variables.iter().filter(|name| super::environment::is_withheld(name)).collect();
+    if withheld.is_empty() {
+        return check.fine("nothing in it misleads k3s");
     }
-    let names: Vec<&str> = kept.into_iter().map(String::as_str).collect();
-    title.fine(format!("kept from k3s: {}", names.join(", ")))
+    let names: Vec<&str> = withheld.into_iter().map(String::as_str).collect();
+    check.fine(format!("kept from k3s: {}", names.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::{NAMES, plan};
-    use crate::cluster::k3s::cgroups::take_v1;
-    use crate::cluster::k3s::containerd::{OLD_TEMPLATE, SETTINGS, TEMPLATE, Texts};
-    use crate::cluster::k3s::facts::{ASKED, Cgroup, Data, Facts, Link, Password, SYSCTLS};
-    use crate::cluster::k3s::finding::{Act, Finding, Need, State};
-    use crate::cluster::k3s::judge::Failures;
+    use crate::cluster::k3s::cgroups::accept_v1;
+    use crate::cluster::k3s::checker::Failures;
+    use crate::cluster::k3s::containerd::{ConfigFiles, DROP_IN, OLD_TEMPLATE, TEMPLATE};
+    use crate::cluster::k3s::facts::{CHECKED_PATHS, Cgroup, DataDir, Facts, Link, Password, SYSCTLS};
+    use crate::cluster::k3s::finding::{Finding, Fix, Need, State};
     use crate::cluster::k3s::ranges::Ranges;
     use crate::cluster::k3s::role::Role;
     use crate::cluster::k3s::version::Version;
@@ -114,14 +115,14 @@ mod tests {
             cgroup: Cgroup {
                 unified: true,
                 own: "/k3s.service".into(),
-                first: "/init.scope".into(),
+                pid1: "/init.scope".into(),
                 kernel_root: false,
                 enabled: controllers,
                 controllers: set(&["cpu", "cpuset", "hugetlb", "io", "memory", "pids"]),
                 processes: 0,
             },
             variables: vec!["PATH".into(), "NOTIFY_SOCKET".into()],
-            data: Data { magic: 0xef53, overlay: Some(Ok(())), free: 60 },
+            data: DataDir { magic: 0xef53, overlay: Some(Ok(())), free: 60 },
             modules: set(&["br_netfilter", "nf_conntrack", "vxlan", "veth", "bridge"]),
             open_files: 1_048_576,
             pids_max: None,
@@ -130,19 +131,19 @@ mod tests {
             link: Some(Link { up: true, addresses: vec![address] }),
             interface: "wg0".into(),
             address: Some(address),
-            told: Some(address),
+            last_address: Some(address),
             networks: vec![("eth0".into(), "172.17.0.2".parse().expect("an address"), 16)],
             ranges: Ranges::choose(Subnet::DEFAULT, None, None).expect("ranges"),
             routed: true,
-            password: Password { kept: true, folder: true, in_data: true, joined: true },
+            password: Password { exists: true, has_directory: true, in_data: true, joined: true },
             machine_id: Some("0".repeat(32)),
             own_machine_id: "f".repeat(32),
             clock: 1_800_000_000,
-            present: ASKED.iter().map(|path| (*path).to_owned()).collect(),
+            present: CHECKED_PATHS.iter().map(|path| (*path).to_owned()).collect(),
             hosts: "127.0.0.1 localhost\n".into(),
-            first: "clusteros-init".into(),
+            pid1: "clusteros-init".into(),
             version: None,
-            containerd: Texts::default(),
+            containerd: ConfigFiles::default(),
             arguments: Vec::new(),
         }
     }
@@ -157,14 +158,14 @@ mod tests {
         plan(facts, failed).into_iter().find(|finding| finding.name == name).expect("a finding")
     }
 
-    /// The state and the acts of a finding, when no act has been tried.
-    fn acts(facts: &Facts, name: &str) -> (State, Vec<String>) {
+    /// The state and the fixes of a finding, when no fix has been tried.
+    fn fixes(facts: &Facts, name: &str) -> (State, Vec<String>) {
         let finding = find(facts, &Failures::new(), name);
-        (finding.state, finding.acts.iter().map(ToString::to_string).collect())
+        (finding.state, finding.fixes.iter().map(ToString::to_string).collect())
     }
 
     fn todo(facts: &Facts, name: &str, expected: &[&str]) {
-        assert_eq!(acts(facts, name), (State::ToDo, expected.iter().map(|act| (*act).to_owned()).collect()), "{name}");
+        assert_eq!(fixes(facts, name), (State::ToDo, expected.iter().map(|fix| (*fix).to_owned()).collect()), "{name}");
     }
 
     /// Checks the error for an obstacle.
@@ -209,7 +210,7 @@ mod tests {
         let mut facts = of(libc::ENOENT);
         drop_right(&mut facts, 27);
         todo(&facts, "kmsg", &["write /dev/kmsg"]);
-        let file = Act::File { path: "/dev/kmsg", text: String::new() };
+        let file = Fix::File { path: "/dev/kmsg", text: String::new() };
         let failed = Failures::from([(file, "read-only file system".to_owned())]);
         assert_eq!(find(&facts, &failed, "kmsg").state, State::ToDo);
         drop_right(&mut facts, 21);
@@ -242,7 +243,7 @@ mod tests {
         });
         todo(&facts, "kernel-sysctls", &["set vm.overcommit_memory to 1", "set kernel.panic to 10"]);
         mount(&mut facts, "3 1 0:3", "9 2 0:2 /sys /proc/sys ro - proc proc rw\n3 1 0:3");
-        assert_eq!(acts(&facts, "kernel-sysctls").1[0], "remount /proc/sys for writing");
+        assert_eq!(fixes(&facts, "kernel-sysctls").1[0], "remount /proc/sys for writing");
         drop_right(&mut facts, 21);
         cannot(
             &facts,
@@ -296,7 +297,7 @@ mod tests {
             "evacuated",
             &format!("unable to start k3s: evacuated: the root cgroup does not delegate memory; {of_pid_1}"),
         );
-        let facts = with(|facts| facts.cgroup.first = "/".into());
+        let facts = with(|facts| facts.cgroup.pid1 = "/".into());
         assert_eq!(find(&facts, &Failures::new(), "init-scope").state, State::Fine);
         let facts = with(|facts| facts.cgroup.own = "/k3s.scope".into());
         todo(&facts, "init-scope", &["start k3s with kubelet-arg: kubelet-cgroups=/k3s.scope"]);
@@ -311,7 +312,7 @@ mod tests {
             ),
         );
         assert_eq!(find(&facts, &Failures::new(), "evacuated").state, State::Moot);
-        let facts = with(|facts| facts.cgroup.first = "/docker/1234".into());
+        let facts = with(|facts| facts.cgroup.pid1 = "/docker/1234".into());
         cannot(
             &facts,
             "cgroup-namespace",
@@ -336,18 +337,18 @@ mod tests {
         assert_eq!(obstacles(&facts), ["cgroup-v2"], "one cause, one line");
         // An older k3s takes the host's cgroups, and needs no configuration for that.
         let of = |minor| Facts { version: Some(Version { minor, patch: 0 }), ..facts.clone() };
-        assert_eq!((obstacles(&of(34)), take_v1(&of(34))), (Vec::new(), None));
+        assert_eq!((obstacles(&of(34)), accept_v1(&of(34))), (Vec::new(), None));
         assert_eq!(obstacles(&of(35)), ["cgroup-v2"]);
-        assert!(take_v1(&of(35)).is_some() && take_v1(&facts).is_some() && take_v1(&self::facts()).is_none());
+        assert!(accept_v1(&of(35)).is_some() && accept_v1(&facts).is_some() && accept_v1(&self::facts()).is_none());
     }
 
-    /// Writes the files of the acts, and returns the finding after that.
+    /// Writes the files of the fixes, and returns the finding after that.
     fn written(facts: &mut Facts) -> Finding {
-        for act in find(facts, &Failures::new(), "oom-score").acts {
-            let Act::File { path, text } = act else { panic!("{act}") };
+        for fix in find(facts, &Failures::new(), "oom-score").fixes {
+            let Fix::File { path, text } = fix else { panic!("{fix}") };
             let file = match path {
                 TEMPLATE => &mut facts.containerd.template,
-                SETTINGS => &mut facts.containerd.settings,
+                DROP_IN => &mut facts.containerd.settings,
                 other => panic!("{other}"),
             };
             *file = Some(text);
@@ -359,7 +360,7 @@ mod tests {
     fn containerd_does_without_oom_scores_where_they_cannot_be_set() {
         let facts = with(|facts| drop_right(facts, 24));
         let of = |minor, patch| Facts { version: Some(Version { minor, patch }), ..facts.clone() };
-        let (template, settings) = (format!("write {TEMPLATE}"), format!("write {SETTINGS}"));
+        let (template, settings) = (format!("write {TEMPLATE}"), format!("write {DROP_IN}"));
         for mut newest in [facts.clone(), of(36, 2), of(34, 6)] {
             todo(&newest, "oom-score", &[&settings]);
             assert_eq!(written(&mut newest).state, State::Fine);
@@ -376,17 +377,18 @@ mod tests {
         assert!(older.containerd.template.is_some_and(|text| !text.contains("imports")));
         let mut oldest = of(21, 3);
         assert!(find(&oldest, &Failures::new(), "oom-score").is_obstacle());
-        // A template that a person wrote stays as it is.
+        // A template that the operator wrote stays as it is.
         oldest.containerd.old_template = Some("[plugins.cri]\n  restrict_oom_score_adj = true\n".to_owned());
         assert_eq!(find(&oldest, &Failures::new(), "oom-score").state, State::Fine);
         let mut theirs = of(36, 2);
         theirs.containerd.template = Some("version = 3\n".to_owned());
         let finding = find(&theirs, &Failures::new(), "oom-score");
         assert!(finding.is_obstacle() && finding.remedy.is_some_and(|remedy| remedy.ends_with(TEMPLATE)));
-        theirs.containerd = Texts { old_template: Some("version = 2\n".to_owned()), ..Texts::default() };
+        theirs.containerd = ConfigFiles { old_template: Some("version = 2\n".to_owned()), ..ConfigFiles::default() };
         let remedy = find(&theirs, &Failures::new(), "oom-score").remedy;
         assert!(remedy.is_some_and(|remedy| remedy.ends_with(OLD_TEMPLATE)));
-        theirs.containerd = Texts { template: Some("{{ template \"base\" . }}\n".to_owned()), ..Texts::default() };
+        theirs.containerd =
+            ConfigFiles { template: Some("{{ template \"base\" . }}\n".to_owned()), ..ConfigFiles::default() };
         todo(&theirs, "oom-score", &[&settings]);
     }
 
@@ -480,8 +482,8 @@ mod tests {
         let mut facts = with(|facts| facts.resolv_conf = Some("nameserver 127.0.0.11\n".into()));
         assert_eq!(find(&facts, &Failures::new(), "dns").state, State::Cannot);
         facts.resolv_conf = Some("nameserver 127.0.0.11\n# ExtServers: [10.0.0.2]\n".into());
-        let told = "start k3s with resolv-conf: /run/cluster-os/resolv.conf";
-        todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", told]);
+        let argument = "start k3s with resolv-conf: /run/cluster-os/resolv.conf";
+        todo(&facts, "dns", &["write /run/cluster-os/resolv.conf", argument]);
         let facts = with(|facts| facts.iptables = Some("iptables v1.8.2 (nf_tables)".into()));
         todo(&facts, "iptables", &["start k3s with prefer-bundled-bin: true"]);
         let facts = with(|facts| facts.iptables = None);
@@ -500,7 +502,7 @@ mod tests {
         let moved = |role| {
             with(|facts| {
                 facts.role = role;
-                facts.told = Some("10.42.0.9".parse().expect("an address"));
+                facts.last_address = Some("10.42.0.9".parse().expect("an address"));
             })
         };
         cannot(
@@ -521,7 +523,7 @@ mod tests {
     fn items_19_to_24_the_host() {
         let facts = with(|facts| facts.node_name = "Node_1".into());
         assert!(find(&facts, &Failures::new(), "node-name").is_obstacle());
-        let lost = Password { kept: false, folder: true, in_data: false, joined: true };
+        let lost = Password { exists: false, has_directory: true, in_data: false, joined: true };
         let facts = with(|facts| facts.password = lost);
         assert!(
             find(&facts, &Failures::new(), "node-password")
@@ -530,7 +532,8 @@ mod tests {
         );
         // The first start, and that of a new container with the volume of the last one.
         for (in_data, joined) in [(false, false), (true, true)] {
-            let facts = with(|facts| facts.password = Password { kept: false, folder: false, in_data, joined });
+            let facts =
+                with(|facts| facts.password = Password { exists: false, has_directory: false, in_data, joined });
             todo(&facts, "node-password", &["link /etc/rancher/node to /var/lib/rancher/k3s/node"]);
         }
         let facts = with(|facts| facts.machine_id = None);
@@ -549,17 +552,17 @@ mod tests {
             facts.present.remove("/dev/mapper");
         });
         assert_eq!(find(&facts, &Failures::new(), "block-devices").state, State::Cannot);
-        let facts = with(|facts| facts.first = "node".into());
+        let facts = with(|facts| facts.pid1 = "node".into());
         assert_eq!(find(&facts, &Failures::new(), "reaper").state, State::Cannot);
     }
 
     #[test]
     fn what_was_tried_in_vain_is_not_tried_again() {
         let facts = with(|facts| facts.kmsg = Err(libc::EPERM));
-        let bind = Act::Bind { from: "/dev/null", over: "/dev/kmsg" };
+        let bind = Fix::Bind { from: "/dev/null", over: "/dev/kmsg" };
         let failed = Failures::from([(bind, "permission denied".to_owned())]);
         let finding = find(&facts, &failed, "kmsg");
-        assert!(finding.is_obstacle() && finding.acts.is_empty());
+        assert!(finding.is_obstacle() && finding.fixes.is_empty());
         let seen = "/dev/kmsg does not open: operation not permitted; unable to bind /dev/null over /dev/kmsg: permission denied";
         assert_eq!(finding.seen, seen);
     }

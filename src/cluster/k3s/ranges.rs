@@ -8,8 +8,8 @@ use crate::mesh::Subnet;
 
 /// The choices, in order. The first of each is k3s's default. 10.42.0.0/16 is also the mesh's default: then the next
 /// one is taken.
-const PODS: &[&str] = &["10.42.0.0/16", "10.44.0.0/16", "172.28.0.0/16"];
-const SERVICES: &[&str] = &["10.43.0.0/16", "10.45.0.0/16", "172.29.0.0/16"];
+const POD_RANGES: &[&str] = &["10.42.0.0/16", "10.44.0.0/16", "172.28.0.0/16"];
+const SERVICE_RANGES: &[&str] = &["10.43.0.0/16", "10.45.0.0/16", "172.29.0.0/16"];
 
 /// An IPv4 network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Ranges {
 
 impl Range {
     /// Parses a network.
-    pub fn read(text: &str) -> Result<Range, String> {
+    pub fn parse(text: &str) -> Result<Range, String> {
         text.parse().map(Range).map_err(|cause| format!("{text:?} is {cause}"))
     }
 
@@ -60,18 +60,20 @@ impl Ranges {
     pub fn choose(mesh: Subnet, pods: Option<&str>, services: Option<&str>) -> Result<Ranges, String> {
         let pick = |key: &str, wanted: Option<&str>, choice: &[&str]| match wanted {
             Some(text) => {
-                let range = Range::read(text).map_err(|cause| format!("{key}: {cause}"))?;
+                let range = Range::parse(text).map_err(|cause| format!("{key}: {cause}"))?;
                 if range.overlaps(mesh) { Err(format!("{key}: {range} overlaps the mesh, {mesh}")) } else { Ok(range) }
             }
             None => {
-                let mut free = choice.iter().filter_map(|text| Range::read(text).ok());
+                let mut free = choice.iter().filter_map(|text| Range::parse(text).ok());
                 free.find(|range| !range.overlaps(mesh)).ok_or_else(|| {
                     format!("{key}: the mesh, {mesh}, overlaps every default ({}); set {key}", choice.join(", "))
                 })
             }
         };
-        let ranges =
-            Ranges { pods: pick("cluster-cidr", pods, PODS)?, services: pick("service-cidr", services, SERVICES)? };
+        let ranges = Ranges {
+            pods: pick("cluster-cidr", pods, POD_RANGES)?,
+            services: pick("service-cidr", services, SERVICE_RANGES)?,
+        };
         if ranges.pods.overlaps(ranges.services.0) {
             return Err(format!("cluster-cidr: {} overlaps service-cidr, {}", ranges.pods, ranges.services));
         }

@@ -24,8 +24,8 @@ impl Role {
     }
 }
 
-const SERVERS: &[&str] = &["server", "k3s-server", "control-plane", "master"];
-const AGENTS: &[&str] = &["agent", "k3s-agent", "worker"];
+const SERVER_ROLES: &[&str] = &["server", "k3s-server", "control-plane", "master"];
+const AGENT_ROLES: &[&str] = &["agent", "k3s-agent", "worker"];
 
 /// The role of a node; `None` if k3s is not to run there. `expect`: whether NODE_EXPECT is set. `roles` are the words
 /// of NODE_ROLES; those without a meaning for k3s are ignored.
@@ -34,7 +34,7 @@ pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[Strin
         return Ok(None);
     }
     let named = |words: &[&str]| roles.iter().find(|role| words.contains(&role.to_ascii_lowercase().as_str()));
-    match (named(SERVERS), named(AGENTS)) {
+    match (named(SERVER_ROLES), named(AGENT_ROLES)) {
         (Some(server), Some(agent)) => Err(format!("NODE_ROLES says both {server} and {agent}")),
         (None, Some(agent)) if bootstrap => {
             Err(format!("NODE_ROLES says {agent}, and NODE_BOOTSTRAP that this is the first server"))
@@ -49,7 +49,7 @@ pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[Strin
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// It creates the cluster, or continues alone with its data directory.
-    Found,
+    ClusterInit,
     /// It joins the server at this mesh address.
     Join(Ipv4Addr),
     /// It waits until gossip shows a server.
@@ -65,7 +65,7 @@ pub enum Start {
 pub fn start(role: Role, bootstrap: bool, has_data: bool, server: Option<Ipv4Addr>) -> Start {
     match (role, server) {
         (_, Some(server)) => Start::Join(server),
-        (Role::Server, None) if bootstrap || has_data => Start::Found,
+        (Role::Server, None) if bootstrap || has_data => Start::ClusterInit,
         (Role::Server | Role::Agent, None) => Start::Wait,
     }
 }
@@ -77,7 +77,7 @@ pub fn is_joinable(role: Role, bootstrap: bool, has_data: bool) -> bool {
 
 /// Picks the server to join. `shown` are the servers in gossip: mesh address, and whether they answer. The order is:
 /// the `kept` one if it answers, the smallest address that answers, the kept one, the smallest address that is not
-/// `gone`. An operator lists the servers that are gone, since gossip cannot tell one that is gone for good from one
+/// `gone`. An operator lists the servers that are gone, since gossip cannot tell one that is permanently gone from one
 /// that is cut off.
 pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Addr]) -> Option<Ipv4Addr> {
     let kept_is_shown = kept.filter(|kept| shown.iter().any(|(address, alive)| address == kept && *alive));
@@ -115,12 +115,12 @@ mod tests {
     fn a_server_joins_an_existing_cluster() {
         let other = "10.42.0.9".parse().ok();
         let join = Start::Join("10.42.0.9".parse().expect("an address"));
-        assert_eq!(start(Role::Server, true, false, None), Start::Found);
+        assert_eq!(start(Role::Server, true, false, None), Start::ClusterInit);
         assert_eq!(start(Role::Server, true, true, other), join);
-        assert_eq!(start(Role::Server, true, true, None), Start::Found);
+        assert_eq!(start(Role::Server, true, true, None), Start::ClusterInit);
         assert_eq!(start(Role::Server, true, false, other), join);
         assert_eq!(start(Role::Server, false, true, other), join);
-        assert_eq!(start(Role::Server, false, true, None), Start::Found);
+        assert_eq!(start(Role::Server, false, true, None), Start::ClusterInit);
         assert_eq!(start(Role::Server, false, false, None), Start::Wait);
         assert_eq!(start(Role::Agent, false, false, other), join);
         assert_eq!(start(Role::Agent, false, true, None), Start::Wait);

@@ -1,16 +1,16 @@
-//! Formats the findings for a person.
+//! Formats the findings as a table and as error lines.
 
 use super::finding::{Finding, Need, State};
 
-/// A table with one line for each finding, and one for each act and remedy.
+/// A table with one line for each finding, and one for each fix and remedy.
 pub fn table(findings: &[Finding]) -> String {
     let width = findings.iter().map(|finding| finding.name.len()).max().unwrap_or(0);
     let mut text = String::new();
     for finding in findings {
         let (name, need, state) = (finding.name, need(finding.need), state(finding.state));
         text.push_str(&format!("{name:width$}  {need:6}  {state:7}  {}\n", finding.seen));
-        for act in &finding.acts {
-            text.push_str(&format!("{:width$}  to do: {act}\n", ""));
+        for fix in &finding.fixes {
+            text.push_str(&format!("{:width$}  to do: {fix}\n", ""));
         }
         if let Some(remedy) = &finding.remedy {
             text.push_str(&format!("{:width$}  remedy: {remedy}\n", ""));

@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 
 use zeroize::Zeroizing;
 
-use crate::mesh::keyring::digits;
+use crate::mesh::keyring::derive_hex;
 
 /// Separates the token from other secrets that are derived from the cluster key.
 const LABEL: &[u8] = b"clusteros-init k3s token 1";
@@ -53,7 +53,7 @@ impl Display for Invalid {
 impl Token {
     /// Derives the token from the cluster key: 64 hexadecimal digits.
     pub fn derive(cluster_key: &[u8]) -> Token {
-        Token(digits(cluster_key, LABEL))
+        Token(derive_hex(cluster_key, LABEL))
     }
 
     /// Parses a token in the short or the full form, with any white space around it.

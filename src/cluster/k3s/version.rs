@@ -13,7 +13,7 @@ pub struct Version {
 
 impl Version {
     /// Parses the output of `k3s --version`, such as `k3s version v1.36.2+k3s1 (0f0bc1a8)`; `None` if it has none.
-    pub fn read(text: &str) -> Option<Version> {
+    pub fn parse(text: &str) -> Option<Version> {
         let number = text.split_whitespace().find_map(|word| word.strip_prefix("v1."))?;
         let (minor, rest) = number.split_once('.')?;
         let patch: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn k3s_tells_its_version() {
-        let read = |text: &str| Version::read(text).map(|version| version.to_string());
+        let read = |text: &str| Version::parse(text).map(|version| version.to_string());
         assert_eq!(read("k3s version v1.21.3+k3s1 (1d1f220f)\ngo version go1.16.6\n").as_deref(), Some("1.21.3"));
         assert_eq!(read("k3s version v1.36.2-rc1+k3s1 (0f0bc1a8)\n").as_deref(), Some("1.36.2"));
         assert_eq!((read("k3s version v0.0.0+stand-in\n"), read("")), (None, None));

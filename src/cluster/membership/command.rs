@@ -1,11 +1,11 @@
-//! The owner's commands. Each one only records a statement: the nodes do the rest, with or without the caller.
+//! The operator's commands. Each one only records a statement: the nodes complete the change even if the caller exits.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use super::event::Silence;
+use super::event::NoResponse;
 use super::sighting::Sighting;
 use super::statement::{Join, Reason, is_name};
 use super::status::{Standing, Status};
@@ -13,9 +13,9 @@ use super::{Action, Membership};
 use crate::mesh::keyring::{self, Fingerprint};
 use crate::mesh::{Expulsion, NodeId, WgKey, expelled};
 
-/// A node that has just met its cluster waits this long for the statements of a member, before it takes a command
-/// without them. A barrier leaves out every identity that its author does not know.
-const FIRST_SYNC_MS: u64 = 8_000;
+/// After first contact with its cluster, a node waits at most this long for a member's statements before it accepts
+/// commands. A barrier excludes every identity that its author does not know.
+const FIRST_SYNC_TIMEOUT_MS: u64 = 8_000;
 
 /// A command for the running agent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -33,7 +33,7 @@ pub enum Command {
         /// The members of gossip without a record that get the new key, too.
         serf_agents: Vec<String>,
     },
-    /// A step by hand has changed the keys of all nodes: record the key in use for the nodes that are away.
+    /// Record the key in use for the absent nodes, after a manual `keys` step has changed the keyrings of all others.
     Stepped {
         /// Whether a key was removed. If the cluster then has no earlier key left, their holders are shut out.
         removed: bool,
@@ -85,13 +85,13 @@ pub enum Refused {
     OlderAway(Vec<String>),
     /// This node has members, and has met none since its start.
     Isolated,
-    /// Older nodes need a free place in their keyrings.
+    /// Older nodes need a free slot in their keyrings; this is the number of keys in use.
     TooManyKeys(usize),
     /// No further statement fits.
     Full,
 }
 
-/// How far the cluster has come with its key.
+/// The progress of the key change on all members.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Progress {
     /// The state of this node.
@@ -106,14 +106,14 @@ pub struct Progress {
     pub outsiders: Vec<String>,
 }
 
-/// How far one member has come.
+/// The progress of the key change on one member.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NodeProgress {
     /// Its name.
     pub name: String,
     /// Its id.
     pub node_id: NodeId,
-    /// How far it has come.
+    /// Its stage.
     pub reach: Reach,
     /// Whether it cannot fetch a key by itself, as far as gossip shows.
     pub older: bool,
@@ -121,7 +121,7 @@ pub struct NodeProgress {
     pub unsaved: Option<String>,
 }
 
-/// How far a member has come, the furthest first.
+/// The stage of a member in a key change, the most advanced first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reach {
@@ -173,7 +173,7 @@ impl Display for Refused {
                 write!(
                     f,
                     "the nodes hold {held} keys, and {} are the most; remove one that is not in use",
-                    keyring::MOST
+                    keyring::MAX_KEYS
                 )
             }
             Refused::Full => {
@@ -198,7 +198,7 @@ impl Membership {
         Ok(Recorded { expelled, replaced })
     }
 
-    /// Fails unless this node may speak for the cluster.
+    /// Fails unless this node is a member and knows enough of the cluster to sign statements.
     fn check_authority(&mut self) -> Result<(), Refused> {
         self.record_joins();
         let standing = self.status().standing;
@@ -206,7 +206,7 @@ impl Membership {
             return Err(Refused::Outsider(standing));
         }
         let has_peers = self.living().any(|(.., sighting)| sighting.direct);
-        let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_MS);
+        let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_TIMEOUT_MS);
         let is_informed = self.contacts.synced || !has_peers || !is_new;
         let primary = self.primary().id();
         let is_foreign = !self.own_keys().contains(primary) && !self.rollout.companions.contains(primary);
@@ -245,7 +245,7 @@ impl Membership {
             }
         };
         let mut expels: Vec<Expulsion> = new.iter().map(expulsion).collect();
-        if self.ledger.expelled().iter().count() + expels.len() > expelled::MOST {
+        if self.ledger.expelled().iter().count() + expels.len() > expelled::MAX_ENTRIES {
             return Err(Refused::Full);
         }
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
@@ -312,7 +312,7 @@ impl Membership {
         if !away.is_empty() {
             return Err(Refused::OlderAway(away.into_iter().map(|(name, _)| name.clone()).collect()));
         }
-        if !present.is_empty() && self.ring().len() >= keyring::MOST {
+        if !present.is_empty() && self.ring().len() >= keyring::MAX_KEYS {
             return Err(Refused::TooManyKeys(self.ring().len()));
         }
         if self.contacts.met_ms.is_none() && self.ledger.members().any(|join| join.name != self.name) {
@@ -342,7 +342,7 @@ impl Membership {
         Ok(())
     }
 
-    /// How far the cluster has come with its key.
+    /// The progress of the key change on all members.
     pub fn progress(&self) -> Progress {
         let (shown, status) = (self.by_node(), self.status());
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
@@ -363,8 +363,8 @@ impl Membership {
                     Reach::Current
                 }
                 _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
-                Some(Err(Silence::NoAgent)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::NoAgent,
-                Some(Err(Silence::Unreachable)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::Away,
+                Some(Err(NoResponse::NoAgent)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::NoAgent,
+                Some(Err(NoResponse::Unreachable)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::Away,
                 _ if is_alive || report.is_some() => Reach::Behind,
                 _ => Reach::Away,
             };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::event::{Silence, Ticket};
+use super::event::{NoResponse, Ticket};
 use super::message::{Probe, Report};
 use super::sighting::Sighting;
 use super::statement::{Bytes, Join};
@@ -13,27 +13,28 @@ use crate::cluster::Status;
 use crate::cluster::reconciler::socket;
 use crate::mesh::WgKey;
 
-/// Maximum number of requests under way.
-const PARALLEL_REQUESTS: usize = 32;
-/// The first and the longest pause between two exchanges with one node. The pause doubles in between.
-const FIRST_PAUSE_MS: u64 = 400;
-const LONGEST_PAUSE_MS: u64 = 20_000;
-/// The author of a statement tells every node. The others leave it this much time, and up to as much again.
+/// Maximum number of requests in flight.
+const MAX_PARALLEL_REQUESTS: usize = 32;
+/// The limits of the exponential backoff between two exchanges with one node.
+const MIN_BACKOFF_MS: u64 = 400;
+const MAX_BACKOFF_MS: u64 = 20_000;
+/// The author of a statement pushes it to every node. The other nodes wait this long, plus a jitter of up to the same
+/// time, before they begin exchanges of their own.
 const HEAD_START_MS: u64 = 1_500;
-/// At most this many nodes are asked for another reason than news, in each such period.
-const POLLS: usize = 3;
+/// Rate limit of polls, which are the exchanges that push no new statement.
+const MAX_POLLS_PER_PERIOD: usize = 3;
 const POLL_PERIOD_MS: u64 = 1_000;
 /// Interval between exchanges with one living member while nothing happens, and while members arrive.
-const RESTING_SYNC_MS: u64 = 300_000;
+const IDLE_SYNC_MS: u64 = 300_000;
 const BUSY_SYNC_MS: u64 = 2_000;
-/// A report that a member keeps the old key counts for this long. The member is asked again well before that.
+/// How long a member's report that it keeps the old key stays valid. The member is polled again well before that.
 const HOLD_MS: u64 = 15_000;
 /// An expelled node that has not answered for a day is tried only once an hour.
 const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = 3_600_000;
 /// A node probes the targets that it has not found after this time, then at doubling intervals up to the longest one.
 const FIRST_PROBE_MS: u64 = 3_000;
-const LONGEST_PROBE_PAUSE_MS: u64 = 40_000;
+const MAX_PROBE_INTERVAL_MS: u64 = 40_000;
 
 /// The state of the exchanges with all other nodes.
 #[derive(Debug, Default)]
@@ -54,7 +55,7 @@ pub(super) struct Contacts {
     pub met_ms: Option<u64>,
     /// The addresses at which this node searches for others.
     pub targets: Vec<String>,
-    /// While there are targets to probe: the time of the next probes, and the pause before them.
+    /// While there are targets to probe: the time of the next probes, and the interval before them.
     probes: Option<(u64, u64)>,
     /// Whether this node was alone at the last pass.
     was_alone: bool,
@@ -65,20 +66,20 @@ pub(super) struct Contacts {
 /// The state of the exchanges with one node.
 #[derive(Debug, Default)]
 pub(super) struct Contact {
-    /// Whether this node has news for it.
+    /// Whether this node has new statements to push to it.
     pub push: bool,
     due_ms: u64,
-    /// Number of exchanges since the last news.
+    /// Number of exchanges since the ledger's target last changed or this node signed a statement.
     attempts: u32,
     /// Which of its addresses to try.
     pub address_index: usize,
     /// An address at which it has answered a probe.
     pub probed: Option<SocketAddr>,
-    /// Its last report since the last news, and the time of that.
+    /// Its last report since the ledger's target last changed, and the time of that report.
     pub report: Option<Report>,
     pub reported_ms: u64,
-    /// The outcome of the last exchange since the last news.
-    pub outcome: Option<Result<(), Silence>>,
+    /// The outcome of the last exchange since the ledger's target last changed.
+    pub outcome: Option<Result<(), NoResponse>>,
     /// The dispute that its statements showed, and when.
     pub dispute: Option<(Dispute, u64)>,
 }
@@ -101,7 +102,7 @@ pub(super) enum Request {
 }
 
 impl Contacts {
-    /// Gossip shows a node as alive that was not: it may know statements that this node lacks.
+    /// Schedules an exchange because a node has become alive in gossip: it may know statements that this node lacks.
     pub fn met(&mut self, now_ms: u64) {
         self.met_ms.get_or_insert(now_ms);
         let due_ms = self.sync_begun_ms.map_or(now_ms, |begun_ms| begun_ms + BUSY_SYNC_MS);
@@ -115,7 +116,7 @@ impl Contacts {
         holding.map(|contact| contact.reported_ms + HOLD_MS).max()
     }
 
-    /// Forgets the other nodes. Responses to requests under way are ignored.
+    /// Forgets the other nodes. Responses to requests in flight are ignored.
     pub fn clear(&mut self) {
         let (last_ticket, targets) = (self.last_ticket, std::mem::take(&mut self.targets));
         *self = Contacts { last_ticket, targets, met_ms: self.met_ms, sync_due_ms: Some(0), ..Contacts::default() };
@@ -130,7 +131,7 @@ impl Contacts {
 }
 
 impl Membership {
-    /// This node has signed a statement: every node is told at once.
+    /// Schedules an immediate exchange with every node, as after this node has signed a statement.
     pub(super) fn push_to_all(&mut self) {
         for join in self.ledger.identities() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
@@ -138,7 +139,7 @@ impl Membership {
         }
     }
 
-    /// The cluster has another key to reach: what was known of the other nodes is outdated.
+    /// Discards the reports of all members after the target key has changed, and schedules new exchanges.
     pub(super) fn restart_contacts(&mut self) {
         let [low, high, ..] = *self.generator.draw();
         let due_ms = self.now.boot_ms + HEAD_START_MS + u64::from(u16::from_le_bytes([low, high])) % HEAD_START_MS;
@@ -169,16 +170,17 @@ impl Membership {
         self.sync();
         let mut wanted = self.wanted();
         wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due_ms));
-        for Wanted { rank, due_ms, wireguard, longest_pause_ms } in wanted {
+        for Wanted { rank, due_ms, wireguard, max_backoff_ms } in wanted {
             let is_poll = rank >= Rank::Behind;
             let (period_ms, polls) = self.contacts.polls;
-            let due_ms = if is_poll && polls >= POLLS { due_ms.max(period_ms + POLL_PERIOD_MS) } else { due_ms };
-            if self.contacts.requests.len() >= PARALLEL_REQUESTS || !self.reached(due_ms) {
+            let due_ms =
+                if is_poll && polls >= MAX_POLLS_PER_PERIOD { due_ms.max(period_ms + POLL_PERIOD_MS) } else { due_ms };
+            if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due_ms) {
                 continue;
             }
             self.contacts.polls.1 += usize::from(is_poll);
             let contact = self.contacts.peers.entry(wireguard).or_default();
-            contact.due_ms = now_ms + (FIRST_PAUSE_MS << contact.attempts.min(16)).min(longest_pause_ms);
+            contact.due_ms = now_ms + (MIN_BACKOFF_MS << contact.attempts.min(16)).min(max_backoff_ms);
             (contact.push, contact.attempts) = (false, contact.attempts.saturating_add(1));
             if let Some(address) = self.address_of(wireguard) {
                 self.request(wireguard, address, None);
@@ -196,7 +198,7 @@ impl Membership {
         let keys: Vec<WgKey> = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
         // Each node begins elsewhere in the list, so that not all of them ask the same one.
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
-        let pause_ms = if self.contacts.synced || keys.is_empty() { RESTING_SYNC_MS } else { BUSY_SYNC_MS };
+        let pause_ms = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_MS } else { BUSY_SYNC_MS };
         self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
         self.reached(self.now.boot_ms + pause_ms);
         if let Some(key) = keys.get(index) {
@@ -218,15 +220,16 @@ impl Membership {
             let (contact, sighting) = (self.contacts.peers.get(&join.wireguard).unwrap_or(&new), shown.get(&join.node));
             let alive = sighting.filter(|sighting| sighting.is_alive());
             let address = self.stored.addresses.get(&join.node).copied();
-            // Another node has its address now. If it lives elsewhere, it calls this node itself.
+            // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
+            // itself.
             let replaced = alive.is_none() && address.is_some_and(|at| living.contains(&at) || Some(at) == own);
-            let mut longest_pause_ms = LONGEST_PAUSE_MS;
+            let mut max_backoff_ms = MAX_BACKOFF_MS;
             let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
                 let told = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
                 if self.now.unix_ms > expelled.at.saturating_mul(1000).saturating_add(DAY_MS)
                     && contact.dispute.is_none()
                 {
-                    longest_pause_ms = HOUR_MS;
+                    max_backoff_ms = HOUR_MS;
                 }
                 (!told && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
             } else if let Some(sighting) = alive {
@@ -245,7 +248,7 @@ impl Membership {
                 _ if holds => contact.due_ms.min(contact.reported_ms + HOLD_MS / 3),
                 Rank::Behind | Rank::Absent => contact.due_ms,
             };
-            Some(Wanted { rank, due_ms, wireguard: join.wireguard, longest_pause_ms })
+            Some(Wanted { rank, due_ms, wireguard: join.wireguard, max_backoff_ms })
         };
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
         others.filter(|join| !busy.contains(&join.wireguard)).filter_map(judge).collect()
@@ -295,7 +298,7 @@ impl Membership {
         let first = (self.now.boot_ms + FIRST_PROBE_MS, FIRST_PROBE_MS);
         let (due_ms, pause_ms) = *self.contacts.probes.get_or_insert(first);
         if self.reached(due_ms) {
-            let pause_ms = (pause_ms * 2).min(LONGEST_PROBE_PAUSE_MS);
+            let pause_ms = (pause_ms * 2).min(MAX_PROBE_INTERVAL_MS);
             self.contacts.probes = Some((self.now.boot_ms + pause_ms, pause_ms));
             self.reached(self.now.boot_ms + pause_ms);
             self.actions.extend(lost.into_iter().map(Action::Resolve));
@@ -314,15 +317,15 @@ struct Wanted {
     rank: Rank,
     due_ms: u64,
     wireguard: WgKey,
-    longest_pause_ms: u64,
+    max_backoff_ms: u64,
 }
 
 /// The reasons for an exchange, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// This node has news for a living member.
+    /// This node has new statements for a living member.
     News,
-    /// It has news for a node that gossip does not show as alive.
+    /// This node has new statements for a node that gossip does not show as alive.
     NewsForAbsent,
     /// A living member does not show the key that the cluster is to use, or was on the other side of a dispute.
     Behind,

@@ -20,7 +20,7 @@ pub enum Event {
     /// A direct request has arrived. [`Action::Respond`] answers it.
     Request(Ticket, Vec<u8>),
     /// The answer to [`Action::Send`].
-    Response(Ticket, Result<Vec<u8>, Silence>),
+    Response(Ticket, Result<Vec<u8>, NoResponse>),
     /// The addresses of a target of [`Action::Resolve`].
     Resolved(String, Vec<SocketAddr>),
     /// A command of the owner. [`Action::Reply`] answers it.
@@ -52,7 +52,7 @@ pub enum Action {
     StoreExpelled(Expelled),
     /// Send a direct request to gossip's port on another node. The answer is [`Event::Response`], in any case.
     Send(Ticket, SocketAddr, Vec<u8>),
-    /// Answer a direct request. An empty response says nothing.
+    /// Answer a direct request. An empty response reveals nothing.
     Respond(Ticket, Vec<u8>),
     /// Look up a target to join. The answer is [`Event::Resolved`], if there are addresses.
     Resolve(String),
@@ -65,7 +65,8 @@ pub enum Action {
     Broadcast(KeyStep, Secret),
     /// Send a sealed order through gossip to the older node with this name. The answer is [`Event::Ordered`].
     Order(String, Vec<u8>),
-    /// Answer an order: take the step in this node's gossip, if there is one, or name the reason against it.
+    /// Answer an order. With `Ok`, first take the step in this node's gossip, if there is one. `Err` has the reason for
+    /// a refusal.
     Obey(Ticket, Result<Option<(OrderStep, Secret)>, String>),
     /// Have gossip join this address, which has the same key now.
     Join(SocketAddr),
@@ -75,7 +76,7 @@ pub enum Action {
 
 /// Why a direct request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Silence {
+pub enum NoResponse {
     /// No connection was established.
     Unreachable,
     /// Gossip accepted the connection, but no `node-agent` answered.

@@ -1,4 +1,4 @@
-//! The exchange of statements between two nodes. This is the one place where a key is handed out, and only a member
+//! The exchange of statements between two nodes. This is the only code in which a key is handed out, and only a member
 //! gets it.
 //!
 //! A request lists the statements that its sender has, and the response carries the missing ones. If the response shows
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use log::Level;
 
 use super::contacts::Request;
-use super::event::{Silence, Ticket};
+use super::event::{NoResponse, Ticket};
 use super::message::{Message, PROBE, Probe, REQUEST, RESPONSE, Report};
 use super::statement::{Barrier, Body, Bytes, Digest, Statement};
 use super::status::Dispute;
@@ -19,7 +19,7 @@ use super::{Action, Membership};
 use crate::mesh::WgKey;
 
 /// Maximum number of addresses of one target that are probed.
-const PROBED_ADDRESSES: usize = 4;
+const MAX_PROBED_ADDRESSES: usize = 4;
 
 impl Membership {
     /// Sends a request. `theirs`: the statements that the receiver has just said that it has.
@@ -59,13 +59,15 @@ impl Membership {
     }
 
     /// Handles the response to a request or a probe.
-    pub(super) fn responded(&mut self, ticket: Ticket, response: Result<Vec<u8>, Silence>) {
+    pub(super) fn responded(&mut self, ticket: Ticket, response: Result<Vec<u8>, NoResponse>) {
         match self.contacts.requests.remove(&ticket) {
             Some(Request::Exchange { to, address, nonce, follow_up }) => {
                 let opened = response.and_then(|bytes| {
                     // Another identity at that address cannot open the request, and answers with no bytes.
                     let opened = Message::open(RESPONSE, &self.identity, &bytes);
-                    opened.filter(|(from, message)| *from == to && message.nonce == nonce).ok_or(Silence::Unreachable)
+                    opened
+                        .filter(|(from, message)| *from == to && message.nonce == nonce)
+                        .ok_or(NoResponse::Unreachable)
                 });
                 match opened {
                     Ok((_, message)) => self.answered(to, address, message, follow_up),
@@ -79,7 +81,8 @@ impl Membership {
             Some(Request::Probe { target, address, probe }) => {
                 let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
                 if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
-                    // Any node that has had the key can answer. A node with company believes only the signed proof.
+                    // Any node that has had the key can answer. So a node that sees other members trusts only signed
+                    // statements.
                     if self.is_alone() {
                         self.contacts.superseded = Some((target, self.now.boot_ms));
                     }
@@ -110,14 +113,15 @@ impl Membership {
         if !told_all {
             self.request(from, address, Some(&theirs));
         }
-        // Gossip has lost what the two nodes said while their keys differed, and would repeat it only much later.
+        // Gossip messages between the two nodes were dropped while their keys differed. A join resynchronizes them at
+        // once.
         let shown = self.by_node().get(&node).is_some_and(|shown| shown.is_alive() && shown.uses(self.primary()));
         if same_key && !shown && self.is_member() {
             self.actions.push_back(Action::Join(address));
         }
     }
 
-    /// Takes in what the node with the key `from` has sent. Returns the joins by which it says that it is a member.
+    /// Merges what the node with the key `from` has sent. Returns the joins by which it says that it is a member.
     fn take(&mut self, from: WgKey, statements: Vec<Statement>, report: Option<Report>) -> Vec<Statement> {
         let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
@@ -157,7 +161,8 @@ impl Membership {
 
     /// The dispute, if the refused barrier `theirs` and one that counts here shut out each other's authors.
     fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
-        // An expelled node can leave out whom it likes. Only a named expulsion of its own expeller is worth a line.
+        // An expelled node can omit any identity from its barriers. So its barrier is a dispute only if it explicitly
+        // expels a signer of ours.
         let shuts_out = |one: &Barrier, other: &Barrier| {
             let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
             signers.any(|node| one.expels(node) || member && one.omits(node))
@@ -210,7 +215,7 @@ impl Membership {
 
     /// Asks the node at `target` whether this node's key is an earlier one of its cluster.
     pub(super) fn probe(&mut self, target: &str, addresses: &[SocketAddr]) {
-        for address in addresses.iter().copied().take(PROBED_ADDRESSES) {
+        for address in addresses.iter().copied().take(MAX_PROBED_ADDRESSES) {
             let probe = Probe { key: self.primary().id().clone(), nonce: *self.generator.draw() };
             let bytes = probe.encode();
             let ticket = self.contacts.begin(Request::Probe { target: target.to_owned(), address, probe });

@@ -11,9 +11,9 @@ use super::verdict::{self, Anchors, Bodies};
 use crate::mesh::{Expelled, NodeId, WgKey};
 
 /// Size limit of all statements in bytes. They fit into one message, together with their digests.
-pub const LEDGER_BYTES: usize = 3 << 20;
+pub const MAX_LEDGER_BYTES: usize = 3 << 20;
 /// Joins and rotations are refused beyond this many bytes, so that a node can still be expelled.
-pub const ROUTINE_BYTES: usize = 5 << 19;
+pub const MAX_ROUTINE_BYTES: usize = 5 << 19;
 
 /// A statement, with the time at which this node accepted it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -25,7 +25,8 @@ pub struct Entry {
     pub accepted_ms: u64,
 }
 
-/// The statements of one node. A statement gets in only if it counts at that moment, and stays if a later one voids it.
+/// The statements of one node. A statement is added only if it is valid ("counts") at that moment. It stays stored if a
+/// later one voids it.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     entries: BTreeMap<Digest, Entry>,
@@ -40,7 +41,7 @@ pub struct Ledger {
     target: Option<Digest>,
 }
 
-/// What came of [`Ledger::merge`].
+/// The result of [`Ledger::merge`].
 #[derive(Debug, Default)]
 pub struct Merged {
     /// The barriers and keys that count now, and did not before.
@@ -104,14 +105,14 @@ impl Ledger {
 
     /// Adds the statements that fit, and returns whether there were any.
     fn insert(&mut self, statements: Vec<(Digest, Statement)>, accepted_ms: u64) -> bool {
-        if self.bytes > ROUTINE_BYTES {
+        if self.bytes > MAX_ROUTINE_BYTES {
             // Void statements are dropped only when space is short: an expelled node can have made any number of them.
             let void = self.entries.extract_if(.., |digest, _| !self.counted.contains(digest));
             self.bytes -= void.map(|(_, entry)| entry.statement.size()).sum::<usize>();
         }
         let before = self.entries.len();
         for (digest, statement) in statements {
-            let limit = if matches!(statement.body, Body::Join(_)) { ROUTINE_BYTES } else { LEDGER_BYTES };
+            let limit = if matches!(statement.body, Body::Join(_)) { MAX_ROUTINE_BYTES } else { MAX_LEDGER_BYTES };
             let bytes = self.bytes + statement.size();
             if bytes <= limit {
                 self.bytes = bytes;
@@ -216,7 +217,7 @@ impl Ledger {
         self.basis.unwrap_or_else(|| Digest::of([]))
     }
 
-    /// Whether any barrier closes the cluster. Until then the configured key is as good as any.
+    /// Whether any barrier closes the cluster. Until then no key is superseded.
     pub fn is_closed(&self) -> bool {
         self.basis.is_some()
     }

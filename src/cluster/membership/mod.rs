@@ -1,8 +1,8 @@
 //! Membership and the cluster's key as replicated state.
 //!
 //! A command records a signed statement. Every node stores the statements (`ledger`), merges them on contact
-//! (`exchange`), works out which of them count (`verdict`), and brings its own gossip to the key that follows from them
-//! (`rollout`). No step depends on the node that took the command. `docs/keys.md` has the rules.
+//! (`exchange`), decides which of them are valid (`verdict`), and brings its own gossip to the key that follows from
+//! them (`rollout`). No step depends on the node that took the command. `docs/guide/keys.md` has the rules.
 //!
 //! The caller passes facts and events, then performs every action of [`Membership::next`], and calls that again at
 //! [`Membership::deadline`].
@@ -13,8 +13,8 @@ mod contacts;
 mod event;
 mod exchange;
 mod ledger;
+mod legacy_nodes;
 mod message;
-mod older;
 mod order;
 mod rollout;
 mod secret;
@@ -35,9 +35,9 @@ use zeroize::Zeroizing;
 
 pub use self::command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
 use self::contacts::Contacts;
-pub use self::event::{Action, Event, KeySet, KeyUse, Silence, Ticket};
+pub use self::event::{Action, Event, KeySet, KeyUse, NoResponse, Ticket};
 pub use self::ledger::Ledger;
-use self::older::Older;
+use self::legacy_nodes::LegacyState;
 pub use self::order::{Order, OrderStep};
 use self::rollout::Rollout;
 use self::secret::Generator;
@@ -73,7 +73,7 @@ pub struct Setup {
     pub seed: Zeroizing<[u8; 32]>,
 }
 
-/// One node's part in keeping the members and the key of the cluster.
+/// The state machine with which one node replicates the members and the key of the cluster.
 pub struct Membership {
     now: Now,
     identity: Arc<Identity>,
@@ -97,15 +97,15 @@ pub struct Membership {
     barred: BTreeMap<NodeId, WgKey>,
     contacts: Contacts,
     rollout: Rollout,
-    older: Older,
-    /// Whether anything has changed since the last pass over all duties.
+    older: LegacyState,
+    /// Whether anything has changed since the last pass over all tasks.
     changed: bool,
     /// When the next pass is due without a change.
     due_ms: Option<u64>,
     actions: VecDeque<Action>,
 }
 
-/// The state of the file.
+/// The state of `membership.json`.
 #[derive(Debug, Default)]
 struct Storage {
     /// Whether the file is older than the state in memory.
@@ -115,7 +115,7 @@ struct Storage {
 }
 
 impl Membership {
-    /// Creates the machine. It does nothing until it has a keyring and the members of gossip.
+    /// Creates the state machine. It does nothing until it has a keyring and the members of gossip.
     pub fn new(now: Now, setup: Setup) -> Membership {
         let Setup { identity, name, port, mut stored, configured, seed } = setup;
         let outdated = configured.iter().any(|key| !stored.former.contains(key));
@@ -137,7 +137,7 @@ impl Membership {
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
             rollout: Rollout::default(),
-            older: Older::default(),
+            older: LegacyState::default(),
             changed: true,
             due_ms: None,
             actions: VecDeque::new(),
@@ -226,7 +226,8 @@ impl Membership {
                 return Some(Action::Store(stored));
             }
             match self.actions.pop_front() {
-                // After a restart the node would have the new key, and not know whom to keep it from.
+                // After a restart the node would have the new key, but not the statements that say which nodes must not
+                // get it.
                 Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.failure.is_some() => {
                     return Some(Action::SetKey(KeyUse::SwitchUnsaved, key));
                 }
@@ -263,7 +264,7 @@ impl Membership {
         expelled
     }
 
-    /// The identities that are no members although they hold a key of this node, or held one: that key is superseded.
+    /// The identities that are not members because the cluster key that they have shown is superseded.
     pub fn barred(&self) -> &BTreeMap<NodeId, WgKey> {
         &self.barred
     }
@@ -273,7 +274,7 @@ impl Membership {
         self.direct
     }
 
-    /// One pass over all duties. Each of them compares whole states, and asks for the next pass by [`Self::reached`].
+    /// Runs one pass over all tasks. Each task compares whole states, and schedules the next pass by [`Self::reached`].
     fn advance(&mut self) {
         (self.changed, self.due_ms) = (false, None);
         if self.connected_ms.is_none() {

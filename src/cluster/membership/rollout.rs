@@ -1,9 +1,8 @@
-//! Brings this node's gossip to the key that follows from the statements, and makes the statements that are missing
-//! for that.
+//! Switches this node's gossip to the key that the statements name, and signs the statements that are missing for that.
 //!
 //! A node switches from the old key to the new one in one step. While it accepted both, a holder of the old key could
-//! have it list the new one through Serf's own requests. Tunnels do not notice the switch, and gossip bridges the
-//! moment in which the nodes differ.
+//! have it list the new one through Serf's own requests. Tunnels do not notice the switch, and gossip tolerates the
+//! short time in which the nodes have different keys.
 
 use std::collections::BTreeSet;
 
@@ -17,25 +16,25 @@ use super::{Action, Membership, RETRY_MS};
 use crate::mesh::{Expulsion, NodeId};
 
 /// After gossip has come up, a node waits this long for its members before it decides anything for the cluster.
-const START_MS: u64 = 3_000;
-/// Any node can sign a missing statement. The first one in the order of the ids does so after the first time, and each
-/// further one, up to the last rank, that much later.
+const STARTUP_WAIT_MS: u64 = 3_000;
+/// Any node can sign a missing statement, so the nodes take turns in the order of their ids. The first waits
+/// `FIRST_TURN_MS`, and each further one `TURN_MS` longer, up to `LAST_RANK`.
 const FIRST_TURN_MS: u64 = 700;
 const TURN_MS: u64 = 3_000;
 const LAST_RANK: usize = 5;
 /// A node waits this long for a key that another one has chosen, before it chooses one itself.
-const SECRET_MS: u64 = 8_000;
-/// A change by Serf's steps gets this long to take its next step, before this node takes it.
+const KEY_WAIT_MS: u64 = 8_000;
+/// Timeout for the next step of a key change by Serf's steps. Then this node takes the step itself.
 const SERF_STEP_MS: u64 = 4_000;
-/// A key that is not of this cluster gets this long to be explained by a member.
+/// Timeout for a member to supply the statement that names an unknown key in use.
 const UNKNOWN_KEY_MS: u64 = 10_000;
-/// An older version gets this long to complete its expulsion with a key of its own.
+/// Timeout for a legacy node to complete its expulsion with a key of its own.
 const OLDER_EXPULSION_MS: u64 = 20_000;
 
 /// The progress of this node towards the key of the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Rollout {
-    /// The basis and the target of the ledger at the last look, and since when they are so.
+    /// The basis and the target of the ledger at the last pass, and when they last changed.
     goal: Option<(Digest, Option<Digest>)>,
     pub since_ms: u64,
     /// When the keyring last changed.
@@ -48,13 +47,13 @@ pub(super) struct Rollout {
     /// The key that gossip uses although its file does not have it, and why it does not.
     pub unsaved: Option<Secret>,
     pub unsaved_cause: Option<String>,
-    /// The request to gossip that is under way.
+    /// The request to gossip in flight.
     setting: Option<(KeyUse, Secret)>,
     /// No further request is made before this time.
     retry_ms: u64,
     /// Why the last request has failed.
     pub failure: Option<String>,
-    /// The key that gossip hears beside its own.
+    /// The key that gossip accepts for decryption besides its own.
     pub heard: Option<KeyId>,
 }
 
@@ -80,7 +79,7 @@ impl Membership {
             return BTreeSet::new();
         }
         let mut keys = self.own_keys();
-        // A key that came through gossip is known to whoever knew the key before it.
+        // A key that came through gossip is known to every node that knew the key before it.
         let is_companion = |key: &Secret| self.rollout.companions.contains(key.id()) && !keys.contains(key.id());
         // A restart forgets which keys came that way, so during a change every key but the target counts as one.
         let is_unexplained = !self.is_settled() && self.ring().iter().any(|key| Some(key) != self.target_key());
@@ -127,7 +126,8 @@ impl Membership {
         (self.rollout.ring_ms, self.changed) = (self.now.boot_ms, true);
     }
 
-    /// Gossip may have restarted, and then has only the keys of its file.
+    /// Forgets the keys that were only in gossip's memory: it may have restarted, and then has only the keys of its
+    /// file.
     pub(super) fn gossip_lost(&mut self) {
         (self.rollout.unsaved, self.rollout.heard) = (None, None);
     }
@@ -142,7 +142,7 @@ impl Membership {
             return self.keep_settled();
         }
         let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
-            let wait_ms = if self.ledger.target().is_some() { SECRET_MS } else { 0 };
+            let wait_ms = if self.ledger.target().is_some() { KEY_WAIT_MS } else { 0 };
             if self.is_turn(self.rollout.since_ms + wait_ms) {
                 self.state_new_key();
             }
@@ -151,7 +151,7 @@ impl Membership {
         let ((digest, new), key) = (target, key.clone());
         let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
         let (adopted, is_primary) = (new.adopted, *self.primary() == key);
-        // The steps by hand leave the old key in the ring until the owner removes it.
+        // The manual steps leave the old key in the ring until the owner removes it.
         let reached = if adopted {
             is_primary && !self.own_keys().iter().any(is_superseded)
         } else {
@@ -178,10 +178,10 @@ impl Membership {
     }
 
     fn has_started(&mut self) -> bool {
-        self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + START_MS))
+        self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + STARTUP_WAIT_MS))
     }
 
-    /// Whether it is this node's turn to act for the cluster, on a duty that arose at `since_ms`.
+    /// Whether it is this node's turn to act for the cluster, on a task that arose at `since_ms`.
     pub(super) fn is_turn(&mut self, since_ms: u64) -> bool {
         let before = self.living().filter(|(_, node, sighting)| sighting.direct && *node < self.own_id());
         let rank = before.take(LAST_RANK).count() as u64;
@@ -200,7 +200,7 @@ impl Membership {
         (self.storage.outdated, self.changed) = (true, true);
     }
 
-    /// Watches over a key that was reached: it must be on the disk, in use, and unknown to expelled nodes.
+    /// Checks the settled key: it must be stored, in use, and unknown to expelled nodes.
     fn keep_settled(&mut self) {
         let key = self.stored.key.clone();
         let is_ordered = self.older.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
@@ -234,7 +234,7 @@ impl Membership {
         self.state_barrier(Reason::Expulsion { name }, expels, orderer)
     }
 
-    /// Deals with a key in use that did not come through this cluster: the file was restored, or copied from elsewhere.
+    /// Handles a key in use that did not come through this cluster: the file was restored, or copied from elsewhere.
     fn examine_primary(&mut self) {
         let (key, primary) = (self.stored.key.clone(), self.primary().id().clone());
         if primary == *key.id() || self.rollout.companions.contains(&primary) {
@@ -257,7 +257,7 @@ impl Membership {
         }
     }
 
-    /// Asks gossip to hear or to use `key`, unless a request is under way or has just failed.
+    /// Asks gossip to accept or to use `key`, unless a request is in flight or has just failed.
     pub(super) fn set_key(&mut self, step: KeyUse, key: &Secret) {
         if self.direct && self.rollout.setting.is_none() && self.reached(self.rollout.retry_ms) {
             self.rollout.setting = Some((step, key.clone()));

@@ -17,8 +17,8 @@ use crate::mesh::{NodeId, Record};
 /// may follow a void expulsion for a moment, and gossip can lose a living member for good when it is told to forget it.
 const FORGET_DELAY_MS: u64 = 5_000;
 
-/// A member of gossip. Any holder of gossip's key can forge these values, so they only decide whom to wait for, never
-/// who gets a key.
+/// A member of gossip. Any holder of gossip's key can forge these values, so they only decide which nodes to wait for,
+/// never which ones get a key.
 #[derive(Debug)]
 pub(super) struct Sighting {
     /// The id that it claims.
@@ -30,9 +30,9 @@ pub(super) struct Sighting {
     /// The keys that its record names, the primary first.
     pub keys: Vec<Fingerprint>,
     tags: Arc<Tags>,
-    /// Its record, if the signature is right. The outer `None`: it was not needed yet.
+    /// Its record, if the signature is right. The outer `None` means that it was not verified yet.
     record: Option<Option<Record>>,
-    /// Whether the ledger was compared with it since either has changed.
+    /// Whether it was compared with the ledger since the last change of either.
     checked: bool,
     /// Whether gossip was told to forget it.
     forgotten: bool,
@@ -73,7 +73,7 @@ impl Sighting {
 
     /// Its record, if that was made with one of `ring`, and that key.
     fn proof<'a>(&mut self, name: &str, ring: &'a [Secret]) -> Option<(Record, &'a Secret)> {
-        let record = self.record.get_or_insert_with(|| Record::signed(name, &self.tags).ok()).as_ref()?;
+        let record = self.record.get_or_insert_with(|| Record::decode_signed(name, &self.tags).ok()).as_ref()?;
         let key = ring.iter().find(|key| record.is_made_with(&self.tags, &key.keyring()))?;
         Some((record.clone(), key))
     }

@@ -239,7 +239,7 @@ impl Statement {
     /// The record in a [`Join`], if its signature is right.
     pub fn record(&self) -> Option<Record> {
         let Body::Join(join) = &self.body else { return None };
-        let record = Record::signed(&join.name, &self.record).ok()?;
+        let record = Record::decode_signed(&join.name, &self.record).ok()?;
         (record.node_id == join.node && record.key == join.wireguard).then_some(record)
     }
 
@@ -258,7 +258,7 @@ impl Statement {
             Body::Key(new) => &new.author,
             Body::Join(_) | Body::Barrier(_) => return false,
         };
-        signer.signed(&self.body.signed_bytes(), &self.signature.0)
+        signer.has_signed(&self.body.signed_bytes(), &self.signature.0)
     }
 
     /// Its size in a message, in bytes.

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Membership;
-use super::ledger::ROUTINE_BYTES;
+use super::ledger::MAX_ROUTINE_BYTES;
 use crate::mesh::keyring::Fingerprint;
 
-/// What another node has said counts for this long. It is asked again well before that.
-const HEARSAY_MS: u64 = 120_000;
+/// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
+const PEER_INFO_TTL_MS: u64 = 120_000;
 /// A void expulsion is shown for this long.
 const VOID_SHOWN_MS: u64 = 86_400_000;
 /// The ledger counts as full when less than this is left for joins and rotations.
@@ -96,7 +96,7 @@ pub enum Wait {
     },
 }
 
-/// Two parts of the cluster have each shut out a node that speaks for the other.
+/// Two parts of the cluster have each shut out a node that has signed statements of the other.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Dispute {
     /// The node whose statement counts here.
@@ -200,13 +200,13 @@ impl Status {
 impl Membership {
     /// The state of this node's membership and key.
     pub fn status(&self) -> Status {
-        let is_fresh = |at_ms: &u64| self.now.boot_ms < at_ms + HEARSAY_MS;
+        let is_fresh = |at_ms: &u64| self.now.boot_ms < at_ms + PEER_INFO_TTL_MS;
         let disputes = self.contacts.peers.values().filter_map(|contact| contact.dispute.as_ref());
         let mut disputes: Vec<Dispute> =
             disputes.filter(|(_, at_ms)| is_fresh(at_ms)).map(|(one, _)| one.clone()).collect();
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
-        // The owner has set up a new node in the place of the expelled one.
+        // The owner has set up a new node under the name of the expelled one.
         disputes.retain(|dispute| dispute.member || !self.living().any(|(name, ..)| *name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
         let recent = self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + VOID_SHOWN_MS);
@@ -238,7 +238,7 @@ impl Membership {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.ledger.bytes() + RESERVE_BYTES > ROUTINE_BYTES
+        self.ledger.bytes() + RESERVE_BYTES > MAX_ROUTINE_BYTES
     }
 
     fn waiting(&self) -> Option<Wait> {

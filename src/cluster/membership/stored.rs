@@ -87,7 +87,7 @@ impl Stored {
         self.former.contains(&key.fingerprint()) || is_named
     }
 
-    /// Judges a changed configured key. `previous` is the state from before the last [`Configured::New`].
+    /// Classifies a changed configured key. `previous` is the state from before the last [`Configured::New`].
     pub fn judge(&self, configured: &Secret, previous: Option<&Stored>) -> Configured {
         let had_before = previous.is_some_and(|previous| previous.has_had(configured));
         match (self.has_had(configured), had_before) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use super::ledger::{Ledger, ROUTINE_BYTES};
+use super::ledger::{Ledger, MAX_ROUTINE_BYTES};
 use super::message::{Message, Probe, REQUEST, RESPONSE};
 use super::statement::{Body, Bytes, Statement};
 use super::{Action, Command, Configured, Event, Membership, Now, Refused, Secret, Setup, Standing, Stored, TAG};
@@ -147,7 +147,7 @@ fn a_changed_statement_is_not_authentic() {
     }
     // A holder of the key cannot put its own WireGuard key under a member's id.
     let (member, own) = (shown(2, &key(7)), identity(9).wireguard_key());
-    let forged = Record { key: own, ..Record::signed("node2", &member.tags).unwrap() };
+    let forged = Record { key: own, ..Record::decode_signed("node2", &member.tags).unwrap() };
     assert!(!Statement::join(&key(7), &forged, &member.tags).is_authentic());
 }
 
@@ -318,7 +318,7 @@ fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
 #[test]
 fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
     let mut one = Node::new(1, &[2]);
-    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(ROUTINE_BYTES)] };
+    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)] };
     one.0.obey(rotation.clone()).unwrap();
     assert_eq!((one.0.obey(rotation), one.0.status().full), (Err(Refused::Full), true));
     assert_eq!(one.expel("node2"), Ok(1));

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::schedule::{MAX_INTERVAL_MS, MAX_RETRY_MS, MAX_TRIAL_INTERVAL_MS, Schedule};
+use super::schedule::{MAX_ATTEMPT_INTERVAL_MS, MAX_INTERVAL_MS, MAX_RETRY_MS, Schedule};
 use super::{Action, DeviceFailure, Notice, Probe, Reconciler, Step};
 use crate::cluster::{Difference, Peering, Roster};
 use crate::mesh::WgKey;
-use crate::mesh::known::{doubtful, perform};
-use crate::mesh::peers::{OFTEN, Observed, Operation, SELDOM};
+use crate::mesh::device_cache::{apply_operations, needs_fresh_read};
+use crate::mesh::peers::{IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, Observed, Operation};
 
 /// A link that is missing for this long has been deleted: a restart of its unit recreates it sooner.
 const LINK_GRACE_MS: u64 = 2000;
@@ -45,7 +45,7 @@ impl Device {
     /// Takes the state that the caller has read. The next comparison includes all peers.
     pub(super) fn set_state(&mut self, observed: Observed) {
         self.known = Some(observed);
-        self.peering.widen();
+        self.peering.compare_all_next();
     }
 }
 
@@ -72,13 +72,13 @@ impl Reconciler {
         self.device.set_state(observed);
     }
 
-    /// Queues the operations that give the device the roster's peers. `may_doubt`: the known state may be outdated, so
-    /// the device is read first if an operation is only right for a dead session. Returns the next step.
-    pub(super) fn compare_device(&mut self, may_doubt: bool) -> Step {
+    /// Queues the operations that give the device the roster's peers. `may_be_stale`: the known state may be outdated,
+    /// so the device is read first if an operation is only right for a dead session. Returns the next step.
+    pub(super) fn compare_device(&mut self, may_be_stale: bool) -> Step {
         // Until gossip has answered, the peers of the device stay.
         let (Some(members), Some(known)) = (&self.members, self.observed()) else { return Step::Report };
         let is_translated = self.own.endpoints.iter().any(|at| !self.host.addresses.contains(&at.ip().to_canonical()));
-        let keepalive = if is_translated || self.device.userspace { OFTEN } else { SELDOM };
+        let keepalive = if is_translated || self.device.userspace { NAT_KEEPALIVE_SECS } else { IDLE_KEEPALIVE_SECS };
         let now = self.now.unix_secs();
         let mut difference = self.device.peering.difference(known, &self.roster, keepalive, members.len() < 2, now);
         for removal in self.leftovers(known).into_iter().map(Operation::Remove) {
@@ -86,7 +86,7 @@ impl Reconciler {
                 difference.operations.push(removal);
             }
         }
-        if may_doubt && doubtful(known, &difference.operations, now) {
+        if may_be_stale && needs_fresh_read(known, &difference.operations, now) {
             self.actions.push_back(Action::ReadDevice);
             return Step::CompareAgain;
         }
@@ -99,7 +99,8 @@ impl Reconciler {
         Step::Report
     }
 
-    /// The peers of an earlier agent that gossip has yet to show, and that are no members of a closed cluster.
+    /// The peers that an earlier agent left on the device, that gossip has not shown yet, and that the ledger does not
+    /// list as members. It is empty until a barrier has closed the cluster.
     fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
         let (ledger, keys) = (self.membership.ledger(), known.peers.iter().map(|peer| peer.key));
         let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_closed() && self.roster.awaits(key)).collect();
@@ -114,7 +115,7 @@ impl Reconciler {
     /// Records that the device has accepted the operations.
     pub(super) fn device_written(&mut self) {
         let (Some(difference), Some(known)) = (self.device.writing.take(), &mut self.device.known) else { return };
-        perform(known, &difference.operations);
+        apply_operations(known, &difference.operations);
         let names = recreated(&difference.operations, &self.roster);
         self.actions.extend(names.into_iter().map(|name| Action::Log(Notice::TunnelRecreated(name))));
         self.device.schedule.shorten(true);
@@ -139,7 +140,7 @@ impl Reconciler {
             Some(begun_ms) => {
                 let max_interval_ms = match self.turn.device_failed {
                     true => MAX_RETRY_MS,
-                    false if peering.tries() => MAX_TRIAL_INTERVAL_MS,
+                    false if peering.has_pending_attempts() => MAX_ATTEMPT_INTERVAL_MS,
                     false => MAX_INTERVAL_MS,
                 };
                 schedule.after_check(begun_ms, self.now.boot_ms, max_interval_ms);

@@ -55,7 +55,7 @@ pub enum Event {
         /// The identities that were expelled from the cluster.
         expelled: Option<Expelled>,
     },
-    /// An event for the machine that keeps the members and the key.
+    /// An event for the membership state machine.
     Membership(membership::Event),
     /// The answer to [`Action::InspectHost`].
     Host(Host),
@@ -87,7 +87,7 @@ pub enum Action {
     Log(Notice),
     /// Read the keyring and the expelled identities. The answer is [`Event::Keys`].
     ReadKeys,
-    /// An action of the machine that keeps the members and the key.
+    /// An action of the membership state machine.
     Membership(membership::Action),
     /// Read the addresses and routes of the host. The answer is [`Event::Host`].
     InspectHost,

@@ -42,8 +42,8 @@ impl Joins {
     }
 
     /// The seeds that the node `own` has to store; `None` if the stored ones are right. These are the verified members
-    /// that are alive, then the stored addresses while there is room, unless the member has left. If no member is
-    /// alive, the stored addresses stay. An expelled member is never a seed.
+    /// that are alive, then the stored addresses up to the limit, unless the member has left. If no member is alive,
+    /// the stored addresses stay. An expelled member is never a seed.
     pub(super) fn new_seeds(&self, own: &str, roster: &Roster, members: &[Member]) -> Option<Vec<String>> {
         let stored = self.seeds.as_deref().unwrap_or_default();
         let address = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();

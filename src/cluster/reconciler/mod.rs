@@ -5,8 +5,8 @@
 //! ```
 //!
 //! An event only records a fact and asks for a turn. A turn always has the same steps, and compares whole states: it
-//! reads the keys and the host, updates the roster, updates this node's record, joins other nodes, brings the device in
-//! line, and reports. [`Membership`] runs before each step, and decides the keys and who is shut out.
+//! reads the keys and the host, updates the roster, updates this node's record, joins other nodes, reconciles the
+//! device, and reports. [`Membership`] runs before each step, and decides the keys and who is shut out.
 
 mod device;
 mod discovery;
@@ -33,11 +33,11 @@ pub use self::own::{OwnRecord, endpoints};
 pub use self::roaming::CLOCK_STEP_SECS;
 use self::roaming::Roaming;
 use super::membership::{self, Membership};
-use super::{Copies, Local, Member, Peering, Roster};
+use super::{DuplicateTracker, LocalNode, Member, Peering, Roster};
 use crate::mesh::peers::Observed;
 use crate::mesh::record::Tags;
 
-/// Keeps this node's record, its seeds and the peers of its device in line with the membership.
+/// Keeps this node's record, its seeds and the peers of its device consistent with the membership.
 #[derive(Debug)]
 pub struct Reconciler {
     /// The time of the last event.
@@ -46,7 +46,7 @@ pub struct Reconciler {
     host: Host,
     own: OwnRecord,
     /// `own` as the roster sees it. It is cached, because deriving the WireGuard key takes as long as a handshake.
-    local: Local,
+    local: LocalNode,
     k3s_tag: Option<String>,
     tags: Tags,
     gossip_connected: bool,
@@ -55,10 +55,10 @@ pub struct Reconciler {
     membership: Membership,
     /// The status of `membership` in the last report.
     reported: membership::Status,
-    /// The marks of the expelled identities that older members have been asked for, by name, with the time.
+    /// For each legacy member whose list of expelled identities was fetched: the digest of the list, and the time.
     fetched: BTreeMap<String, (String, u64)>,
     roster: Roster,
-    copies: Copies,
+    copies: DuplicateTracker,
     joins: Joins,
     roaming: Roaming,
     device: Device,
@@ -137,7 +137,7 @@ impl Reconciler {
             membership,
             reported: membership::Status::default(),
             fetched: BTreeMap::new(),
-            copies: Copies::default(),
+            copies: DuplicateTracker::default(),
             joins: Joins::default(),
             roaming: Roaming::default(),
             device: Device::new(now.boot_ms),
@@ -185,7 +185,7 @@ impl Reconciler {
                 self.pending.turn = true;
             }
             Event::ProbeAnswered(key, endpoint) => {
-                self.device.peering.answer(key, endpoint);
+                self.device.peering.record_answer(key, endpoint);
                 self.pending.turn = true;
             }
             Event::Keys { keyring, expelled } => {
@@ -206,7 +206,7 @@ impl Reconciler {
             Event::DeviceRead(observed) => self.device.set_state(observed),
             Event::DeviceWritten => self.device_written(),
             Event::DeviceFailed(failure) => self.device_failed(failure),
-            // Only the time counts: the report is part of the cost of a check.
+            // This event only advances `now`, so that the time of the report counts as part of the check.
             Event::Reported => {}
         }
     }
@@ -272,7 +272,7 @@ impl Reconciler {
     }
 
     /// The record of this node, and the values against which those of other members are checked.
-    pub fn local(&self) -> &Local {
+    pub fn local(&self) -> &LocalNode {
         &self.local
     }
 
@@ -291,7 +291,7 @@ impl Reconciler {
         &self.membership
     }
 
-    /// The verdicts on the members.
+    /// The peers, and the members that are refused.
     pub fn roster(&self) -> &Roster {
         &self.roster
     }
@@ -333,7 +333,7 @@ impl Reconciler {
         Step::Roster
     }
 
-    /// Queues the joins that a new membership or the time calls for.
+    /// Queues the joins that are due because of a new membership or a timer.
     fn join(&mut self) {
         let is_due = self.turn.new_members || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms);
         if let Some(members) = self.members.as_ref().filter(|_| is_due && self.gossip_connected) {

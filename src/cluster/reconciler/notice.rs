@@ -21,7 +21,7 @@ pub enum Notice {
         old: Keyring,
     },
     /// A copy of this node has announced a newer record than this node's.
-    CopyOutdone,
+    CopySuperseded,
     /// The clock of the host was set back.
     ClockSetBack,
     /// The host has another address.
@@ -47,7 +47,7 @@ impl Notice {
             Notice::ConfiguredAddressLost(_) => true,
             Notice::Settled(_)
             | Notice::Keys { .. }
-            | Notice::CopyOutdone
+            | Notice::CopySuperseded
             | Notice::ClockSetBack
             | Notice::HostMoved { .. }
             | Notice::Alone(_)
@@ -64,23 +64,23 @@ impl Display for Notice {
             Notice::Keys { new, old } => {
                 write!(f, "the keys of the cluster are {new} now, the first one in use, and were {old}")
             }
-            Notice::CopyOutdone => f.write_str(
-                "the copy of this node has gone: its record is made anew, or the others would take it for an old one",
+            Notice::CopySuperseded => f.write_str(
+                "the copy of this node has gone: its record is renewed, or the others would take it for an old one",
             ),
             Notice::ClockSetBack => {
-                f.write_str("the clock was set back: the other nodes make their tunnels to this one anew")
+                f.write_str("the clock was set back: the other nodes recreate their tunnels to this one")
             }
             Notice::HostMoved { from, to } => {
                 write!(f, "this host is at {to} now, and was at {from}: the other nodes are told")
             }
             Notice::ConfiguredAddressLost(address) => write!(
                 f,
-                "unable to follow this host away from {address}: its address was given by hand; set the new one \
+                "unable to follow this host away from {address}: its address is set in the configuration; set the new one \
                  (NODE_ADVERTISE, or discovery in node.yaml), then restart the units identity, gossip and node-agent"
             ),
             Notice::Alone(targets) => write!(f, "no other node answers: asking {}", targets.join(", ")),
             Notice::TunnelRecreated(name) => {
-                write!(f, "the tunnel to node {name} is made anew: it was dead, or its host has rebooted")
+                write!(f, "the tunnel to node {name} is recreated: it was dead, or its host has rebooted")
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::cluster::{Local, k3s, membership};
+use crate::cluster::{LocalNode, k3s, membership};
 use crate::mesh::record::{self, Tags};
 use crate::mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
 
@@ -27,7 +27,7 @@ pub struct OwnRecord {
     /// Whether the node has had its address in the cluster long enough to keep it in a conflict.
     pub settled: bool,
     /// Identifies the boot of the host. Also changes when the clock was set back.
-    pub run: Option<u32>,
+    pub boot_id: Option<u32>,
     /// How often the clock was set back since boot.
     pub set_back: u32,
     /// The generation of the record: other nodes use the record with the highest one.
@@ -54,12 +54,12 @@ impl OwnRecord {
     }
 
     /// The values against which the records of other members are checked.
-    pub fn local(&self) -> Local {
+    pub fn local(&self) -> LocalNode {
         let (keyring, expelled) = (self.keyring.clone(), self.expelled.clone());
-        Local { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
+        LocalNode { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
     }
 
-    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, and the mark of the expelled
+    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, and the digest of the expelled
     /// identities.
     pub fn tags(&self, k3s_tag: Option<&str>) -> Tags {
         let record = self.record();
@@ -68,8 +68,8 @@ impl OwnRecord {
         if record::fits(&tags, membership::TAG, "1") {
             tags.insert(membership::TAG.to_owned(), "1".to_owned());
         }
-        if let Some(mark) = self.expelled.mark().filter(|mark| record::fits(&tags, expelled::TAG, mark)) {
-            tags.insert(expelled::TAG.to_owned(), mark);
+        if let Some(digest) = self.expelled.digest().filter(|digest| record::fits(&tags, expelled::TAG, digest)) {
+            tags.insert(expelled::TAG.to_owned(), digest);
         }
         record.add_first(&mut tags);
         tags
@@ -83,10 +83,10 @@ impl OwnRecord {
         Some(moved)
     }
 
-    /// Begins a new run after the clock was set back. As after a reboot, other nodes must accept WireGuard handshakes
-    /// with older timestamps than before.
+    /// Changes the boot id after the clock was set back. As after a reboot, other nodes must accept WireGuard
+    /// handshakes with older timestamps than before.
     pub(super) fn count_set_back(&mut self, unix_secs: u64) {
-        self.run = self.run.map(|run| run.wrapping_add(1));
+        self.boot_id = self.boot_id.map(|boot_id| boot_id.wrapping_add(1));
         self.set_back = self.set_back.wrapping_add(1);
         self.renew(unix_secs);
     }
@@ -101,7 +101,7 @@ impl OwnRecord {
             generation: self.generation,
             keys: self.keyring.fingerprints(),
             settled: self.settled,
-            run: self.run,
+            boot_id: self.boot_id,
             mtu: None,
             endpoints: self.endpoints.clone(),
             first: self.first,

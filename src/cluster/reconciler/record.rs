@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
-use crate::cluster::{Local, Member, Status, membership};
+use crate::cluster::{LocalNode, Member, Status, membership};
 use crate::mesh::{NodeId, WgKey, expelled};
 
-/// An older member whose mark has not changed is asked again after this time. This node may refuse some of its lines.
+/// Interval at which an unchanged list of a legacy member is fetched again. The digests may differ for good, because
+/// this node may refuse some entries.
 const REFETCH_MS: u64 = 60_000;
 
 impl Reconciler {
     /// Applies the keys and the identities that are shut out to the record, the tags and the roster.
     pub(super) fn follow_membership(&mut self) {
         self.pending.membership = false;
-        // A turn that reads its inputs has its roster step and its report still before it.
+        // A turn that is still reading its inputs will update the roster and report anyway.
         let needs_turn = self.step != Step::Roster;
         let status = self.membership.status();
         self.pending.turn |= std::mem::replace(&mut self.reported, status) != self.reported && needs_turn;
@@ -29,7 +30,7 @@ impl Reconciler {
         }
         self.own.expelled = expelled;
         // The device may have such an identity from an earlier agent, although the roster has never had it.
-        self.device.peering.widen();
+        self.device.peering.compare_all_next();
         if let Some(new) = keyring {
             let old = std::mem::replace(&mut self.own.keyring, new.clone());
             self.log(Notice::Keys { new, old });
@@ -53,13 +54,13 @@ impl Reconciler {
         barred
     }
 
-    /// Updates the roster if the members or the keys have changed, and draws the conclusions from a new membership.
-    /// Returns the next step.
+    /// Updates the roster if the members or the keys have changed, and reacts to a new membership. Returns the next
+    /// step.
     pub(super) fn follow_members(&mut self) -> Step {
         let (new_keys, new_members) = (std::mem::take(&mut self.pending.keys), self.turn.new_members);
         let Some(members) = self.members.take() else { return Step::Record };
         if let (None, true, Some(known)) = (self.history.heard, self.device.is_open, &self.device.known) {
-            self.roster.recall(known);
+            self.roster.inherit(known);
         }
         if new_keys || new_members {
             self.update_roster(&members);
@@ -67,7 +68,7 @@ impl Reconciler {
             self.actions.extend(seeds.map(Action::StoreSeeds));
         }
         if new_members {
-            self.outdo_copy(&members);
+            self.supersede_copy(&members);
             self.fetch_expelled(&members);
             self.history.note_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
@@ -136,10 +137,10 @@ impl Reconciler {
         }
     }
 
-    /// Passes a changed record on. It is stored before it is announced, so that a restart never announces an older one.
+    /// Publishes a changed record. It is stored before it is announced, so that a restart never announces an older one.
     fn publish_record(&mut self) {
         self.actions.push_back(Action::StoreRecord(Box::new(self.own.clone())));
-        self.local = Local { barred: self.barred(), ..self.own.local() };
+        self.local = LocalNode { barred: self.barred(), ..self.own.local() };
         self.roster.renew(self.local.clone());
         self.announce();
     }
@@ -149,13 +150,13 @@ impl Reconciler {
             self.device.schedule.shorten(self.device.is_open);
             self.log(Notice::Roster(delta));
         }
-        self.device.peering.hear(&mut self.roster, self.now.unix_secs());
+        self.device.peering.update(&mut self.roster, self.now.unix_secs());
     }
 
     /// Makes the record newer than that of a copy of this node, which the other nodes would otherwise prefer.
-    fn outdo_copy(&mut self, members: &[Member]) {
+    fn supersede_copy(&mut self, members: &[Member]) {
         let Some(generation) = self.copies.follow(members, &self.roster, &self.local) else { return };
-        self.log(Notice::CopyOutdone);
+        self.log(Notice::CopySuperseded);
         self.own.generation = self.own.generation.max(generation);
         self.own.renew(self.now.unix_secs());
         self.publish_record();
@@ -166,11 +167,13 @@ impl Reconciler {
         let now_ms = self.now.boot_ms;
         self.fetched.retain(|_, (_, at_ms)| now_ms < *at_ms + REFETCH_MS);
         let is_older = |member: &&Member| member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
-        let mut marks =
+        let mut digests =
             members.iter().filter(is_older).filter_map(|one| Some((&one.name, one.tags.get(expelled::TAG)?)));
-        let is_new = |mark: &String| self.own.expelled.asks(mark) && self.fetched.values().all(|(old, _)| old != mark);
-        if let Some((name, mark)) = marks.find(|(name, mark)| is_new(mark) && self.roster.is_verified(name)) {
-            self.fetched.insert(name.clone(), (mark.clone(), now_ms));
+        let is_new = |digest: &String| {
+            self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest)
+        };
+        if let Some((name, digest)) = digests.find(|(name, digest)| is_new(digest) && self.roster.is_verified(name)) {
+            self.fetched.insert(name.clone(), (digest.clone(), now_ms));
             self.actions.push_back(Action::FetchExpelled(name.clone()));
         }
     }

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::{Discovery, Host, Now};
-use crate::mesh::whereabouts::Whereabouts;
+use crate::mesh::address_change::AddressTracker;
 
 /// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
 /// every five seconds.
@@ -13,7 +13,7 @@ pub const CLOCK_STEP_SECS: u64 = 5;
 /// The address and the clock of the host at the last turn.
 #[derive(Debug, Default)]
 pub(super) struct Roaming {
-    whereabouts: Whereabouts,
+    tracker: AddressTracker,
     /// Whether the host had the address that the configuration names.
     had_pinned: bool,
     /// The boot time according to the clock, in seconds since 1970.
@@ -43,12 +43,12 @@ impl Roaming {
             let has = own.contains(&shown);
             return (std::mem::replace(&mut self.had_pinned, has) && !has).then_some(AddressChange::PinnedLost);
         }
-        self.whereabouts.look(shown, &own, host.routed, now.boot_secs()).map(AddressChange::To)
+        self.tracker.update(shown, &own, host.routed, now.boot_secs()).map(AddressChange::To)
     }
 
     /// When a new address will have lasted long enough to be announced, in milliseconds since boot.
     pub(super) fn due_ms(&self, now: Now) -> Option<u64> {
-        self.whereabouts.due(now.boot_secs()).map(|secs| now.boot_ms + secs * 1000)
+        self.tracker.secs_until_due(now.boot_secs()).map(|secs| now.boot_ms + secs * 1000)
     }
 }
 

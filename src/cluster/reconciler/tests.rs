@@ -1,4 +1,4 @@
-//! Tests of whole turns, with a shell that answers from memory.
+//! Tests of whole turns, with a fake host that answers from memory.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
 use crate::cluster::member::tests::{identity, keyring, member, record};
 use crate::cluster::membership::{Secret, Setup, Stored};
-use crate::cluster::roster::PEACE;
+use crate::cluster::roster::SETTLE_SECS;
 use crate::cluster::{Member, Status, k3s};
-use crate::mesh::known::perform;
+use crate::mesh::device_cache::apply_operations;
 use crate::mesh::peers::{Observed, Operation};
 use crate::mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
 
 const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
 
 /// The node `node1`, with its files, its host and its device.
-struct Shell {
+struct FakeHost {
     reconciler: Reconciler,
     now: Now,
     host: Host,
@@ -23,7 +23,7 @@ struct Shell {
     k3s_tag: Option<String>,
     /// `None` while the link is missing.
     device: Option<Observed>,
-    /// The actions since the last call of [`Shell::take`], with their times in milliseconds since the start.
+    /// The actions since the last call of [`FakeHost::take`], with their times in milliseconds since the start.
     done: Vec<(u64, Action)>,
 }
 
@@ -40,9 +40,9 @@ fn signed(seed: u8, record: &Record) -> Member {
     Member { addr: ip(seed), ..member(record, &identity(seed)) }
 }
 
-impl Shell {
+impl FakeHost {
     /// Starts the reconciler with these configured targets and this device, and connects gossip.
-    fn start(join: &[&str], device: Observed) -> Shell {
+    fn start(join: &[&str], device: Observed) -> FakeHost {
         let own = OwnRecord {
             identity: Arc::new(identity(1)),
             name: "node1".to_owned(),
@@ -51,7 +51,7 @@ impl Shell {
             port: 51820,
             endpoints: vec![(ip(1), 51820).into()],
             settled: false,
-            run: Some(7),
+            boot_id: Some(7),
             set_back: 0,
             generation: 10,
             first: Some(10),
@@ -62,7 +62,7 @@ impl Shell {
         let (stored, seed) = (Stored::new(Secret::new(&[7; 32]).unwrap()), [1; 32].into());
         let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
         let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), seed };
-        let mut shell = Shell {
+        let mut fake = FakeHost {
             reconciler: Reconciler::new(
                 START,
                 own,
@@ -77,16 +77,16 @@ impl Shell {
             device: Some(device),
             done: Vec::new(),
         };
-        shell.handle(Event::GossipConnected);
-        shell
+        fake.handle(Event::GossipConnected);
+        fake
     }
 
     /// A running node that has the peers `node2` and `node3`.
-    fn with_peers() -> Shell {
-        let mut shell = Shell::start(&[], Observed::default());
-        shell.handle(Event::Members(vec![node(1), node(2), node(3)]));
-        shell.done.clear();
-        shell
+    fn with_peers() -> FakeHost {
+        let mut fake = FakeHost::start(&[], Observed::default());
+        fake.handle(Event::Members(vec![node(1), node(2), node(3)]));
+        fake.done.clear();
+        fake
     }
 
     fn handle(&mut self, event: Event) {
@@ -111,7 +111,7 @@ impl Shell {
             (Action::CheckDevice, Some(device)) => Event::DeviceChecked { observed: device.clone(), userspace: false },
             (Action::ReadDevice, Some(device)) => Event::DeviceRead(device.clone()),
             (Action::WriteDevice(operations), Some(device)) => {
-                perform(device, operations);
+                apply_operations(device, operations);
                 Event::DeviceWritten
             }
             (Action::CheckDevice | Action::ReadDevice | Action::WriteDevice(_), None) => {
@@ -157,172 +157,172 @@ impl Shell {
 
 #[test]
 fn members_become_peers_and_seeds_without_another_read_of_the_device() {
-    let mut shell = Shell::start(&[], Observed::default());
-    assert_eq!(shell.take(|action| *action == Action::CheckDevice), [0]);
-    shell.handle(Event::Members(vec![node(1), node(2), node(3)]));
-    shell.seeds.sort();
-    assert_eq!(shell.seeds, ["172.30.0.2:7946", "172.30.0.3:7946"]);
-    assert_eq!(shell.peers(), 2);
-    assert!(shell.has_done(&Action::Report { device_failed: false, new_members: true }));
-    assert_eq!(shell.take(|action| matches!(action, Action::CheckDevice | Action::ReadDevice)), [0; 0]);
+    let mut fake = FakeHost::start(&[], Observed::default());
+    assert_eq!(fake.take(|action| *action == Action::CheckDevice), [0]);
+    fake.handle(Event::Members(vec![node(1), node(2), node(3)]));
+    fake.seeds.sort();
+    assert_eq!(fake.seeds, ["172.30.0.2:7946", "172.30.0.3:7946"]);
+    assert_eq!(fake.peers(), 2);
+    assert!(fake.has_done(&Action::Report { device_failed: false, new_members: true }));
+    assert_eq!(fake.take(|action| matches!(action, Action::CheckDevice | Action::ReadDevice)), [0; 0]);
 }
 
 #[test]
 fn the_peers_of_an_earlier_agent_stay_until_gossip_shows_them() {
-    let mut shell = Shell::start(&[], Shell::with_peers().device.unwrap());
-    shell.handle(Event::Members(vec![node(1)]));
-    shell.handle(Event::Members(vec![node(1), node(2)]));
-    shell.pass(60);
-    assert_eq!(shell.peers(), 2);
+    let mut fake = FakeHost::start(&[], FakeHost::with_peers().device.unwrap());
+    fake.handle(Event::Members(vec![node(1)]));
+    fake.handle(Event::Members(vec![node(1), node(2)]));
+    fake.pass(60);
+    assert_eq!(fake.peers(), 2);
 }
 
 #[test]
 fn the_interval_between_checks_doubles_up_to_a_minute_and_restarts_when_the_link_changes() {
-    let mut shell = Shell::start(&[], Observed::default());
-    let checks = |shell: &mut Shell| shell.take(|action| *action == Action::CheckDevice);
-    shell.pass(200);
-    assert_eq!(checks(&mut shell), [0, 1, 3, 7, 15, 31, 63, 123, 183].map(|secs| secs * 1000));
-    shell.handle(Event::LinkChanged);
-    shell.pass(4);
-    assert_eq!(checks(&mut shell), [200_000, 201_000, 203_000]);
+    let mut fake = FakeHost::start(&[], Observed::default());
+    let checks = |fake: &mut FakeHost| fake.take(|action| *action == Action::CheckDevice);
+    fake.pass(200);
+    assert_eq!(checks(&mut fake), [0, 1, 3, 7, 15, 31, 63, 123, 183].map(|secs| secs * 1000));
+    fake.handle(Event::LinkChanged);
+    fake.pass(4);
+    assert_eq!(checks(&mut fake), [200_000, 201_000, 203_000]);
 }
 
 #[test]
 fn a_deleted_link_is_revived_once_and_gets_its_peers_back() {
-    let mut shell = Shell::with_peers();
-    shell.device = None;
-    shell.handle(Event::LinkChanged);
-    assert!(shell.has_done(&Action::Report { device_failed: true, new_members: false }));
-    shell.pass(30);
-    assert_eq!(shell.take(|action| *action == Action::ReviveLink), [2000]);
-    shell.device = Some(Observed::default());
-    shell.pass(5);
-    assert_eq!(shell.peers(), 2);
+    let mut fake = FakeHost::with_peers();
+    fake.device = None;
+    fake.handle(Event::LinkChanged);
+    assert!(fake.has_done(&Action::Report { device_failed: true, new_members: false }));
+    fake.pass(30);
+    assert_eq!(fake.take(|action| *action == Action::ReviveLink), [2000]);
+    fake.device = Some(Observed::default());
+    fake.pass(5);
+    assert_eq!(fake.peers(), 2);
 }
 
 #[test]
 fn a_node_settles_after_an_undisputed_time_and_stores_that_before_it_announces_it() {
-    let mut shell = Shell::with_peers();
-    shell.pass(PEACE - 1);
-    assert!(!shell.reconciler.own().settled);
-    shell.pass(PEACE);
-    let stored = shell.position(|action| matches!(action, Action::StoreRecord(own) if own.settled));
-    let announced = shell.position(|action| matches!(action, Action::Announce(tags) if tags.contains_key("st")));
-    assert!(stored.is_some() && stored < announced, "{:?}", shell.done);
+    let mut fake = FakeHost::with_peers();
+    fake.pass(SETTLE_SECS - 1);
+    assert!(!fake.reconciler.own().settled);
+    fake.pass(SETTLE_SECS);
+    let stored = fake.position(|action| matches!(action, Action::StoreRecord(own) if own.settled));
+    let announced = fake.position(|action| matches!(action, Action::Announce(tags) if tags.contains_key("st")));
+    assert!(stored.is_some() && stored < announced, "{:?}", fake.done);
 }
 
 #[test]
 fn a_node_with_an_etcd_settles_at_once_unless_it_is_a_copy() {
-    let mut shell = Shell::with_peers();
-    shell.host.has_etcd = true;
-    shell.handle(Event::Wake);
-    assert!(shell.reconciler.own().settled);
+    let mut fake = FakeHost::with_peers();
+    fake.host.has_etcd = true;
+    fake.handle(Event::Wake);
+    assert!(fake.reconciler.own().settled);
     let original = Record { settled: true, generation: 5, ..record(&identity(1), "original") };
-    shell.handle(Event::Members(vec![node(1), node(2), signed(1, &original)]));
-    shell.pass(60);
-    assert_eq!((shell.reconciler.own().settled, shell.peers()), (false, 0));
+    fake.handle(Event::Members(vec![node(1), node(2), signed(1, &original)]));
+    fake.pass(60);
+    assert_eq!((fake.reconciler.own().settled, fake.peers()), (false, 0));
 }
 
 #[test]
 fn a_node_that_loses_its_address_moves_and_does_nothing_more() {
-    let mut shell = Shell::with_peers();
-    let address = shell.reconciler.own().address();
+    let mut fake = FakeHost::with_peers();
+    let address = fake.reconciler.own().address();
     let holder = Record { address, settled: true, ..record(&identity(4), "node4") };
-    shell.handle(Event::Members(vec![node(1), signed(4, &holder)]));
-    shell.handle(Event::LinkChanged);
-    let Some((_, Action::Move(moved))) = shell.done.last() else { panic!("{:?}", shell.done) };
+    fake.handle(Event::Members(vec![node(1), signed(4, &holder)]));
+    fake.handle(Event::LinkChanged);
+    let Some((_, Action::Move(moved))) = fake.done.last() else { panic!("{:?}", fake.done) };
     assert!(moved.address() != address && moved.generation > 10 && !moved.settled);
 }
 
 #[test]
 fn a_node_that_is_alone_joins_every_ten_seconds_while_gossip_answers() {
-    let mut shell = Shell::start(&["172.30.0.1", "172.30.0.2"], Observed::default());
+    let mut fake = FakeHost::start(&["172.30.0.1", "172.30.0.2"], Observed::default());
     let join = Action::Join(vec!["172.30.0.2".to_owned()]);
-    shell.handle(Event::Members(vec![node(1)]));
-    shell.pass(25);
-    shell.handle(Event::GossipLost);
-    shell.pass(30);
-    assert_eq!(shell.take(|action| *action == join), [0, 10_000, 20_000]);
-    assert_eq!(shell.reconciler.history().silent_since, Some(125));
-    shell.handle(Event::GossipConnected);
-    shell.handle(Event::Members(vec![node(1)]));
-    assert_eq!(shell.take(|action| *action == join), [55_000]);
-    assert_eq!(shell.reconciler.history().silent_since, None);
+    fake.handle(Event::Members(vec![node(1)]));
+    fake.pass(25);
+    fake.handle(Event::GossipLost);
+    fake.pass(30);
+    assert_eq!(fake.take(|action| *action == join), [0, 10_000, 20_000]);
+    assert_eq!(fake.reconciler.history().silent_since, Some(125));
+    fake.handle(Event::GossipConnected);
+    fake.handle(Event::Members(vec![node(1)]));
+    assert_eq!(fake.take(|action| *action == join), [55_000]);
+    assert_eq!(fake.reconciler.history().silent_since, None);
 }
 
 #[test]
 fn a_target_that_refuses_is_left_alone_until_the_keys_change() {
-    let mut shell = Shell::start(&["172.30.0.2"], Observed::default());
-    shell.handle(Event::Members(vec![node(1)]));
-    (0..3).for_each(|_| shell.handle(Event::JoinRefused("172.30.0.2".to_owned())));
-    shell.pass(35);
-    shell.handle(Event::Keys { keyring: Some(Keyring::new([&[8; 32][..]])), expelled: None });
-    shell.pass(10);
-    assert_eq!(shell.take(|action| matches!(action, Action::Join(_))), [0, 40_000]);
+    let mut fake = FakeHost::start(&["172.30.0.2"], Observed::default());
+    fake.handle(Event::Members(vec![node(1)]));
+    (0..3).for_each(|_| fake.handle(Event::JoinRefused("172.30.0.2".to_owned())));
+    fake.pass(35);
+    fake.handle(Event::Keys { keyring: Some(Keyring::new([&[8; 32][..]])), expelled: None });
+    fake.pass(10);
+    assert_eq!(fake.take(|action| matches!(action, Action::Join(_))), [0, 40_000]);
 }
 
 #[test]
 fn a_failed_member_is_sought_and_one_that_left_is_not() {
-    let mut shell = Shell::with_peers();
+    let mut fake = FakeHost::with_peers();
     let (failed, left) = (Member { status: Status::Failed, ..node(2) }, Member { status: Status::Left, ..node(3) });
-    shell.handle(Event::Members(vec![node(1), failed, left, node(4)]));
-    shell.pass(60);
-    assert!(shell.has_done(&Action::Seek("172.30.0.2:7946".to_owned())));
-    assert!(!shell.has_done(&Action::Seek("172.30.0.3:7946".to_owned())));
-    assert!(shell.reconciler.history().lost.keys().eq(["node2"]));
+    fake.handle(Event::Members(vec![node(1), failed, left, node(4)]));
+    fake.pass(60);
+    assert!(fake.has_done(&Action::Seek("172.30.0.2:7946".to_owned())));
+    assert!(!fake.has_done(&Action::Seek("172.30.0.3:7946".to_owned())));
+    assert!(fake.reconciler.history().lost.keys().eq(["node2"]));
 }
 
 #[test]
 fn new_keys_renew_the_record_once() {
-    let (mut shell, keys) = (Shell::with_peers(), Keyring::new([&[7; 32][..], &[8; 32]]));
+    let (mut fake, keys) = (FakeHost::with_peers(), Keyring::new([&[7; 32][..], &[8; 32]]));
     for _ in 0..2 {
-        shell.handle(Event::Keys { keyring: Some(keys.clone()), expelled: None });
+        fake.handle(Event::Keys { keyring: Some(keys.clone()), expelled: None });
     }
-    let announced = Record::read("node1", shell.reconciler.tags(), &keys).unwrap();
+    let announced = Record::decode("node1", fake.reconciler.tags(), &keys).unwrap();
     assert_eq!((announced.keys, announced.generation), (keys.fingerprints(), START.unix_secs()));
-    assert_eq!(shell.take(|action| matches!(action, Action::Announce(_))), [0]);
+    assert_eq!(fake.take(|action| matches!(action, Action::Announce(_))), [0]);
 }
 
 #[test]
 fn an_expulsion_closes_the_tunnel_without_a_new_membership_and_others_fetch_it() {
-    let (mut shell, mut all, out) = (Shell::with_peers(), Expelled::default(), identity(3));
+    let (mut fake, mut all, out) = (FakeHost::with_peers(), Expelled::default(), identity(3));
     let (node_id, key) = (out.node_id().clone(), out.wireguard_key());
     all.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
     let mut informed = node(2);
-    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.mark().unwrap());
-    shell.handle(Event::Members(vec![node(1), informed, node(3)]));
-    assert!(shell.has_done(&Action::FetchExpelled("node2".to_owned())));
-    shell.handle(Event::Keys { keyring: None, expelled: Some(all.clone()) });
-    assert!(shell.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", shell.done);
-    assert_eq!(shell.reconciler.tags().get(expelled::TAG), all.mark().as_ref());
+    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), all.digest().unwrap());
+    fake.handle(Event::Members(vec![node(1), informed, node(3)]));
+    assert!(fake.has_done(&Action::FetchExpelled("node2".to_owned())));
+    fake.handle(Event::Keys { keyring: None, expelled: Some(all.clone()) });
+    assert!(fake.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", fake.done);
+    assert_eq!(fake.reconciler.tags().get(expelled::TAG), all.digest().as_ref());
 }
 
 #[test]
 fn a_changed_k3s_tag_is_announced_with_the_same_record() {
-    let mut shell = Shell::with_peers();
-    shell.k3s_tag = Some("server".to_owned());
-    shell.handle(Event::FilesChanged);
-    assert!(shell.position(|action| matches!(action, Action::Announce(tags) if tags[k3s::TAG] == "server")).is_some());
-    assert_eq!(shell.reconciler.own().generation, 10);
+    let mut fake = FakeHost::with_peers();
+    fake.k3s_tag = Some("server".to_owned());
+    fake.handle(Event::FilesChanged);
+    assert!(fake.position(|action| matches!(action, Action::Announce(tags) if tags[k3s::TAG] == "server")).is_some());
+    assert_eq!(fake.reconciler.own().generation, 10);
 }
 
 #[test]
 fn a_new_address_of_the_host_is_announced_when_it_has_lasted() {
-    let mut shell = Shell::with_peers();
-    shell.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), has_etcd: false };
-    shell.handle(Event::Wake);
-    shell.pass(30);
-    assert_eq!(shell.reconciler.local().record.endpoints, [(ip(77), 51820).into()]);
-    assert!(shell.has_done(&Action::WakePeers));
-    assert_eq!(shell.take(|action| *action == Action::Advertise(ip(77))), [2000]);
+    let mut fake = FakeHost::with_peers();
+    fake.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), has_etcd: false };
+    fake.handle(Event::Wake);
+    fake.pass(30);
+    assert_eq!(fake.reconciler.local().record.endpoints, [(ip(77), 51820).into()]);
+    assert!(fake.has_done(&Action::WakePeers));
+    assert_eq!(fake.take(|action| *action == Action::Advertise(ip(77))), [2000]);
 }
 
 #[test]
 fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
-    let mut shell = Shell::with_peers();
-    shell.now.unix_ms = 5000;
-    shell.handle(Event::Wake);
-    assert!(shell.has_done(&Action::Log(Notice::ClockSetBack)));
-    let own = shell.reconciler.own();
-    assert_eq!((own.run, own.set_back, own.generation), (Some(8), 1, 11));
+    let mut fake = FakeHost::with_peers();
+    fake.now.unix_ms = 5000;
+    fake.handle(Event::Wake);
+    assert!(fake.has_done(&Action::Log(Notice::ClockSetBack)));
+    let own = fake.reconciler.own();
+    assert_eq!((own.boot_id, own.set_back, own.generation), (Some(8), 1, 11));
 }

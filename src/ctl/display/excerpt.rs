@@ -2,7 +2,7 @@
 
 use toml::de::{DeTable, DeValue};
 
-use crate::unit::mistake::line_starts;
+use crate::unit::diagnostic::line_starts;
 use crate::unit::value::Value;
 
 /// The lines of `text`, a file of a unit table, that belong to the unit `name`, with the comments above and between
@@ -14,36 +14,36 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
     let lines: Vec<&str> = text.lines().collect();
     let mut found: Vec<LineOwner> = vec![LineOwner::None; starts.len()];
     // The lines with `[unit]` alone, above keys that define the unit.
-    let mut heads = Vec::new();
+    let mut headers = Vec::new();
     for (key, value) in root.get_ref() {
         let DeValue::Table(units) = value.get_ref() else { continue };
         for (unit, value) in units {
             let is_own = key.get_ref() == "unit" && unit.get_ref() == name;
-            let whose = if is_own { LineOwner::Requested } else { LineOwner::Other };
+            let owner = if is_own { LineOwner::Requested } else { LineOwner::Other };
             let mut add = |start: usize, end: usize| {
                 let last = line(end.saturating_sub(1).max(start));
-                found.iter_mut().take(last + 1).skip(line(start)).for_each(|line| *line = (*line).max(whose));
+                found.iter_mut().take(last + 1).skip(line(start)).for_each(|line| *line = (*line).max(owner));
             };
             add(unit.span().start, unit.span().end);
             spans(value, &mut add);
-            let headed = |at: usize| lines.get(at).is_some_and(|line| line.trim_start().starts_with('['));
-            if is_own && !headed(line(unit.span().start)) {
-                heads.push(line(key.span().start));
+            let is_header = |at: usize| lines.get(at).is_some_and(|line| line.trim_start().starts_with('['));
+            if is_own && !is_header(line(unit.span().start)) {
+                headers.push(line(key.span().start));
             }
         }
     }
-    for head in heads {
-        if let Some(whose @ LineOwner::None) = found.get_mut(head) {
-            *whose = LineOwner::Requested;
+    for header in headers {
+        if let Some(owner @ LineOwner::None) = found.get_mut(header) {
+            *owner = LineOwner::Requested;
         }
     }
     let mut out = String::new();
     let mut before = None;
     // The comments and empty lines since the last line that belongs to any unit.
     let mut between: Vec<&str> = Vec::new();
-    for (text, whose) in lines.iter().zip(found) {
+    for (text, owner) in lines.iter().zip(found) {
         let bare = matches!(text.trim_start().as_bytes(), [] | [b'#', ..]);
-        match whose {
+        match owner {
             LineOwner::None if bare => between.push(text),
             LineOwner::None | LineOwner::Other => {
                 between.clear();

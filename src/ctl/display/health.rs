@@ -6,13 +6,13 @@ use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, 
 /// The health of a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// All is well.
+    /// The unit is up or done.
     Good,
-    /// It is changing its state.
-    Going,
-    /// Something is wrong.
+    /// The unit is between two states.
+    Changing,
+    /// The unit has failed or is stuck.
     Bad,
-    /// Nothing runs, and nothing should.
+    /// The unit is off or skipped.
     Idle,
 }
 
@@ -21,7 +21,7 @@ impl Health {
     pub const fn of(state: UnitState) -> Health {
         match state {
             Up | Done => Health::Good,
-            Waiting | Backoff | Starting | Stopping => Health::Going,
+            Waiting | Backoff | Starting | Stopping => Health::Changing,
             Stuck | Failed => Health::Bad,
             Off | Skipped => Health::Idle,
         }

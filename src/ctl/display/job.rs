@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use crate::control::{Status, UnitStatus};
-use crate::text::printable as plain;
+use crate::text::printable;
 use crate::unit::UnitState;
 use crate::unit::duration::short;
 
-/// The place of the columns STATE and WHY in a row.
-const STATE: usize = 1;
-const WHY: usize = 5;
+/// The indices of the columns STATE and WHY in a row.
+const STATE_COLUMN: usize = 1;
+const WHY_COLUMN: usize = 5;
 
 impl Status {
-    /// The cells of `unit` in the table of units. Those of a job tell of its runs.
+    /// The cells of `unit` in the table of units. For a job they describe its last and next run.
     pub fn cells(&self, unit: &UnitStatus) -> [String; 6] {
         let mut row = self.row(unit);
         if unit.schedule.is_none() {
@@ -26,14 +26,14 @@ impl Status {
         let span = |from: u64, to: u64| short(Duration::from_secs(to.saturating_sub(from) / 1000));
         let runs = matches!(unit.state, UnitState::Starting | UnitState::Stopping);
         let last = unit.last_start.filter(|_| !runs).map(|start| {
-            let ended = unit.last_exit.as_deref().map_or_else(String::new, |exit| format!(": {}", plain(exit)));
+            let ended = unit.last_exit.as_deref().map_or_else(String::new, |exit| format!(": {}", printable(exit)));
             format!("ran {} ago{ended}", span(start, self.written))
         });
         let next = unit.next_start.map(|next| format!("next in {}", span(self.written, next)));
-        let why = unit.why.as_deref().filter(|_| !runs).map(plain);
+        let why = unit.why.as_deref().filter(|_| !runs).map(printable);
         let parts: Vec<String> = [why, last, next].into_iter().flatten().collect();
-        for (place, text) in [(STATE, state.to_owned()), (WHY, parts.join("; "))] {
-            if let Some(cell) = row.get_mut(place) {
+        for (index, text) in [(STATE_COLUMN, state.to_owned()), (WHY_COLUMN, parts.join("; "))] {
+            if let Some(cell) = row.get_mut(index) {
                 *cell = text;
             }
         }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_tells_of_its_runs() {
+    fn a_job_shows_its_runs() {
         let hour = 3_600_000;
         let status = Status { written: 100 * hour, ..Status::default() };
         let job = |state, last_start, last_exit: &str, why: Option<&str>| {

@@ -42,33 +42,34 @@ const METRICS: &[Metric] = &[
         name: "last_exit_code",
         kind: "gauge",
         help: "Exit code of the last process that ended, 128 + N after signal N.",
-        value: |unit| unit.last_exit.as_deref().and_then(code).map(|code| code.to_string()),
+        value: |unit| unit.last_exit.as_deref().and_then(exit_code).map(|code| code.to_string()),
     },
     Metric {
         name: "memory_bytes",
         kind: "gauge",
         help: "Memory of the unit's cgroup, with page cache.",
-        value: |unit| used(unit, |usage| usage.memory).map(|bytes| bytes.to_string()),
+        value: |unit| usage_field(unit, |usage| usage.memory).map(|bytes| bytes.to_string()),
     },
     Metric {
         name: "cpu_seconds_total",
         kind: "counter",
         help: "Processor time of the unit's cgroup.",
         value: |unit| {
-            used(unit, |usage| usage.cpu_us).map(|micros| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000))
+            usage_field(unit, |usage| usage.cpu_us)
+                .map(|micros| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000))
         },
     },
     Metric {
         name: "processes",
         kind: "gauge",
         help: "Processes and threads in the unit's cgroup.",
-        value: |unit| used(unit, |usage| usage.pids).map(|pids| pids.to_string()),
+        value: |unit| usage_field(unit, |usage| usage.pids).map(|pids| pids.to_string()),
     },
     Metric {
         name: "oom_kills_total",
         kind: "counter",
         help: "Processes of the unit that the kernel killed for lack of memory.",
-        value: |unit| used(unit, |usage| usage.oom_kills).map(|kills| kills.to_string()),
+        value: |unit| usage_field(unit, |usage| usage.oom_kills).map(|kills| kills.to_string()),
     },
 ];
 
@@ -97,9 +98,9 @@ impl Status {
     }
 }
 
-/// A member of the usage of `unit`, if it is known.
-fn used(unit: &UnitStatus, member: fn(&Usage) -> Option<u64>) -> Option<u64> {
-    unit.usage.as_ref().and_then(member)
+/// A field of the resource usage of `unit`, if it is known.
+fn usage_field(unit: &UnitStatus, field: fn(&Usage) -> Option<u64>) -> Option<u64> {
+    unit.usage.as_ref().and_then(field)
 }
 
 /// When the running process started, or a job last ran.
@@ -108,9 +109,9 @@ fn started(unit: &UnitStatus) -> Option<u64> {
     unit.last_start.or_else(|| unit.pid.and_then(|_| last()))
 }
 
-/// The exit code for an end in the notation of the status document; `None` if it is not known.
-fn code(ending: &str) -> Option<i32> {
-    let first = ending.split(',').next().unwrap_or_default();
+/// Converts `last_exit` of the status document to an exit code, with 128 + N for signal N; `None` if it is not known.
+fn exit_code(last_exit: &str) -> Option<i32> {
+    let first = last_exit.split(',').next().unwrap_or_default();
     match first.split_once(' ')? {
         ("exit", code) => code.parse().ok(),
         ("signal", name) => signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok()).map(|it| 128 + it),
@@ -133,8 +134,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_become_exit_codes() {
-        for (ending, expected) in [
+    fn last_exit_becomes_an_exit_code() {
+        for (last_exit, expected) in [
             ("exit 0", Some(0)),
             ("exit 78", Some(78)),
             ("signal KILL, out of memory", Some(137)),
@@ -142,7 +143,7 @@ mod tests {
             ("signal RTMIN+3", Some(128 + 37)),
             ("not known", None),
         ] {
-            assert_eq!(code(ending), expected, "{ending}");
+            assert_eq!(exit_code(last_exit), expected, "{last_exit}");
         }
     }
 

@@ -1,15 +1,15 @@
-//! Computes what `initctl` shows: tables, pages and warnings for the terminal, and all of it in systemd's words. Pure:
-//! no clock, file, socket, thread, randomness or `unsafe`.
+//! Computes what `initctl` shows: tables, pages and warnings for the terminal, and the output of `systemctl`. Pure: no
+//! clock, file, socket, thread, randomness or `unsafe`.
 
 pub mod calendar;
-pub mod change;
-pub mod detail;
-pub mod doubt;
 pub mod excerpt;
-pub mod fit;
-pub mod health;
-pub mod job;
-pub mod keys;
-pub mod metrics;
-pub mod outcome;
+pub(super) mod health;
+mod job;
+pub mod key_help;
+pub mod lint;
+mod metrics;
+pub(super) mod reload_plan;
+pub(super) mod request_outcome;
+mod status_table;
 pub mod systemd;
+mod unit_detail;

@@ -1,8 +1,8 @@
 //! The graph of units and their dependencies, from a running node or from a table, and its output in DOT.
 
-use crate::cli::columns::plain;
 use crate::control::{Status, UnitStatus};
 use crate::ctl::display::health::Health;
+use crate::text::printable;
 use crate::unit::{Table, Unit, UnitId, UnitState};
 
 /// The units, in the order of the table.
@@ -22,21 +22,21 @@ pub struct Node {
     /// The tooltip: its description, and the reason for its state.
     pub note: String,
     /// Its dependencies.
-    pub ties: Vec<Tie>,
+    pub edges: Vec<Edge>,
 }
 
 /// A dependency of a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tie {
+pub struct Edge {
     /// The index of the other node.
     pub to: usize,
     /// The key of the table that declares it.
-    pub kind: TieKind,
+    pub kind: EdgeKind,
 }
 
 /// The kinds of dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TieKind {
+pub enum EdgeKind {
     /// `needs`.
     Needs {
         /// Written with a trailing `?`: a unit that is skipped or disabled also fulfils it.
@@ -48,14 +48,14 @@ pub enum TieKind {
     Wants,
 }
 
-impl TieKind {
+impl EdgeKind {
     /// Its name in the table.
     pub const fn name(self) -> &'static str {
         match self {
-            TieKind::Needs { optional: false } => "needs",
-            TieKind::Needs { optional: true } => "needs?",
-            TieKind::Binds => "binds",
-            TieKind::Wants => "wants",
+            EdgeKind::Needs { optional: false } => "needs",
+            EdgeKind::Needs { optional: true } => "needs?",
+            EdgeKind::Binds => "binds",
+            EdgeKind::Wants => "wants",
         }
     }
 }
@@ -63,15 +63,15 @@ impl TieKind {
 impl Graph {
     /// The graph of a running node.
     pub fn of_status(status: &Status) -> Graph {
-        let place = |name: &str| status.units.iter().position(|unit| unit.name == name);
+        let index_of = |name: &str| status.units.iter().position(|unit| unit.name == name);
         let node = |unit: &UnitStatus| {
             let needs = unit.needs.iter().filter_map(|name| {
                 let bare = name.strip_suffix('?');
-                let kind = TieKind::Needs { optional: bare.is_some() };
-                Some(Tie { to: place(bare.unwrap_or(name))?, kind })
+                let kind = EdgeKind::Needs { optional: bare.is_some() };
+                Some(Edge { to: index_of(bare.unwrap_or(name))?, kind })
             });
-            let of = |names: &[String], kind| -> Vec<Tie> {
-                names.iter().filter_map(|name| Some(Tie { to: place(name)?, kind })).collect()
+            let of = |names: &[String], kind| -> Vec<Edge> {
+                names.iter().filter_map(|name| Some(Edge { to: index_of(name)?, kind })).collect()
             };
             let note = [Some(unit.description.as_str()), unit.why.as_deref()];
             let note: Vec<&str> = note.into_iter().flatten().filter(|part| !part.is_empty()).collect();
@@ -79,7 +79,7 @@ impl Graph {
                 name: unit.name.clone(),
                 state: Some(unit.state),
                 note: note.join("; "),
-                ties: needs.chain(of(&unit.binds, TieKind::Binds)).chain(of(&unit.wants, TieKind::Wants)).collect(),
+                edges: needs.chain(of(&unit.binds, EdgeKind::Binds)).chain(of(&unit.wants, EdgeKind::Wants)).collect(),
             }
         };
         Graph { nodes: status.units.iter().map(node).collect() }
@@ -90,13 +90,14 @@ impl Graph {
         let node = |unit: &Unit| {
             let needs = unit.needs.iter();
             let needs =
-                needs.map(|need| Tie { to: need.unit.index(), kind: TieKind::Needs { optional: need.optional } });
-            let of = |ids: &[UnitId], kind| -> Vec<Tie> { ids.iter().map(|id| Tie { to: id.index(), kind }).collect() };
+                needs.map(|need| Edge { to: need.unit.index(), kind: EdgeKind::Needs { optional: need.optional } });
+            let of =
+                |ids: &[UnitId], kind| -> Vec<Edge> { ids.iter().map(|id| Edge { to: id.index(), kind }).collect() };
             Node {
                 name: unit.name.clone(),
                 state: (!unit.enabled).then_some(UnitState::Off),
                 note: unit.description.clone(),
-                ties: needs.chain(of(&unit.binds, TieKind::Binds)).chain(of(&unit.wants, TieKind::Wants)).collect(),
+                edges: needs.chain(of(&unit.binds, EdgeKind::Binds)).chain(of(&unit.wants, EdgeKind::Wants)).collect(),
             }
         };
         Graph { nodes: table.units.iter().map(node).collect() }
@@ -109,7 +110,7 @@ impl Graph {
             let colour = match node.state.map(Health::of) {
                 None => "lightblue",
                 Some(Health::Good) => "palegreen",
-                Some(Health::Going) => "khaki",
+                Some(Health::Changing) => "khaki",
                 Some(Health::Bad) => "lightpink",
                 Some(Health::Idle) => "lightgrey",
             };
@@ -121,13 +122,13 @@ impl Graph {
             text.push_str(&format!("  {name} [label={label}, fillcolor={colour}, tooltip={note}];\n"));
         }
         for node in &self.nodes {
-            for tie in &node.ties {
-                let Some(to) = self.nodes.get(tie.to) else { continue };
-                let style = match tie.kind {
-                    TieKind::Needs { optional: false } => "",
-                    TieKind::Needs { optional: true } => " [style=dashed, label=\"?\"]",
-                    TieKind::Binds => " [style=bold, arrowhead=diamond]",
-                    TieKind::Wants => " [style=dotted]",
+            for edge in &node.edges {
+                let Some(to) = self.nodes.get(edge.to) else { continue };
+                let style = match edge.kind {
+                    EdgeKind::Needs { optional: false } => "",
+                    EdgeKind::Needs { optional: true } => " [style=dashed, label=\"?\"]",
+                    EdgeKind::Binds => " [style=bold, arrowhead=diamond]",
+                    EdgeKind::Wants => " [style=dotted]",
                 };
                 text.push_str(&format!("  {} -> {}{style};\n", quoted(&[&node.name]), quoted(&[&to.name])));
             }
@@ -138,6 +139,7 @@ impl Graph {
 
 /// Joins `lines` to a quoted string of DOT.
 fn quoted(lines: &[&str]) -> String {
-    let lines: Vec<String> = lines.iter().map(|line| plain(line).replace('\\', "\\\\").replace('"', "\\\"")).collect();
+    let lines: Vec<String> =
+        lines.iter().map(|line| printable(line).replace('\\', "\\\\").replace('"', "\\\"")).collect();
     format!("\"{}\"", lines.join("\\n"))
 }

@@ -1,6 +1,6 @@
-//! Pictures of a node as text: the graph of its units, and the chart of its start. Nothing here reads or writes files.
+//! Pictures of a node as text: the graph of its units, and its boot chart. Nothing here reads or writes files.
 
-pub(super) mod chart;
-mod drawing;
+pub(super) mod boot_chart;
 pub(super) mod graph;
-mod layers;
+mod graph_layout;
+mod graph_svg;

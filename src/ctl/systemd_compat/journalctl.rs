@@ -3,64 +3,68 @@
 use std::ffi::{OsStr, OsString};
 use std::time::SystemTime;
 
-use super::super::call::Target;
-use super::super::code::Unable;
-use super::super::document::Document;
+use super::super::dispatch::Target;
+use super::super::exit_code::Error;
 use super::super::log_reader;
-use super::super::logs::{self, Journal, Range, Wanted, count};
-use super::super::shown;
-use super::systemctl::plainly;
-use super::{missing, page};
-use crate::cli::{Flag, Kind, Typed, Value};
-use crate::ctl::display::calendar::{self, HOW};
-use crate::ctl::display::systemd::bare;
+use super::super::logs::{self, JournalOptions, LogOptions, TimeRange, parse_count};
+use super::super::print_ok;
+use super::super::status_document::Document;
+use super::systemctl::report_as_systemd;
+use super::{help, unsupported};
+use crate::cli::{Args, Flag, Value, ValueKind};
+use crate::ctl::display::calendar::{self, TIME_FORMATS};
+use crate::ctl::display::systemd::strip_service_suffix;
 
 const OK: u8 = 0;
-const NO: u8 = 1;
+const FAILURE: u8 = 1;
 
 /// The number of lines for `-n` without a number, and for `-f` without `-n`.
-const FEW: u64 = 10;
+const DEFAULT_LINES: u64 = 10;
 
 /// Every exit code and its meaning.
 pub(in crate::ctl) const CODES: &[(u8, &str)] = &[
     (OK, "shown, or there is nothing to show"),
-    (NO, "there is no such unit, nothing can be read, a wrong command line"),
+    (FAILURE, "there is no such unit, nothing can be read, a wrong command line"),
 ];
 
 /// The accepted options.
 pub(in crate::ctl) const OPTIONS: &[Flag] = &[
-    Flag::with(&["-u", "--unit"], "UNIT", Kind::Text, "only lines of this unit; may be repeated"),
+    Flag::with(&["-u", "--unit"], "UNIT", ValueKind::Text, "only lines of this unit; may be repeated"),
     Flag::new(
         &["-f", "--follow"],
         "also show new lines, until interrupted; begins with the last 10 lines unless --since is given",
     ),
     Flag {
         names: &["-n", "--lines"],
-        value: Value::Next("N", is_count),
+        value: Value::OptionalNextWord("N", is_count),
         text: "the number of lines, or \"all\"; default: 10, without this option all",
     },
     Flag::with(
         &["-S", "--since"],
         "TIME",
-        Kind::Text,
+        ValueKind::Text,
         "only lines since TIME: \"10 min ago\", -1h, today, \"2026-01-31 12:30\"",
     ),
-    Flag::with(&["-U", "--until"], "TIME", Kind::Text, "only lines until TIME"),
-    Flag { names: &["-b", "--boot"], value: Value::Next("0", is_boot), text: "only lines since this PID 1 started" },
+    Flag::with(&["-U", "--until"], "TIME", ValueKind::Text, "only lines until TIME"),
+    Flag {
+        names: &["-b", "--boot"],
+        value: Value::OptionalNextWord("0", is_boot),
+        text: "only lines since this PID 1 started",
+    },
     Flag::with(
         &["-o", "--output"],
         "FORMAT",
-        Kind::Text,
+        ValueKind::Text,
         "cat: only the text; short and similar formats have no effect",
     ),
     Flag::new(&["-q", "--quiet"], "print no message if there are no lines"),
     Flag::with(
         &["--pid"],
         "PID",
-        Kind::Process,
+        ValueKind::Pid,
         "the node whose PID 1 is process PID on this host, such as a container",
     ),
-    Flag::with(&["--root"], "DIR", Kind::Folder, "use DIR as the root of the node"),
+    Flag::with(&["--root"], "DIR", ValueKind::Directory, "use DIR as the root of the node"),
     Flag::new(
         &[
             "--no-pager",
@@ -88,71 +92,72 @@ pub(super) fn run(words: &mut dyn Iterator<Item = OsString>) -> u8 {
     let words: Vec<OsString> = words.collect();
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    plainly(match Call::parse(&words, now) {
-        Ok(Call::Help) => shown(&page::journalctl()),
-        Ok(Call::Version) => shown(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (journalctl)\n")),
-        Ok(Call::Logs { wanted, boot }) => show(wanted, boot),
-        Err(mistake) => Err(Unable::new(NO, mistake)),
+    report_as_systemd(match Invocation::parse(&words, now) {
+        Ok(Invocation::Help) => print_ok(&help::journalctl()),
+        Ok(Invocation::Version) => print_ok(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (journalctl)\n")),
+        Ok(Invocation::Logs { options, boot }) => show(options, boot),
+        Err(mistake) => Err(Error::new(FAILURE, mistake)),
     })
 }
 
 /// A parsed command line.
 #[derive(Debug, PartialEq, Eq)]
-enum Call {
+enum Invocation {
     Help,
     Version,
     Logs {
-        wanted: Wanted,
+        options: LogOptions,
         /// Only lines since the start of PID 1.
         boot: bool,
     },
 }
 
-impl Call {
+impl Invocation {
     /// Parses `words`. `now` is the time in milliseconds since 1970. The error is a whole sentence.
-    fn parse(words: &[OsString], now: u64) -> Result<Call, String> {
-        let wrong = |mistake: String| {
+    fn parse(words: &[OsString], now: u64) -> Result<Invocation, String> {
+        let usage_error = |mistake: String| {
             format!("unable to read the command line: {mistake}; \"journalctl --help\" lists what there is")
         };
-        let typed = Typed::read(OPTIONS, "journalctl", words.iter().cloned());
-        let typed = typed.map_err(|mistake| match missing::option(missing::LOG_OPTIONS, words) {
+        let args = Args::parse(OPTIONS, "journalctl", words.iter().cloned());
+        let args = args.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, words) {
             Some((name, instead)) => format!("unable to take {name}: it is not here; {instead}"),
-            None => wrong(mistake),
+            None => usage_error(mistake),
         })?;
         match () {
-            () if typed.help => Ok(Call::Help),
-            () if typed.has("--version") => Ok(Call::Version),
-            () => Call::logs(&typed, now).map_err(wrong),
+            () if args.help => Ok(Invocation::Help),
+            () if args.has("--version") => Ok(Invocation::Version),
+            () => Invocation::logs(&args, now).map_err(usage_error),
         }
     }
 
     /// Translates the options to those of `initctl logs`.
-    fn logs(typed: &Typed, now: u64) -> Result<Call, String> {
-        if let Some(more) = typed.operands.first() {
+    fn logs(args: &Args, now: u64) -> Result<Invocation, String> {
+        if let Some(more) = args.operands.first() {
             return Err(format!("lines have no fields to look for {more:?} in (did you mean -u?)"));
         }
-        let follow = typed.has("-f");
-        let count = match typed.value("-n") {
-            Some(none) if none.is_empty() => FEW,
-            Some(lines) => count(lines)?,
-            None if follow && !typed.has("-S") => FEW,
+        let follow = args.has("-f");
+        let count = match args.value("-n") {
+            Some(none) if none.is_empty() => DEFAULT_LINES,
+            Some(lines) => parse_count(lines)?,
+            None if follow && !args.has("-S") => DEFAULT_LINES,
             None => u64::MAX,
         };
         let moment = |option: &str| {
-            let text = typed.value(option).map(OsStr::to_string_lossy);
-            let read =
-                |text: &str| calendar::parse(text, now).ok_or_else(|| format!("{text:?} is not a time (it is {HOW})"));
+            let text = args.value(option).map(OsStr::to_string_lossy);
+            let read = |text: &str| {
+                calendar::parse(text, now).ok_or_else(|| format!("{text:?} is not a time (it is {TIME_FORMATS})"))
+            };
             text.map(|text| read(&text)).transpose()
         };
-        let range = Range { since: moment("-S")?, until: moment("-U")? };
+        let range = TimeRange { since: moment("-S")?, until: moment("-U")? };
         if follow && range.until.is_some() {
             return Err("journalctl takes either --follow or --until".to_owned());
         }
-        let boot = typed.value("-b").map(|boot| match boot.to_str() {
+        let boot = args.value("-b").map(|boot| match boot.to_str() {
             Some("" | "0" | "-0" | "all") => Ok(boot != "all"),
             _ => Err("lines do not say which boot they are of: -b takes no number".to_owned()),
         });
-        let cat = match typed.value("-o").and_then(OsStr::to_str) {
+        let cat = match args.value("-o").and_then(OsStr::to_str) {
             Some("cat") => true,
             Some(format) if !format.starts_with("short") => {
                 return Err(format!("there is no output {format:?}, only short and cat"));
@@ -160,14 +165,15 @@ impl Call {
             _ => false,
         };
         let mut names: Vec<String> = Vec::new();
-        for name in typed.values("-u") {
+        for name in args.values("-u") {
             if !names.contains(&name) {
                 names.push(name);
             }
         }
-        let journal = Some(Journal { cat, quiet: typed.has("-q") });
-        let wanted = Wanted { names, follow, previous: false, count, range, journal, of: Target::read(typed)? };
-        Ok(Call::Logs { wanted, boot: boot.transpose()?.unwrap_or(false) })
+        let journal = Some(JournalOptions { cat, quiet: args.has("-q") });
+        let options =
+            LogOptions { names, follow, previous: false, count, range, journal, target: Target::from_args(args)? };
+        Ok(Invocation::Logs { options, boot: boot.transpose()?.unwrap_or(false) })
     }
 }
 
@@ -185,30 +191,30 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Prints the lines that `wanted` selects, after its names are resolved; with `boot` only those since PID 1 started.
-fn show(wanted: Wanted, boot: bool) -> Result<u8, Unable> {
-    let mut wanted = wanted;
-    let known = log_reader::names(&logs::files(&wanted.of)).unwrap_or_default();
-    let status = || Document::open(&wanted.of).and_then(|document| document.read()).map(|reading| reading.status);
+/// Prints the lines that `options` selects, after its names are resolved; with `boot` only those since PID 1 started.
+fn show(options: LogOptions, boot: bool) -> Result<u8, Error> {
+    let mut options = options;
+    let known = log_reader::names(&logs::files(&options.target)).unwrap_or_default();
+    let status = || Document::open(&options.target).and_then(|document| document.read()).map(|parsed| parsed.status);
     let mut names = Vec::new();
-    for typed in &wanted.names {
-        let name = logs::called(typed, &known, &wanted.of).ok_or_else(|| not_found(typed, &known))?;
+    for typed in &options.names {
+        let name = logs::resolve_name(typed, &known, &options.target).ok_or_else(|| not_found(typed, &known))?;
         if !names.contains(&name) {
             names.push(name);
         }
     }
     if boot {
         let started = status()?.started;
-        wanted.range.since = Some(wanted.range.since.map_or(started, |since| since.max(started)));
+        options.range.since = Some(options.range.since.map_or(started, |since| since.max(started)));
     }
-    wanted.names = names;
-    logs::run(wanted)
+    options.names = names;
+    logs::run(options)
 }
 
 /// The error that there is no unit `typed`, with advice.
-fn not_found(typed: &str, known: &[String]) -> Unable {
-    let next = logs::advice(bare(typed), known);
-    Unable::new(NO, format!("unable to show the lines of {typed}: there is no such unit; {next}"))
+fn not_found(typed: &str, known: &[String]) -> Error {
+    let next = logs::advice(strip_service_suffix(typed), known);
+    Error::new(FAILURE, format!("unable to show the lines of {typed}: there is no such unit; {next}"))
 }
 
 #[cfg(test)]
@@ -216,22 +222,22 @@ mod tests {
     use super::*;
 
     /// Mon 2026-11-23 05:33:11.500 UTC.
-    const NOW: u64 = 1_795_411_991_500;
+    const NOW_MS: u64 = 1_795_411_991_500;
 
-    fn parse(text: &str) -> Result<Call, String> {
+    fn parse(text: &str) -> Result<Invocation, String> {
         let words: Vec<OsString> = text.split_whitespace().map(|word| word.replace('_', " ").into()).collect();
-        Call::parse(&words, NOW)
+        Invocation::parse(&words, NOW_MS)
     }
 
-    fn logs(text: &str) -> Wanted {
+    fn logs(text: &str) -> LogOptions {
         match parse(text) {
-            Ok(Call::Logs { wanted, .. }) => wanted,
+            Ok(Invocation::Logs { options, .. }) => options,
             other => panic!("{text}: {other:?}"),
         }
     }
 
     #[test]
-    fn what_hands_type() {
+    fn common_command_lines_are_parsed() {
         let names = |text: &str| logs(text).names;
         assert_eq!(names("-xeu k3s"), ["k3s"]);
         assert_eq!(names("-u a.service --unit=b -u a.service -ugossipn"), ["a.service", "b", "gossipn"]);
@@ -253,20 +259,20 @@ mod tests {
             assert_eq!(logs(text).count, count, "{text}");
         }
         let range = |text| (logs(text).range.since, logs(text).range.until);
-        assert_eq!(range("--since 10_min_ago"), (Some(NOW - 600_000), None));
-        assert_eq!(range("-S -1h --until=now"), (Some(NOW - 3_600_000), Some(NOW)));
-        assert_eq!(logs("-o cat -q").journal, Some(Journal { cat: true, quiet: true }));
-        assert_eq!(logs("-o short-iso").journal, Some(Journal::default()));
+        assert_eq!(range("--since 10_min_ago"), (Some(NOW_MS - 600_000), None));
+        assert_eq!(range("-S -1h --until=now"), (Some(NOW_MS - 3_600_000), Some(NOW_MS)));
+        assert_eq!(logs("-o cat -q").journal, Some(JournalOptions { cat: true, quiet: true }));
+        assert_eq!(logs("-o short-iso").journal, Some(JournalOptions::default()));
         for (text, expected) in
             [("-b", true), ("-b 0", true), ("-b -u web", true), ("-xb", true), ("-b -n 5", true), ("-n 5", false)]
         {
-            assert!(matches!(parse(text), Ok(Call::Logs { boot, .. }) if boot == expected), "{text}");
+            assert!(matches!(parse(text), Ok(Invocation::Logs { boot, .. }) if boot == expected), "{text}");
         }
-        assert_eq!(parse("--help"), Ok(Call::Help));
+        assert_eq!(parse("--help"), Ok(Invocation::Help));
     }
 
     #[test]
-    fn what_is_wrong_or_not_here() {
+    fn invalid_and_unsupported_options_are_reported() {
         for (text, mistake) in [
             ("-k", "unable to take -k: it is not here; the kernel's lines are not kept: see dmesg"),
             ("-p err", "unable to take -p: it is not here; lines have no priority"),

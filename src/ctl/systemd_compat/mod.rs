@@ -1,12 +1,12 @@
 //! Runs `initctl` under the name `systemctl` or `journalctl`: with the output and exit codes of systemd for all that
 //! exists here, and a hint for all that does not.
 
-mod answer;
+pub(super) mod help;
 pub(super) mod journalctl;
-pub(super) mod missing;
-mod origin;
-pub(super) mod page;
+mod running_table;
 pub(super) mod systemctl;
+mod systemctl_commands;
+pub(super) mod unsupported;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -17,7 +17,7 @@ use log::LevelFilter;
 /// Runs the command line `words` if `program` is `systemctl` or `journalctl`, and returns the exit code. `None` for any
 /// other program.
 pub(super) fn run(program: &OsStr, words: &mut dyn Iterator<Item = OsString>) -> Option<u8> {
-    let start = |name| crate::say::start(name, Target::Stderr, LevelFilter::Info);
+    let start = |name| crate::logging::init(name, Target::Stderr, LevelFilter::Info);
     match Path::new(program).file_name()?.to_str()? {
         "systemctl" => {
             start("systemctl");

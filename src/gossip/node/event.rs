@@ -4,20 +4,20 @@ use std::net::SocketAddr;
 
 use zeroize::Zeroizing;
 
-use super::lan::Network;
+use super::discovery::Network;
 use crate::gossip::rpc::{Level, Line};
 use crate::gossip::serf;
 use crate::gossip::wire::tags::Tags;
 
-/// Identifies a connection: a client's, or one from or to another node.
+/// Identifies a connection: of an RPC client, or a stream from or to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Link(pub(super) u64);
+pub struct ConnectionId(pub(super) u64);
 
 /// An event for the node.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// Time has passed. Send it when [`super::Node::deadline`] is reached, after all events that came before: otherwise
-    /// an answer that arrived in time would count as late.
+    /// A deadline has passed. Send this at [`super::Node::deadline`], after all pending events: otherwise an ack that
+    /// arrived in time would count as late.
     Tick,
     /// A datagram arrived.
     Datagram {
@@ -26,31 +26,31 @@ pub enum Event<'a> {
         /// The whole datagram.
         bytes: &'a [u8],
     },
-    /// A host reported that no socket listens at the address of a datagram.
+    /// A host sent ICMP port unreachable for a datagram.
     PortUnreachable {
-        /// The address of that datagram.
+        /// The destination of that datagram.
         to: SocketAddr,
     },
     /// A connection that [`Action::Connect`] requested is established.
-    Connected(Link),
+    Connected(ConnectionId),
     /// Bytes arrived on a connection.
     Received {
         /// The connection.
-        link: Link,
+        conn_id: ConnectionId,
         /// A part of the stream.
         bytes: &'a [u8],
     },
     /// A connection was closed by the other side, has failed, or could not be established.
-    Gone {
+    Disconnected {
         /// The connection.
-        link: Link,
+        conn_id: ConnectionId,
         /// The error, such as `connection refused`; `None` if the other side closed it.
         why: Option<String>,
-        /// Whether the other host refused the connection: no socket listens there.
+        /// Whether the error was `ECONNREFUSED`.
         refused: bool,
     },
     /// The result of an [`Action::Resolve`].
-    Found {
+    Resolved {
         /// The id of the lookup.
         lookup: u64,
         /// The addresses of the host, or the error.
@@ -58,31 +58,30 @@ pub enum Event<'a> {
     },
     /// The networks of this host, as [`Action::Networks`] requested.
     Networks(&'a [Network]),
-    /// A script has responded to a query.
+    /// An event handler has responded to a query.
     Respond {
         /// The key of the query.
         key: u64,
         /// The response.
         payload: Vec<u8>,
     },
-    /// The keys of an [`Action::Keyring`] were saved, or could not be. The node now answers the client that requested
-    /// the change.
-    Kept {
-        /// The key of the operation.
+    /// The result of an [`Action::Keyring`]. The node then answers the requester of the change.
+    KeysSaved {
+        /// The id of the key operation.
         key: u64,
         /// The error; `None` if the keys were saved, or if this node saves no keys.
         why: Option<String>,
     },
-    /// The tags of an [`Action::Tags`] were saved, or could not be.
-    TagsKept {
+    /// The result of an [`Action::Tags`].
+    TagsSaved {
         /// The error; `None` if the tags were saved, or if this node saves no tags.
         why: Option<String>,
     },
     /// A line was written to the log. The node sends it to the clients' monitors.
-    Said(Line),
+    Logged(Line),
     /// The configuration was reloaded, and has these tags.
     Tags(Tags),
-    /// A signal requests that the node leaves the cluster and then ends.
+    /// A signal requests a graceful leave, after which the node exits.
     Leave,
 }
 
@@ -96,16 +95,16 @@ pub enum Action {
         /// The whole datagram.
         bytes: Vec<u8>,
     },
-    /// Connect, and report [`Event::Connected`] or [`Event::Gone`].
+    /// Connect, and report [`Event::Connected`] or [`Event::Disconnected`].
     Connect {
         /// The id of the new connection.
-        link: Link,
+        conn_id: ConnectionId,
         /// The address to connect to.
         to: SocketAddr,
     },
     /// Close a connection and drop its unwritten output. No event follows.
-    Close(Link),
-    /// Look up a host, and report [`Event::Found`].
+    Close(ConnectionId),
+    /// Look up a host, and report [`Event::Resolved`].
     Resolve {
         /// The id of the lookup.
         lookup: u64,
@@ -116,24 +115,24 @@ pub enum Action {
     },
     /// List this host's networks, and report [`Event::Networks`].
     Networks,
-    /// Run the scripts that handle this event.
-    Happened(serf::Event),
+    /// Run the event handlers for this event.
+    RunHandlers(serf::Event),
     /// Apply this record to the snapshot.
-    Snapshot(serf::Record),
-    /// Save these keys, in base64, the primary first, and report [`Event::Kept`].
+    Snapshot(serf::SnapshotWrite),
+    /// Save these keys, in base64, the primary first, and report [`Event::KeysSaved`].
     Keyring {
-        /// The key of the operation that changed them.
+        /// The id of the key operation that changed the keyring.
         key: u64,
         /// All keys of the ring.
         keys: Vec<Zeroizing<String>>,
     },
-    /// Save these tags, and report [`Event::TagsKept`].
+    /// Save these tags, and report [`Event::TagsSaved`].
     Tags(Tags),
-    /// Write a line to the log, and report [`Event::Said`].
+    /// Write a line to the log, and report [`Event::Logged`].
     Log(Level, String),
     /// Write the clients' pending output, and exit.
     Exit {
-        /// Whether the node ends as intended, without an error.
-        well: bool,
+        /// Whether the exit status is to report success.
+        success: bool,
     },
 }

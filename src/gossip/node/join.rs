@@ -1,25 +1,25 @@
-//! Joins in progress: each target is resolved to addresses, and each address is tried by an exchange of state.
+//! Joins in progress: each target is resolved to addresses, and a push/pull is tried with each address.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-use super::event::Link;
+use super::event::ConnectionId;
 
-/// Maximum number of exchanges of one join at once.
-const AT_ONCE: usize = 8;
+/// Maximum number of concurrent push/pulls in one join.
+const MAX_PARALLEL_ATTEMPTS: usize = 8;
 /// Maximum number of addresses that a join tries.
-const ADDRESSES: usize = 1024;
+const MAX_JOIN_ADDRESSES: usize = 1024;
 
 /// What started a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client, which waits for the answer.
-    Client(Link),
-    /// The targets to join at the start. If none can be joined, the node ends.
+    Client(ConnectionId),
+    /// The targets of `-join`. If none can be joined, the node exits.
     Start,
-    /// The seeds, through which the node joins with retries.
+    /// The targets of `-retry-join`.
     Seeds,
-    /// A node that was found by its answer to a search, or by its ping.
+    /// Discovery: a node that acked a broadcast ping, or an unknown node that pinged this one.
     Found,
 }
 
@@ -42,9 +42,9 @@ pub struct Attempt {
 pub struct Outcome {
     /// What started it.
     pub origin: Origin,
-    /// Number of successful exchanges.
+    /// Number of successful push/pulls.
     pub joined: usize,
-    /// The errors of all targets, in Go's words; empty if any exchange succeeded.
+    /// The errors of all targets, in Go's wording; empty if any push/pull succeeded.
     pub error: String,
 }
 
@@ -71,27 +71,27 @@ pub struct Joins {
 }
 
 impl Joins {
-    /// Begins a join through `targets`. Returns its id, and the lookups to make: the id, host and port of each. Without
-    /// targets the join is over at once.
+    /// Begins a join through `targets`. Returns its id, and the id, host and port of each lookup to start. Without
+    /// targets the join is finished at once.
     pub fn begin(&mut self, origin: Origin, targets: &[String], port: u16) -> (JoinId, Vec<(u64, String, u16)>) {
         self.last += 1;
         let id = self.last;
         let mut join = Join { origin, waiting: VecDeque::new(), lookups: 0, running: 0, joined: 0, errors: Vec::new() };
-        let mut asked = Vec::new();
-        for (at, target) in targets.iter().enumerate().take(ADDRESSES) {
+        let mut lookups = Vec::new();
+        for (at, target) in targets.iter().enumerate().take(MAX_JOIN_ADDRESSES) {
             match host(target, port) {
                 Some((host, port)) => {
                     self.last += 1;
                     let lookup = self.last;
                     self.lookups.insert(lookup, (id, at, target.clone()));
                     join.lookups += 1;
-                    asked.push((lookup, host, port));
+                    lookups.push((lookup, host, port));
                 }
                 None => join.errors.push((at, format!("Failed to resolve {target}: it is not a host"))),
             }
         }
         self.joins.insert(id, join);
-        (id, asked)
+        (id, lookups)
     }
 
     /// Stores the addresses that a lookup has found, or its error. Returns the join that it belongs to.
@@ -103,17 +103,17 @@ impl Joins {
             Ok(addresses) => {
                 let mut addresses: Vec<_> = addresses.into_iter().map(canonical).collect();
                 addresses.dedup();
-                let room = ADDRESSES.saturating_sub(join.waiting.len());
-                join.waiting.extend(addresses.into_iter().take(room).map(|address| (at, address)));
+                let free = MAX_JOIN_ADDRESSES.saturating_sub(join.waiting.len());
+                join.waiting.extend(addresses.into_iter().take(free).map(|address| (at, address)));
             }
             Err(cause) => join.errors.push((at, format!("Failed to resolve {target}: {cause}"))),
         }
         Some(id)
     }
 
-    /// The next address to try; `None` if none is left or [`AT_ONCE`] are being tried.
+    /// The next address to try; `None` if none is left, or [`MAX_PARALLEL_ATTEMPTS`] are in progress.
     pub fn attempt(&mut self, id: JoinId) -> Option<Attempt> {
-        let join = self.joins.get_mut(&id).filter(|join| join.running < AT_ONCE)?;
+        let join = self.joins.get_mut(&id).filter(|join| join.running < MAX_PARALLEL_ATTEMPTS)?;
         let (target, to) = join.waiting.pop_front()?;
         join.running += 1;
         Some(Attempt { join: id, target, to })
@@ -131,13 +131,13 @@ impl Joins {
         }
     }
 
-    /// Removes a join that is over, and returns its result; `None` if it is still in progress.
+    /// Removes a finished join, and returns its result; `None` if it is still in progress.
     pub fn outcome(&mut self, id: JoinId) -> Option<Outcome> {
         let over = |join: &&Join| join.lookups == 0 && join.running == 0 && join.waiting.is_empty();
         self.joins.get(&id).filter(over)?;
         let mut join = self.joins.remove(&id)?;
         join.errors.sort_by_key(|(at, _)| *at);
-        let error = if join.joined > 0 { String::new() } else { several(&join.errors) };
+        let error = if join.joined > 0 { String::new() } else { multierror(&join.errors) };
         Some(Outcome { origin: join.origin, joined: join.joined, error })
     }
 
@@ -147,13 +147,13 @@ impl Joins {
     }
 }
 
-/// Converts an IPv4 address that is mapped to IPv6 back to IPv4.
+/// Converts an IPv4-mapped IPv6 address to IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 /// Formats errors like Go's `multierror`.
-fn several(errors: &[(usize, String)]) -> String {
+fn multierror(errors: &[(usize, String)]) -> String {
     let count = match errors.len() {
         0 => return String::new(),
         1 => "1 error occurred".to_owned(),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_answers_is_enough_and_errors_are_gos() {
+    fn one_reachable_target_suffices_and_errors_have_go_wording() {
         for (works, error) in [
             (true, ""),
             (
@@ -217,10 +217,10 @@ mod tests {
         ] {
             let mut joins = Joins::default();
             let targets = ["nowhere", "127.0.0.1:1", "x y"].map(str::to_owned);
-            let (id, asked) = joins.begin(Origin::Start, &targets, 7946);
-            assert_eq!((asked.len(), joins.outcome(id)), (2, None));
-            joins.found(asked[1].0, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
-            joins.found(asked[0].0, Err("lookup nowhere: no such host".to_owned()));
+            let (id, lookups) = joins.begin(Origin::Start, &targets, 7946);
+            assert_eq!((lookups.len(), joins.outcome(id)), (2, None));
+            joins.found(lookups[1].0, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
+            joins.found(lookups[0].0, Err("lookup nowhere: no such host".to_owned()));
             let attempt = joins.attempt(id).unwrap();
             assert_eq!(attempt, Attempt { join: id, target: 1, to: "127.0.0.1:1".parse().unwrap() });
             assert_eq!((joins.attempt(id), joins.outcome(id)), (None, None));
@@ -235,8 +235,8 @@ mod tests {
     #[test]
     fn a_join_without_seeds_ends_at_once() {
         let mut joins = Joins::default();
-        let (id, asked) = joins.begin(Origin::Seeds, &[], 1);
-        assert!(asked.is_empty());
+        let (id, lookups) = joins.begin(Origin::Seeds, &[], 1);
+        assert!(lookups.is_empty());
         assert_eq!(joins.outcome(id).map(|outcome| outcome.joined), Some(0));
     }
 }

@@ -1,137 +1,138 @@
-//! Changes this node's keyring, and reports operations on the keys of all members to the clients that requested them.
+//! Changes this node's keyring, and reports the results of cluster-wide key operations to the requesting clients.
 
 use super::Node;
-use super::event::{Action, Link};
+use super::event::{Action, ConnectionId};
 use crate::gossip::Name;
-use crate::gossip::rpc::{Answer, Level, OwnKey};
+use crate::gossip::rpc::{Level, NodeResponse, OwnKey};
 use crate::gossip::serf::{KeyChange, KeyOutcome, KeyReport};
 use crate::gossip::wire::crypt::{Key, Keyring};
 use crate::unit::Time;
 
-/// The key of a change of this node's keyring alone. Serf's keys for operations on all members count from one.
-const OWN: u64 = u64::MAX;
+/// The operation id of a change to the local keyring only. Serf's ids for cluster-wide operations count up from 1.
+const OWN_KEYS_OPERATION: u64 = u64::MAX;
 
 impl Node {
-    /// Applies an operation that a member has sent to all nodes. A changed keyring is saved before the response is
+    /// Applies a cluster-wide key operation to the local keyring. A changed keyring is saved before the response is
     /// sent.
     pub(super) fn change_keys(&mut self, now: Time, key: u64, change: KeyChange) {
         let outcome = match &mut self.keyring {
             Some(ring) => {
                 if let KeyChange::Install(bytes) = &change
                     && let Ok(new) = Key::new(bytes)
-                    && !ring.keys().any(|held| *held == new)
+                    && !ring.keys().any(|installed| *installed == new)
                 {
-                    self.unkept.insert(key, new);
+                    self.unsaved_keys.insert(key, new);
                 }
-                changed(ring, change, &mut self.quiet)
+                apply_change(ring, change, &mut self.unlisted_keys)
             }
             None => KeyOutcome::Failed("No keyring to modify (encryption not enabled)".to_owned()),
         };
         match (&outcome, &self.keyring) {
             (KeyOutcome::Done, Some(ring)) => {
-                let keys = told(ring, &self.quiet).map(Key::base64).collect();
+                let keys = listed(ring, &self.unlisted_keys).map(Key::base64).collect();
                 self.actions.push_back(Action::Keyring { key, keys });
             }
             _ => {
-                self.unkept.remove(&key);
+                self.unsaved_keys.remove(&key);
                 self.serf.key_changed(now, key, outcome);
             }
         }
     }
 
-    /// Responds to an operation whose keys were saved, or could not be. A new key that could not be saved is removed
-    /// from memory again: otherwise the cluster could change to a key that this node loses at its next start. Serf
-    /// keeps it in memory, as this node does with every other change.
-    pub(super) fn keys_kept(&mut self, now: Time, key: u64, why: Option<String>) {
-        if key == OWN {
-            return self.own_kept(why);
+    /// Responds to a key operation after the keyring file was written, or the write failed. A new key that could not be
+    /// saved is removed from memory: otherwise the cluster could switch to a key that this node loses at its next
+    /// start. `serf agent` keeps such a key. All other changes stay in memory here, too.
+    pub(super) fn keys_saved(&mut self, now: Time, key: u64, why: Option<String>) {
+        if key == OWN_KEYS_OPERATION {
+            return self.own_keys_saved(why);
         }
-        let new = self.unkept.remove(&key);
+        let new = self.unsaved_keys.remove(&key);
         if let (Some(ring), Some(new), true) = (&mut self.keyring, new, why.is_some()) {
-            // The primary key cannot be removed: this node encrypts with it.
+            // Fails only for the primary key, which must stay because this node encrypts with it.
             let _ = ring.remove(new.bytes());
         }
         let failed = |why| KeyOutcome::Failed(format!("Failed to write keyring file: {why}"));
         self.serf.key_changed(now, key, why.map_or(KeyOutcome::Done, failed));
     }
 
-    /// Changes the keyring of this node alone, for a client. `None` if the answer follows once the keys are saved.
-    pub(super) fn change_own(&mut self, link: Link, step: OwnKey, key: Key) -> Option<Answer> {
+    /// Changes only the local keyring, for a client. `None` if the response is deferred until the keys are saved.
+    pub(super) fn change_own_keys(&mut self, conn_id: ConnectionId, step: OwnKey, key: Key) -> Option<NodeResponse> {
         let Some(ring) = &mut self.keyring else {
-            return Some(Answer::Refused("No keyring to modify (encryption not enabled)".to_owned()));
+            return Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned()));
         };
         let mut fallback = ring.clone();
         let done = match step {
             OwnKey::Hear => match ring.install(key.clone()) {
                 Ok(new) => {
-                    self.quiet.extend(new.then_some(key));
-                    return Some(Answer::Done);
+                    self.unlisted_keys.extend(new.then_some(key));
+                    return Some(NodeResponse::Done);
                 }
                 Err(error) => Err(error),
             },
             OwnKey::Use => ring.install(key.clone()).and_then(|_| ring.use_key(key.bytes())),
             OwnKey::Alone => Keyring::new(key).map(|alone| *ring = alone),
             OwnKey::Switch | OwnKey::SwitchUnsaved => Keyring::new(key).map(|alone| {
-                // A queued query came from a holder of the old key. Sent on with the new key, it could make the other
-                // nodes install a key of that holder, and then list the new one to it.
+                // A queued query came from a holder of the old key. If it were rebroadcast under the new key, it could
+                // make the other nodes install a key of that holder, and then list the new key to the holder.
                 self.serf.drop_queued_queries();
-                self.quiet.clear();
+                self.unlisted_keys.clear();
                 (*ring, fallback) = (alone.clone(), alone);
             }),
         };
         if let Err(error) = done {
-            return Some(Answer::Refused(error.to_string()));
+            return Some(NodeResponse::Refused(error.to_string()));
         }
         if step == OwnKey::SwitchUnsaved {
-            return Some(Answer::Done);
+            return Some(NodeResponse::Done);
         }
-        self.actions.push_back(Action::Keyring { key: OWN, keys: ring.keys().map(Key::base64).collect() });
-        self.own_keys = Some((link, fallback, std::mem::take(&mut self.quiet)));
+        self.actions
+            .push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys: ring.keys().map(Key::base64).collect() });
+        self.own_keys = Some((conn_id, fallback, std::mem::take(&mut self.unlisted_keys)));
         None
     }
 
-    /// Answers the client of [`Node::change_own`] once the keys are saved. If they could not be saved, the change is
-    /// undone, unless it was a switch.
-    fn own_kept(&mut self, why: Option<String>) {
-        let Some((link, fallback, quiet)) = self.own_keys.take() else { return };
+    /// Answers the client of [`Node::change_own_keys`] after the write of the keyring file. If the write failed, the
+    /// change is rolled back, unless it was a switch.
+    fn own_keys_saved(&mut self, why: Option<String>) {
+        let Some((conn_id, fallback, unlisted_keys)) = self.own_keys.take() else { return };
         let answer = match why {
-            None => Answer::Done,
+            None => NodeResponse::Done,
             Some(why) => {
-                (self.keyring, self.quiet) = (Some(fallback), quiet);
-                Answer::Refused(format!("Failed to write keyring file: {why}"))
+                (self.keyring, self.unlisted_keys) = (Some(fallback), unlisted_keys);
+                NodeResponse::Refused(format!("Failed to write keyring file: {why}"))
             }
         };
-        self.answer_late(link, answer);
+        self.answer_deferred(conn_id, answer);
     }
 
-    /// Answers the client whose operation on the keys of all members has ended.
+    /// Answers the client whose cluster-wide key operation has finished.
     pub(super) fn keys_reported(&mut self, key: u64, report: KeyReport) {
-        let Some(link) = self.key_askers.remove(&key) else { return };
+        let Some(conn_id) = self.key_requests.remove(&key) else { return };
         if !report.error.is_empty() {
             self.log(Level::Err, format!("agent: keys: {}", report.error));
         }
-        self.answer_late(link, Answer::Keys(report));
+        self.answer_deferred(conn_id, NodeResponse::Keys(report));
     }
 }
 
-/// The keys of the ring without the quiet ones, which are neither saved nor listed.
-fn told<'a>(ring: &'a Keyring, quiet: &'a [Key]) -> impl Iterator<Item = &'a Key> {
-    ring.keys().filter(|key| !quiet.contains(key))
+/// The keys of the keyring that are saved and listed: all but the unlisted ones.
+fn listed<'a>(ring: &'a Keyring, unlisted_keys: &'a [Key]) -> impl Iterator<Item = &'a Key> {
+    ring.keys().filter(|key| !unlisted_keys.contains(key))
 }
 
 /// Applies an operation to the keyring, and returns the result for the response.
-fn changed(ring: &mut Keyring, change: KeyChange, quiet: &mut Vec<Key>) -> KeyOutcome {
+fn apply_change(ring: &mut Keyring, change: KeyChange, unlisted_keys: &mut Vec<Key>) -> KeyOutcome {
     if let KeyChange::Install(bytes) | KeyChange::Use(bytes) | KeyChange::Remove(bytes) = &change {
-        // The client sends this key to all nodes, so it is no longer quiet.
-        quiet.retain(|quiet| quiet.bytes() != bytes.as_slice());
+        // A cluster-wide operation names this key, so the key is no longer unlisted.
+        unlisted_keys.retain(|unlisted_keys| unlisted_keys.bytes() != bytes.as_slice());
     }
     let done = match change {
         KeyChange::Install(bytes) => Key::new(&bytes).and_then(|key| ring.install(key)).map(drop),
         KeyChange::Use(bytes) => ring.use_key(&bytes),
         KeyChange::Remove(bytes) => ring.remove(&bytes).map(drop),
         KeyChange::List => {
-            let told = told(ring, quiet);
-            return KeyOutcome::Keys(told.map(|key| Name::from(key.base64().as_str())).collect());
+            let listed = listed(ring, unlisted_keys);
+            return KeyOutcome::Keys(listed.map(|key| Name::from(key.base64().as_str())).collect());
         }
     };
     done.map_or_else(|error| KeyOutcome::Failed(error.to_string()), |()| KeyOutcome::Done)

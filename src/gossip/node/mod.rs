@@ -1,63 +1,64 @@
-//! A whole node as one machine: memberlist's failure detection ([`swim`](super::swim)), Serf's additions
-//! ([`serf`](super::serf)), the keyring, the connections with other nodes, and the clients.
+//! One state machine for a whole node: memberlist's failure detection ([`swim`](super::swim)), Serf's layer
+//! ([`serf`](super::serf)), the keyring, the streams to other nodes, and the RPC clients.
 //!
 //! The caller reports events by [`Node::handle`], and new connections by [`Node::accept`] and [`Node::client`]. Then it
 //! performs every action that [`Node::next`] returns, and sleeps until [`Node::deadline`]. For each connection it
-//! writes [`Node::output`], reads while [`Node::is_hungry`], and closes it when [`Node::is_over`]. The node reads no
-//! clock, and takes its random numbers from the caller.
+//! writes [`Node::output`], reads while [`Node::wants_input`], and closes it when [`Node::is_finished`]. The node reads
+//! no clock, and takes its random generator from the caller.
 
 mod clients;
 mod direct;
+mod discovery;
 mod event;
 mod join;
 mod keys;
-mod lan;
-mod peer;
+mod peer_connection;
 mod refusals;
 mod replay_filter;
 mod seeds;
-mod stranger;
 mod streams;
+mod unknown_node;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 pub use direct::DIRECT_QUERY;
-pub use event::{Action, Event, Link};
+pub use discovery::{Network, discovery_port};
+pub use event::{Action, ConnectionId, Event};
 pub use join::host;
-pub use lan::{Network, all};
-pub use streams::PEERS;
+pub use streams::MAX_INBOUND_STREAMS;
 
+use self::discovery::Discovery;
 use self::join::{Joins, Origin};
-use self::lan::NetworkSearch;
-use self::peer::{Peer, Purpose};
+use self::peer_connection::{PeerConnection, Purpose};
 use self::refusals::{Refusals, kind, topic};
 use self::replay_filter::ReplayFilter;
 use self::seeds::Seeds;
-use self::stranger::UnknownNode;
+use self::unknown_node::UnknownNode;
+use super::Name;
 use super::rpc::{Level, Line, Secret, Session};
-use super::serf::{self, Output, Past, Serf};
+use super::serf::{self, Output, Serf, SnapshotState};
 use super::swim::{self, Local, Profile, Swim};
 use super::wire::crypt::{Key, Keyring};
 use super::wire::message::Message;
 use super::wire::packet;
 use super::wire::tags::Tags;
 use super::wire::{Layers, Refusal};
-use super::{Dice, Name};
+use crate::rng::Rng;
 use crate::unit::Time;
 use swim::Event as swim_event;
 
 /// Number of past log lines that a new monitor gets.
-const LINES: usize = 512;
+const LOG_HISTORY_LINES: usize = 512;
 
-/// The name of the queries with which `node-agent upgrade --all` follows the other nodes.
+/// The name of the queries with which `node-agent upgrade --all` polls the other nodes.
 pub const UPGRADE_QUERY: &str = "clusteros-upgrade";
 
 /// The configuration of a node.
 #[derive(Debug)]
-pub struct Setup {
-    /// Serf's part, with the name, the address and the tags.
+pub struct NodeConfig {
+    /// Serf's configuration, which includes the name, the address and the tags.
     pub serf: serf::Config,
     /// The timing of the failure detection.
     pub profile: Profile,
@@ -67,10 +68,9 @@ pub struct Setup {
     pub compress: bool,
     /// The secret for clients to authenticate with.
     pub secret: Secret,
-    /// Targets to join at the start. If none can be joined, the node ends.
+    /// Targets to join at startup. If none can be joined, the node exits.
     pub join: Vec<String>,
-    /// Targets to join with retries. If [`all`] returns a port for one, it stands for the nodes of this host's
-    /// networks.
+    /// Targets to join with retries. A target for which [`discovery_port`] returns a port turns on discovery.
     pub seeds: Vec<String>,
     /// Whether the node keeps joining its seeds after a success. Otherwise it stops once it has other members.
     pub keep_joining: bool,
@@ -78,17 +78,17 @@ pub struct Setup {
     pub port: u16,
     /// Whether nodes whose names are not valid host names are ignored.
     pub validate_names: bool,
-    /// The longest pause after a failed join through the seeds.
+    /// The maximum delay after a failed join through the seeds.
     pub retry_interval: Duration,
-    /// Maximum number of tries before the first success; 0: no limit.
+    /// Maximum number of attempts before the first success; 0: no limit.
     pub retry_max: usize,
     /// Whether user events from before a join are reported.
     pub replay: bool,
-    /// The time limit for the broadcast of a leave.
+    /// The timeout for the broadcast of a leave.
     pub broadcast_timeout: Duration,
-    /// Facts about the program and its system, for `serf info`.
+    /// The section `runtime` of `serf info`.
     pub runtime: Vec<(&'static str, String)>,
-    /// Events and the scripts for them, for `serf info`.
+    /// The section `event_handlers` of `serf info`.
     pub event_handlers: Tags,
 }
 
@@ -106,50 +106,50 @@ pub struct Node {
     broadcast_timeout: Duration,
     runtime: Vec<(&'static str, String)>,
     event_handlers: Tags,
-    sessions: BTreeMap<Link, Session>,
-    peers: BTreeMap<Link, Peer>,
+    sessions: BTreeMap<ConnectionId, Session>,
+    peers: BTreeMap<ConnectionId, PeerConnection>,
     joins: Joins,
     seeds: Seeds,
-    lan: NetworkSearch,
-    stranger: Option<UnknownNode>,
+    lan: Discovery,
+    unknown_node: Option<UnknownNode>,
     refusals: Refusals,
     replay_filter: ReplayFilter,
     /// Clients that wait for the node to leave.
-    leavers: Vec<Link>,
+    leave_waiters: Vec<ConnectionId>,
     /// Clients whose last request was answered or whose output was written: their next requests can be served.
-    answered: Vec<Link>,
+    answered: Vec<ConnectionId>,
     /// Clients that wait for new tags of this node to be saved, with the tags.
-    taggers: VecDeque<(Link, Tags)>,
-    /// Clients that wait for an operation on keys, by Serf's key of the operation.
-    key_askers: BTreeMap<u64, Link>,
-    /// New keys that are being written to the keyring file, by Serf's key of the operation.
-    unkept: BTreeMap<u64, Key>,
+    tag_requests: VecDeque<(ConnectionId, Tags)>,
+    /// Clients that wait for a cluster-wide key operation, by operation id.
+    key_requests: BTreeMap<u64, ConnectionId>,
+    /// New keys that are being written to the keyring file, by operation id.
+    unsaved_keys: BTreeMap<u64, Key>,
     /// Keys that decrypt packets, but are neither saved nor listed by `list-keys`.
-    quiet: Vec<Key>,
-    /// The change of this node's keys that is being saved: the client that requested it, and the keyring and the quiet
-    /// keys that count if it cannot be saved.
-    own_keys: Option<(Link, Keyring, Vec<Key>)>,
+    unlisted_keys: Vec<Key>,
+    /// The local keyring change that is being saved: the requesting client, and the keyring and unlisted keys to
+    /// restore if the write fails.
+    own_keys: Option<(ConnectionId, Keyring, Vec<Key>)>,
     lines: VecDeque<Line>,
     actions: VecDeque<Action>,
-    last_link: u64,
+    last_conn_id: u64,
     ended: bool,
 }
 
 impl Node {
     /// Creates a node that knows no other member yet, and begins its joins. `past` comes from its snapshot.
-    pub fn new(setup: Setup, past: Past, now: Time, dice: &mut dyn Dice) -> Result<Node, serf::Refusal> {
+    pub fn new(setup: NodeConfig, past: SnapshotState, now: Time, rng: &mut dyn Rng) -> Result<Node, serf::Refusal> {
         let name = setup.serf.name.clone();
         let (addr, port) = (setup.serf.addr.clone(), setup.serf.port);
         let keeps = setup.keep_joining;
         let tombstone = setup.serf.tombstone_timeout;
-        let mut serf = Serf::new(setup.serf, past, now, dice)?;
+        let mut serf = Serf::new(setup.serf, past, now, rng)?;
         let local = Local { name: name.clone(), addr, port, meta: serf.meta(), vsn: serf.versions() };
         let (profile, encrypted) = (setup.profile, setup.keyring.is_some());
         let config =
             swim::Config { profile, encrypted, tombstone, validate_names: setup.validate_names, ..Default::default() };
-        let swim = Swim::new(config, local, now, dice, &mut serf);
-        let searched = setup.seeds.iter().find_map(|target| all(target)).filter(|_| encrypted);
-        let seeds = setup.seeds.into_iter().filter(|target| all(target).is_none()).collect();
+        let swim = Swim::new(config, local, now, rng, &mut serf);
+        let searched = setup.seeds.iter().find_map(|target| discovery_port(target)).filter(|_| encrypted);
+        let seeds = setup.seeds.into_iter().filter(|target| discovery_port(target).is_none()).collect();
         let mut node = Node {
             swim,
             serf,
@@ -166,20 +166,20 @@ impl Node {
             peers: BTreeMap::new(),
             joins: Joins::default(),
             seeds: Seeds::new(seeds, keeps, setup.retry_interval, setup.retry_max, setup.replay, now),
-            lan: NetworkSearch::new(searched, setup.replay, now),
-            stranger: None,
+            lan: Discovery::new(searched, setup.replay, now),
+            unknown_node: None,
             refusals: Refusals::default(),
             replay_filter: ReplayFilter::default(),
-            leavers: Vec::new(),
+            leave_waiters: Vec::new(),
             answered: Vec::new(),
-            taggers: VecDeque::new(),
-            key_askers: BTreeMap::new(),
-            unkept: BTreeMap::new(),
-            quiet: Vec::new(),
+            tag_requests: VecDeque::new(),
+            key_requests: BTreeMap::new(),
+            unsaved_keys: BTreeMap::new(),
+            unlisted_keys: Vec::new(),
             own_keys: None,
             lines: VecDeque::new(),
             actions: VecDeque::new(),
-            last_link: 0,
+            last_conn_id: 0,
             ended: false,
         };
         if !setup.join.is_empty() {
@@ -187,7 +187,7 @@ impl Node {
         }
         node.seed(now);
         node.search(now);
-        node.settle(now, dice);
+        node.drain_outputs(now, rng);
         Ok(node)
     }
 
@@ -202,51 +202,51 @@ impl Node {
     }
 
     /// Handles an event.
-    pub fn handle(&mut self, now: Time, event: Event<'_>, dice: &mut dyn Dice) {
+    pub fn handle(&mut self, now: Time, event: Event<'_>, rng: &mut dyn Rng) {
         match event {
             Event::Tick => {
-                self.close_late(now, dice);
+                self.close_timed_out(now, rng);
                 self.seed(now);
                 self.search(now);
                 self.join_unknown_node(now);
-                self.swim.handle(now, swim_event::Tick, dice, &mut self.serf);
+                self.swim.handle(now, swim_event::Tick, rng, &mut self.serf);
                 self.serf.tick(now);
             }
-            Event::Datagram { from, bytes } => self.datagram(now, from, bytes, dice),
-            Event::Connected(link) => self.connected(link, dice),
-            Event::Received { link, bytes } => {
-                if let Some(session) = self.sessions.get_mut(&link) {
+            Event::Datagram { from, bytes } => self.datagram(now, from, bytes, rng),
+            Event::Connected(conn_id) => self.connected(conn_id, rng),
+            Event::Received { conn_id, bytes } => {
+                if let Some(session) = self.sessions.get_mut(&conn_id) {
                     session.receive(bytes);
-                    self.serve(now, link);
+                    self.serve(now, conn_id);
                 } else {
-                    self.heard(now, link, bytes, dice);
+                    self.receive_stream(now, conn_id, bytes, rng);
                 }
             }
             Event::PortUnreachable { to } => {
-                self.swim.handle(now, swim_event::PortUnreachable { to }, dice, &mut self.serf);
+                self.swim.handle(now, swim_event::PortUnreachable { to }, rng, &mut self.serf);
             }
-            Event::Gone { link, why, refused } => {
-                if self.sessions.contains_key(&link) {
-                    self.client_gone(link);
+            Event::Disconnected { conn_id, why, refused } => {
+                if self.sessions.contains_key(&conn_id) {
+                    self.client_gone(conn_id);
                 } else {
-                    self.peers.entry(link).and_modify(|peer| peer.refused = refused);
-                    self.drop_peer(now, link, why.as_deref().unwrap_or("EOF"), dice);
+                    self.peers.entry(conn_id).and_modify(|peer| peer.refused = refused);
+                    self.drop_peer(now, conn_id, why.as_deref().unwrap_or("EOF"), rng);
                 }
             }
-            Event::Found { lookup, found } => {
+            Event::Resolved { lookup, found } => {
                 if let Some(join) = self.joins.found(lookup, found) {
-                    self.go_on_joining(now, join);
+                    self.advance_join(now, join);
                 }
             }
-            Event::Networks(networks) => self.ask_all(networks, dice),
+            Event::Networks(networks) => self.broadcast_discovery_ping(networks, rng),
             Event::Respond { key, payload } => {
                 if let Err(refusal) = self.serf.respond(now, key, payload) {
                     self.log(Level::Warn, format!("agent: Failed to respond to query: {refusal}"));
                 }
             }
-            Event::TagsKept { why } => self.tags_kept(why),
-            Event::Kept { key, why } => self.keys_kept(now, key, why),
-            Event::Said(line) => self.said(line),
+            Event::TagsSaved { why } => self.tags_saved(why),
+            Event::KeysSaved { key, why } => self.keys_saved(now, key, why),
+            Event::Logged(line) => self.record_log_line(line),
             Event::Tags(tags) if tags == *self.serf.tags() => {}
             Event::Tags(tags) => {
                 if let Err(refusal) = self.serf.set_tags(tags) {
@@ -255,7 +255,7 @@ impl Node {
             }
             Event::Leave => self.serf.leave(now),
         }
-        self.settle(now, dice);
+        self.drain_outputs(now, rng);
     }
 
     /// The next action to perform.
@@ -272,40 +272,40 @@ impl Node {
     }
 
     /// The bytes to write next on a connection; may be empty.
-    pub fn output(&self, link: Link) -> &[u8] {
-        let peer = self.peers.get(&link).map(Peer::output);
-        peer.or_else(|| self.sessions.get(&link).map(Session::output)).unwrap_or_default()
+    pub fn output(&self, conn_id: ConnectionId) -> &[u8] {
+        let peer = self.peers.get(&conn_id).map(PeerConnection::output);
+        peer.or_else(|| self.sessions.get(&conn_id).map(Session::output)).unwrap_or_default()
     }
 
     /// Removes `count` written bytes from [`Node::output`]. If a client's requests waited for this, they are served
     /// with the next event.
-    pub fn wrote(&mut self, link: Link, count: usize) {
-        if let Some(peer) = self.peers.get_mut(&link) {
+    pub fn wrote(&mut self, conn_id: ConnectionId, count: usize) {
+        if let Some(peer) = self.peers.get_mut(&conn_id) {
             peer.wrote(count);
-        } else if let Some(session) = self.sessions.get_mut(&link) {
+        } else if let Some(session) = self.sessions.get_mut(&conn_id) {
             session.wrote(count);
-            self.answered.push(link);
+            self.answered.push(conn_id);
         }
     }
 
     /// Whether to read from a connection.
-    pub fn is_hungry(&self, link: Link) -> bool {
-        self.sessions.get(&link).is_none_or(Session::is_hungry)
+    pub fn wants_input(&self, conn_id: ConnectionId) -> bool {
+        self.sessions.get(&conn_id).is_none_or(Session::wants_input)
     }
 
-    /// Whether a connection has served its purpose: the caller closes it and reports [`Event::Gone`].
-    pub fn is_over(&self, link: Link) -> bool {
-        match (self.peers.get(&link), self.sessions.get(&link)) {
-            (Some(peer), _) => peer.is_over(),
-            (None, Some(session)) => session.is_over(),
+    /// Whether a connection is finished: the caller closes it and reports [`Event::Disconnected`].
+    pub fn is_finished(&self, conn_id: ConnectionId) -> bool {
+        match (self.peers.get(&conn_id), self.sessions.get(&conn_id)) {
+            (Some(peer), _) => peer.is_finished(),
+            (None, Some(session)) => session.is_finished(),
             (None, None) => true,
         }
     }
 
     /// Creates the id of a new connection.
-    fn link(&mut self) -> Link {
-        self.last_link += 1;
-        Link(self.last_link)
+    fn next_conn_id(&mut self) -> ConnectionId {
+        self.last_conn_id += 1;
+        ConnectionId(self.last_conn_id)
     }
 
     fn log(&mut self, level: Level, text: String) {
@@ -319,8 +319,8 @@ impl Node {
         }
     }
 
-    /// Decodes a datagram and handles its messages. This node's own broadcasts and repeated packets are ignored.
-    fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8], dice: &mut dyn Dice) {
+    /// Decodes a datagram and handles its messages. This node's own broadcasts and replayed packets are ignored.
+    fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8], rng: &mut dyn Rng) {
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
         let packet = match packet::decode(bytes, &layers) {
             Ok(packet) => packet,
@@ -331,17 +331,17 @@ impl Node {
             return;
         }
         if seal.is_some_and(|seal| !self.replay_filter.is_new(seal)) {
-            return self.refuse(now, kind(Refusal::Again), Some(from), &Refusal::Again.to_string());
+            return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
         }
         for message in packet.messages {
             match message {
                 Message::Ack(ack) if self.lan.is_answer(ack.seq) => self.found(now, from),
-                Message::Ping(ping) if ping.node.is_empty() && !self.answers_all(from, dice) => {}
+                Message::Ping(ping) if ping.node.is_empty() && !self.should_ack_discovery_ping(from, rng) => {}
                 message => {
                     if let Message::Ping(ping) = &message {
                         self.note_unknown_sender(now, ping);
                     }
-                    self.swim.handle(now, swim_event::Message { from, message }, dice, &mut self.serf);
+                    self.swim.handle(now, swim_event::Message { from, message }, rng, &mut self.serf);
                 }
             }
         }
@@ -351,14 +351,14 @@ impl Node {
     }
 
     /// Performs the outputs of the inner state machines, until there are none left.
-    fn settle(&mut self, now: Time, dice: &mut dyn Dice) {
+    fn drain_outputs(&mut self, now: Time, rng: &mut dyn Rng) {
         loop {
             if let Some(action) = self.swim.next() {
-                self.act(now, action, dice);
+                self.perform_swim(now, action, rng);
             } else if let Some(output) = self.serf.next() {
-                self.perform(now, output, dice);
-            } else if let Some(link) = self.answered.pop() {
-                self.serve(now, link);
+                self.perform_serf(now, output, rng);
+            } else if let Some(conn_id) = self.answered.pop() {
+                self.serve(now, conn_id);
             } else {
                 return;
             }
@@ -366,16 +366,16 @@ impl Node {
     }
 
     /// Performs an action of memberlist's failure detection.
-    fn act(&mut self, now: Time, action: swim::Action, dice: &mut dyn Dice) {
+    fn perform_swim(&mut self, now: Time, action: swim::Action, rng: &mut dyn Rng) {
         match action {
-            swim::Action::Send { to, node_pmax, parts } => self.send(to, node_pmax, &parts, dice),
+            swim::Action::Send { to, node_pmax, parts } => self.send(to, node_pmax, &parts, rng),
             swim::Action::StreamPing { probe, to, ping, deadline } => self.ping(now, probe, to, ping, deadline),
             swim::Action::PushPull { to, node } => {
                 self.log(Level::Debug, format!("memberlist: Initiating push/pull sync with: {node} {to}"));
                 self.connect(now, to, Purpose::PushPull(node), None, None);
             }
-            swim::Action::Departed { told } => {
-                if !told {
+            swim::Action::Departed { disseminated } => {
+                if !disseminated {
                     self.log(Level::Warn, "memberlist: timeout waiting for leave broadcast".to_owned());
                 }
                 self.serf.departed(now);
@@ -385,30 +385,30 @@ impl Node {
     }
 
     /// Encodes messages as datagrams, and sends them.
-    fn send(&mut self, to: SocketAddr, pmax: Option<u8>, parts: &[Vec<u8>], dice: &mut dyn Dice) {
+    fn send(&mut self, to: SocketAddr, pmax: Option<u8>, parts: &[Vec<u8>], rng: &mut dyn Rng) {
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
-        let packets = packet::encode(parts, pmax, &layers, dice);
+        let packets = packet::encode(parts, pmax, &layers, rng);
         self.actions.extend(packets.into_iter().map(|bytes| Action::Send { to, bytes }));
     }
 
     /// Performs an output of Serf's state machine.
-    fn perform(&mut self, now: Time, output: Output, dice: &mut dyn Dice) {
+    fn perform_serf(&mut self, now: Time, output: Output, rng: &mut dyn Rng) {
         let within = self.broadcast_timeout;
         match output {
-            Output::Send { to, bytes } => self.send(to, None, &[Message::User(bytes).encode()], dice),
+            Output::Send { to, bytes } => self.send(to, None, &[Message::User(bytes).encode()], rng),
             Output::Join { node, to } => self.connect(now, to, Purpose::Rejoin(node), None, None),
-            Output::Meta(meta) => self.swim.handle(now, swim_event::UpdateMeta(meta), dice, &mut self.serf),
+            Output::Meta(meta) => self.swim.handle(now, swim_event::UpdateMeta(meta), rng, &mut self.serf),
             Output::Relocate(to) => {
-                self.swim.handle(now, swim_event::Relocate { to, within }, dice, &mut self.serf);
+                self.swim.handle(now, swim_event::Relocate { to, within }, rng, &mut self.serf);
             }
-            Output::Leave => self.swim.handle(now, swim_event::Leave { within }, dice, &mut self.serf),
+            Output::Leave => self.swim.handle(now, swim_event::Leave { within }, rng, &mut self.serf),
             Output::Left => self.left(),
             Output::Event(event) => {
-                let level = if is_own(&event) { Level::Debug } else { Level::Info };
-                self.log(level, format!("agent: Received event: {}", called(&event)));
+                let level = if is_upgrade_query(&event) { Level::Debug } else { Level::Info };
+                self.log(level, format!("agent: Received event: {}", event_label(&event)));
                 self.sessions.values_mut().for_each(|session| session.event(now, &event));
-                self.look_for_company(now, &event);
-                self.actions.push_back(Action::Happened(event));
+                self.reschedule_seeds(now, &event);
+                self.actions.push_back(Action::RunHandlers(event));
             }
             Output::Reply { key, reply } => {
                 self.sessions.values_mut().for_each(|session| session.reply(key, &reply));
@@ -425,32 +425,33 @@ impl Node {
         }
     }
 
-    /// Ends the node; `well` tells whether this is intended. Only the first call has an effect.
-    fn exit(&mut self, well: bool) {
+    /// Requests the exit of the program. Only the first call has an effect.
+    fn exit(&mut self, success: bool) {
         if !std::mem::replace(&mut self.ended, true) {
-            self.actions.push_back(Action::Exit { well });
+            self.actions.push_back(Action::Exit { success });
         }
     }
 
     /// Stores a log line, and sends it to the clients' monitors.
-    fn said(&mut self, line: Line) {
+    fn record_log_line(&mut self, line: Line) {
         self.sessions.values_mut().for_each(|session| session.line(&line));
-        if self.lines.len() >= LINES {
+        if self.lines.len() >= LOG_HISTORY_LINES {
             self.lines.pop_front();
         }
         self.lines.push_back(line);
     }
 }
 
-/// Whether the event is a question of `node-agent`. It asks every two seconds, and logs itself what comes of it.
-fn is_own(event: &serf::Event) -> bool {
+/// Whether the event is an upgrade query of `node-agent`, which sends one every two seconds and logs the results
+/// itself.
+fn is_upgrade_query(event: &serf::Event) -> bool {
     matches!(event, serf::Event::Query { name, .. } if name.bytes() == UPGRADE_QUERY.as_bytes())
 }
 
 /// The name of an event in the log.
-fn called(event: &serf::Event) -> String {
+fn event_label(event: &serf::Event) -> String {
     match event {
-        serf::Event::Members { kind, .. } => kind.word().to_owned(),
+        serf::Event::Members { kind, .. } => kind.as_str().to_owned(),
         serf::Event::User { name, .. } => format!("user-event: {name}"),
         serf::Event::Query { name, .. } => format!("query: {name}"),
     }

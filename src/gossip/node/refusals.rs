@@ -2,30 +2,30 @@
 
 use std::net::SocketAddr;
 
-use crate::gossip::paced::Paced;
+use crate::gossip::rate_limit::RateLimiter;
 use crate::gossip::swim::Warning;
 use crate::gossip::wire::Refusal;
 use crate::unit::Time;
 
-/// The number of all refusals, and the times of their log lines.
+/// The total number of refusals, and the rate limiter for their log lines.
 #[derive(Debug, Default)]
 pub struct Refusals {
-    said: Paced<&'static str>,
-    all: u64,
+    limiter: RateLimiter<&'static str>,
+    total: u64,
 }
 
 impl Refusals {
     /// Counts one refusal, and returns the line to log, if one is due.
     pub fn count(&mut self, now: Time, what: &'static str, from: Option<SocketAddr>, why: &str) -> Option<String> {
-        self.all += 1;
-        let more = self.said.count(now, what)?;
+        self.total += 1;
+        let more = self.limiter.count(now, what)?;
         let from = from.map(|from| format!(" from={from}")).unwrap_or_default();
         Some(format!("memberlist: {what}: {why}{from}{more}"))
     }
 
     /// Number of all refusals.
-    pub fn all(&self) -> u64 {
-        self.all
+    pub fn total(&self) -> u64 {
+        self.total
     }
 }
 
@@ -37,7 +37,7 @@ pub fn kind(refusal: Refusal) -> &'static str {
         Refusal::Plain => "Plain packet refused",
         Refusal::Encrypted => "Encrypted packet refused",
         Refusal::Key => "Packet of another key refused",
-        Refusal::Again => "Packet heard before refused",
+        Refusal::Replayed => "Packet heard before refused",
         Refusal::Checksum | Refusal::Malformed(_) => "Broken packet refused",
     }
 }
@@ -78,6 +78,6 @@ mod tests {
             ]
         );
         assert!(refusals.count(at(130_000), "stream", None, "cut").is_some());
-        assert_eq!(refusals.all(), 130_001);
+        assert_eq!(refusals.total(), 130_001);
     }
 }

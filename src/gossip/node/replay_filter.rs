@@ -1,32 +1,32 @@
 //! Detects replayed messages: an attacker can record an encrypted message and send it again, and it still decrypts.
 
-use crate::gossip::wire::crypt::Seal;
+use crate::gossip::wire::crypt::AuthTag;
 
-/// Number of remembered seals; a new one replaces the old one in its place. An idle node receives two datagrams a
-/// second, so these cover half an hour. A replay of an older message carries only old news.
-const PLACES: usize = 4096;
+/// Number of slots for authentication tags; a new tag overwrites the one in its slot. An idle node receives two
+/// datagrams a second, so the filter covers half an hour. A replay of an older message carries only stale state.
+const FILTER_SLOTS: usize = 4096;
 
-/// Seals (authentication tags) of accepted messages. A seal is stored only after a key has decrypted its message, so
-/// forged packets cannot replace the stored ones.
+/// The authentication tags of accepted messages. A tag is stored only after its message was decrypted, so forged
+/// packets cannot evict stored tags.
 #[derive(Debug, Default)]
 pub struct ReplayFilter(Vec<u64>);
 
 impl ReplayFilter {
-    /// Stores the seal of a message. Returns false if the same seal was stored already: each message has its own.
-    pub fn is_new(&mut self, seal: &Seal) -> bool {
+    /// Stores the tag of a message. Returns false if it was stored already, which means a replay: tags are unique.
+    pub fn is_new(&mut self, seal: &AuthTag) -> bool {
         let seal = u128::from_be_bytes(*seal);
-        self.0.resize(PLACES, 0);
-        let place = self.0.get_mut((seal >> 64) as usize % PLACES);
-        place.is_none_or(|place| std::mem::replace(place, seal as u64) != seal as u64)
+        self.0.resize(FILTER_SLOTS, 0);
+        let slot = self.0.get_mut((seal >> 64) as usize % FILTER_SLOTS);
+        slot.is_none_or(|slot| std::mem::replace(slot, seal as u64) != seal as u64)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PLACES, ReplayFilter};
+    use super::{FILTER_SLOTS, ReplayFilter};
 
     #[test]
-    fn what_comes_again_is_known_and_the_memory_is_bounded() {
+    fn replays_are_detected_in_bounded_memory() {
         let mut filter = ReplayFilter::default();
         let seal = |number: u64| {
             let mixed = u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
@@ -35,8 +35,8 @@ mod tests {
         let few = 100;
         assert!((0..few).all(|number| filter.is_new(&seal(number))));
         let again = (0..few).rev().filter(|number| !filter.is_new(&seal(*number))).count();
-        assert!(again > 90, "{again}: few have a place in common");
+        assert!(again > 90, "{again}: few share a slot");
         assert!((few..100_000).all(|number| filter.is_new(&seal(number))));
-        assert_eq!(filter.0.len(), PLACES);
+        assert_eq!(filter.0.len(), FILTER_SLOTS);
     }
 }

@@ -1,23 +1,23 @@
-//! Joins that the node starts itself: at its start, through its seeds, and again when it is alone.
+//! Joins that the node starts itself: at startup, through its seeds, and again when it has lost all other members.
 
 use std::time::Duration;
 
 use super::Node;
 use super::event::Action;
 use super::join::{JoinId, Origin, Outcome};
-use super::peer::Purpose;
-use crate::gossip::rpc::{Answer, Level};
-use crate::gossip::serf::{Event, Kind, Status};
+use super::peer_connection::Purpose;
+use crate::gossip::rpc::{Level, NodeResponse};
+use crate::gossip::serf::{Event, MemberEventKind, Status};
 use crate::unit::Time;
 
-/// The first pause between tries: nodes that start together miss each other only by a short time. Each later pause is
-/// twice as long, up to the configured one.
-const SHORTEST: Duration = Duration::from_millis(250);
-/// The longest pause after a successful join, unless the configured one is longer.
-const SLOWEST: Duration = Duration::from_secs(5 * 60);
+/// The first retry delay. It is short, since nodes that start together miss each other only narrowly. Each later delay
+/// doubles, up to the configured interval.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The maximum delay after a successful join, unless the configured interval is longer.
+const MAX_REJOIN_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// The shortest time between two warnings with the same error.
-const PACE: Duration = Duration::from_secs(60);
+/// The minimum time between two warnings with the same error.
+const MIN_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The seeds, and the state of the joins through them.
 #[derive(Debug)]
@@ -29,17 +29,17 @@ pub struct Seeds {
     max: usize,
     replay: bool,
     tries: usize,
-    /// Whether any node has exchanged its whole state with this one. Gossip alone may show only a few of many members.
+    /// Whether any push/pull has succeeded. Before that, gossip alone may have shown only a few of many members.
     exchanged: bool,
-    /// Number of seeds that answered the last try. All are retried until each has answered. Otherwise two nodes that
-    /// start in an isolated part of the network, and have each other as seeds, would never find the rest.
+    /// Number of seeds that answered the last attempt. All are retried until each has answered. Otherwise two nodes
+    /// that start in an isolated part of the network, and have each other as seeds, would never find the rest.
     answered: usize,
-    /// Time of the next try. `None` during a try, without seeds, or with no tries left.
+    /// Time of the next attempt. `None` during an attempt, without seeds, or with no attempts left.
     due: Option<Time>,
-    /// The pause after a successful join. It doubles each time.
-    patience: Duration,
-    /// The last warning and its time, so that many tries do not repeat it.
-    said: Option<(Time, String)>,
+    /// The delay after a successful join. It doubles each time.
+    backoff: Duration,
+    /// The time and text of the last warning, so that retries do not repeat it.
+    last_warning: Option<(Time, String)>,
 }
 
 impl Seeds {
@@ -57,34 +57,38 @@ impl Seeds {
             exchanged: false,
             answered: 0,
             due,
-            patience: interval,
-            said: None,
+            backoff: interval,
+            last_warning: None,
         }
     }
 
-    /// The log level of a failed join: a warning, or debug if the same error was logged within [`PACE`].
-    fn loudness(&mut self, now: Time, error: &str) -> Level {
-        let again = self.said.as_ref().is_some_and(|(said, text)| text == error && now.since(*said) < PACE);
+    /// The log level of a failed join: a warning, or debug if the same error was logged within
+    /// [`MIN_WARNING_INTERVAL`].
+    fn failure_log_level(&mut self, now: Time, error: &str) -> Level {
+        let again = self
+            .last_warning
+            .as_ref()
+            .is_some_and(|(last_warning, text)| text == error && now.since(*last_warning) < MIN_WARNING_INTERVAL);
         if again {
             return Level::Debug;
         }
-        self.said = Some((now, error.to_owned()));
+        self.last_warning = Some((now, error.to_owned()));
         Level::Warn
     }
 
-    /// Records that a node has exchanged its whole state with this one.
+    /// Records that a push/pull has succeeded.
     pub fn exchanged(&mut self) {
         self.exchanged = true;
     }
 
-    /// Time of the next try.
+    /// Time of the next attempt.
     pub fn deadline(&self) -> Option<Time> {
         self.due
     }
 }
 
 impl Node {
-    /// Joins through the seeds if the next try is due.
+    /// Joins through the seeds if the next attempt is due.
     pub(super) fn seed(&mut self, now: Time) {
         if self.seeds.due.is_none_or(|due| due > now) {
             return;
@@ -93,9 +97,9 @@ impl Node {
         let all = self.seeds.answered >= self.seeds.targets.len();
         if self.seeds.tries > 0 && self.seeds.exchanged && all && !self.is_alone() {
             // This node has other members, and every seed has answered: the seeds are checked again later.
-            self.seeds.patience = self.seeds.interval;
+            self.seeds.backoff = self.seeds.interval;
             self.seeds.tries = 1;
-            self.seeds.due = Some(now + SLOWEST.max(self.seeds.interval));
+            self.seeds.due = Some(now + MAX_REJOIN_INTERVAL.max(self.seeds.interval));
             return;
         }
         self.seeds.tries = self.seeds.tries.saturating_add(1);
@@ -105,17 +109,17 @@ impl Node {
 
     /// Whether all other members have failed or left.
     pub(super) fn is_alone(&self) -> bool {
-        let numbers = self.serf.numbers();
+        let numbers = self.serf.stats();
         numbers.members.saturating_sub(numbers.failed + numbers.left) <= 1
     }
 
-    /// Schedules the next try after an event of members. A node that is alone tries soon: a lost member may have been a
-    /// seed that has restarted and forgotten the cluster, and is found only if this node joins it again. After a
-    /// network was cut and the failed members are forgotten, only the seeds lead to the other half.
-    pub(super) fn look_for_company(&mut self, now: Time, event: &Event) {
+    /// Reschedules the next join after a member event. A node that is alone retries soon: a failed member may be a seed
+    /// that has restarted and forgotten the cluster, and only a new join finds it. After a partition that outlasts the
+    /// reaping of failed members, only the seeds lead to the other side.
+    pub(super) fn reschedule_seeds(&mut self, now: Time, event: &Event) {
         let lost = match event {
-            Event::Members { kind: Kind::Leave | Kind::Failed, .. } => true,
-            Event::Members { kind: Kind::Reap, members } => {
+            Event::Members { kind: MemberEventKind::Leave | MemberEventKind::Failed, .. } => true,
+            Event::Members { kind: MemberEventKind::Reap, members } => {
                 members.iter().any(|member| member.status == Status::Failed)
             }
             _ => false,
@@ -123,12 +127,12 @@ impl Node {
         if lost {
             self.seeds.answered = 0;
             if self.is_alone() {
-                self.lan.begin_again(now);
+                self.lan.restart(now);
             }
         }
         if matches!(event, Event::Members { .. }) && self.seeds.due.is_some() && self.is_alone() {
-            self.seeds.patience = self.seeds.interval;
-            self.seeds.due = self.seeds.due.min(Some(now + self.seeds.patience));
+            self.seeds.backoff = self.seeds.interval;
+            self.seeds.due = self.seeds.due.min(Some(now + self.seeds.backoff));
         }
     }
 
@@ -136,18 +140,18 @@ impl Node {
     pub(super) fn join(&mut self, now: Time, origin: Origin, targets: &[String], replay: bool) {
         let level = if origin == Origin::Seeds && self.seeds.tries > 1 { Level::Debug } else { Level::Info };
         self.log(level, format!("agent: joining: [{}] replay: {replay}", targets.join(" ")));
-        // Events that this node has missed since its first exchange are reported, even without `replay`.
+        // User events that this node has missed since its first push/pull are reported, even without `replay`.
         let again = matches!(origin, Origin::Seeds | Origin::Found) && self.seeds.exchanged;
         self.serf.ignore_old(!replay && !again);
         let (id, lookups) = self.joins.begin(origin, targets, self.port);
         for (lookup, host, port) in lookups {
             self.actions.push_back(Action::Resolve { lookup, host, port });
         }
-        self.go_on_joining(now, id);
+        self.advance_join(now, id);
     }
 
-    /// Tries the next addresses of a join. When none is left, ends it and reports the result.
-    pub(super) fn go_on_joining(&mut self, now: Time, id: JoinId) {
+    /// Tries the next addresses of a join. When none is left, finishes the join and reports the result.
+    pub(super) fn advance_join(&mut self, now: Time, id: JoinId) {
         while let Some(attempt) = self.joins.attempt(id) {
             self.connect(now, attempt.to, Purpose::Join(attempt), None, None);
         }
@@ -164,14 +168,14 @@ impl Node {
             let level = match origin {
                 // A node with other members does not depend on this join.
                 Origin::Seeds if self.seeds.exchanged && !self.is_alone() => Level::Debug,
-                Origin::Seeds | Origin::Found => self.seeds.loudness(now, &error),
+                Origin::Seeds | Origin::Found => self.seeds.failure_log_level(now, &error),
                 Origin::Client(_) | Origin::Start => Level::Warn,
             };
             let line: Vec<_> = error.split_whitespace().collect();
             self.log(level, format!("agent: error joining: {}", line.join(" ")));
         }
         match origin {
-            Origin::Client(link) => self.answer_late(link, Answer::Joined(joined, error)),
+            Origin::Client(conn_id) => self.answer_deferred(conn_id, NodeResponse::Joined(joined, error)),
             Origin::Start if joined == 0 => {
                 self.log(Level::Err, "agent: Failed to join any node given by -join, quitting".to_owned());
                 self.exit(false);
@@ -182,14 +186,14 @@ impl Node {
         }
     }
 
-    /// Handles the result of a join through the seeds: schedules the next one, stops, or ends the node after too many
-    /// tries.
+    /// Handles the result of a join through the seeds: schedules the next one, stops retrying, or exits after too many
+    /// attempts.
     fn seeded(&mut self, now: Time, joined: usize, level: Level) {
         let alone = self.is_alone();
         let seeds = &mut self.seeds;
         seeds.answered = joined;
-        // If this node is still alone, the seed that answered may be the node itself. Otherwise the node stops: a seed
-        // may leave and return in another cluster, and one more join would merge the two clusters.
+        // If this node is still alone, the seed that answered may be the node itself. Otherwise the retries stop: a
+        // seed may leave and return in another cluster, and one more join would merge the two clusters.
         if joined > 0 && !alone && !seeds.keep {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
             return;
@@ -201,18 +205,21 @@ impl Node {
                 return self.exit(false);
             }
             let doublings = u32::try_from(seeds.tries.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
-            // A limit on the number of tries assumes pauses of the configured length.
-            if seeds.max > 0 { seeds.interval } else { seeds.interval.min(SHORTEST * 2_u32.pow(doublings)) }
+            // A limit on the number of attempts assumes the configured interval, so there is no backoff.
+            if seeds.max > 0 { seeds.interval } else { seeds.interval.min(MIN_RETRY_DELAY * 2_u32.pow(doublings)) }
         } else {
-            seeds.patience = (seeds.patience * 2).min(SLOWEST.max(seeds.interval));
-            seeds.patience
+            seeds.backoff = (seeds.backoff * 2).min(MAX_REJOIN_INTERVAL.max(seeds.interval));
+            seeds.backoff
         };
         seeds.due = Some(now + pause);
         if joined > 0 {
             self.log(level, format!("agent: Join completed. Synced with {joined} initial agents"));
         } else {
-            let level =
-                if self.seeds.said.as_ref().is_some_and(|(said, _)| *said == now) { Level::Warn } else { Level::Debug };
+            let level = if self.seeds.last_warning.as_ref().is_some_and(|(last_warning, _)| *last_warning == now) {
+                Level::Warn
+            } else {
+                Level::Debug
+            };
             self.log(level, format!("agent: Join failed, retrying in {pause:?}, then again and again"));
         }
     }

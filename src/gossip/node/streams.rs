@@ -1,72 +1,77 @@
-//! Connections with other nodes: exchanges of the whole state, and pings over TCP.
+//! Streams (TCP connections) with other nodes: push/pulls and TCP pings.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::event::{Action, Link};
+use super::event::{Action, ConnectionId};
 use super::join::Attempt;
-use super::peer::{Peer, Purpose, Side};
+use super::peer_connection::{Awaiting, PeerConnection, Purpose};
 use super::{Node, swim_event};
-use crate::gossip::Dice;
 use crate::gossip::rpc::Level;
 use crate::gossip::swim::{Delegate, Outcome, ProbeId};
 use crate::gossip::wire::message::{Ack, Ping};
 use crate::gossip::wire::push_pull::PushPull;
 use crate::gossip::wire::stream::{Incoming, Reply, Request};
 use crate::gossip::wire::{Layers, Refusal};
+use crate::rng::Rng;
 use crate::unit::Time;
 
-/// Maximum number of incoming connections at once; memberlist's limit for exchanges.
-pub const PEERS: usize = 128;
-/// The error of a connection that exceeds its time limit, in Go's words.
-const LATE: &str = "i/o timeout";
-/// Limit for the memory of all connections together, exceeded by a few bytes at most. The whole state of 10,000 members
-/// has 3 MB.
-const HELD: usize = 16 << 20;
+/// Maximum number of concurrent inbound streams; memberlist's limit for push/pulls.
+pub const MAX_INBOUND_STREAMS: usize = 128;
+/// Go's error text for a connection that times out.
+const TIMEOUT_ERROR: &str = "i/o timeout";
+/// Limit for the buffered bytes of all streams together; it is exceeded by a few bytes at most. A push/pull of 10,000
+/// members has 3 MB.
+const MAX_BUFFERED_BYTES: usize = 16 << 20;
 
-/// One host never needs this many connections.
-const CROWD: usize = 16;
-/// Another node sends its request within this time after it has connected.
-const MOMENT: Duration = Duration::from_secs(1);
+/// A legitimate host never has this many streams open.
+const SUSPICIOUS_STREAMS_PER_HOST: usize = 16;
+/// A legitimate node sends its request within this time after connecting.
+const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Accepts the connection of another node. If there are [`PEERS`] already, one that has not sent a complete request
-    /// is closed. `None` if there is no such connection: the caller then closes the new one.
-    pub fn accept(&mut self, now: Time, from: SocketAddr) -> Option<Link> {
-        let theirs = self.peers.values().filter(|peer| !matches!(peer.side, Side::Ours { .. })).count();
-        if theirs >= PEERS {
-            let Some((silent, host)) = self.silent(now) else {
+    /// Accepts a stream from another node. At [`MAX_INBOUND_STREAMS`], one without a complete request is evicted.
+    /// Returns `None` if there is no such stream: the caller then closes the new one.
+    pub fn accept(&mut self, now: Time, from: SocketAddr) -> Option<ConnectionId> {
+        let theirs =
+            self.peers.values().filter(|peer| !matches!(peer.awaiting, Awaiting::OutboundReply { .. })).count();
+        if theirs >= MAX_INBOUND_STREAMS {
+            let Some((eviction_candidate, host)) = self.eviction_candidate(now) else {
                 self.refuse(now, "Too many connections", Some(from), "one more is closed");
                 return None;
             };
             self.refuse(now, "Too many connections", Some(host), "one that asked nothing is closed");
-            self.finish(silent);
+            self.finish(eviction_candidate);
         }
-        let link = self.link();
+        let conn_id = self.next_conn_id();
         let until = now + self.profile.stream_timeout;
-        self.peers.insert(link, Peer::new(from, until, Side::Theirs(Incoming::<Request>::new())));
-        Some(link)
+        self.peers
+            .insert(conn_id, PeerConnection::new(from, until, Awaiting::InboundRequest(Incoming::<Request>::new())));
+        Some(conn_id)
     }
 
-    /// Picks an incoming connection to close, among those without a complete request. If one host has at least
-    /// [`CROWD`], it is the oldest of the host with the most. Otherwise, as when many nodes start at once, it is the
-    /// one with the fewest bytes among those older than [`MOMENT`].
-    fn silent(&self, now: Time) -> Option<(Link, SocketAddr)> {
-        let quiet = || self.peers.iter().filter(|(_, peer)| matches!(peer.side, Side::Theirs(_)));
+    /// Picks an inbound stream to evict, among those without a complete request. If a host has at least
+    /// [`SUSPICIOUS_STREAMS_PER_HOST`], this is the oldest stream of the host with the most. Otherwise, as when many
+    /// nodes start at once, it is the stream with the fewest bytes among those older than [`REQUEST_GRACE_PERIOD`].
+    fn eviction_candidate(&self, now: Time) -> Option<(ConnectionId, SocketAddr)> {
+        let incomplete = || self.peers.iter().filter(|(_, peer)| matches!(peer.awaiting, Awaiting::InboundRequest(_)));
         let mut hosts = BTreeMap::new();
-        for (link, peer) in quiet() {
-            hosts.entry(peer.address.ip()).or_insert((0, Reverse(*link), peer.address)).0 += 1;
+        for (conn_id, peer) in incomplete() {
+            hosts.entry(peer.address.ip()).or_insert((0, Reverse(*conn_id), peer.address)).0 += 1;
         }
-        let most = hosts.into_values().max().filter(|(count, ..)| *count >= CROWD);
-        let most = most.map(|(_, Reverse(link), address)| (link, address));
-        let asked = now + self.profile.stream_timeout;
-        let slow = quiet().filter(|(_, peer)| peer.until + MOMENT <= asked);
-        most.or_else(|| slow.min_by_key(|(link, peer)| (peer.held(), **link)).map(|(link, peer)| (*link, peer.address)))
+        let largest = hosts.into_values().max().filter(|(count, ..)| *count >= SUSPICIOUS_STREAMS_PER_HOST);
+        let largest = largest.map(|(_, Reverse(conn_id), address)| (conn_id, address));
+        let new_deadline = now + self.profile.stream_timeout;
+        let slow = incomplete().filter(|(_, peer)| peer.until + REQUEST_GRACE_PERIOD <= new_deadline);
+        largest.or_else(|| {
+            slow.min_by_key(|(conn_id, peer)| (peer.buffered_bytes(), **conn_id))
+                .map(|(conn_id, peer)| (*conn_id, peer.address))
+        })
     }
 
-    /// Connects to another node, to send `request`, or the whole state if there is none.
+    /// Connects to another node, to send `request`, or a push/pull if that is `None`.
     pub(super) fn connect(
         &mut self,
         now: Time,
@@ -75,11 +80,11 @@ impl Node {
         request: Option<Request>,
         until: Option<Time>,
     ) {
-        let link = self.link();
+        let conn_id = self.next_conn_id();
         let until = until.unwrap_or(now + self.profile.stream_timeout);
-        let side = Side::Ours { purpose, request, connected: false, reply: Incoming::<Reply>::new() };
-        self.peers.insert(link, Peer::new(to, until, side));
-        self.actions.push_back(Action::Connect { link, to });
+        let awaiting = Awaiting::OutboundReply { purpose, request, connected: false, reply: Incoming::<Reply>::new() };
+        self.peers.insert(conn_id, PeerConnection::new(to, until, awaiting));
+        self.actions.push_back(Action::Connect { conn_id, to });
     }
 
     /// Pings a member over TCP.
@@ -90,9 +95,9 @@ impl Node {
 
     /// Sends the request on a connection that this node opened and that is now established. The state is read only now,
     /// so that it is current.
-    pub(super) fn connected(&mut self, link: Link, dice: &mut dyn Dice) {
-        let Some(peer) = self.peers.get_mut(&link) else { return };
-        let Side::Ours { purpose, request, connected, .. } = &mut peer.side else { return };
+    pub(super) fn connected(&mut self, conn_id: ConnectionId, rng: &mut dyn Rng) {
+        let Some(peer) = self.peers.get_mut(&conn_id) else { return };
+        let Awaiting::OutboundReply { purpose, request, connected, .. } = &mut peer.awaiting else { return };
         *connected = true;
         let join = matches!(purpose, Purpose::Join(_) | Purpose::Rejoin(_));
         let request = match request.take() {
@@ -100,54 +105,54 @@ impl Node {
             None => Request::PushPull(self.swim.local_state(join, &mut self.serf)),
         };
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
-        peer.write(request.encode(&layers, dice));
+        peer.write(request.encode(&layers, rng));
     }
 
     /// Decodes bytes from another node, and handles the message once it is complete.
-    pub(super) fn heard(&mut self, now: Time, link: Link, bytes: &[u8], dice: &mut dyn Dice) {
-        self.make_room(now, dice);
+    pub(super) fn receive_stream(&mut self, now: Time, conn_id: ConnectionId, bytes: &[u8], rng: &mut dyn Rng) {
+        self.enforce_memory_limit(now, rng);
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
-        let Some(peer) = self.peers.get_mut(&link) else { return };
-        match &mut peer.side {
-            Side::Theirs(incoming) => match incoming.feed(bytes, &layers) {
+        let Some(peer) = self.peers.get_mut(&conn_id) else { return };
+        match &mut peer.awaiting {
+            Awaiting::InboundRequest(incoming) => match incoming.feed(bytes, &layers) {
                 Ok(None) => {}
                 Ok(Some(_)) if incoming.seal().is_some_and(|seal| !self.replay_filter.is_new(seal)) => {
-                    self.refuse_stream(now, link, Refusal::Again, dice);
+                    self.refuse_stream(now, conn_id, Refusal::Replayed, rng);
                 }
-                Ok(Some(request)) => self.requested(now, link, request, dice),
-                Err(refusal) => self.refuse_stream(now, link, refusal, dice),
+                Ok(Some(request)) => self.handle_request(now, conn_id, request, rng),
+                Err(refusal) => self.refuse_stream(now, conn_id, refusal, rng),
             },
-            Side::Ours { reply, .. } => match reply.feed(bytes, &layers) {
+            Awaiting::OutboundReply { reply, .. } => match reply.feed(bytes, &layers) {
                 Ok(None) => {}
-                Ok(Some(reply)) => self.replied(now, link, reply, dice),
-                Err(refusal) => self.drop_peer(now, link, &refusal.to_string(), dice),
+                Ok(Some(reply)) => self.handle_reply(now, conn_id, reply, rng),
+                Err(refusal) => self.drop_peer(now, conn_id, &refusal.to_string(), rng),
             },
-            Side::Client | Side::Neither => {}
+            Awaiting::Client | Awaiting::Nothing => {}
         }
     }
 
-    /// Closes the connection that uses the most memory, if all together exceed [`HELD`].
-    fn make_room(&mut self, now: Time, dice: &mut dyn Dice) {
-        let held: usize = self.peers.values().map(Peer::held).sum();
-        if held <= HELD {
+    /// Closes the connection that uses the most memory, if all together exceed [`MAX_BUFFERED_BYTES`].
+    fn enforce_memory_limit(&mut self, now: Time, rng: &mut dyn Rng) {
+        let buffered_bytes: usize = self.peers.values().map(PeerConnection::buffered_bytes).sum();
+        if buffered_bytes <= MAX_BUFFERED_BYTES {
             return;
         }
-        let most = self.peers.iter().max_by_key(|(_, peer)| peer.held());
-        if let Some((link, from)) = most.map(|(link, peer)| (*link, peer.address)) {
+        let largest = self.peers.iter().max_by_key(|(_, peer)| peer.buffered_bytes());
+        if let Some((conn_id, from)) = largest.map(|(conn_id, peer)| (*conn_id, peer.address)) {
             self.refuse(now, "Too much at once", Some(from), "the largest stream is closed");
-            self.drop_peer(now, link, LATE, dice);
+            self.drop_peer(now, conn_id, TIMEOUT_ERROR, rng);
         }
     }
 
     /// Handles another node's request, and sends the reply if there is one.
-    fn requested(&mut self, now: Time, link: Link, request: Request, dice: &mut dyn Dice) {
+    fn handle_request(&mut self, now: Time, conn_id: ConnectionId, request: Request, rng: &mut dyn Rng) {
         let reply = match request {
             Request::PushPull(theirs) => {
                 // The reply has the state from before the merge.
                 let ours = self.swim.local_state(theirs.join, &mut self.serf);
-                self.say(link, &Reply::PushPull(PushPull { join: theirs.join, ..ours }), dice);
-                let from = self.peers.get(&link).map(|peer| peer.address);
-                if let Err(cause) = self.merge(now, theirs, dice) {
+                self.send_reply(conn_id, &Reply::PushPull(PushPull { join: theirs.join, ..ours }), rng);
+                let from = self.peers.get(&conn_id).map(|peer| peer.address);
+                if let Err(cause) = self.merge(now, theirs, rng) {
                     self.refuse(now, "Failed push/pull merge", from, &cause);
                 }
                 return;
@@ -156,7 +161,7 @@ impl Node {
                 Some(Reply::Ack(Ack { seq: ping.seq, payload: Vec::new() }))
             }
             Request::Ping(_) => None,
-            Request::Direct(payload) => return self.offer_direct(now, link, payload),
+            Request::Direct(payload) => return self.offer_direct(now, conn_id, payload),
             Request::User(bytes) => {
                 if !bytes.is_empty() {
                     self.serf.user_message(now, &bytes);
@@ -165,65 +170,65 @@ impl Node {
             }
         };
         match reply {
-            Some(reply) => self.say(link, &reply, dice),
-            None => self.finish(link),
+            Some(reply) => self.send_reply(conn_id, &reply, rng),
+            None => self.finish(conn_id),
         }
     }
 
-    /// Sends the last message of a connection.
-    fn say(&mut self, link: Link, reply: &Reply, dice: &mut dyn Dice) {
+    /// Sends the reply, after which the connection is closed.
+    fn send_reply(&mut self, conn_id: ConnectionId, reply: &Reply, rng: &mut dyn Rng) {
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
-        if let Some(peer) = self.peers.get_mut(&link) {
-            peer.write(reply.encode(&layers, dice));
-            peer.side = Side::Neither;
+        if let Some(peer) = self.peers.get_mut(&conn_id) {
+            peer.write(reply.encode(&layers, rng));
+            peer.awaiting = Awaiting::Nothing;
         }
     }
 
     /// Closes a connection at once.
-    pub(super) fn finish(&mut self, link: Link) {
-        if self.peers.remove(&link).is_some() {
-            self.actions.push_back(Action::Close(link));
+    pub(super) fn finish(&mut self, conn_id: ConnectionId) {
+        if self.peers.remove(&conn_id).is_some() {
+            self.actions.push_back(Action::Close(conn_id));
         }
     }
 
     /// Counts a refused stream. Its sender gets an error if memberlist has one for it.
-    fn refuse_stream(&mut self, now: Time, link: Link, refusal: Refusal, dice: &mut dyn Dice) {
-        let from = self.peers.get(&link).map(|peer| peer.address);
+    fn refuse_stream(&mut self, now: Time, conn_id: ConnectionId, refusal: Refusal, rng: &mut dyn Rng) {
+        let from = self.peers.get(&conn_id).map(|peer| peer.address);
         self.refuse(now, "Stream refused", from, &refusal.to_string());
         match refusal.answer() {
-            Some(text) => self.say(link, &Reply::Error(text.into()), dice),
-            None => self.finish(link),
+            Some(text) => self.send_reply(conn_id, &Reply::Error(text.into()), rng),
+            None => self.finish(conn_id),
         }
     }
 
     /// Handles the reply on a connection that this node opened.
-    fn replied(&mut self, now: Time, link: Link, reply: Reply, dice: &mut dyn Dice) {
-        let Some(peer) = self.peers.get(&link) else { return };
-        let Side::Ours { purpose, .. } = &peer.side else { return };
+    fn handle_reply(&mut self, now: Time, conn_id: ConnectionId, reply: Reply, rng: &mut dyn Rng) {
+        let Some(peer) = self.peers.get(&conn_id) else { return };
+        let Awaiting::OutboundReply { purpose, .. } = &peer.awaiting else { return };
         let result = match (reply, purpose) {
             (Reply::Ack(ack), Purpose::Ping(_, seq)) if ack.seq == *seq => Ok(()),
             (Reply::Ack(_), Purpose::Ping(..)) => Err("Sequence number from ack doesn't match ping".to_owned()),
             (Reply::PushPull(theirs), Purpose::Join(_) | Purpose::Rejoin(_) | Purpose::PushPull(_)) => {
-                self.merge(now, theirs, dice)
+                self.merge(now, theirs, rng)
             }
             (Reply::Error(text), _) => Err(format!("Remote error: {text}")),
             (Reply::Ack(_) | Reply::PushPull(_), _) => Err("unexpected reply".to_owned()),
         };
-        self.ended(now, link, result, dice);
+        self.ended(now, conn_id, result, rng);
     }
 
     /// Merges the state of another node.
-    fn merge(&mut self, now: Time, theirs: PushPull, dice: &mut dyn Dice) -> Result<(), String> {
-        self.swim.merge(now, theirs, dice, &mut self.serf).map_err(|cause| cause.to_string())?;
+    fn merge(&mut self, now: Time, theirs: PushPull, rng: &mut dyn Rng) -> Result<(), String> {
+        self.swim.merge(now, theirs, rng, &mut self.serf).map_err(|cause| cause.to_string())?;
         self.seeds.exchanged();
         Ok(())
     }
 
-    /// Closes a connection that this node opened, and passes on whether it has succeeded.
-    fn ended(&mut self, now: Time, link: Link, result: Result<(), String>, dice: &mut dyn Dice) {
-        let Some(peer) = self.peers.remove(&link) else { return };
-        self.actions.push_back(Action::Close(link));
-        let Side::Ours { purpose, .. } = peer.side else { return };
+    /// Closes an outbound stream, and reports its result to the join, push/pull or probe that opened it.
+    fn ended(&mut self, now: Time, conn_id: ConnectionId, result: Result<(), String>, rng: &mut dyn Rng) {
+        let Some(peer) = self.peers.remove(&conn_id) else { return };
+        self.actions.push_back(Action::Close(conn_id));
+        let Awaiting::OutboundReply { purpose, .. } = peer.awaiting else { return };
         match purpose {
             Purpose::Join(attempt) => self.tried(now, attempt, result),
             Purpose::Rejoin(name) => {
@@ -244,7 +249,7 @@ impl Node {
                     Err(_) => Outcome::Silent,
                 };
                 let event = swim_event::StreamPinged { probe, outcome };
-                self.swim.handle(now, event, dice, &mut self.serf);
+                self.swim.handle(now, event, rng, &mut self.serf);
             }
         }
     }
@@ -255,27 +260,30 @@ impl Node {
             self.log(Level::Debug, format!("memberlist: Failed to join {}: {cause}", attempt.to.ip()));
         }
         self.joins.tried(attempt, result);
-        self.go_on_joining(now, attempt.join);
+        self.advance_join(now, attempt.join);
     }
 
-    /// Handles a connection that ended early or exceeded its time limit.
-    pub(super) fn drop_peer(&mut self, now: Time, link: Link, why: &str, dice: &mut dyn Dice) {
-        let Some(peer) = self.peers.get(&link) else { return };
-        // The errors have Go's text, which clients know.
-        let text = match &peer.side {
-            Side::Ours { connected: false, .. } if why == LATE => format!("dial tcp {}: {why}", peer.address),
-            Side::Ours { connected: false, .. } => format!("dial tcp {}: connect: {why}", peer.address),
-            Side::Ours { connected: true, .. } => why.to_owned(),
-            Side::Theirs(_) | Side::Client | Side::Neither => return self.finish(link),
+    /// Handles a connection that closed early or timed out.
+    pub(super) fn drop_peer(&mut self, now: Time, conn_id: ConnectionId, why: &str, rng: &mut dyn Rng) {
+        let Some(peer) = self.peers.get(&conn_id) else { return };
+        // The errors have Go's wording, which clients expect.
+        let text = match &peer.awaiting {
+            Awaiting::OutboundReply { connected: false, .. } if why == TIMEOUT_ERROR => {
+                format!("dial tcp {}: {why}", peer.address)
+            }
+            Awaiting::OutboundReply { connected: false, .. } => format!("dial tcp {}: connect: {why}", peer.address),
+            Awaiting::OutboundReply { connected: true, .. } => why.to_owned(),
+            Awaiting::InboundRequest(_) | Awaiting::Client | Awaiting::Nothing => return self.finish(conn_id),
         };
-        self.ended(now, link, Err(text), dice);
+        self.ended(now, conn_id, Err(text), rng);
     }
 
-    /// Closes the connections that have exceeded their time limit.
-    pub(super) fn close_late(&mut self, now: Time, dice: &mut dyn Dice) {
-        let late: Vec<_> = self.peers.iter().filter(|(_, peer)| peer.until <= now).map(|(link, _)| *link).collect();
-        for link in late {
-            self.drop_peer(now, link, LATE, dice);
+    /// Closes the connections that have timed out.
+    pub(super) fn close_timed_out(&mut self, now: Time, rng: &mut dyn Rng) {
+        let expired: Vec<_> =
+            self.peers.iter().filter(|(_, peer)| peer.until <= now).map(|(conn_id, _)| *conn_id).collect();
+        for conn_id in expired {
+            self.drop_peer(now, conn_id, TIMEOUT_ERROR, rng);
         }
     }
 }

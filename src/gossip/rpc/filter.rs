@@ -2,16 +2,22 @@
 
 use regex_lite::Regex;
 
-use crate::gossip::serf::{Event, Kind, Member};
+use crate::gossip::serf::{Event, Member, MemberEventKind};
 use crate::gossip::wire::tags::Tags;
-use crate::gossip::{Name, expression};
+use crate::gossip::{Name, go_regex};
 
-const KINDS: [Kind; 5] = [Kind::Join, Kind::Leave, Kind::Failed, Kind::Update, Kind::Reap];
+const MEMBER_EVENT_KINDS: [MemberEventKind; 5] = [
+    MemberEventKind::Join,
+    MemberEventKind::Leave,
+    MemberEventKind::Failed,
+    MemberEventKind::Update,
+    MemberEventKind::Reap,
+];
 
-/// Size limit of a compiled regular expression in bytes: enough for an expression with thousands of letters.
-const EXPRESSION_SIZE: usize = 256 * 1024;
+/// Size limit of a compiled regular expression: enough for one with thousands of characters.
+const MAX_REGEX_BYTES: usize = 256 * 1024;
 /// Maximum number of tags in a filter.
-const TAGS: usize = 64;
+const MAX_FILTER_TAGS: usize = 64;
 
 /// A filter for members. The default admits all members.
 #[derive(Debug, Default)]
@@ -26,12 +32,12 @@ impl MemberFilter {
     /// admits all members; an empty expression for a tag admits only an empty value. `None` if an expression is invalid
     /// or too large, or if there are too many tags.
     pub fn new(name: &[u8], status: &[u8], tags: &Tags) -> Option<MemberFilter> {
-        if tags.len() > TAGS {
+        if tags.len() > MAX_FILTER_TAGS {
             return None;
         }
         let whole = |text: &[u8]| {
             let text = format!("^{}$", std::str::from_utf8(text).ok()?);
-            expression::compile(&text, EXPRESSION_SIZE)
+            go_regex::compile(&text, MAX_REGEX_BYTES)
         };
         let optional = |text: &[u8]| if text.is_empty() { Some(None) } else { whole(text).map(Some) };
         Some(MemberFilter {
@@ -42,12 +48,12 @@ impl MemberFilter {
     }
 
     /// Whether a member passes the filter. A missing tag counts as empty.
-    pub fn admits(&self, member: &Member) -> bool {
+    pub fn matches(&self, member: &Member) -> bool {
         let fits = |regex: &Regex, bytes: &[u8]| regex.is_match(&String::from_utf8_lossy(bytes));
         let tagged =
             |tags: &Tags| self.tags.iter().all(|(tag, regex)| fits(regex, tags.get(tag).map_or(&[][..], Name::bytes)));
         (self.tags.is_empty() || tagged(&member.tags()))
-            && self.status.as_ref().is_none_or(|regex| regex.is_match(member.status.word()))
+            && self.status.as_ref().is_none_or(|regex| regex.is_match(member.status.as_str()))
             && self.name.as_ref().is_none_or(|regex| fits(regex, member.name.bytes()))
     }
 }
@@ -58,7 +64,7 @@ pub enum EventFilter {
     /// `*`
     Any,
     /// `member-join`, `member-leave`, `member-failed`, `member-update`, `member-reap`
-    Member(Kind),
+    Member(MemberEventKind),
     /// `user`, `user:NAME`
     User(Option<Name>),
     /// `query`, `query:NAME`
@@ -71,11 +77,11 @@ impl EventFilter {
         if text.is_empty() {
             return Some(vec![EventFilter::Any]);
         }
-        text.split(|byte| *byte == b',').map(EventFilter::of).collect()
+        text.split(|byte| *byte == b',').map(EventFilter::parse).collect()
     }
 
     /// Parses one filter of a list.
-    fn of(word: &[u8]) -> Option<EventFilter> {
+    fn parse(word: &[u8]) -> Option<EventFilter> {
         let word = word.trim_ascii();
         if word == b"*" {
             return Some(EventFilter::Any);
@@ -89,12 +95,12 @@ impl EventFilter {
             b"user" => Some(EventFilter::User(name)),
             b"query" => Some(EventFilter::Query(name)),
             _ if split.is_some() => None,
-            _ => KINDS.into_iter().find(|kind| kind.word().as_bytes() == what).map(EventFilter::Member),
+            _ => MEMBER_EVENT_KINDS.into_iter().find(|kind| kind.as_str().as_bytes() == what).map(EventFilter::Member),
         }
     }
 
     /// Whether an event passes the filter.
-    pub fn admits(&self, event: &Event) -> bool {
+    pub fn matches(&self, event: &Event) -> bool {
         let named = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         match (self, event) {
             (EventFilter::Any, _) => true,
@@ -110,7 +116,7 @@ impl EventFilter {
 mod tests {
     use super::{EventFilter, MemberFilter};
     use crate::gossip::Name;
-    use crate::gossip::serf::{Event, Kind, Member, Status};
+    use crate::gossip::serf::{Event, Member, MemberEventKind, Status};
     use crate::gossip::swim::Record;
     use crate::gossip::wire::tags;
 
@@ -120,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_fits_as_a_whole() {
+    fn a_member_filter_matches_the_whole_text() {
         let meta = tags::encode(&[("role".into(), "web".into())].into());
         let record = Record { name: "web1".into(), meta, ..Record::default() };
         let web = Member { record: record.into(), status: Status::Alive };
@@ -135,7 +141,7 @@ mod tests {
             ("", "", &[("dc", "")], true),
             ("", "", &[("role", "")], false),
         ] {
-            assert_eq!(filter(name, status, tags).unwrap().admits(&web), fits, "{name} {status} {tags:?}");
+            assert_eq!(filter(name, status, tags).unwrap().matches(&web), fits, "{name} {status} {tags:?}");
         }
         assert!(filter("", "(", &[]).is_none());
         assert!(filter("", "", &[("a", "[")]).is_none());
@@ -157,7 +163,7 @@ mod tests {
         assert_eq!(
             list("member-join, user:deploy,query"),
             Some(vec![
-                EventFilter::Member(Kind::Join),
+                EventFilter::Member(MemberEventKind::Join),
                 EventFilter::User(Some("deploy".into())),
                 EventFilter::Query(None)
             ])
@@ -166,8 +172,8 @@ mod tests {
             assert_eq!(list(wrong), None, "{wrong}");
         }
         let event = Event::User { ltime: 1, name: "deploy".into(), payload: Vec::new(), coalesce: true };
-        let admits = |text: &str| list(text).unwrap().iter().any(|filter| filter.admits(&event));
-        assert!(admits("user") && admits("*") && admits("user:deploy") && admits("query,user:deploy"));
-        assert!(!admits("user:other") && !admits("query:deploy") && !admits("member-join"));
+        let matches = |text: &str| list(text).unwrap().iter().any(|filter| filter.matches(&event));
+        assert!(matches("user") && matches("*") && matches("user:deploy") && matches("query,user:deploy"));
+        assert!(!matches("user:other") && !matches("query:deploy") && !matches("member-join"));
     }
 }

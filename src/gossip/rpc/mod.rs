@@ -1,19 +1,19 @@
 //! Serf's RPC, for its command line and for programs like `node-agent`.
 //!
-//! A [`Session`] is one client. It turns the client's bytes into requests to the node ([`Ask`]), and the node's
-//! [`Answer`] into bytes. It uses no socket and does not call the node.
+//! A [`Session`] is one client. It decodes the client's bytes into a [`NodeRequest`], and encodes the [`NodeResponse`].
+//! It uses no socket and does not call the node.
 
-mod answer;
 mod filter;
 mod outbox;
 mod record;
 mod request;
+mod response;
 mod session;
 mod stats;
 
-pub use answer::Answer;
 pub use filter::{EventFilter, MemberFilter};
-pub use request::{Ask, ForceLeave, Join, NewEvent, OwnKey, TagChange};
+pub use request::{ForceLeave, Join, NewEvent, NodeRequest, OwnKey, TagChange};
+pub use response::NodeResponse;
 pub use session::{Secret, Session};
 pub use stats::Stats;
 

@@ -3,37 +3,37 @@
 use std::collections::VecDeque;
 
 /// Maximum number of pending stream records, as in Serf.
-const RECORDS: usize = 512;
+const MAX_PENDING_RECORDS: usize = 512;
 /// With this many pending bytes, further replies to queries are dropped. The replies of 10,000 members fit.
-const REPLIES: usize = 4 << 20;
+const MAX_REPLY_BYTES: usize = 4 << 20;
 /// With this many pending bytes, no further request of the client is read.
-const FULL: usize = 1 << 20;
+const BACKPRESSURE_BYTES: usize = 1 << 20;
 
 /// Pending output, in the order of writing.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    waiting: VecDeque<Piece>,
-    /// Number of bytes of the first piece that are written.
+    waiting: VecDeque<Chunk>,
+    /// Number of bytes of the first chunk that are already written.
     written: usize,
     bytes: usize,
     records: usize,
 }
 
 #[derive(Debug)]
-struct Piece {
+struct Chunk {
     record: bool,
     bytes: Vec<u8>,
 }
 
 impl Outbox {
-    /// Adds an answer. Answers are never dropped.
+    /// Adds a response. Responses are never dropped.
     pub fn answer(&mut self, bytes: Vec<u8>) {
         self.push(false, bytes);
     }
 
     /// Adds a record of a stream. False if it was dropped because too many are pending.
     pub fn record(&mut self, bytes: impl FnOnce() -> Vec<u8>) -> bool {
-        if self.records >= RECORDS {
+        if self.records >= MAX_PENDING_RECORDS {
             return false;
         }
         self.push(true, bytes());
@@ -42,7 +42,7 @@ impl Outbox {
 
     /// Adds a reply to a query, or drops it if too much is pending.
     pub fn reply(&mut self, bytes: Vec<u8>) {
-        if self.bytes < REPLIES {
+        if self.bytes < MAX_REPLY_BYTES {
             self.push(false, bytes);
         }
     }
@@ -50,22 +50,22 @@ impl Outbox {
     fn push(&mut self, record: bool, bytes: Vec<u8>) {
         self.bytes += bytes.len();
         self.records += usize::from(record);
-        self.waiting.push_back(Piece { record, bytes });
+        self.waiting.push_back(Chunk { record, bytes });
     }
 
     /// The bytes to write next; may be empty.
     pub fn front(&self) -> &[u8] {
-        self.waiting.front().and_then(|piece| piece.bytes.get(self.written..)).unwrap_or_default()
+        self.waiting.front().and_then(|chunk| chunk.bytes.get(self.written..)).unwrap_or_default()
     }
 
     /// Removes `count` written bytes from [`Outbox::front`].
     pub fn wrote(&mut self, count: usize) {
-        let Some(piece) = self.waiting.front() else { return };
-        let count = count.min(piece.bytes.len().saturating_sub(self.written));
+        let Some(chunk) = self.waiting.front() else { return };
+        let count = count.min(chunk.bytes.len().saturating_sub(self.written));
         self.written += count;
         self.bytes -= count;
-        if self.written == piece.bytes.len() {
-            self.records -= usize::from(piece.record);
+        if self.written == chunk.bytes.len() {
+            self.records -= usize::from(chunk.record);
             self.waiting.pop_front();
             self.written = 0;
         }
@@ -83,19 +83,19 @@ impl Outbox {
 
     /// Whether too many bytes are pending to read a further request of the client.
     pub fn is_full(&self) -> bool {
-        self.bytes >= FULL
+        self.bytes >= BACKPRESSURE_BYTES
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Outbox, RECORDS, REPLIES};
+    use super::{MAX_PENDING_RECORDS, MAX_REPLY_BYTES, Outbox};
 
     #[test]
     fn a_slow_client_misses_records() {
         let mut outbox = Outbox::default();
-        let taken = (0..RECORDS + 3).filter(|_| outbox.record(|| vec![1, 2])).count();
-        assert_eq!(taken, RECORDS);
+        let taken = (0..MAX_PENDING_RECORDS + 3).filter(|_| outbox.record(|| vec![1, 2])).count();
+        assert_eq!(taken, MAX_PENDING_RECORDS);
         outbox.answer(vec![3]);
         outbox.wrote(1);
         assert_eq!(outbox.front(), [2]);
@@ -106,7 +106,7 @@ mod tests {
             bytes.extend(outbox.front());
             outbox.wrote(outbox.front().len());
         }
-        assert_eq!(bytes.len(), 2 * (RECORDS - 1) + 2);
+        assert_eq!(bytes.len(), 2 * (MAX_PENDING_RECORDS - 1) + 2);
         assert_eq!(bytes[bytes.len() - 2..], [3, 4]);
         outbox.wrote(1);
         assert!(outbox.front().is_empty());
@@ -116,9 +116,9 @@ mod tests {
     fn replies_have_a_bound_and_answers_have_none() {
         let mut outbox = Outbox::default();
         (0..9).for_each(|_| outbox.reply(vec![0; 1 << 20]));
-        assert_eq!(outbox.bytes(), REPLIES);
+        assert_eq!(outbox.bytes(), MAX_REPLY_BYTES);
         assert!(outbox.is_full());
         outbox.answer(vec![1]);
-        assert_eq!(outbox.bytes(), REPLIES + 1);
+        assert_eq!(outbox.bytes(), MAX_REPLY_BYTES + 1);
     }
 }

@@ -1,6 +1,6 @@
 //! Encodes the records that a client receives for its stream, monitor or query. Each has a header and a body.
 
-use super::answer::{List, begin};
+use super::response::{List, begin};
 use crate::gossip::Name;
 use crate::gossip::serf::{Event, Reply};
 
@@ -10,7 +10,7 @@ pub fn event(seq: u64, id: u64, event: &Event) -> Vec<u8> {
     let mut out = begin(seq, "");
     match event {
         Event::Members { kind, members } => {
-            out.fields(&mut [("Event", &kind.word()), ("Members", &List(members))]);
+            out.fields(&mut [("Event", &kind.as_str()), ("Members", &List(members))]);
         }
         Event::User { ltime, name, payload, coalesce } => out.fields(&mut [
             ("Event", &"user"),

@@ -6,18 +6,18 @@ use zeroize::Zeroizing;
 
 use super::filter::MemberFilter;
 use crate::gossip::Name;
-use crate::gossip::serf::{KeyOperation, Request as Query};
+use crate::gossip::serf::{KeyOperation, QueryParams};
 use crate::gossip::wire::crypt::Key;
-use crate::gossip::wire::pack::{Malformed, Objects, Reader, Unpack, read, record};
-use crate::gossip::wire::stream::DIRECT_BYTES;
+use crate::gossip::wire::msgpack::{Malformed, Objects, Reader, Unpack, read, record};
+use crate::gossip::wire::stream::MAX_DIRECT_BYTES;
 use crate::gossip::wire::tags::Tags;
 
-/// Size limit of one object from a client: the largest response to a direct request fits.
-const LARGEST: usize = DIRECT_BYTES + 1024;
+/// Size limit of one msgpack object from a client. The largest response to a direct request fits.
+const MAX_OBJECT_BYTES: usize = MAX_DIRECT_BYTES + 1024;
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug)]
-pub struct Intake(Objects);
+pub struct RequestBuffer(Objects);
 
 /// The first object of a request.
 #[derive(Debug, Default)]
@@ -42,14 +42,14 @@ pub enum Command {
     Direct,
     /// Starts a monitor of the log from this level.
     Monitor(Vec<u8>),
-    /// Stops the stream or the monitor that this request started.
+    /// Stops the stream or monitor that was started with this sequence number.
     Stop(u64),
     /// Lists the members that match.
-    Members(Filtered),
+    Members(MemberPatterns),
     /// Responds to a query.
     Respond(Response),
     /// A request that the node performs.
-    Ask(Ask),
+    NodeRequest(NodeRequest),
     /// A request whose body is invalid, and the error for the client.
     Invalid(&'static str),
     /// An unknown command. It may have a body, so nothing after it can be decoded.
@@ -58,30 +58,30 @@ pub enum Command {
 
 /// A request to the node.
 #[derive(Debug)]
-pub enum Ask {
-    /// Send a user event to all members. Answer: [`Answer::Done`](super::Answer::Done) or
-    /// [`Answer::Refused`](super::Answer::Refused), as for all requests below that name no other answer.
+pub enum NodeRequest {
+    /// Send a user event to all members. The response is [`NodeResponse::Done`](super::NodeResponse::Done) or
+    /// [`NodeResponse::Refused`](super::NodeResponse::Refused), as for all requests below that name no other one.
     Event(NewEvent),
     /// Mark a failed member as left.
     ForceLeave(ForceLeave),
-    /// Join the cluster. Answer: [`Answer::Joined`](super::Answer::Joined).
+    /// Join the cluster. Response: [`NodeResponse::Joined`](super::Answer::Joined).
     Join(Join),
-    /// List the members that pass the filter. Answer: [`Answer::Members`](super::Answer::Members).
+    /// List the members that pass the filter. Response: [`NodeResponse::Members`](super::Answer::Members).
     Members(MemberFilter),
     /// Change the node's own tags.
     Tags(TagChange),
     /// Advertise this address to the other members. Serf does not have this request.
     Advertise(IpAddr),
-    /// Statistics. Answer: [`Answer::Stats`](super::Answer::Stats).
+    /// Statistics. Response: [`NodeResponse::Stats`](super::Answer::Stats).
     Stats,
-    /// The network coordinate of a member. Answer: [`Answer::Coordinate`](super::Answer::Coordinate).
+    /// The network coordinate of a member. Response: [`NodeResponse::Coordinate`](super::Answer::Coordinate).
     Coordinate(Name),
-    /// The last lines of the log. Answer: [`Answer::Lines`](super::Answer::Lines).
+    /// The last lines of the log. Response: [`NodeResponse::Lines`](super::Answer::Lines).
     Lines,
-    /// Leave the cluster, and end. The answer comes once the node has left.
+    /// Leave the cluster, and exit. The response comes once the node has left.
     Leave,
-    /// Send a query to the members. Answer: [`Answer::Asked`](super::Answer::Asked).
-    Query(Query),
+    /// Send a query to the members. Response: [`NodeResponse::QuerySent`](super::Answer::Asked).
+    Query(QueryParams),
     /// Respond to a query.
     Respond {
         /// The node's key of the query, from [`Event::Query`](crate::gossip::serf::Event::Query).
@@ -89,13 +89,13 @@ pub enum Ask {
         /// The response.
         payload: Vec<u8>,
     },
-    /// Change or list the keys of the whole cluster. Answer: [`Answer::Keys`](super::Answer::Keys).
+    /// Change or list the keys of the whole cluster. Response: [`NodeResponse::Keys`](super::Answer::Keys).
     Keys(KeyOperation),
     /// Change the keyring of this node alone. Serf does not have this request.
     OwnKey(OwnKey, Key),
 }
 
-/// A change of this node's keyring that other members do not make.
+/// A change of the local keyring only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnKey {
     /// Decrypt packets with the key. It is neither saved nor listed by `list-keys`.
@@ -110,13 +110,13 @@ pub enum OwnKey {
     SwitchUnsaved,
 }
 
-impl Default for Intake {
-    fn default() -> Intake {
-        Intake(Objects::new(LARGEST))
+impl Default for RequestBuffer {
+    fn default() -> RequestBuffer {
+        RequestBuffer(Objects::new(MAX_OBJECT_BYTES))
     }
 }
 
-impl Intake {
+impl RequestBuffer {
     /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.0.feed(bytes);
@@ -128,7 +128,7 @@ impl Intake {
     }
 
     /// Frees unused memory, and returns the number of bytes that are not decoded yet.
-    pub fn settle(&mut self) -> usize {
+    pub fn shrink(&mut self) -> usize {
         self.0.shrink();
         self.0.waiting()
     }
@@ -141,34 +141,34 @@ impl Intake {
     /// Decodes the command that belongs to a header; `None` if its body is incomplete.
     pub fn command(&mut self, header: &Header) -> Result<Option<Command>, Malformed> {
         let keys = |operation: fn(Zeroizing<Vec<u8>>) -> KeyOperation| {
-            move |key: Vec<u8>| Command::Ask(Ask::Keys(operation(key.into())))
+            move |key: Vec<u8>| Command::NodeRequest(NodeRequest::Keys(operation(key.into())))
         };
         Ok(match header.command.as_slice() {
             b"handshake" => self.field("Version")?.map(Command::Handshake),
             b"auth" => self.field("AuthKey")?.map(Command::Auth),
-            b"event" => self.body()?.map(|event| Command::Ask(Ask::Event(event))),
-            b"force-leave" => self.body()?.map(|leave| Command::Ask(Ask::ForceLeave(leave))),
-            b"join" => self.body()?.map(|join| Command::Ask(Ask::Join(join))),
-            b"members" => Some(Command::Members(Filtered::default())),
+            b"event" => self.body()?.map(|event| Command::NodeRequest(NodeRequest::Event(event))),
+            b"force-leave" => self.body()?.map(|leave| Command::NodeRequest(NodeRequest::ForceLeave(leave))),
+            b"join" => self.body()?.map(|join| Command::NodeRequest(NodeRequest::Join(join))),
+            b"members" => Some(Command::Members(MemberPatterns::default())),
             b"members-filtered" => self.body()?.map(Command::Members),
-            b"tags" => self.body()?.map(|tags| Command::Ask(Ask::Tags(tags))),
+            b"tags" => self.body()?.map(|tags| Command::NodeRequest(NodeRequest::Tags(tags))),
             b"advertise" => self.field("Addr")?.map(|address: String| match address.parse() {
-                Ok(address) => Command::Ask(Ask::Advertise(address)),
+                Ok(address) => Command::NodeRequest(NodeRequest::Advertise(address)),
                 Err(_) => Command::Invalid("Invalid address"),
             }),
-            b"stats" => Some(Command::Ask(Ask::Stats)),
-            b"get-coordinate" => self.field("Node")?.map(|node| Command::Ask(Ask::Coordinate(node))),
+            b"stats" => Some(Command::NodeRequest(NodeRequest::Stats)),
+            b"get-coordinate" => self.field("Node")?.map(|node| Command::NodeRequest(NodeRequest::Coordinate(node))),
             b"stream" => self.field("Type")?.map(Command::Stream),
             b"direct" => Some(Command::Direct),
             b"monitor" => self.field("LogLevel")?.map(Command::Monitor),
             b"stop" => self.field("Stop")?.map(Command::Stop),
-            b"leave" => Some(Command::Ask(Ask::Leave)),
-            b"query" => self.body()?.map(|query| Command::Ask(Ask::Query(query))),
+            b"leave" => Some(Command::NodeRequest(NodeRequest::Leave)),
+            b"query" => self.body()?.map(|query| Command::NodeRequest(NodeRequest::Query(query))),
             b"respond" => self.body()?.map(Command::Respond),
             b"install-key" => self.field("Key")?.map(keys(KeyOperation::Install)),
             b"use-key" => self.field("Key")?.map(keys(KeyOperation::Use)),
             b"remove-key" => self.field("Key")?.map(keys(KeyOperation::Remove)),
-            b"list-keys" => Some(Command::Ask(Ask::Keys(KeyOperation::List))),
+            b"list-keys" => Some(Command::NodeRequest(NodeRequest::Keys(KeyOperation::List))),
             b"own-key" => self.body()?.map(OwnKeyBody::command),
             _ => Some(Command::Unknown),
         })
@@ -225,7 +225,7 @@ record!(Join { "Existing" => targets, "Replay" => replay });
 
 /// The filters for a list of members: regular expressions that are not compiled yet.
 #[derive(Debug, Default)]
-pub struct Filtered {
+pub struct MemberPatterns {
     /// For the members' tags.
     pub tags: Tags,
     /// For the members' status.
@@ -233,7 +233,7 @@ pub struct Filtered {
     /// For the members' names.
     pub name: Vec<u8>,
 }
-record!(Filtered { "Tags" => tags, "Status" => status, "Name" => name });
+record!(MemberPatterns { "Tags" => tags, "Status" => status, "Name" => name });
 
 /// A change of the node's tags.
 #[derive(Debug, Default)]
@@ -248,14 +248,14 @@ record!(TagChange { "Tags" => set, "DeleteTags" => delete });
 /// The response to a query.
 #[derive(Debug, Default)]
 pub struct Response {
-    /// The client's number of the query.
+    /// The id under which the client received the query.
     pub id: u64,
     /// The response.
     pub payload: Vec<u8>,
 }
 record!(Response { "ID" => id, "Payload" => payload });
 
-record!(Query {
+record!(QueryParams {
     "FilterNodes" => nodes,
     "FilterTags" => tags,
     "RequestAck" => ack,
@@ -285,7 +285,7 @@ impl OwnKeyBody {
             b"switch-unsaved" => Some(OwnKey::SwitchUnsaved),
             _ => None,
         };
-        let ask = step.zip(key).map(|(step, key)| Command::Ask(Ask::OwnKey(step, key)));
-        ask.unwrap_or(Command::Invalid("Invalid key or step"))
+        let request = step.zip(key).map(|(step, key)| Command::NodeRequest(NodeRequest::OwnKey(step, key)));
+        request.unwrap_or(Command::Invalid("Invalid key or step"))
     }
 }

@@ -1,27 +1,27 @@
-//! One client of the RPC: turns its bytes into requests to the node, and the node's answers into bytes.
+//! One RPC client: decodes its bytes into requests to the node, and encodes the node's responses.
 
 use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use super::answer::{self, Answer};
 use super::filter::{EventFilter, MemberFilter};
 use super::outbox::Outbox;
 use super::record;
-use super::request::{Ask, Command, Header, Intake, Response};
+use super::request::{Command, Header, NodeRequest, RequestBuffer, Response};
+use super::response::{self, NodeResponse};
 use super::{Level, Line};
 use crate::gossip::serf::{Event, KeyReport, Reply};
 use crate::unit::Time;
 
 /// The only version of the RPC.
-const VERSION: i64 = 1;
+const RPC_VERSION: i64 = 1;
 /// Maximum number of streams of a client.
-const STREAMS: usize = 256;
-/// Maximum number of a client's own queries, and of those that it may respond to.
-const QUERIES: usize = 1024;
+const MAX_STREAMS: usize = 256;
+/// Maximum number of a client's own pending queries, and also of those that it may respond to.
+const MAX_QUERIES: usize = 1024;
 
-/// Limit for the unread answers and for the incomplete request of a client that has not authenticated.
-const STRANGE: usize = 4 << 10;
+/// Limit for the unread responses, and also for the incomplete request, of an unauthenticated client.
+const MAX_UNAUTHENTICATED_BYTES: usize = 4 << 10;
 
 /// The secret that a client sends by `auth`; empty if none is needed.
 pub type Secret = Arc<Zeroizing<Vec<u8>>>;
@@ -30,38 +30,38 @@ pub type Secret = Arc<Zeroizing<Vec<u8>>>;
 ///
 /// Pass received bytes to [`Session::receive`]. Then take each request by [`Session::next`], and answer it by
 /// [`Session::answer`] before the next one. Write [`Session::output`], and close the connection when
-/// [`Session::is_over`]. As in Serf, a client's requests are served in order: `join` and `leave` delay later requests,
-/// but not the streams.
+/// [`Session::is_finished`]. As in Serf, a client's requests are served in order: `join` and `leave` delay later
+/// requests, but not the streams.
 #[derive(Debug)]
 pub struct Session {
     secret: Secret,
-    intake: Intake,
+    input: RequestBuffer,
     outbox: Outbox,
-    greeted: bool,
-    trusted: bool,
+    handshake_done: bool,
+    authenticated: bool,
     closing: bool,
     header: Option<Header>,
     /// The request that the node has not answered yet: its sequence number and kind.
-    asked: Option<(u64, AnswerKind)>,
+    pending: Option<(u64, ResponseKind)>,
     streams: Vec<(u64, Vec<EventFilter>)>,
     monitor: Option<(u64, Level)>,
-    /// The sequence number of the stream of direct requests.
+    /// The sequence number of the subscription to direct requests.
     direct: Option<u64>,
     /// This client's pending queries: the node's key and the sequence number of the request.
     queries: Vec<(u64, u64)>,
     /// Queries of other members that this client may respond to.
-    offers: Vec<Offer>,
-    offered: u64,
+    answerable: Vec<AnswerableQuery>,
+    last_query_id: u64,
 }
 
-/// The kind of the pending answer, which decides its body.
+/// The kind of the pending response, which determines its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AnswerKind {
-    /// A body only on success, if there is one.
+enum ResponseKind {
+    /// The response has a body only on success, if at all.
     Plain,
-    /// No body: the answer to a response to the query with this id.
+    /// The response to `respond` for the query with this id, which has no body.
     Response(u64),
-    /// A body even on an error.
+    /// The response has a body even on an error.
     Join,
     Keys,
     /// The log lines with which a monitor starts.
@@ -69,7 +69,7 @@ enum AnswerKind {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Offer {
+struct AnswerableQuery {
     id: u64,
     key: u64,
     until: Time,
@@ -79,51 +79,51 @@ impl Session {
     /// Creates the session of a client that has to authenticate, unless `secret` is empty.
     pub fn new(secret: Secret) -> Session {
         Session {
-            trusted: secret.is_empty(),
+            authenticated: secret.is_empty(),
             secret,
-            intake: Intake::default(),
+            input: RequestBuffer::default(),
             outbox: Outbox::default(),
-            greeted: false,
+            handshake_done: false,
             closing: false,
             header: None,
-            asked: None,
+            pending: None,
             streams: Vec::new(),
             monitor: None,
             direct: None,
             queries: Vec::new(),
-            offers: Vec::new(),
-            offered: 0,
+            answerable: Vec::new(),
+            last_query_id: 0,
         }
     }
 
-    /// Whether to read more bytes: not while a request is pending behind another, nor while the client does not read
-    /// its answers.
-    pub fn is_hungry(&self) -> bool {
-        !self.closing && !self.outbox.is_full() && (self.asked.is_none() || self.intake.is_empty())
+    /// Whether to read more bytes. Applies backpressure while a request waits behind a pending one, or while the client
+    /// does not read its responses.
+    pub fn wants_input(&self) -> bool {
+        !self.closing && !self.outbox.is_full() && (self.pending.is_none() || self.input.is_empty())
     }
 
     /// Stores bytes that the client has sent.
     pub fn receive(&mut self, bytes: &[u8]) {
         if !self.closing {
-            self.intake.push(bytes);
+            self.input.push(bytes);
         }
     }
 
     /// The next request to the node; `None` until the last one is answered and a complete one has arrived.
-    pub fn next(&mut self, now: Time) -> Option<Ask> {
-        let ask = self.request(now);
-        if self.is_strange() && self.intake.settle() > STRANGE {
+    pub fn next(&mut self, now: Time) -> Option<NodeRequest> {
+        let request = self.request(now);
+        if self.is_unauthenticated() && self.input.shrink() > MAX_UNAUTHENTICATED_BYTES {
             self.closing = true;
         }
-        ask
+        request
     }
 
     /// Decodes requests and performs those that need nothing from the node. Returns the first one for the node.
-    fn request(&mut self, now: Time) -> Option<Ask> {
-        while self.asked.is_none() && !self.closing && !self.outbox.is_full() {
+    fn request(&mut self, now: Time) -> Option<NodeRequest> {
+        while self.pending.is_none() && !self.closing && !self.outbox.is_full() {
             let header = match self.header.take() {
                 Some(header) => header,
-                None => match self.intake.header() {
+                None => match self.input.header() {
                     Ok(Some(header)) => header,
                     Ok(None) => return None,
                     Err(_) => {
@@ -132,15 +132,15 @@ impl Session {
                     }
                 },
             };
-            if !self.greeted && header.command != b"handshake" {
-                self.refuse(header.seq, "Handshake required");
+            if !self.handshake_done && header.command != b"handshake" {
+                self.send_header(header.seq, "Handshake required");
                 self.closing = true;
                 return None;
             }
-            match self.intake.command(&header) {
+            match self.input.command(&header) {
                 Ok(Some(command)) => {
-                    if let Some(ask) = self.obey(now, header.seq, command) {
-                        return Some(ask);
+                    if let Some(request) = self.execute(now, header.seq, command) {
+                        return Some(request);
                     }
                 }
                 Ok(None) => {
@@ -153,10 +153,10 @@ impl Session {
         None
     }
 
-    /// Sends an answer without asking the node: an error, or a success if `error` is empty.
-    fn refuse(&mut self, seq: u64, error: &str) -> Option<Ask> {
-        self.outbox.answer(answer::header(seq, error));
-        if !self.trusted && self.outbox.bytes() > STRANGE {
+    /// Sends a response without a body: an error, or a success if `error` is empty.
+    fn send_header(&mut self, seq: u64, error: &str) -> Option<NodeRequest> {
+        self.outbox.answer(response::header(seq, error));
+        if !self.authenticated && self.outbox.bytes() > MAX_UNAUTHENTICATED_BYTES {
             self.outbox = Outbox::default();
             self.closing = true;
         }
@@ -164,56 +164,56 @@ impl Session {
     }
 
     /// Performs a command that needs nothing from the node, or returns the request for the node.
-    fn obey(&mut self, now: Time, seq: u64, command: Command) -> Option<Ask> {
+    fn execute(&mut self, now: Time, seq: u64, command: Command) -> Option<NodeRequest> {
         let free = matches!(command, Command::Handshake(_) | Command::Auth(_));
-        if !self.trusted && !free {
-            return self.refuse(seq, "Authentication required");
+        if !self.authenticated && !free {
+            return self.send_header(seq, "Authentication required");
         }
-        let (asked, ask) = match command {
+        let (pending, request) = match command {
             Command::Handshake(version) => {
-                let error = if version != VERSION {
+                let error = if version != RPC_VERSION {
                     "Unsupported IPC version"
-                } else if std::mem::replace(&mut self.greeted, true) {
+                } else if std::mem::replace(&mut self.handshake_done, true) {
                     "Handshake already performed"
                 } else {
                     ""
                 };
-                return self.refuse(seq, error);
+                return self.send_header(seq, error);
             }
             Command::Auth(secret) => {
                 // If no secret is configured, any is accepted, as in Serf.
-                let same = self.secret.is_empty() || equal(&self.secret, &secret);
-                self.trusted |= same;
-                return self.refuse(seq, if same { "" } else { "Invalid authentication token" });
+                let same = self.secret.is_empty() || constant_time_eq(&self.secret, &secret);
+                self.authenticated |= same;
+                return self.send_header(seq, if same { "" } else { "Invalid authentication token" });
             }
             Command::Stream(types) => {
                 let error = self.stream(seq, &types).err().unwrap_or_default();
-                return self.refuse(seq, error);
+                return self.send_header(seq, error);
             }
             Command::Direct => {
                 self.direct = Some(seq);
-                return self.refuse(seq, "");
+                return self.send_header(seq, "");
             }
             Command::Stop(stopped) => {
                 self.direct.take_if(|number| *number == stopped);
                 self.streams.retain(|(number, _)| *number != stopped);
                 self.monitor = self.monitor.filter(|(number, _)| *number != stopped);
-                return self.refuse(seq, "");
+                return self.send_header(seq, "");
             }
             Command::Monitor(word) => {
                 let word = String::from_utf8_lossy(&word).to_uppercase();
-                match Level::of(&word) {
-                    None => return self.refuse(seq, &format!("Unknown log level: {word}")),
-                    Some(_) if self.monitor.is_some() => return self.refuse(seq, "Monitor already exists"),
-                    Some(level) => (AnswerKind::Lines(level), Ask::Lines),
+                match Level::parse(&word) {
+                    None => return self.send_header(seq, &format!("Unknown log level: {word}")),
+                    Some(_) if self.monitor.is_some() => return self.send_header(seq, "Monitor already exists"),
+                    Some(level) => (ResponseKind::Lines(level), NodeRequest::Lines),
                 }
             }
             Command::Respond(Response { id, payload }) => {
-                self.offers.retain(|offer| now < offer.until);
-                let Some(offer) = self.offers.iter().find(|offer| offer.id == id) else {
-                    return self.refuse(seq, "No pending queries matching ID");
+                self.answerable.retain(|offer| now < offer.until);
+                let Some(offer) = self.answerable.iter().find(|offer| offer.id == id) else {
+                    return self.send_header(seq, "No pending queries matching ID");
                 };
-                (AnswerKind::Response(id), Ask::Respond { key: offer.key, payload })
+                (ResponseKind::Response(id), NodeRequest::Respond { key: offer.key, payload })
             }
             Command::Members(body) => {
                 let Some(filter) = MemberFilter::new(&body.name, &body.status, &body.tags) else {
@@ -221,22 +221,22 @@ impl Session {
                     self.closing = true;
                     return None;
                 };
-                (AnswerKind::Plain, Ask::Members(filter))
+                (ResponseKind::Plain, NodeRequest::Members(filter))
             }
-            Command::Invalid(error) => return self.refuse(seq, error),
+            Command::Invalid(error) => return self.send_header(seq, error),
             Command::Unknown => {
                 self.closing = true;
-                return self.refuse(seq, "Unsupported command");
+                return self.send_header(seq, "Unsupported command");
             }
-            Command::Ask(Ask::Query(_)) if self.queries.len() >= QUERIES => {
-                return self.refuse(seq, "Too many queries are under way");
+            Command::NodeRequest(NodeRequest::Query(_)) if self.queries.len() >= MAX_QUERIES => {
+                return self.send_header(seq, "Too many queries are under way");
             }
-            Command::Ask(ask @ Ask::Join(_)) => (AnswerKind::Join, ask),
-            Command::Ask(ask @ Ask::Keys(_)) => (AnswerKind::Keys, ask),
-            Command::Ask(ask) => (AnswerKind::Plain, ask),
+            Command::NodeRequest(request @ NodeRequest::Join(_)) => (ResponseKind::Join, request),
+            Command::NodeRequest(request @ NodeRequest::Keys(_)) => (ResponseKind::Keys, request),
+            Command::NodeRequest(request) => (ResponseKind::Plain, request),
         };
-        self.asked = Some((seq, asked));
-        Some(ask)
+        self.pending = Some((seq, pending));
+        Some(request)
     }
 
     /// Starts a stream of these event types.
@@ -244,7 +244,7 @@ impl Session {
         if self.streams.iter().any(|(number, _)| *number == seq) {
             return Err("Stream with given sequence exists");
         }
-        if self.streams.len() >= STREAMS {
+        if self.streams.len() >= MAX_STREAMS {
             return Err("Too many streams");
         }
         let filters = EventFilter::list(types).ok_or("Invalid event filter")?;
@@ -253,33 +253,35 @@ impl Session {
     }
 
     /// Sends the node's answer to the last request.
-    pub fn answer(&mut self, answer: Answer) {
-        let Some((seq, asked)) = self.asked.take() else { return };
+    pub fn answer(&mut self, answer: NodeResponse) {
+        let Some((seq, pending)) = self.pending.take() else { return };
         let bytes = match answer {
-            Answer::Done => {
+            NodeResponse::Done => {
                 // The query stays open after a refused response: the client may send a shorter one.
-                if let AnswerKind::Response(id) = asked {
-                    self.offers.retain(|offer| offer.id != id);
+                if let ResponseKind::Response(id) = pending {
+                    self.answerable.retain(|offer| offer.id != id);
                 }
-                answer::header(seq, "")
+                response::header(seq, "")
             }
-            Answer::Refused(error) => match asked {
-                AnswerKind::Join => answer::joined(seq, &error, 0),
-                AnswerKind::Keys => answer::keys(seq, &KeyReport { error, ..KeyReport::default() }),
-                AnswerKind::Plain | AnswerKind::Response(_) | AnswerKind::Lines(_) => answer::header(seq, &error),
+            NodeResponse::Refused(error) => match pending {
+                ResponseKind::Join => response::joined(seq, &error, 0),
+                ResponseKind::Keys => response::keys(seq, &KeyReport { error, ..KeyReport::default() }),
+                ResponseKind::Plain | ResponseKind::Response(_) | ResponseKind::Lines(_) => {
+                    response::header(seq, &error)
+                }
             },
-            Answer::Joined(count, error) => answer::joined(seq, &error, count),
-            Answer::Members(members) => answer::members(seq, &members),
-            Answer::Stats(stats) => answer::stats(seq, &stats),
-            Answer::Coordinate(coordinate) => answer::coordinate(seq, coordinate.as_ref()),
-            Answer::Keys(keys) => answer::keys(seq, &keys),
-            Answer::Asked(key) => {
+            NodeResponse::Joined(count, error) => response::joined(seq, &error, count),
+            NodeResponse::Members(members) => response::members(seq, &members),
+            NodeResponse::Stats(stats) => response::stats(seq, &stats),
+            NodeResponse::Coordinate(coordinate) => response::coordinate(seq, coordinate.as_ref()),
+            NodeResponse::Keys(keys) => response::keys(seq, &keys),
+            NodeResponse::QuerySent(key) => {
                 self.queries.push((key, seq));
-                answer::header(seq, "")
+                response::header(seq, "")
             }
-            Answer::Lines(lines) => {
-                self.outbox.answer(answer::header(seq, ""));
-                if let AnswerKind::Lines(level) = asked {
+            NodeResponse::Lines(lines) => {
+                self.outbox.answer(response::header(seq, ""));
+                if let ResponseKind::Lines(level) = pending {
                     self.monitor = Some((seq, level));
                     lines.iter().for_each(|line| self.line(line));
                 }
@@ -293,11 +295,11 @@ impl Session {
     pub fn event(&mut self, now: Time, event: &Event) {
         let mut id = None;
         for (seq, filters) in &self.streams {
-            if !filters.iter().any(|filter| filter.admits(event)) {
+            if !filters.iter().any(|filter| filter.matches(event)) {
                 continue;
             }
             // All streams of the client show the same id: only one response is accepted.
-            let number = *id.get_or_insert(self.offered + 1);
+            let number = *id.get_or_insert(self.last_query_id + 1);
             self.outbox.record(|| record::event(*seq, number, event));
         }
         if id.is_some() {
@@ -309,18 +311,18 @@ impl Session {
     /// with reading.
     pub fn direct(&mut self, now: Time, query: &Event) -> bool {
         let Some(seq) = self.direct.filter(|_| !self.outbox.is_full()) else { return false };
-        self.outbox.answer(record::event(seq, self.offered + 1, query));
+        self.outbox.answer(record::event(seq, self.last_query_id + 1, query));
         self.offer(now, query);
         true
     }
 
-    /// Lets the client respond to a query by the next id.
+    /// Registers a query under the next id, so that the client can respond to it.
     fn offer(&mut self, now: Time, event: &Event) {
         if let Event::Query { key, until, .. } = event {
-            self.offered += 1;
-            self.offers.retain(|offer| now < offer.until);
-            if self.offers.len() < QUERIES {
-                self.offers.push(Offer { id: self.offered, key: *key, until: *until });
+            self.last_query_id += 1;
+            self.answerable.retain(|offer| now < offer.until);
+            if self.answerable.len() < MAX_QUERIES {
+                self.answerable.push(AnswerableQuery { id: self.last_query_id, key: *key, until: *until });
             }
         }
     }
@@ -358,7 +360,7 @@ impl Session {
     }
 
     /// Whether all output is written and the connection is to be closed.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.closing && self.outbox.is_empty()
     }
 
@@ -368,13 +370,13 @@ impl Session {
     }
 
     /// Whether the client has not sent its handshake or has not authenticated.
-    pub fn is_strange(&self) -> bool {
-        !self.greeted || !self.trusted
+    pub fn is_unauthenticated(&self) -> bool {
+        !self.handshake_done || !self.authenticated
     }
 }
 
-/// Compares two secrets in a time that does not depend on where they differ.
-fn equal(one: &[u8], other: &[u8]) -> bool {
+/// Compares two secrets in constant time for a given length.
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differences = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     one.len() == other.len() && std::hint::black_box(differences) == 0
 }
@@ -383,9 +385,9 @@ fn equal(one: &[u8], other: &[u8]) -> bool {
 mod tests {
     use std::time::Duration;
 
-    use super::{Answer, Ask, Event, Level, Line, Reply, Secret, Session, VERSION};
-    use crate::gossip::rpc::answer::Fields;
-    use crate::gossip::wire::pack::{Flavour, Pack, written};
+    use super::{Event, Level, Line, NodeRequest, NodeResponse, RPC_VERSION, Reply, Secret, Session};
+    use crate::gossip::rpc::response::Fields;
+    use crate::gossip::wire::msgpack::{Flavour, Pack, written};
     use crate::unit::Time;
     use zeroize::Zeroizing;
 
@@ -395,15 +397,15 @@ mod tests {
         bytes
     }
 
-    fn greeted() -> Session {
+    fn handshake_done() -> Session {
         let mut session = Session::new(Secret::default());
-        session.receive(&request("handshake", 1, Some(&Fields([("Version", &VERSION)]))));
+        session.receive(&request("handshake", 1, Some(&Fields([("Version", &RPC_VERSION)]))));
         assert!(session.next(Time::ZERO).is_none());
-        drop(said(&mut session));
+        drop(take_output(&mut session));
         session
     }
 
-    fn said(session: &mut Session) -> String {
+    fn take_output(session: &mut Session) -> String {
         let mut bytes = Vec::new();
         while !session.output().is_empty() {
             bytes.extend_from_slice(session.output());
@@ -417,25 +419,26 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_secret_opens_nothing() {
+    fn a_wrong_secret_does_not_authenticate() {
         let secret = Secret::new(Zeroizing::new(b"open sesame".to_vec()));
         let mut session = Session::new(secret);
-        session.receive(&request("handshake", 1, Some(&Fields([("Version", &VERSION)]))));
+        session.receive(&request("handshake", 1, Some(&Fields([("Version", &RPC_VERSION)]))));
         for (word, told) in [("open", "Invalid"), ("open sesam", "Invalid"), ("open sesame", "")] {
             session.receive(&request("stats", 2, None));
             assert!(session.next(Time::ZERO).is_none(), "{word}");
-            assert!(said(&mut session).contains("Authentication required"));
+            assert!(take_output(&mut session).contains("Authentication required"));
             session.receive(&request("auth", 3, Some(&Fields([("AuthKey", &word)]))));
             assert!(session.next(Time::ZERO).is_none());
-            assert_eq!(said(&mut session).contains("Invalid"), told == "Invalid", "{word}");
+            assert_eq!(take_output(&mut session).contains("Invalid"), told == "Invalid", "{word}");
         }
         session.receive(&request("stats", 4, None));
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Stats)));
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));
     }
 
     #[test]
-    fn a_stranger_that_reads_nothing_or_does_not_end_is_closed() {
-        let (secret, version) = (Secret::new(Zeroizing::new(b"open sesame".to_vec())), Fields([("Version", &VERSION)]));
+    fn an_unauthenticated_client_over_its_buffer_limit_is_closed() {
+        let (secret, version) =
+            (Secret::new(Zeroizing::new(b"open sesame".to_vec())), Fields([("Version", &RPC_VERSION)]));
         let hello = request("handshake", 1, Some(&version));
         let endless =
             [request("auth", 2, None), vec![0x81, 0xa7], b"AuthKey".to_vec(), vec![0xda, 0xff, 0xff]].concat();
@@ -445,96 +448,96 @@ mod tests {
             for _ in 0..1000 {
                 session.receive(&then.repeat(100));
                 assert!(session.next(Time::ZERO).is_none());
-                assert!(session.outbox.bytes() < 8 << 10 && session.intake.settle() < 8 << 10);
+                assert!(session.outbox.bytes() < 8 << 10 && session.input.shrink() < 8 << 10);
             }
-            assert!(session.closing && !session.is_hungry());
+            assert!(session.closing && !session.wants_input());
         }
     }
 
     #[test]
     fn one_request_after_another() {
-        let mut session = greeted();
+        let mut session = handshake_done();
         let join = Fields([("Existing", &vec!["a".to_owned()] as &dyn Pack), ("Replay", &false)]);
         session.receive(&[request("join", 2, Some(&join)), request("leave", 3, None)].concat());
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Join { .. })));
-        assert!(session.next(Time::ZERO).is_none() && !session.is_hungry());
-        session.answer(Answer::Joined(1, String::new()));
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Leave)));
-        session.answer(Answer::Done);
-        assert!(session.is_hungry() && !session.is_over());
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Join { .. })));
+        assert!(session.next(Time::ZERO).is_none() && !session.wants_input());
+        session.answer(NodeResponse::Joined(1, String::new()));
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Leave)));
+        session.answer(NodeResponse::Done);
+        assert!(session.wants_input() && !session.is_finished());
     }
 
     #[test]
     fn a_response_is_taken_once_and_in_time() {
         let until = Time::ZERO + Duration::from_secs(3);
         for (now, taken) in [(Time::ZERO, true), (until, false)] {
-            let mut session = greeted();
+            let mut session = handshake_done();
             session.receive(&request("stream", 2, Some(&Fields([("Type", &"query")]))));
             session.receive(&request("stream", 3, Some(&Fields([("Type", &"*")]))));
             assert!(session.next(Time::ZERO).is_none());
             session.event(Time::ZERO, &query(until));
             let respond = Fields([("ID", &1_u64 as &dyn Pack), ("Payload", &b"yes".to_vec())]);
             session.receive(&[request("respond", 4, Some(&respond)), request("respond", 5, Some(&respond))].concat());
-            let asked = session.next(now);
-            assert_eq!(matches!(asked, Some(Ask::Respond { key: 40, .. })), taken);
-            session.answer(Answer::Done);
+            let pending = session.next(now);
+            assert_eq!(matches!(pending, Some(NodeRequest::Respond { key: 40, .. })), taken);
+            session.answer(NodeResponse::Done);
             assert!(session.next(now).is_none());
-            assert_eq!(said(&mut session).matches("No pending queries").count(), if taken { 1 } else { 2 });
+            assert_eq!(take_output(&mut session).matches("No pending queries").count(), if taken { 1 } else { 2 });
         }
     }
 
     #[test]
-    fn what_is_stopped_says_no_more() {
-        let mut session = greeted();
+    fn a_stopped_monitor_sends_no_more_lines() {
+        let mut session = handshake_done();
         session.receive(&request("monitor", 2, Some(&Fields([("LogLevel", &"Warn")]))));
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Lines)));
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Lines)));
         let line = |level: Level| Line { level, text: format!("[{level}] something").into() };
-        session.answer(Answer::Lines(vec![line(Level::Info), line(Level::Warn)]));
+        session.answer(NodeResponse::Lines(vec![line(Level::Info), line(Level::Warn)]));
         session.line(&line(Level::Err));
         session.line(&line(Level::Debug));
-        let text = said(&mut session);
+        let text = take_output(&mut session);
         assert!(text.contains("[WARN]") && text.contains("[ERR]") && !text.contains("INFO") && !text.contains("DEBUG"));
         session.receive(&request("monitor", 3, Some(&Fields([("LogLevel", &"err")]))));
         assert!(session.next(Time::ZERO).is_none());
-        assert!(said(&mut session).contains("Monitor already exists"));
+        assert!(take_output(&mut session).contains("Monitor already exists"));
         session.receive(&request("stop", 4, Some(&Fields([("Stop", &2_u64)]))));
         assert!(session.next(Time::ZERO).is_none());
-        drop(said(&mut session));
+        drop(take_output(&mut session));
         session.line(&line(Level::Err));
-        assert!(said(&mut session).is_empty());
+        assert!(take_output(&mut session).is_empty());
     }
 
     #[test]
-    fn a_client_that_reads_nothing_costs_little_and_still_learns_the_end() {
-        let mut session = greeted();
+    fn a_stalled_client_has_bounded_output_and_still_gets_done() {
+        let mut session = handshake_done();
         session.receive(&request("stream", 2, Some(&Fields([("Type", &"")]))));
         let body = Fields([("Name", &"up" as &dyn Pack), ("Payload", &Vec::<u8>::new())]);
         session.receive(&request("query", 3, Some(&body)));
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Query(_))));
-        session.answer(Answer::Asked(8));
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Query(_))));
+        session.answer(NodeResponse::QuerySent(8));
         for _ in 0..10_000 {
             session.event(Time::ZERO, &query(Time::ZERO + Duration::from_secs(1)));
             session.reply(8, &Reply::Response("a".into(), vec![0; 1024]));
         }
         session.reply(8, &Reply::Done);
         session.reply(8, &Reply::Done);
-        assert!(!session.is_hungry());
+        assert!(!session.wants_input());
         session.receive(&request("stats", 4, None));
         assert!(session.next(Time::ZERO).is_none(), "it is full");
-        let text = said(&mut session);
+        let text = take_output(&mut session);
         assert!(text.len() < 6 << 20, "{}", text.len());
         assert_eq!(text.matches("done").count(), 1);
-        assert!(matches!(session.next(Time::ZERO), Some(Ask::Stats)));
+        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));
     }
 
     #[test]
-    fn what_is_no_rpc_ends_the_connection() {
+    fn invalid_input_closes_the_connection() {
         for bytes in [&b"GET / HTTP/1.1\r\n"[..], &[0xc1], &[0xdb, 0xff, 0xff, 0xff, 0xff], &[0x93, 1, 2, 3]] {
-            let mut session = greeted();
+            let mut session = handshake_done();
             session.receive(bytes);
             assert!(session.next(Time::ZERO).is_none());
-            drop(said(&mut session));
-            assert!(session.is_over(), "{bytes:?}");
+            drop(take_output(&mut session));
+            assert!(session.is_finished(), "{bytes:?}");
         }
     }
 }

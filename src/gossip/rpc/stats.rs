@@ -1,7 +1,7 @@
 //! The statistics of a node for `serf info`: sections of keys and values.
 
 use crate::gossip::Name;
-use crate::gossip::serf::Numbers;
+use crate::gossip::serf::SerfStats;
 use crate::gossip::wire::tags::Tags;
 
 /// The statistics of a node.
@@ -12,7 +12,7 @@ pub struct Stats {
     /// Facts about the program and its system, with the keys of Serf's agent: `os`, `arch`, `version`, ...
     pub runtime: Vec<(&'static str, String)>,
     /// Serf's statistics.
-    pub numbers: Numbers,
+    pub serf: SerfStats,
     /// memberlist's health score; 0 is healthy.
     pub health: u32,
     /// Whether the cluster is encrypted.
@@ -27,20 +27,20 @@ impl Stats {
     /// Returns the sections, each with its name.
     pub fn sections(&self) -> [(&'static str, Tags); 5] {
         let text = |(key, value): (&str, String)| (Name::from(key), Name::from(value.as_str()));
-        let of = &self.numbers;
+        let stats = &self.serf;
         let numbers = [
-            ("members", of.members.to_string()),
-            ("failed", of.failed.to_string()),
-            ("left", of.left.to_string()),
+            ("members", stats.members.to_string()),
+            ("failed", stats.failed.to_string()),
+            ("left", stats.left.to_string()),
             ("health_score", self.health.to_string()),
-            ("member_time", of.member_time.to_string()),
-            ("event_time", of.event_time.to_string()),
-            ("query_time", of.query_time.to_string()),
-            ("intent_queue", of.intent_queue.to_string()),
-            ("event_queue", of.event_queue.to_string()),
-            ("query_queue", of.query_queue.to_string()),
+            ("member_time", stats.member_time.to_string()),
+            ("event_time", stats.event_time.to_string()),
+            ("query_time", stats.query_time.to_string()),
+            ("intent_queue", stats.intent_queue.to_string()),
+            ("event_queue", stats.event_queue.to_string()),
+            ("query_queue", stats.query_queue.to_string()),
             ("encrypted", self.encrypted.to_string()),
-            ("coordinate_resets", of.coordinate_resets.to_string()),
+            ("coordinate_resets", stats.coordinate_resets.to_string()),
         ];
         [
             ("agent", [("name".into(), self.name.clone())].into()),

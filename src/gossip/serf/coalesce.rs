@@ -1,44 +1,45 @@
-//! Delays and coalesces events: many in quick succession are reported together, once no more follow.
+//! Coalesces events: a burst is delayed until it has been quiet for a while, and then reported together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::event::{Event, Kind};
+use super::event::{Event, MemberEventKind};
 use super::member::Member;
 use crate::gossip::Name;
 use crate::gossip::swim::Record;
 use crate::unit::Time;
 
-/// For user events: the longest delay, and the silence that ends it, as in Serf.
-const USERS: Window = Window { longest: Duration::from_secs(3), quiet: Duration::from_secs(1) };
-/// For events of members. Serf uses the same times as for user events. They are shorter here, since a WireGuard tunnel
-/// is set up only after the event; a burst of news takes less time.
-const MEMBERS: Window = Window { longest: Duration::from_secs(1), quiet: Duration::from_millis(100) };
+/// The coalesce period and the quiescent period for user events, as in Serf.
+const USER_EVENT_WINDOW: Window = Window { max_delay: Duration::from_secs(3), quiet_period: Duration::from_secs(1) };
+/// The periods for member events. Serf uses those of user events. They are shorter here, since a WireGuard tunnel is
+/// set up only after the event, and a burst of updates takes less time.
+const MEMBER_EVENT_WINDOW: Window =
+    Window { max_delay: Duration::from_secs(1), quiet_period: Duration::from_millis(100) };
 /// Maximum number of delayed user events. If there are more, all are reported at once.
-const HELD: usize = 1024;
+const MAX_DELAYED_EVENTS: usize = 1024;
 
 struct Window {
-    longest: Duration,
-    quiet: Duration,
+    max_delay: Duration,
+    quiet_period: Duration,
 }
 
-/// The current delay: its latest end, and its end if no more events come.
+/// The two deadlines of the current delay: the end of the maximum delay, and the end of the quiet period.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pause(Option<(Time, Time)>);
+struct Timer(Option<(Time, Time)>);
 
-impl Pause {
+impl Timer {
     /// Prolongs the delay after an event, or starts it.
-    fn another(&mut self, now: Time, window: Window) {
-        let latest = self.0.map_or(now + window.longest, |(latest, _)| latest);
-        self.0 = Some((latest, now + window.quiet));
+    fn extend(&mut self, now: Time, window: Window) {
+        let latest = self.0.map_or(now + window.max_delay, |(latest, _)| latest);
+        self.0 = Some((latest, now + window.quiet_period));
     }
 
     fn end(self) -> Option<Time> {
-        self.0.map(|(latest, quiet)| latest.min(quiet))
+        self.0.map(|(latest, quiet_period)| latest.min(quiet_period))
     }
 
-    /// Whether the delay has ended; if so, it is reset.
+    /// Whether the timer has expired. An expired timer is reset.
     fn over(&mut self, now: Time) -> bool {
         let over = self.end().is_some_and(|end| end <= now);
         if over {
@@ -48,17 +49,17 @@ impl Pause {
     }
 }
 
-/// Delayed events of members and of users.
+/// Delayed member events and user events.
 #[derive(Debug, Default)]
 pub struct Coalescer {
-    members: Pause,
-    latest: BTreeMap<Name, (Kind, Member)>,
+    members: Timer,
+    latest: BTreeMap<Name, (MemberEventKind, Member)>,
     /// The last reported event of each member, and the member's record at that time.
-    told: BTreeMap<Name, (Kind, Arc<Record>)>,
-    users: Pause,
+    reported: BTreeMap<Name, (MemberEventKind, Arc<Record>)>,
+    users: Timer,
     /// For each name, the newest Lamport time and its events. Several events can have the same time.
     newest: BTreeMap<Name, (u64, Vec<Event>)>,
-    held: usize,
+    delayed: usize,
 }
 
 impl Coalescer {
@@ -66,23 +67,23 @@ impl Coalescer {
     pub fn take(&mut self, now: Time, event: Event) -> Option<Event> {
         match event {
             Event::Members { kind, members } => {
-                self.members.another(now, MEMBERS);
+                self.members.extend(now, MEMBER_EVENT_WINDOW);
                 self.latest.extend(members.into_iter().map(|member| (member.name.clone(), (kind, member))));
                 None
             }
             Event::User { ltime, ref name, coalesce: true, .. } => {
-                self.users.another(now, USERS);
+                self.users.extend(now, USER_EVENT_WINDOW);
                 let (time, events) = self.newest.entry(name.clone()).or_default();
                 if ltime > *time {
-                    self.held -= events.len();
+                    self.delayed -= events.len();
                     (*time, *events) = (ltime, Vec::new());
                 }
                 if ltime == *time {
                     events.push(event);
-                    self.held += 1;
+                    self.delayed += 1;
                 }
-                if self.held > HELD {
-                    self.users = Pause(Some((now, now)));
+                if self.delayed > MAX_DELAYED_EVENTS {
+                    self.users = Timer(Some((now, now)));
                 }
                 None
             }
@@ -94,17 +95,17 @@ impl Coalescer {
     pub fn due(&mut self, now: Time) -> Vec<Event> {
         let mut due = Vec::new();
         if self.members.over(now) {
-            self.tell_members(&mut due);
+            self.flush_members(&mut due);
         }
         if self.users.over(now) {
-            self.held = 0;
+            self.delayed = 0;
             due.extend(std::mem::take(&mut self.newest).into_values().flat_map(|(_, events)| events));
         }
         due
     }
 
-    /// All delayed events, for a node that has left.
-    pub fn rest(&mut self) -> Vec<Event> {
+    /// Returns all delayed events. Called when the node has left.
+    pub fn flush(&mut self) -> Vec<Event> {
         self.due(Time::from_nanos(u64::MAX))
     }
 
@@ -116,21 +117,24 @@ impl Coalescer {
     /// Reports the members' events, grouped by kind. If the last reported event of a member had the same kind, it is
     /// not repeated, unless it is an update or the member's record has changed. Serf compares only the kind, and does
     /// not report a member that restarts at once with other tags.
-    fn tell_members(&mut self, due: &mut Vec<Event>) {
-        let mut of: BTreeMap<Kind, Vec<Member>> = BTreeMap::new();
+    fn flush_members(&mut self, due: &mut Vec<Event>) {
+        let mut of: BTreeMap<MemberEventKind, Vec<Member>> = BTreeMap::new();
         for (name, (kind, member)) in std::mem::take(&mut self.latest) {
-            let known = self.told.get(&name).is_some_and(|(last, _)| matches!(last, Kind::Join | Kind::Update));
+            let known = self
+                .reported
+                .get(&name)
+                .is_some_and(|(last, _)| matches!(last, MemberEventKind::Join | MemberEventKind::Update));
             // The member joined and changed its tags within the delay. Serf reports only the update.
-            let kind = if kind == Kind::Update && !known { Kind::Join } else { kind };
+            let kind = if kind == MemberEventKind::Update && !known { MemberEventKind::Join } else { kind };
             let last = match kind {
-                Kind::Reap => self.told.remove(&name),
-                _ => self.told.insert(name, (kind, member.record.clone())),
+                MemberEventKind::Reap => self.reported.remove(&name),
+                _ => self.reported.insert(name, (kind, member.record.clone())),
             };
             let kind = match last {
-                Some((last, record)) if last == kind && kind != Kind::Update => match kind {
+                Some((last, record)) if last == kind && kind != MemberEventKind::Update => match kind {
                     _ if record == member.record => continue,
-                    // The member restarted with a new record, and its end was not reported.
-                    Kind::Join => Kind::Update,
+                    // The member restarted with a new record, and its failure or leave was not reported.
+                    MemberEventKind::Join => MemberEventKind::Update,
                     _ => kind,
                 },
                 _ => kind,
@@ -145,7 +149,7 @@ impl Coalescer {
 mod tests {
     use std::time::Duration;
 
-    use super::{Coalescer, Event, HELD, Kind};
+    use super::{Coalescer, Event, MAX_DELAYED_EVENTS, MemberEventKind};
     use crate::gossip::serf::Member;
     use crate::gossip::swim::Record;
     use crate::unit::Time;
@@ -154,7 +158,7 @@ mod tests {
         Time::ZERO + Duration::from_millis(millis)
     }
 
-    fn member(name: &str, kind: Kind) -> Event {
+    fn member(name: &str, kind: MemberEventKind) -> Event {
         let record = Record { name: name.into(), ..Record::default() };
         Event::Members { kind, members: vec![Member { record: record.into(), ..Member::default() }] }
     }
@@ -164,11 +168,11 @@ mod tests {
     }
 
     /// Events with their kinds and names.
-    fn told(events: &[Event]) -> Vec<String> {
+    fn reported(events: &[Event]) -> Vec<String> {
         let word = |event: &Event| match event {
             Event::Members { kind, members } => {
                 let names: Vec<_> = members.iter().map(|member| member.name.to_string()).collect();
-                format!("{} {}", kind.word(), names.join(","))
+                format!("{} {}", kind.as_str(), names.join(","))
             }
             Event::User { ltime, name, payload, .. } => format!("{name} {ltime} {payload:?}"),
             Event::Query { name, .. } => format!("query {name}"),
@@ -177,75 +181,75 @@ mod tests {
     }
 
     #[test]
-    fn member_events_are_reported_after_a_tenth_of_a_second_without_news() {
+    fn member_events_are_reported_after_the_quiet_period() {
         let mut coalescer = Coalescer::default();
-        assert_eq!(coalescer.take(at(0), member("a", Kind::Join)), None);
-        assert_eq!(coalescer.take(at(90), member("b", Kind::Join)), None);
+        assert_eq!(coalescer.take(at(0), member("a", MemberEventKind::Join)), None);
+        assert_eq!(coalescer.take(at(90), member("b", MemberEventKind::Join)), None);
         assert_eq!(coalescer.deadline(), Some(at(190)));
         assert_eq!(coalescer.due(at(189)), []);
-        assert_eq!(told(&coalescer.due(at(190))), ["member-join a,b"]);
+        assert_eq!(reported(&coalescer.due(at(190))), ["member-join a,b"]);
         assert_eq!(coalescer.deadline(), None);
     }
 
     #[test]
     fn frequent_changes_delay_member_events_by_a_second_at_most() {
         let mut coalescer = Coalescer::default();
-        (0..=19).for_each(|n| assert_eq!(coalescer.take(at(n * 50), member("a", Kind::Update)), None));
+        (0..=19).for_each(|n| assert_eq!(coalescer.take(at(n * 50), member("a", MemberEventKind::Update)), None));
         assert_eq!(coalescer.deadline(), Some(at(1000)));
-        assert_eq!(told(&coalescer.due(at(1000))), ["member-join a"]);
+        assert_eq!(reported(&coalescer.due(at(1000))), ["member-join a"]);
     }
 
     #[test]
     fn only_an_update_is_reported_twice_in_a_row() {
         let mut coalescer = Coalescer::default();
-        let mut run = |kinds: &[Kind]| {
+        let mut run = |kinds: &[MemberEventKind]| {
             kinds.iter().for_each(|kind| assert_eq!(coalescer.take(at(0), member("a", *kind)), None));
-            told(&coalescer.due(at(5000)))
+            reported(&coalescer.due(at(5000)))
         };
-        assert_eq!(run(&[Kind::Join]), ["member-join a"]);
-        assert_eq!(run(&[Kind::Failed, Kind::Join]), [""; 0]);
-        assert_eq!(run(&[Kind::Update]), ["member-update a"]);
-        assert_eq!(run(&[Kind::Update]), ["member-update a"]);
-        for gone in [Kind::Failed, Kind::Leave] {
-            assert_eq!(run(&[gone]), [format!("{} a", gone.word())]);
+        assert_eq!(run(&[MemberEventKind::Join]), ["member-join a"]);
+        assert_eq!(run(&[MemberEventKind::Failed, MemberEventKind::Join]), [""; 0]);
+        assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
+        assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
+        for gone in [MemberEventKind::Failed, MemberEventKind::Leave] {
+            assert_eq!(run(&[gone]), [format!("{} a", gone.as_str())]);
             // The member has returned, and then changed its tags.
-            assert_eq!(run(&[Kind::Join, Kind::Update]), ["member-join a"]);
-            assert_eq!(run(&[Kind::Update]), ["member-update a"]);
+            assert_eq!(run(&[MemberEventKind::Join, MemberEventKind::Update]), ["member-join a"]);
+            assert_eq!(run(&[MemberEventKind::Update]), ["member-update a"]);
         }
-        assert_eq!(run(&[Kind::Reap]), ["member-reap a"]);
-        assert_eq!(run(&[Kind::Join]), ["member-join a"]);
+        assert_eq!(run(&[MemberEventKind::Reap]), ["member-reap a"]);
+        assert_eq!(run(&[MemberEventKind::Join]), ["member-join a"]);
     }
 
     #[test]
     fn a_member_that_returns_changed_is_reported() {
         let mut coalescer = Coalescer::default();
-        let mut run = |events: &[(Kind, u8, u16)]| {
+        let mut run = |events: &[(MemberEventKind, u8, u16)]| {
             for (kind, tag, port) in events {
                 let record = Record { name: "a".into(), meta: vec![*tag], port: *port, ..Record::default() };
                 let members = vec![Member { record: record.into(), ..Member::default() }];
                 assert_eq!(coalescer.take(at(0), Event::Members { kind: *kind, members }), None);
             }
             let due = coalescer.due(at(5000));
-            let said = |event: &Event| match event {
+            let queued = |event: &Event| match event {
                 Event::Members { kind, members } => {
-                    let said: Vec<_> = members.iter().map(|member| (member.meta.clone(), member.port)).collect();
-                    format!("{} {said:?}", kind.word())
+                    let queued: Vec<_> = members.iter().map(|member| (member.meta.clone(), member.port)).collect();
+                    format!("{} {queued:?}", kind.as_str())
                 }
                 event => panic!("{event:?}"),
             };
-            due.iter().map(said).collect::<Vec<_>>()
+            due.iter().map(queued).collect::<Vec<_>>()
         };
-        assert_eq!(run(&[(Kind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
-        for gone in [Kind::Failed, Kind::Leave] {
-            assert_eq!(run(&[(gone, 1, 1), (Kind::Join, 2, 1)]), ["member-update [([2], 1)]"]);
-            assert_eq!(run(&[(gone, 2, 1), (Kind::Join, 2, 2)]), ["member-update [([2], 2)]"]);
+        assert_eq!(run(&[(MemberEventKind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
+        for gone in [MemberEventKind::Failed, MemberEventKind::Leave] {
+            assert_eq!(run(&[(gone, 1, 1), (MemberEventKind::Join, 2, 1)]), ["member-update [([2], 1)]"]);
+            assert_eq!(run(&[(gone, 2, 1), (MemberEventKind::Join, 2, 2)]), ["member-update [([2], 2)]"]);
             // An event is reported once.
-            assert_eq!(run(&[(gone, 2, 2), (Kind::Join, 2, 2)]), [""; 0]);
-            assert_eq!(run(&[(gone, 2, 2)]), [format!("{} [([2], 2)]", gone.word())]);
+            assert_eq!(run(&[(gone, 2, 2), (MemberEventKind::Join, 2, 2)]), [""; 0]);
+            assert_eq!(run(&[(gone, 2, 2)]), [format!("{} [([2], 2)]", gone.as_str())]);
             // The member was alive between the two events.
-            assert_eq!(run(&[(Kind::Join, 3, 2), (gone, 3, 2)]), [format!("{} [([3], 2)]", gone.word())]);
-            assert_eq!(run(&[(Kind::Join, 3, 2), (gone, 3, 2)]), [""; 0]);
-            assert_eq!(run(&[(Kind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
+            assert_eq!(run(&[(MemberEventKind::Join, 3, 2), (gone, 3, 2)]), [format!("{} [([3], 2)]", gone.as_str())]);
+            assert_eq!(run(&[(MemberEventKind::Join, 3, 2), (gone, 3, 2)]), [""; 0]);
+            assert_eq!(run(&[(MemberEventKind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
         }
     }
 
@@ -255,9 +259,9 @@ mod tests {
         for event in [user("a", 2, 1, true), user("a", 1, 2, true), user("b", 1, 3, true), user("a", 2, 4, true)] {
             assert_eq!(coalescer.take(at(0), event), None);
         }
-        assert_eq!(told(&coalescer.due(at(1000))), ["a 2 [1]", "a 2 [4]", "b 1 [3]"]);
+        assert_eq!(reported(&coalescer.due(at(1000))), ["a 2 [1]", "a 2 [4]", "b 1 [3]"]);
         assert_eq!(coalescer.take(at(1000), user("a", 3, 5, true)), None);
-        assert_eq!(told(&coalescer.due(at(2000))), ["a 3 [5]"]);
+        assert_eq!(reported(&coalescer.due(at(2000))), ["a 3 [5]"]);
     }
 
     #[test]
@@ -271,19 +275,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_back_is_bounded() {
+    fn delayed_events_are_bounded() {
         let mut coalescer = Coalescer::default();
-        (0..=HELD).for_each(|n| assert_eq!(coalescer.take(at(1), user("a", 1, n as u8, true)), None));
+        (0..=MAX_DELAYED_EVENTS).for_each(|n| assert_eq!(coalescer.take(at(1), user("a", 1, n as u8, true)), None));
         assert_eq!(coalescer.deadline(), Some(at(1)));
-        assert_eq!(coalescer.due(at(1)).len(), HELD + 1);
+        assert_eq!(coalescer.due(at(1)).len(), MAX_DELAYED_EVENTS + 1);
     }
 
     #[test]
-    fn the_rest_is_told_at_the_end() {
+    fn flush_returns_all_delayed_events() {
         let mut coalescer = Coalescer::default();
-        assert_eq!(coalescer.take(at(0), member("a", Kind::Join)), None);
+        assert_eq!(coalescer.take(at(0), member("a", MemberEventKind::Join)), None);
         assert_eq!(coalescer.take(at(0), user("a", 1, 1, true)), None);
-        assert_eq!(told(&coalescer.rest()), ["member-join a", "a 1 [1]"]);
-        assert_eq!((coalescer.deadline(), coalescer.rest().len()), (None, 0));
+        assert_eq!(reported(&coalescer.flush()), ["member-join a", "a 1 [1]"]);
+        assert_eq!((coalescer.deadline(), coalescer.flush().len()), (None, 0));
     }
 }

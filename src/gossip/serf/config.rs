@@ -6,38 +6,38 @@ use crate::gossip::Name;
 use crate::gossip::wire::message::Addr;
 use crate::gossip::wire::tags::Tags;
 
-/// The longest time for each step of a leave: sending the intent to all members, then memberlist's leave.
+/// The timeout of each step of a leave: the broadcast of the intent, then memberlist's leave.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the node stays after memberlist's leave, so that the news of it spreads.
-pub const LEAVE_PROPAGATE: Duration = Duration::from_secs(1);
-/// How often members are removed that failed or left too long ago.
+/// How long the node keeps running after memberlist's leave, so that the leave propagates.
+pub const LEAVE_PROPAGATE_DELAY: Duration = Duration::from_secs(1);
+/// How often members are reaped that failed or left too long ago.
 pub const REAP_INTERVAL: Duration = Duration::from_secs(15);
 /// How long the intent of an unknown node is kept.
 pub const INTENT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How often this node tries to reach a failed member again.
 pub const RECONNECT_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the lengths of the queues are checked.
-pub const QUEUE_INTERVAL: Duration = Duration::from_secs(30);
+pub const QUEUE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// A queue with at least this many messages causes a warning when it is checked.
-pub const QUEUE_WARNING: usize = 128;
+pub const QUEUE_DEPTH_WARNING: usize = 128;
 /// A queue with more messages is cut to this number when it is checked.
-pub const QUEUE_MAX: usize = 4096;
-/// The default timeout of a query: this many gossip intervals for each decimal digit of the member count.
-pub const QUERY_ROUNDS: u32 = 16;
+pub const MAX_QUEUE_DEPTH: usize = 4096;
+/// The default query timeout is this many gossip intervals for each decimal digit of the member count.
+pub const QUERY_TIMEOUT_MULTIPLIER: u32 = 16;
 /// Size limit of a user event, even if the configured limit is higher.
-pub const EVENT_SIZE_MAX: usize = 9 * 1024;
+pub const MAX_EVENT_BYTES: usize = 9 * 1024;
 /// Size limit of an encoded query.
-pub const QUERY_SIZE: usize = 1024;
+pub const MAX_QUERY_BYTES: usize = 1024;
 /// Size limit of an encoded response.
-pub const RESPONSE_SIZE: usize = 1024;
+pub const MAX_RESPONSE_BYTES: usize = 1024;
 /// Limit in bytes for the remembered user events. Serf has no limit.
-pub const EVENTS_WEIGHT: usize = 2 * 1024 * 1024;
+pub const MAX_RECENT_EVENT_BYTES: usize = 2 * 1024 * 1024;
 /// Number of remembered queries. Serf has no limit.
-pub const QUERIES_WEIGHT: usize = 64 * 1024;
+pub const MAX_RECENT_QUERIES: usize = 64 * 1024;
 /// Maximum number of pending queries of this node, and also of those of other nodes. Serf has no limit.
-pub const RUNNING: usize = 1024;
+pub const MAX_PENDING_QUERIES: usize = 1024;
 /// The names of Serf's internal queries start with this.
-pub const INTERNAL: &[u8] = b"_serf_";
+pub const INTERNAL_QUERY_PREFIX: &[u8] = b"_serf_";
 
 /// The configuration of Serf.
 #[derive(Clone, Debug)]
@@ -56,7 +56,8 @@ pub struct Config {
     pub encrypted: bool,
     /// memberlist's gossip interval, from which the default timeout of a query follows.
     pub gossip_interval: Duration,
-    /// How often each message is sent, for each decimal digit of the member count, at least for 3.
+    /// The retransmit multiplier: each message is sent this often for each decimal digit of the member count, counting
+    /// at least 3 digits.
     pub retransmit: u32,
     /// Size limit of a user event, before and after encoding.
     pub event_size: usize,
@@ -64,7 +65,7 @@ pub struct Config {
     pub query_size: usize,
     /// Size limit of an encoded response.
     pub response_size: usize,
-    /// The longest time for each step of a leave: sending the intent to all members, then memberlist's leave.
+    /// The timeout of each step of a leave: the broadcast of the intent, then memberlist's leave.
     pub broadcast_timeout: Duration,
     /// How often this node tries to reach a failed member again.
     pub reconnect_interval: Duration,
@@ -99,8 +100,8 @@ impl Config {
             gossip_interval: Duration::from_millis(200),
             retransmit: 4,
             event_size: 512,
-            query_size: QUERY_SIZE,
-            response_size: RESPONSE_SIZE,
+            query_size: MAX_QUERY_BYTES,
+            response_size: MAX_RESPONSE_BYTES,
             broadcast_timeout: BROADCAST_TIMEOUT,
             reconnect_interval: RECONNECT_INTERVAL,
             coordinates: true,

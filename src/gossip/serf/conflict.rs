@@ -1,12 +1,12 @@
 //! Resolves a conflict between two nodes with the same name: the members vote which one stays.
 //!
-//! A `serf agent` ends unless most responses name it. Without any response it ends, too: one forged datagram would end
-//! a node that is alone. Here a node ends only if most responses name the other node.
+//! `serf agent` exits unless most responses name it, even if there is no response at all. So one forged datagram could
+//! stop a node that is alone. Here a node exits only if most responses name the other node.
 
-use super::complaint::Complaint;
 use super::machine::Serf;
 use super::output::Output;
-use super::query::{Purpose, Request};
+use super::query::{Purpose, QueryParams};
+use super::warning::WarningKind;
 use crate::gossip::Level;
 use crate::gossip::swim;
 use crate::gossip::wire::serf::SerfMessage;
@@ -36,12 +36,12 @@ impl Votes {
 
 impl Serf {
     /// Handles a name that memberlist has seen at two addresses. If it is this node's name, the members vote.
-    pub(super) fn conflicting(&mut self, now: Time, known: &swim::Member, other: &swim::Member) {
+    pub(super) fn handle_conflict(&mut self, now: Time, known: &swim::Member, other: &swim::Member) {
         let shown = |member: &swim::Member| {
             member.addr.socket(member.port).map_or_else(|| "<nil>".to_owned(), |socket| socket.to_string())
         };
         if known.name != self.config.name {
-            return self.complain(now, Complaint::Conflict, || {
+            return self.warn(now, WarningKind::Conflict, || {
                 format!(
                     "serf: Name conflict for '{}' both {} and {} are claiming",
                     known.name,
@@ -51,36 +51,36 @@ impl Serf {
             });
         }
         let resolves = self.config.resolve_conflicts;
-        self.complain(now, Complaint::OwnConflict, || {
+        self.warn(now, WarningKind::OwnConflict, || {
             let other = shown(other);
             format!("serf: Node name conflicts with another node at {other}. Names must be unique! (Resolution enabled: {resolves})")
         });
-        let running = self.inquiries.values().any(|inquiry| matches!(inquiry.purpose, Purpose::Conflict(_)));
+        let running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));
         if resolves && !running && self.is_staying() {
             let name = self.config.name.bytes().to_vec();
-            let request = Request { name: "_serf_conflict".into(), payload: Some(name), ..Request::default() };
-            if let Err(refusal) = self.ask(now, request, Purpose::Conflict(Votes::default())) {
+            let request = QueryParams { name: "_serf_conflict".into(), payload: Some(name), ..QueryParams::default() };
+            if let Err(refusal) = self.send_query(now, request, Purpose::Conflict(Votes::default())) {
                 self.log(Level::Err, format!("serf: Failed to start name resolution query: {refusal}"));
             }
         }
     }
 
     /// Counts a response to the vote.
-    pub(super) fn hear_vote(&mut self, now: Time, ltime: u64, payload: &[u8]) {
+    pub(super) fn handle_vote(&mut self, now: Time, ltime: u64, payload: &[u8]) {
         let Ok(SerfMessage::Conflict(member)) = SerfMessage::decode(payload) else {
-            return self.complain(now, Complaint::Malformed, || "serf: Invalid conflict query response".to_owned());
+            return self.warn(now, WarningKind::Malformed, || "serf: Invalid conflict query response".to_owned());
         };
         // A member that does not know the name responds with nil.
         let of = member.and_then(|member| Some((member.addr.ip()?, member.port)));
         let mine = of.is_some() && of == self.config.addr.ip().map(|ip| (ip, self.config.port));
-        if let Some(Purpose::Conflict(votes)) = self.inquiries.get_mut(&ltime).map(|inquiry| &mut inquiry.purpose) {
+        if let Some(Purpose::Conflict(votes)) = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose) {
             votes.responses += 1;
             votes.matching += usize::from(mine);
             votes.against += usize::from(of.is_some() && !mine);
         }
     }
 
-    /// Evaluates the vote at its end: the node ends if most responses name another node.
+    /// Evaluates the finished vote: the node exits if most responses name another node.
     pub(super) fn evaluate_vote(&mut self, now: Time, votes: Votes) {
         let Votes { responses, matching, against } = votes;
         if votes.majority() {
@@ -88,7 +88,7 @@ impl Serf {
                 .log(Level::Info, format!("serf: majority in name conflict resolution [{matching} / {responses}]"));
         }
         if !votes.minority() {
-            return self.complain(now, Complaint::Undecided, || {
+            return self.warn(now, WarningKind::Undecided, || {
                 format!("serf: unable to settle whose name this is: {matching} of {responses} answers are for this node, {against} for another; staying, rename one of the two")
             });
         }
@@ -102,7 +102,7 @@ impl Serf {
 mod tests {
     use super::Votes;
     use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, hear, known, lines, said, serf, serf_with};
+    use crate::gossip::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
     use crate::gossip::serf::{Output, Serf};
     use crate::gossip::swim::{Delegate, Notice};
     use crate::gossip::wire::message::Addr;
@@ -119,14 +119,14 @@ mod tests {
             host.map(|host| ConflictMember { addr: Addr(addr(host)), port: 7946, ..ConflictMember::default() });
         let payload = SerfMessage::Conflict(member).encode();
         let response = QueryResponse { ltime: query.ltime, id: query.id, from: from.into(), flags: 0, payload };
-        hear(serf, at(0), SerfMessage::Response(response));
+        receive(serf, at(0), SerfMessage::Response(response));
     }
 
     /// The outputs and log lines after these responses.
     fn judged(votes: &[Option<u8>]) -> (Vec<Output>, Vec<String>) {
         let mut one = serf(&["a", "b", "c"]);
         conflict(&mut one, "me");
-        let sent = said(&mut one);
+        let sent = queued(&mut one);
         let [SerfMessage::Query(query)] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!((query.name.bytes(), &query.payload[..], query.flags), (&b"_serf_conflict"[..], &b"me"[..], 0));
         votes.iter().zip(0..).for_each(|(host, n)| vote(&mut one, query, &format!("n{n}"), *host));
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!((outputs, lines), (vec![Output::Shutdown { why: why.clone() }], vec![format!("serf: {why}")]));
     }
 
-    /// One datagram with the name of a node that is alone does not end it.
+    /// One forged datagram with its name must not stop a node that is alone.
     #[test]
     fn a_node_without_a_majority_against_it_stays() {
         for (votes, counts) in [
@@ -180,7 +180,7 @@ mod tests {
         let mut serf = serf(&["a"]);
         conflict(&mut serf, "me");
         conflict(&mut serf, "me");
-        assert_eq!(said(&mut serf).len(), 1);
+        assert_eq!(queued(&mut serf).len(), 1);
         let line = "serf: Node name conflicts with another node at 10.0.0.66:7946. Names must be unique! (Resolution enabled: true)";
         let told = lines(&mut serf);
         assert_eq!(told.iter().filter(|text| *text == line).count(), 1, "{told:?}");
@@ -191,21 +191,21 @@ mod tests {
         let mut serf = serf(&["a"]);
         conflict(&mut serf, "a");
         let line = "serf: Name conflict for 'a' both 10.0.0.1:7946 and 10.0.0.66:7946 are claiming";
-        assert_eq!((lines(&mut serf), said(&mut serf)), (vec![line.to_owned()], vec![]));
+        assert_eq!((lines(&mut serf), queued(&mut serf)), (vec![line.to_owned()], vec![]));
         let mut serf = serf_with(Config { resolve_conflicts: false, ..config() }, &["a"]);
         conflict(&mut serf, "me");
-        assert_eq!(said(&mut serf), []);
+        assert_eq!(queued(&mut serf), []);
     }
 
     #[test]
     fn an_invalid_response_is_no_vote() {
         let mut serf = serf(&["a"]);
         conflict(&mut serf, "me");
-        let sent = said(&mut serf);
+        let sent = queued(&mut serf);
         let [SerfMessage::Query(query)] = &sent[..] else { panic!("{sent:?}") };
         for (from, payload) in [("x", vec![]), ("y", vec![6, 0xc1]), ("z", vec![1, 0x80])] {
             let response = QueryResponse { ltime: query.ltime, id: query.id, from: from.into(), flags: 0, payload };
-            hear(&mut serf, at(0), SerfMessage::Response(response));
+            receive(&mut serf, at(0), SerfMessage::Response(response));
         }
         vote(&mut serf, query, "a", Some(1));
         serf.tick(at(3200));

@@ -4,28 +4,29 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::gossip::Name;
 use crate::gossip::wire::Malformed;
 use crate::gossip::wire::coordinate::{self as wire, DIMENSIONS};
-use crate::gossip::{Dice, Name};
+use crate::rng::Rng;
 
-/// The largest error, and that of a new node.
-const ERROR_MAX: f64 = 1.5;
+/// The maximum error, which is also that of a new node.
+const MAX_ERROR: f64 = 1.5;
 /// The influence of one sample on the error.
 const ERROR_WEIGHT: f64 = 0.25;
 /// The influence of one sample on the coordinate.
 const MOVE_WEIGHT: f64 = 0.25;
 /// Number of samples for the mean of the adjustment.
-const WINDOW: usize = 20;
-/// Number of samples of one member for the median.
-const FILTER: usize = 3;
+const ADJUSTMENT_WINDOW_SAMPLES: usize = 20;
+/// Number of samples of one member in the median filter.
+const LATENCY_FILTER_SAMPLES: usize = 3;
 /// The least height, in seconds.
-const HEIGHT_MIN: f64 = 1e-5;
-/// The distance from the origin, in seconds, at which the pull back to it is one second.
+const MIN_HEIGHT_SECONDS: f64 = 1e-5;
+/// The distance from the origin, in seconds, at which gravity pulls back by one second.
 const GRAVITY_RHO: f64 = 150.0;
 /// A smaller number counts as zero.
-const ZERO: f64 = 1e-6;
+const ZERO_THRESHOLD: f64 = 1e-6;
 /// A longer round trip is ignored.
-const SLOWEST: Duration = Duration::from_secs(10);
+const MAX_RTT: Duration = Duration::from_secs(10);
 
 /// A network coordinate: the distance between two is the round-trip time in seconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -34,7 +35,7 @@ pub struct Coordinate {
     pub adjustment: f64,
     /// The estimated error.
     pub error: f64,
-    /// The part of the round trip that every path has in common, in seconds.
+    /// The latency of the node's access link, which every path includes, in seconds.
     pub height: f64,
     /// The position.
     pub vec: [f64; DIMENSIONS],
@@ -42,13 +43,13 @@ pub struct Coordinate {
 
 impl Default for Coordinate {
     fn default() -> Coordinate {
-        Coordinate { adjustment: 0.0, error: ERROR_MAX, height: HEIGHT_MIN, vec: [0.0; DIMENSIONS] }
+        Coordinate { adjustment: 0.0, error: MAX_ERROR, height: MIN_HEIGHT_SECONDS, vec: [0.0; DIMENSIONS] }
     }
 }
 
 impl From<&Coordinate> for wire::Coordinate {
-    fn from(place: &Coordinate) -> wire::Coordinate {
-        let Coordinate { adjustment, error, height, vec } = *place;
+    fn from(coordinate: &Coordinate) -> wire::Coordinate {
+        let Coordinate { adjustment, error, height, vec } = *coordinate;
         wire::Coordinate { vec: vec.to_vec(), error, adjustment, height }
     }
 }
@@ -60,8 +61,8 @@ impl TryFrom<&wire::Coordinate> for Coordinate {
     fn try_from(payload: &wire::Coordinate) -> Result<Coordinate, Malformed> {
         let vec = payload.vec.as_slice().try_into().map_err(|_| Malformed("another number of dimensions"))?;
         let &wire::Coordinate { error, adjustment, height, .. } = payload;
-        let place = Coordinate { adjustment, error, height, vec };
-        if place.is_finite() { Ok(place) } else { Err(Malformed("a number that is none")) }
+        let coordinate = Coordinate { adjustment, error, height, vec };
+        if coordinate.is_finite() { Ok(coordinate) } else { Err(Malformed("a number that is none")) }
     }
 }
 
@@ -99,44 +100,44 @@ impl Coordinate {
     }
 
     /// Returns this coordinate, moved away from `other` by `force` seconds; towards it if `force` is negative.
-    fn pushed(&self, force: f64, other: &Coordinate, dice: &mut dyn Dice) -> Coordinate {
+    fn apply_force(&self, force: f64, other: &Coordinate, rng: &mut dyn Rng) -> Coordinate {
         let mut unit = difference(&self.vec, &other.vec);
         let apart = magnitude(&unit);
-        if apart <= ZERO {
-            // Both are at the same place: the direction is random.
-            unit.iter_mut().for_each(|part| *part = dice.fraction() - 0.5);
+        if apart <= ZERO_THRESHOLD {
+            // The two positions coincide, so the direction is random.
+            unit.iter_mut().for_each(|part| *part = rng.fraction() - 0.5);
         }
         let length = magnitude(&unit);
-        if length > ZERO {
+        if length > ZERO_THRESHOLD {
             unit.iter_mut().for_each(|part| *part /= length);
         } else {
             unit = [1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0];
         }
-        let mut pushed = *self;
-        pushed.vec.iter_mut().zip(unit).for_each(|(part, unit)| *part += unit * force);
-        if apart > ZERO {
-            let height = (pushed.height + other.height) * force / apart + pushed.height;
-            pushed.height = height.max(HEIGHT_MIN);
+        let mut apply_force = *self;
+        apply_force.vec.iter_mut().zip(unit).for_each(|(part, unit)| *part += unit * force);
+        if apart > ZERO_THRESHOLD {
+            let height = (apply_force.height + other.height) * force / apart + apply_force.height;
+            apply_force.height = height.max(MIN_HEIGHT_SECONDS);
         }
-        pushed
+        apply_force
     }
 }
 
 /// This node's coordinate, which each measured round trip corrects.
 #[derive(Debug, Default)]
 pub struct Vivaldi {
-    place: Coordinate,
+    coordinate: Coordinate,
     /// The last errors of the estimate, in seconds.
     window: VecDeque<f64>,
     /// The last round trips to each member, in seconds.
-    trips: BTreeMap<Name, VecDeque<f64>>,
+    rtts: BTreeMap<Name, VecDeque<f64>>,
     resets: u64,
 }
 
 impl Vivaldi {
     /// This node's coordinate.
-    pub fn place(&self) -> &Coordinate {
-        &self.place
+    pub fn coordinate(&self) -> &Coordinate {
+        &self.coordinate
     }
 
     /// How often the coordinate was reset because it was no longer finite.
@@ -144,18 +145,19 @@ impl Vivaldi {
         self.resets
     }
 
-    /// Learns from a round trip to `node`, whose coordinate is `other`. False if the sample was ignored.
-    pub fn learn(&mut self, node: &Name, other: &Coordinate, trip: Duration, dice: &mut dyn Dice) -> bool {
-        if !other.is_finite() || trip > SLOWEST {
+    /// Updates the coordinate from a round trip to `node`, whose coordinate is `other`. False if the sample was
+    /// ignored.
+    pub fn learn(&mut self, node: &Name, other: &Coordinate, rtt: Duration, rng: &mut dyn Rng) -> bool {
+        if !other.is_finite() || rtt > MAX_RTT {
             return false;
         }
-        let trip = self.median(node, trip.as_secs_f64());
-        self.move_by(other, trip.max(ZERO), dice);
-        self.adjust(other, trip);
-        self.fall(dice);
-        if !self.place.is_finite() {
+        let rtt = self.median(node, rtt.as_secs_f64());
+        self.move_by(other, rtt.max(ZERO_THRESHOLD), rng);
+        self.adjust(other, rtt);
+        self.apply_gravity(rng);
+        if !self.coordinate.is_finite() {
             self.resets += 1;
-            self.place = Coordinate::default();
+            self.coordinate = Coordinate::default();
         }
         true
     }
@@ -163,51 +165,51 @@ impl Vivaldi {
     /// Number of members with remembered round trips.
     #[cfg(test)]
     pub fn known(&self) -> usize {
-        self.trips.len()
+        self.rtts.len()
     }
 
     /// Forgets the round trips to a member.
     pub fn forget(&mut self, node: &Name) {
-        self.trips.remove(node);
+        self.rtts.remove(node);
     }
 
-    /// Stores a round trip to `node`, and returns the median of the last [`FILTER`] ones.
-    fn median(&mut self, node: &Name, trip: f64) -> f64 {
-        let trips = self.trips.entry(node.clone()).or_default();
-        trips.push_back(trip);
-        if trips.len() > FILTER {
-            trips.pop_front();
+    /// Stores a round trip to `node`, and returns the median of the last [`LATENCY_FILTER_SAMPLES`] ones.
+    fn median(&mut self, node: &Name, rtt: f64) -> f64 {
+        let rtts = self.rtts.entry(node.clone()).or_default();
+        rtts.push_back(rtt);
+        if rtts.len() > LATENCY_FILTER_SAMPLES {
+            rtts.pop_front();
         }
-        let mut sorted: Vec<f64> = trips.iter().copied().collect();
+        let mut sorted: Vec<f64> = rtts.iter().copied().collect();
         sorted.sort_unstable_by(f64::total_cmp);
-        sorted.get(sorted.len() / 2).copied().unwrap_or(trip)
+        sorted.get(sorted.len() / 2).copied().unwrap_or(rtt)
     }
 
     /// Moves the coordinate so that the estimate comes closer to the measured round trip, and updates the error.
-    fn move_by(&mut self, other: &Coordinate, trip: f64, dice: &mut dyn Dice) {
-        let distance = self.place.distance(other);
-        let wrong = (distance - trip).abs() / trip;
-        let weight = self.place.error / (self.place.error + other.error).max(ZERO);
-        let error = ERROR_WEIGHT * weight * wrong + self.place.error * (1.0 - ERROR_WEIGHT * weight);
-        self.place.error = error.min(ERROR_MAX);
-        self.place = self.place.pushed(MOVE_WEIGHT * weight * (trip - distance), other, dice);
+    fn move_by(&mut self, other: &Coordinate, rtt: f64, rng: &mut dyn Rng) {
+        let distance = self.coordinate.distance(other);
+        let relative_error = (distance - rtt).abs() / rtt;
+        let weight = self.coordinate.error / (self.coordinate.error + other.error).max(ZERO_THRESHOLD);
+        let error = ERROR_WEIGHT * weight * relative_error + self.coordinate.error * (1.0 - ERROR_WEIGHT * weight);
+        self.coordinate.error = error.min(MAX_ERROR);
+        self.coordinate = self.coordinate.apply_force(MOVE_WEIGHT * weight * (rtt - distance), other, rng);
     }
 
     /// Sets the adjustment to half the mean difference between the measured round trips and the raw distances.
-    fn adjust(&mut self, other: &Coordinate, trip: f64) {
-        self.window.push_back(trip - self.place.raw_distance(other));
-        if self.window.len() > WINDOW {
+    fn adjust(&mut self, other: &Coordinate, rtt: f64) {
+        self.window.push_back(rtt - self.coordinate.raw_distance(other));
+        if self.window.len() > ADJUSTMENT_WINDOW_SAMPLES {
             self.window.pop_front();
         }
-        self.place.adjustment = self.window.iter().sum::<f64>() / (2 * WINDOW) as f64;
+        self.coordinate.adjustment = self.window.iter().sum::<f64>() / (2 * ADJUSTMENT_WINDOW_SAMPLES) as f64;
     }
 
     /// Pulls the coordinate a little towards the origin. Every node does so, which keeps the whole cluster from
     /// drifting away.
-    fn fall(&mut self, dice: &mut dyn Dice) {
+    fn apply_gravity(&mut self, rng: &mut dyn Rng) {
         let origin = Coordinate::default();
-        let force = -(self.place.distance(&origin) / GRAVITY_RHO).powi(2);
-        self.place = self.place.pushed(force, &origin, dice);
+        let force = -(self.coordinate.distance(&origin) / GRAVITY_RHO).powi(2);
+        self.coordinate = self.coordinate.apply_force(force, &origin, rng);
     }
 }
 
@@ -217,8 +219,7 @@ mod tests {
 
     use super::{Coordinate, DIMENSIONS, Vivaldi};
     use crate::gossip::Name;
-    use crate::gossip::dice::Dice;
-    use crate::gossip::dice::tests::Seeded;
+    use crate::rng::{Rng, SplitMix64};
 
     #[test]
     fn a_new_coordinate_is_the_origin() {
@@ -239,60 +240,60 @@ mod tests {
 
     #[test]
     fn an_invalid_coordinate_or_round_trip_is_refused() {
-        let (mut vivaldi, mut dice) = (Vivaldi::default(), Seeded(1));
+        let (mut vivaldi, mut rng) = (Vivaldi::default(), SplitMix64(1));
         let node = Name::from("a");
         let mut other = Coordinate::default();
-        assert!(!vivaldi.learn(&node, &other, Duration::from_millis(10_001), &mut dice));
-        assert!(vivaldi.learn(&node, &other, Duration::from_secs(10), &mut dice));
-        assert!(vivaldi.learn(&node, &other, Duration::ZERO, &mut dice));
-        let before = *vivaldi.place();
+        assert!(!vivaldi.learn(&node, &other, Duration::from_millis(10_001), &mut rng));
+        assert!(vivaldi.learn(&node, &other, Duration::from_secs(10), &mut rng));
+        assert!(vivaldi.learn(&node, &other, Duration::ZERO, &mut rng));
+        let before = *vivaldi.coordinate();
         other.vec[3] = f64::NAN;
-        assert!(!vivaldi.learn(&node, &other, Duration::from_millis(1), &mut dice));
-        assert_eq!(*vivaldi.place(), before);
+        assert!(!vivaldi.learn(&node, &other, Duration::from_millis(1), &mut rng));
+        assert_eq!(*vivaldi.coordinate(), before);
     }
 
     #[test]
     fn one_slow_round_trip_of_three_has_no_effect() {
         let mut vivaldi = Vivaldi::default();
         let node = Name::from("a");
-        assert_eq!([0.2, 0.9, 0.3].map(|trip| vivaldi.median(&node, trip)), [0.2, 0.9, 0.3]);
-        assert_eq!([0.1, 0.4].map(|trip| vivaldi.median(&node, trip)), [0.3, 0.3]);
+        assert_eq!([0.2, 0.9, 0.3].map(|rtt| vivaldi.median(&node, rtt)), [0.2, 0.9, 0.3]);
+        assert_eq!([0.1, 0.4].map(|rtt| vivaldi.median(&node, rtt)), [0.3, 0.3]);
     }
 
     #[test]
     fn an_invalid_coordinate_is_reset() {
-        let (mut vivaldi, mut dice) = (Vivaldi::default(), Seeded(1));
+        let (mut vivaldi, mut rng) = (Vivaldi::default(), SplitMix64(1));
         let far = Coordinate { height: 1e308, vec: [1e308; DIMENSIONS], ..Coordinate::default() };
-        assert!(vivaldi.learn(&"a".into(), &far, Duration::from_millis(1), &mut dice));
-        assert_eq!((vivaldi.resets(), *vivaldi.place()), (1, Coordinate::default()));
+        assert!(vivaldi.learn(&"a".into(), &far, Duration::from_millis(1), &mut rng));
+        assert_eq!((vivaldi.resets(), *vivaldi.coordinate()), (1, Coordinate::default()));
     }
 
     /// Nodes on a grid with 10 ms between neighbours, as in the tests of the paper.
     #[test]
     fn coordinates_converge_to_a_grid() {
-        let mut dice = Seeded(7);
+        let mut rng = SplitMix64(7);
         let side = 5;
         let count = side * side;
-        let true_trip = |one: usize, other: usize| {
+        let true_rtt = |one: usize, other: usize| {
             let (x, y) = ((one % side).abs_diff(other % side) as f64, (one / side).abs_diff(other / side) as f64);
             0.01 * (x * x + y * y).sqrt()
         };
         let mut nodes: Vec<Vivaldi> = (0..count).map(|_| Vivaldi::default()).collect();
         for _ in 0..1000 {
             for one in 0..count {
-                let other = dice.below(count);
+                let other = rng.below(count);
                 if other == one {
                     continue;
                 }
-                let place = *nodes[other].place();
-                let trip = Duration::from_secs_f64(true_trip(one, other));
-                nodes[one].learn(&Name::from(other.to_string().as_str()), &place, trip, &mut dice);
+                let coordinate = *nodes[other].coordinate();
+                let rtt = Duration::from_secs_f64(true_rtt(one, other));
+                nodes[one].learn(&Name::from(other.to_string().as_str()), &coordinate, rtt, &mut rng);
             }
         }
         let pairs = (0..count).flat_map(|one| (0..one).map(move |other| (one, other)));
         let errors = pairs.map(|(one, other)| {
-            let found = nodes[one].place().distance(nodes[other].place());
-            (found - true_trip(one, other)).abs() / true_trip(one, other)
+            let found = nodes[one].coordinate().distance(nodes[other].coordinate());
+            (found - true_rtt(one, other)).abs() / true_rtt(one, other)
         });
         let errors: Vec<f64> = errors.collect();
         let mean = errors.iter().sum::<f64>() / errors.len() as f64;

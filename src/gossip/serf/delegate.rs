@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::complaint::Complaint;
 use super::coordinate::Coordinate;
 use super::machine::Serf;
 use super::queues::push;
+use super::warning::WarningKind;
 use crate::gossip::Name;
 use crate::gossip::swim::{Delegate, Notice};
 use crate::gossip::wire::Malformed;
@@ -15,37 +15,37 @@ use crate::gossip::wire::serf::SerfMessage;
 use crate::unit::Time;
 
 /// Size limit of a received message. Serf sends its messages as datagrams, but a stream can carry longer ones.
-const LONGEST: usize = 64 * 1024;
+const MAX_MESSAGE_BYTES: usize = 64 * 1024;
 
 impl Delegate for Serf {
     fn user_message(&mut self, now: Time, bytes: &[u8]) {
         let message = match bytes.len() {
-            ..=LONGEST => SerfMessage::decode(bytes),
+            ..=MAX_MESSAGE_BYTES => SerfMessage::decode(bytes),
             _ => Err(Malformed("it is longer than a datagram")),
         };
-        // Each `hear_*` returns whether to forward the message. It is forwarded unchanged.
+        // Each `handle_*` returns whether to rebroadcast the message. It is rebroadcast unchanged.
         match message {
             Ok(SerfMessage::Leave(intent)) => {
-                if self.hear_leave(now, &intent) {
+                if self.handle_leave_intent(now, &intent) {
                     push(&mut self.queues.intents, bytes.to_vec());
                 }
             }
             Ok(SerfMessage::Join(intent)) => {
-                if self.hear_join(now, &intent) {
+                if self.handle_join_intent(now, &intent) {
                     push(&mut self.queues.intents, bytes.to_vec());
                 }
             }
             Ok(SerfMessage::Event(event)) => {
-                if self.hear_event(now, event) {
+                if self.handle_user_event(now, event) {
                     push(&mut self.queues.events, bytes.to_vec());
                 }
             }
             Ok(SerfMessage::Query(query)) => {
-                if self.hear_query(now, query, false) {
+                if self.handle_query(now, query, false) {
                     push(&mut self.queues.queries, bytes.to_vec());
                 }
             }
-            Ok(SerfMessage::Response(response)) => self.hear_response(now, response),
+            Ok(SerfMessage::Response(response)) => self.handle_response(now, response),
             Ok(SerfMessage::Relay(relay)) => self.forward_relay(now, relay),
             Ok(
                 SerfMessage::State(_)
@@ -53,17 +53,17 @@ impl Delegate for Serf {
                 | SerfMessage::KeyRequest(_)
                 | SerfMessage::KeyResponse(_),
             ) => {
-                self.complain(now, Complaint::Malformed, || "serf: Received message of unknown type".to_owned());
+                self.warn(now, WarningKind::Malformed, || "serf: Received message of unknown type".to_owned());
             }
             Err(malformed) => {
-                self.complain(now, Complaint::Malformed, || format!("serf: unable to read a message: {malformed}"));
+                self.warn(now, WarningKind::Malformed, || format!("serf: unable to read a message: {malformed}"));
             }
         }
-        self.settle(now);
+        self.record_clock(now);
     }
 
-    fn broadcasts(&mut self, overhead: usize, room: usize) -> Vec<Vec<u8>> {
-        let taken = self.queues.take(overhead, room, self.members.len());
+    fn broadcasts(&mut self, overhead: usize, max_bytes: usize) -> Vec<Vec<u8>> {
+        let taken = self.queues.take(overhead, max_bytes, self.members.len());
         // A leave continues once its intent has been sent often enough.
         self.continue_leave_if_intent_sent();
         taken
@@ -79,11 +79,11 @@ impl Delegate for Serf {
 
     fn merge_state(&mut self, now: Time, state: &[u8], join: bool) {
         self.merge(now, state, join);
-        self.settle(now);
+        self.record_clock(now);
     }
 
     fn ack_payload(&mut self) -> Vec<u8> {
-        if self.config.coordinates { Payload::from(self.vivaldi.place()).encode() } else { Vec::new() }
+        if self.config.coordinates { Payload::from(self.vivaldi.coordinate()).encode() } else { Vec::new() }
     }
 
     fn ping_complete(&mut self, now: Time, node: &Name, rtt: Duration, payload: &[u8]) {
@@ -91,12 +91,13 @@ impl Delegate for Serf {
             return;
         }
         let read = Payload::decode(payload).ok().and_then(|payload| Coordinate::try_from(&payload).ok());
-        let Some(coordinate) = read.filter(|place| self.vivaldi.learn(node, place, rtt, &mut self.dice)) else {
-            return self.complain(now, Complaint::Coordinate, || {
+        let Some(coordinate) = read.filter(|coordinate| self.vivaldi.learn(node, coordinate, rtt, &mut self.rng))
+        else {
+            return self.warn(now, WarningKind::Coordinate, || {
                 format!("serf: Rejected coordinate from node {node} after {} ms", rtt.as_millis())
             });
         };
-        self.members.change(node, |cell| cell.coordinate = Some(coordinate));
+        self.members.change(node, |entry| entry.coordinate = Some(coordinate));
     }
 
     fn notice(&mut self, now: Time, notice: &Notice) {
@@ -104,9 +105,9 @@ impl Delegate for Serf {
             Notice::Joined(member) => self.joined(now, member),
             Notice::Left(member) => self.gone(now, &member.name),
             Notice::Updated(member) => self.updated(now, member),
-            Notice::Conflict { known, other } => self.conflicting(now, known, other),
+            Notice::Conflict { known, other } => self.handle_conflict(now, known, other),
         }
-        self.settle(now);
+        self.record_clock(now);
     }
 }
 
@@ -115,7 +116,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::gossip::serf::Coordinate;
-    use crate::gossip::serf::machine::tests::{at, drain, hear, lines, serf};
+    use crate::gossip::serf::machine::tests::{at, drain, lines, receive, serf};
     use crate::gossip::swim::Delegate;
     use crate::gossip::wire::coordinate::Coordinate as Payload;
     use crate::gossip::wire::serf::{SerfMessage, UserEvent, UserState};
@@ -155,23 +156,23 @@ mod tests {
     fn the_number_of_transmissions_depends_on_all_members() {
         let names: Vec<String> = (0..9).map(|n| format!("n{n}")).collect();
         let mut serf = serf(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        hear(&mut serf, at(0), SerfMessage::Event(UserEvent { ltime: 1, ..UserEvent::default() }));
+        receive(&mut serf, at(0), SerfMessage::Event(UserEvent { ltime: 1, ..UserEvent::default() }));
         let sends = (0..20).filter(|_| !serf.broadcasts(3, 1400).is_empty()).count();
         assert_eq!((sends, serf.pending()), (12, false));
     }
 
     #[test]
-    fn what_fits_into_no_datagram_is_not_looked_at() {
+    fn an_oversized_message_is_not_decoded() {
         let mut serf = serf(&["a"]);
         let event = |size| SerfMessage::Event(UserEvent { payload: vec![0; size], ltime: 1, ..UserEvent::default() });
-        hear(&mut serf, at(0), event(64 << 10));
+        receive(&mut serf, at(0), event(64 << 10));
         assert_eq!(lines(&mut serf), ["serf: unable to read a message: it is longer than a datagram"]);
-        hear(&mut serf, at(0), event(63 << 10));
+        receive(&mut serf, at(0), event(63 << 10));
         assert_eq!(drain(&mut serf).len(), 1);
     }
 
     #[test]
-    fn what_is_no_message_is_told_once_a_minute() {
+    fn invalid_messages_are_logged_once_a_minute() {
         let mut serf = serf(&["a"]);
         for bytes in [&[][..], &[42], &[0, 0xc1], &SerfMessage::State(UserState::default()).encode()] {
             serf.user_message(at(0), bytes);

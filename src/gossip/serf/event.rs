@@ -6,7 +6,7 @@ use crate::unit::Time;
 
 /// The kind of a change of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum MemberEventKind {
     /// The members joined.
     Join,
     /// The members left.
@@ -19,26 +19,26 @@ pub enum Kind {
     Reap,
 }
 
-impl Kind {
+impl MemberEventKind {
     /// The name for handlers and clients, such as `member-join`.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Kind::Join => "member-join",
-            Kind::Leave => "member-leave",
-            Kind::Failed => "member-failed",
-            Kind::Update => "member-update",
-            Kind::Reap => "member-reap",
+            MemberEventKind::Join => "member-join",
+            MemberEventKind::Leave => "member-leave",
+            MemberEventKind::Failed => "member-failed",
+            MemberEventKind::Update => "member-update",
+            MemberEventKind::Reap => "member-reap",
         }
     }
 
     /// The name in Serf's log.
-    pub(super) const fn camel(self) -> &'static str {
+    pub(super) const fn log_name(self) -> &'static str {
         match self {
-            Kind::Join => "EventMemberJoin",
-            Kind::Leave => "EventMemberLeave",
-            Kind::Failed => "EventMemberFailed",
-            Kind::Update => "EventMemberUpdate",
-            Kind::Reap => "EventMemberReap",
+            MemberEventKind::Join => "EventMemberJoin",
+            MemberEventKind::Leave => "EventMemberLeave",
+            MemberEventKind::Failed => "EventMemberFailed",
+            MemberEventKind::Update => "EventMemberUpdate",
+            MemberEventKind::Reap => "EventMemberReap",
         }
     }
 }
@@ -49,7 +49,7 @@ pub enum Event {
     /// Members changed, all in the same way.
     Members {
         /// The kind of the change.
-        kind: Kind,
+        kind: MemberEventKind,
         /// The members.
         members: Vec<Member>,
     },

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use super::config::Config;
 use super::coordinate::Coordinate;
-use super::machine::tests::{at, drain, known, said};
+use super::machine::tests::{at, drain, known, queued};
 use super::member::Status;
 use super::output::{KeyChange, Output};
-use super::{Event, KeyOutcome, Past, Serf};
-use crate::gossip::dice::tests::Seeded;
+use super::{Event, KeyOutcome, Serf, SnapshotState};
 use crate::gossip::swim::{Delegate, Member, Notice, Record};
 use crate::gossip::wire::Layers;
 use crate::gossip::wire::crypt::{Key, Keyring};
@@ -16,6 +15,7 @@ use crate::gossip::wire::message::{Addr, Message};
 use crate::gossip::wire::packet;
 use crate::gossip::wire::serf::{LeaveIntent, QueryResponse, SerfMessage};
 use crate::gossip::wire::tags;
+use crate::rng::SplitMix64;
 
 fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex")).collect()
@@ -51,7 +51,7 @@ fn node(name: &str, role: &str, others: &[(&str, u16)]) -> Serf {
         tags: [("role".into(), role.into())].into(),
         ..Config::new(name.into(), Addr(vec![127, 0, 0, 1]), 17946)
     };
-    let mut serf = Serf::new(config, Past::default(), at(0), &mut Seeded(1)).expect("a node");
+    let mut serf = Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).expect("a node");
     for (name, port) in [(name, 17946)].iter().chain(others) {
         let record = Record {
             addr: Addr(vec![127, 0, 0, 1]),
@@ -89,14 +89,14 @@ fn a_relay_forwards_the_inner_message() {
 
 #[test]
 fn filters_of_a_real_agent() {
-    let heard = |name: &str, role: &str| {
+    let outputs = |name: &str, role: &str| {
         let mut serf = node(name, role, &[]);
         users("udp-query-filters").iter().for_each(|message| serf.user_message(at(0), message));
-        (drain(&mut serf).len(), said(&mut serf).len())
+        (drain(&mut serf).len(), queued(&mut serf).len())
     };
-    assert_eq!(heard("a2", "db"), (2, 1));
-    assert_eq!(heard("a2", "web"), (0, 1));
-    assert_eq!(heard("a1", "db"), (0, 1));
+    assert_eq!(outputs("a2", "db"), (2, 1));
+    assert_eq!(outputs("a2", "web"), (0, 1));
+    assert_eq!(outputs("a1", "db"), (0, 1));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn the_same_event_makes_the_same_bytes() {
     let mut serf = node("a1", "web", &[("a2", 17947)]);
     serf.user_event(at(0), "deploy".into(), b"v1.2.3".to_vec(), true).expect("an event");
     serf.user_event(at(0), "nopayload".into(), vec![], false).expect("an event");
-    let ours: Vec<Vec<u8>> = said(&mut serf).iter().map(SerfMessage::encode).collect();
+    let ours: Vec<Vec<u8>> = queued(&mut serf).iter().map(SerfMessage::encode).collect();
     let theirs = users("udp-user-events");
     assert!(theirs[1..].iter().all(|bytes| ours.contains(bytes)), "{ours:?}");
 }
@@ -131,14 +131,14 @@ fn a_leave_makes_the_same_bytes() {
     let mut serf = node("a3", "", &[("a1", 17947)]);
     serf.clock.witness(2);
     serf.leave(at(0));
-    let ours: Vec<Vec<u8>> = said(&mut serf).iter().map(SerfMessage::encode).collect();
+    let ours: Vec<Vec<u8>> = queued(&mut serf).iter().map(SerfMessage::encode).collect();
     assert_eq!(ours, users("udp-leave-intent"));
     // Another node decodes it.
     let mut other = node("a1", "", &[("a3", 17948)]);
     ours.iter().for_each(|message| other.user_message(at(0), message));
     assert_eq!(other.member(&"a3".into()).map(|member| member.status), Some(Status::Leaving));
     let intent = LeaveIntent { ltime: 3, node: "a3".into(), prune: false };
-    assert_eq!(said(&mut other), [SerfMessage::Leave(intent)]);
+    assert_eq!(queued(&mut other), [SerfMessage::Leave(intent)]);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn the_state_of_three_nodes_makes_the_same_bytes() {
     let state = &stream[stream.len() - 677..];
     let mut serf = node("a1", "web", &[("a2", 17947), ("a3", 17948)]);
     serf.merge_state(at(0), state, false);
-    assert_eq!((drain(&mut serf).len(), serf.numbers().event_time), (2, 3));
+    assert_eq!((drain(&mut serf).len(), serf.stats().event_time), (2, 3));
     // The clocks of the node have advanced to those of the merged state.
     assert_eq!(serf.local_state(false), state);
 }
@@ -187,8 +187,8 @@ fn the_state_of_a_real_agent_has_members_that_left() {
     // memberlist's part of the stream is handled first.
     serf.notice(at(0), &Notice::Left(known("d3", 1)));
     serf.merge_state(at(0), &stream[stream.len() - 601..], false);
-    let cell = serf.members.get(&"d3".into()).map(|cell| (cell.member.status, cell.heard));
-    assert_eq!((cell, serf.intents.len()), (Some((Status::Left, 6)), 2));
+    let entry = serf.members.get(&"d3".into()).map(|entry| (entry.member.status, entry.status_ltime));
+    assert_eq!((entry, serf.intents.len()), (Some((Status::Left, 6)), 2));
 }
 
 #[test]
@@ -205,9 +205,9 @@ fn the_coordinate_of_a_real_agent() {
 #[test]
 fn a_response_of_a_real_agent_reaches_the_client() {
     let mut serf = node("a1", "web", &[("a2", 17947)]);
-    let request = super::Request { name: "load".into(), ack: true, ..super::Request::default() };
+    let request = super::QueryParams { name: "load".into(), ack: true, ..super::QueryParams::default() };
     let key = serf.query(at(0), request).expect("a query");
-    let [SerfMessage::Query(query)] = &said(&mut serf)[..] else { panic!("no query") };
+    let [SerfMessage::Query(query)] = &queued(&mut serf)[..] else { panic!("no query") };
     drain(&mut serf);
     let Ok(SerfMessage::Response(ack)) = SerfMessage::decode(&users("udp-query-ack")[0]) else { panic!("no ack") };
     let ack = QueryResponse { ltime: query.ltime, id: query.id, from: "a2".into(), ..ack };
@@ -223,7 +223,7 @@ fn the_tags_of_older_protocols_are_read() {
         let alive = alive.expect("an alive message");
         let tags = tags::decode(&alive.meta);
         let config = Config { protocol, tags, ..Config::new("a".into(), Addr(vec![127, 0, 0, 1]), 17946) };
-        let serf = Serf::new(config, Past::default(), at(0), &mut Seeded(1)).expect("a node");
+        let serf = Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).expect("a node");
         assert_eq!((&serf.versions()[..], serf.meta()), (&alive.vsn[..], alive.meta), "{vector}");
     }
 }

@@ -9,7 +9,7 @@ use crate::unit::Time;
 
 /// The announcement in an intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
+pub enum IntentKind {
     /// The node joins.
     Join,
     /// The node leaves.
@@ -18,7 +18,7 @@ pub enum Aim {
 
 #[derive(Debug)]
 struct Intent {
-    aim: Aim,
+    kind: IntentKind,
     ltime: u64,
     since: Time,
 }
@@ -36,23 +36,23 @@ impl Intents {
         Intents { of: BTreeMap::new(), capacity }
     }
 
-    /// Stores an intent if it is newer than the stored one of the node. Returns whether to forward it. An intent that
-    /// does not fit into the table is not forwarded: this node would not recognise it when it returns, and it would
-    /// circulate for ever.
-    pub fn take(&mut self, now: Time, node: &Name, aim: Aim, ltime: u64) -> bool {
+    /// Stores an intent if it is newer than the stored one of the node. Returns whether to rebroadcast it. An intent
+    /// that does not fit into the table is not forwarded: this node would not recognise it when it returns, and it
+    /// would circulate for ever.
+    pub fn take(&mut self, now: Time, node: &Name, kind: IntentKind, ltime: u64) -> bool {
         let full = self.of.len() >= self.capacity;
         match self.of.get_mut(node) {
             Some(known) if ltime <= known.ltime => return false,
-            Some(known) => *known = Intent { aim, ltime, since: now },
+            Some(known) => *known = Intent { kind, ltime, since: now },
             None if full => return false,
-            None => drop(self.of.insert(node.clone(), Intent { aim, ltime, since: now })),
+            None => drop(self.of.insert(node.clone(), Intent { kind, ltime, since: now })),
         }
         true
     }
 
     /// Returns the stored announcement of a node, and its Lamport time.
-    pub fn get(&self, node: &Name) -> Option<(Aim, u64)> {
-        self.of.get(node).map(|intent| (intent.aim, intent.ltime))
+    pub fn get(&self, node: &Name) -> Option<(IntentKind, u64)> {
+        self.of.get(node).map(|intent| (intent.kind, intent.ltime))
     }
 
     /// Removes intents that were stored more than five minutes ago.
@@ -70,25 +70,25 @@ impl Intents {
 mod tests {
     use std::time::Duration;
 
-    use super::{Aim, Intents};
+    use super::{IntentKind, Intents};
     use crate::unit::Time;
 
     #[test]
     fn only_the_newest_intent_counts_and_only_once() {
         let mut intents = Intents::new(9);
         let node = "a".into();
-        assert!(intents.take(Time::ZERO, &node, Aim::Join, 0));
-        assert!(!intents.take(Time::ZERO, &node, Aim::Leave, 0));
-        assert!(intents.take(Time::ZERO, &node, Aim::Leave, 3));
-        assert!(!intents.take(Time::ZERO, &node, Aim::Join, 2));
-        assert_eq!(intents.get(&node), Some((Aim::Leave, 3)));
+        assert!(intents.take(Time::ZERO, &node, IntentKind::Join, 0));
+        assert!(!intents.take(Time::ZERO, &node, IntentKind::Leave, 0));
+        assert!(intents.take(Time::ZERO, &node, IntentKind::Leave, 3));
+        assert!(!intents.take(Time::ZERO, &node, IntentKind::Join, 2));
+        assert_eq!(intents.get(&node), Some((IntentKind::Leave, 3)));
         assert_eq!(intents.get(&"b".into()), None);
     }
 
     #[test]
     fn an_intent_is_kept_for_five_minutes() {
         let mut intents = Intents::new(9);
-        intents.take(Time::ZERO, &"a".into(), Aim::Join, 1);
+        intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 1);
         intents.reap(Time::ZERO + Duration::from_secs(300));
         assert_eq!(intents.len(), 1);
         intents.reap(Time::ZERO + Duration::from_millis(300_001));
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn intents_are_bounded() {
         let mut intents = Intents::new(1);
-        assert!(intents.take(Time::ZERO, &"a".into(), Aim::Join, 1));
-        assert!(!intents.take(Time::ZERO, &"b".into(), Aim::Join, 1));
-        assert!(intents.take(Time::ZERO, &"a".into(), Aim::Join, 2));
+        assert!(intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 1));
+        assert!(!intents.take(Time::ZERO, &"b".into(), IntentKind::Join, 1));
+        assert!(intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 2));
         assert_eq!(intents.len(), 1);
     }
 }

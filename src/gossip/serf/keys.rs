@@ -1,19 +1,19 @@
-//! Operations on the keys of all members, and their results.
+//! Cluster-wide key operations, and their results.
 
 use zeroize::Zeroizing;
 
 use super::machine::Serf;
 use super::output::{KeyOperation, KeyReport, Refusal};
-use super::query::{Purpose, Request};
+use super::query::{Purpose, QueryParams};
 use crate::gossip::wire::serf::{KeyRequest, SerfMessage};
 use crate::gossip::{Level, Name};
 use crate::unit::Time;
 
 /// The responses so far.
 #[derive(Debug)]
-pub(super) struct Collection(KeyReport);
+pub(super) struct KeyResponses(KeyReport);
 
-impl Collection {
+impl KeyResponses {
     /// The report with its summary of errors.
     pub fn report(self) -> KeyReport {
         let KeyReport { nodes, errors, responses, .. } = self.0;
@@ -30,7 +30,7 @@ impl Collection {
 
 /// Decodes base64. The error is the offset of the first wrong byte, as Go counts it. Line breaks are ignored.
 pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
-    // The capacity suffices: a reallocation would leave a copy that is not wiped.
+    // The capacity must suffice: a reallocation would leave a copy that is not zeroized.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len() / 4 * 3 + 3));
     let (mut word, mut held, mut padding): (u32, usize, usize) = (0, 0, 0);
     for (at, letter) in text.iter().enumerate().filter(|(_, letter)| !b"\r\n".contains(letter)) {
@@ -75,7 +75,7 @@ pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {
 }
 
 impl Serf {
-    /// Starts an operation on the keyrings of all members. Returns the key of its report.
+    /// Starts a key operation on all members. Returns the id under which its report is output.
     pub fn keys(&mut self, now: Time, operation: KeyOperation) -> Result<u64, Refusal> {
         let (name, text) = match &operation {
             KeyOperation::Install(key) => ("_serf_install-key", key.as_slice()),
@@ -87,17 +87,17 @@ impl Serf {
         let payload = Some(SerfMessage::KeyRequest(KeyRequest { key }).encode());
         let keys = (operation == KeyOperation::List).then(Default::default);
         // The operation waits for the members that are present now, not for later ones.
-        let collection = Collection(KeyReport { nodes: self.members.present(), keys, ..KeyReport::default() });
-        let request = Request { name: name.into(), payload, ..Request::default() };
-        let key = self.ask(now, request, Purpose::Keys(collection))?;
-        self.settle(now);
+        let responses = KeyResponses(KeyReport { nodes: self.members.present(), keys, ..KeyReport::default() });
+        let request = QueryParams { name: name.into(), payload, ..QueryParams::default() };
+        let key = self.send_query(now, request, Purpose::Keys(responses))?;
+        self.record_clock(now);
         Ok(key)
     }
 
     /// Counts a response about keys. The operation ends when all members have responded.
-    pub(super) fn hear_keys(&mut self, now: Time, ltime: u64, from: Name, payload: &[u8]) {
-        let purpose = self.inquiries.get_mut(&ltime).map(|inquiry| &mut inquiry.purpose);
-        let Some(Purpose::Keys(Collection(report))) = purpose else { return };
+    pub(super) fn handle_key_response(&mut self, now: Time, ltime: u64, from: Name, payload: &[u8]) {
+        let purpose = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose);
+        let Some(Purpose::Keys(KeyResponses(report))) = purpose else { return };
         report.responses += 1;
         let mut warning = None;
         match SerfMessage::decode(payload) {
@@ -128,7 +128,7 @@ impl Serf {
             self.log(Level::Warn, text);
         }
         if whole {
-            self.close_inquiry(now, ltime);
+            self.finish_query(now, ltime);
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
     use super::base64;
     use crate::gossip::Name;
     use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, hear, known, said, serf, serf_with};
+    use crate::gossip::serf::machine::tests::{at, config, drain, known, queued, receive, serf, serf_with};
     use crate::gossip::serf::{KeyChange, KeyOperation, KeyOutcome, KeyReport, Output, Refusal, Serf};
     use crate::gossip::swim::{Delegate, Notice};
     use crate::gossip::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
@@ -146,7 +146,7 @@ mod tests {
     const KEY: &[u8] = b"dGVzdGtleTE2Ynl0ZXMhIQ==";
 
     fn asked(serf: &mut Serf) -> Query {
-        match &said(serf)[..] {
+        match &queued(serf)[..] {
             [SerfMessage::Query(query)] => query.clone(),
             other => panic!("{other:?}"),
         }
@@ -154,7 +154,7 @@ mod tests {
 
     fn answer(serf: &mut Serf, query: &Query, from: &str, payload: Vec<u8>) {
         let response = QueryResponse { ltime: query.ltime, id: query.id, from: from.into(), flags: 0, payload };
-        hear(serf, at(1), SerfMessage::Response(response));
+        receive(serf, at(1), SerfMessage::Response(response));
     }
 
     fn says(response: KeyResponse) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Lamport clocks: counters that order events without synchronised time.
 
 /// The largest step of a clock. A received time that is further ahead is forged, and could use up all later times.
-const LEAP: u64 = 1 << 32;
+const MAX_CLOCK_STEP: u64 = 1 << 32;
 
 /// A Lamport clock. It starts at 1: time 0 stands for a member that has sent no intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,16 +19,16 @@ impl Clock {
         self.0
     }
 
-    /// Advances the clock past the `time` of a received event, unless that is more than [`LEAP`] ahead. At the largest
-    /// number the clock stops instead of starting again.
+    /// Advances the clock past the `time` of a received event, unless that is more than [`MAX_CLOCK_STEP`] ahead. The
+    /// clock saturates instead of wrapping.
     pub fn witness(&mut self, time: u64) {
-        if time >= self.0 && time - self.0 <= LEAP {
+        if time >= self.0 && time - self.0 <= MAX_CLOCK_STEP {
             self.0 = time.saturating_add(1);
         }
     }
 
-    /// Advances the clock like [`Clock::witness`], but without the limit of [`LEAP`]. At its start the node adopts the
-    /// clock of its last run or of the other members. Only times from 2^63 on are refused.
+    /// Like [`Clock::witness`], but without the limit of [`MAX_CLOCK_STEP`]. At startup the node adopts the clock of
+    /// its snapshot or of the other members. Only times from 2^63 on are refused.
     pub fn follow(&mut self, time: u64) {
         if time >= self.0 && time < 1 << 63 {
             self.0 = time + 1;
@@ -45,7 +45,7 @@ impl Clock {
 
 #[cfg(test)]
 mod tests {
-    use super::{Clock, LEAP};
+    use super::{Clock, MAX_CLOCK_STEP};
 
     #[test]
     fn a_clock_starts_at_one_and_moves_past_received_times() {
@@ -70,10 +70,10 @@ mod tests {
     #[test]
     fn a_clock_does_not_leap() {
         let mut clock = Clock::default();
-        clock.witness(2 + LEAP);
+        clock.witness(2 + MAX_CLOCK_STEP);
         assert_eq!(clock.time(), 1);
-        clock.witness(1 + LEAP);
-        assert_eq!(clock.time(), 2 + LEAP);
+        clock.witness(1 + MAX_CLOCK_STEP);
+        assert_eq!(clock.time(), 2 + MAX_CLOCK_STEP);
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_at_its_end_does_not_begin_again() {
+    fn a_clock_saturates() {
         let mut clock = Clock(u64::MAX);
         assert_eq!((clock.stamp(), clock.time()), (u64::MAX, u64::MAX));
     }

@@ -1,6 +1,6 @@
 //! Leaves the cluster: the node sends its intent to all members, then memberlist leaves.
 
-use super::config::LEAVE_PROPAGATE;
+use super::config::LEAVE_PROPAGATE_DELAY;
 use super::machine::Serf;
 use super::output::Output;
 use super::queues::push;
@@ -14,11 +14,11 @@ use crate::unit::Time;
 pub(super) enum Leave {
     /// The node stays.
     No,
-    /// The intent is being sent: until `ticket` has been sent often enough, and no longer than `until`.
+    /// The intent is being broadcast, until `ticket` has been sent often enough or `until` has passed.
     Intent { ticket: Option<Ticket>, until: Time },
     /// memberlist is leaving, until this time at the latest.
     Memberlist { until: Time },
-    /// The news of the leave spreads until this time.
+    /// The leave propagates until this time.
     Propagating { until: Time },
     /// The node has left.
     Done,
@@ -44,41 +44,41 @@ impl Serf {
         if self.leave != Leave::No {
             return;
         }
-        if let Some(journal) = &mut self.journal {
-            journal.leave();
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.leave();
         }
         let intent = LeaveIntent { ltime: self.clock.stamp(), node: self.config.name.clone(), prune: false };
         let message = SerfMessage::Leave(intent.clone()).encode();
         let until = now + self.config.broadcast_timeout;
         self.leave = Leave::Intent { ticket: None, until };
-        self.hear_leave(now, &intent);
+        self.handle_leave_intent(now, &intent);
         let ticket = if self.others_alive() { push(&mut self.queues.intents, message) } else { None };
         self.leave = Leave::Intent { ticket, until };
         self.continue_leave_if_intent_sent();
-        self.settle(now);
+        self.record_clock(now);
     }
 
-    /// Records that memberlist has left. The node then waits until the news has spread.
+    /// Records that memberlist has left. The node then waits for the leave to propagate.
     pub fn departed(&mut self, now: Time) {
         if matches!(self.leave, Leave::Intent { .. } | Leave::Memberlist { .. }) {
-            self.leave = Leave::Propagating { until: now + LEAVE_PROPAGATE };
+            self.leave = Leave::Propagating { until: now + LEAVE_PROPAGATE_DELAY };
         }
     }
 
-    /// Lets memberlist leave once the intent has been sent often enough, or when no other member is there to receive
-    /// it. Called after each message taken from the queues and each lost member.
+    /// Starts memberlist's leave once the intent has been sent often enough, or when no other member is left to receive
+    /// it. Called after each read of the queues, and after each failure or leave of a member.
     pub(super) fn continue_leave_if_intent_sent(&mut self) {
         if let Leave::Intent { ticket, until } = self.leave
-            && (ticket.is_none_or(|ticket| self.queues.was_told(ticket, self.members.len()))
+            && (ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()))
                 || self.members.present() <= 1)
         {
-            // The caller has no clock: the latest possible time is used instead.
+            // The caller does not know the current time, so the deadline of the intent stands in for it.
             self.leave_memberlist(until);
         }
     }
 
-    /// Starts the next step of the leave if the time limit of the current one has passed.
-    pub(super) fn go_on_leaving(&mut self, now: Time) {
+    /// Starts the next step of the leave if the deadline of the current one has passed.
+    pub(super) fn advance_leave(&mut self, now: Time) {
         if self.leave.deadline().is_none_or(|until| until > now) {
             return;
         }
@@ -94,7 +94,7 @@ impl Serf {
             Leave::Propagating { .. } => {
                 self.leave = Leave::Done;
                 if let Some(coalescer) = &mut self.coalescer {
-                    self.out.extend(coalescer.rest().into_iter().map(Output::Event));
+                    self.out.extend(coalescer.flush().into_iter().map(Output::Event));
                 }
                 self.out.push_back(Output::Left);
             }
@@ -112,8 +112,8 @@ impl Serf {
 #[cfg(test)]
 mod tests {
     use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, hear, known, serf, serf_with};
-    use crate::gossip::serf::{Output, Record, Status};
+    use crate::gossip::serf::machine::tests::{at, config, drain, known, receive, serf, serf_with};
+    use crate::gossip::serf::{Output, SnapshotWrite, Status};
     use crate::gossip::swim::{Delegate, Notice};
     use crate::gossip::wire::serf::{LeaveIntent, SerfMessage};
 
@@ -160,7 +160,7 @@ mod tests {
         let mut serf = serf(&["a", "b"]);
         serf.leave(at(0));
         for (name, outputs) in [("a", vec![]), ("b", vec![Output::Leave])] {
-            hear(&mut serf, at(100), SerfMessage::Leave(LeaveIntent { ltime: 1, node: name.into(), prune: false }));
+            receive(&mut serf, at(100), SerfMessage::Leave(LeaveIntent { ltime: 1, node: name.into(), prune: false }));
             assert_eq!(drain(&mut serf), [], "{name} is still there");
             serf.notice(at(200), &Notice::Left(known(name, 1)));
             let happened = drain(&mut serf).into_iter().filter(|output| *output == Output::Leave);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_has_a_time_limit() {
+    fn a_leave_has_a_timeout() {
         let mut serf = serf(&["a"]);
         serf.leave(at(0));
         serf.tick(at(5000));
@@ -183,7 +183,7 @@ mod tests {
     fn a_leaving_node_does_not_refute_its_leave() {
         let mut serf = serf(&["a"]);
         serf.leave(at(0));
-        hear(&mut serf, at(0), SerfMessage::Leave(LeaveIntent { ltime: 9, node: "me".into(), prune: false }));
+        receive(&mut serf, at(0), SerfMessage::Leave(LeaveIntent { ltime: 9, node: "me".into(), prune: false }));
         assert_eq!(serf.member(&"me".into()).map(|member| member.status), Some(Status::Leaving));
     }
 
@@ -191,6 +191,6 @@ mod tests {
     fn the_snapshot_records_a_leave_first() {
         let mut serf = serf_with(Config { snapshot: true, ..config() }, &["a"]);
         serf.leave(at(0));
-        assert_eq!(drain(&mut serf), [Output::Snapshot(Record::Sync(b"leave\n".to_vec()))]);
+        assert_eq!(drain(&mut serf), [Output::Snapshot(SnapshotWrite::Sync(b"leave\n".to_vec()))]);
     }
 }

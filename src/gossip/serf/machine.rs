@@ -7,49 +7,36 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use super::coalesce::Coalescer;
-use super::complaint::Complaint;
-use super::config::{Config, EVENTS_WEIGHT, QUERIES_WEIGHT};
+use super::config::{Config, MAX_RECENT_EVENT_BYTES, MAX_RECENT_QUERIES};
 use super::coordinate::{Coordinate, Vivaldi};
-use super::event::{Event, Kind};
+use super::event::{Event, MemberEventKind};
 use super::intent::Intents;
 use super::lamport::Clock;
 use super::leave::Leave;
+use super::maintenance::Maintenance;
 use super::member::{Member, MemberEntry, Members, Status};
 use super::output::{Output, Refusal};
 use super::query::SentQuery;
-use super::question::Question;
 use super::queues::Queues;
+use super::received_query::ReceivedQuery;
 use super::ring::Ring;
-use super::snapshot::{Journal, Past};
-use super::upkeep::Upkeep;
-use crate::gossip::paced::Paced;
+use super::snapshot::{SnapshotState, SnapshotWriter};
+use super::warning::WarningKind;
+use crate::gossip::rate_limit::RateLimiter;
 use crate::gossip::wire::message::{Addr, VSN};
 use crate::gossip::wire::tags::{self, Tags};
-use crate::gossip::{Dice, Level, Name, dice};
+use crate::gossip::{Level, Name};
+use crate::rng::{Rng, SplitMix64, shuffle};
 use crate::unit::Time;
-
-/// Random numbers from a seed (SplitMix64). Relays, query ids and coordinates need no cryptographic randomness.
-#[derive(Debug)]
-pub(super) struct Seed(u64);
-
-impl Dice for Seed {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-}
 
 /// Statistics for `serf info`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct SerfStats {
     /// Number of members of any status.
     pub members: usize,
-    /// Those that failed.
+    /// Number of failed members.
     pub failed: usize,
-    /// Those that left.
+    /// Number of members that have left.
     pub left: usize,
     /// The Lamport clock of members.
     pub member_time: u64,
@@ -71,13 +58,14 @@ pub struct Numbers {
 #[derive(Debug)]
 pub struct Serf {
     pub(super) config: Config,
-    pub(super) dice: Seed,
+    /// Relays, query ids and coordinates need no cryptographic randomness.
+    pub(super) rng: SplitMix64,
     pub(super) clock: Clock,
     pub(super) event_clock: Clock,
     pub(super) query_clock: Clock,
     pub(super) members: Members,
     pub(super) intents: Intents,
-    /// Members that a force-leave with `prune` found alive, and when to erase them.
+    /// Members that were still leaving at a force-leave with `prune`, and when to erase them.
     pub(super) prunes: BTreeMap<Name, Time>,
     /// Recent user events: names and payloads.
     pub(super) events: Ring<(Name, Vec<u8>)>,
@@ -85,41 +73,41 @@ pub struct Serf {
     pub(super) queries: Ring<u32>,
     /// Whether the next join skips user events from before it.
     pub(super) ignore_old: bool,
-    /// Whether another node has sent its state.
-    pub(super) met: bool,
+    /// Whether a push/pull with another node has been merged.
+    pub(super) has_merged_state: bool,
     /// Pending queries of this node, by Lamport time.
-    pub(super) inquiries: BTreeMap<u64, SentQuery>,
-    /// Queries that this node may respond to, by key.
-    pub(super) questions: BTreeMap<u64, Question>,
+    pub(super) sent_queries: BTreeMap<u64, SentQuery>,
+    /// Received queries that this node may still respond to, by key.
+    pub(super) received_queries: BTreeMap<u64, ReceivedQuery>,
     pub(super) next_key: u64,
     pub(super) queues: Queues,
     pub(super) vivaldi: Vivaldi,
-    pub(super) journal: Option<Journal>,
+    pub(super) snapshot: Option<SnapshotWriter>,
     pub(super) coalescer: Option<Coalescer>,
     pub(super) leave: Leave,
     /// Members of the snapshot that are still to be joined; the join of the first is in progress.
     pub(super) rejoin: VecDeque<(Name, SocketAddr)>,
-    pub(super) upkeep: Upkeep,
-    complaints: Paced<Complaint>,
+    pub(super) maintenance: Maintenance,
+    warnings: RateLimiter<WarningKind>,
     pub(super) out: VecDeque<Output>,
 }
 
 impl Serf {
     /// Creates a node that knows no other member. `past` comes from its snapshot; empty without one.
-    pub fn new(config: Config, past: Past, now: Time, dice: &mut dyn Dice) -> Result<Serf, Refusal> {
+    pub fn new(config: Config, past: SnapshotState, now: Time, rng: &mut dyn Rng) -> Result<Serf, Refusal> {
         encode_tags(config.protocol, &config.tags)?;
         let mut rejoin: Vec<_> = past.alive.iter().map(|(name, address)| (name.clone(), *address)).collect();
         rejoin.retain(|(name, _)| *name != config.name);
-        dice::shuffle(dice, &mut rejoin);
+        shuffle(rng, &mut rejoin);
         let mut clocks = [Clock::default(); 3];
         clocks.iter_mut().zip([past.clock, past.event_clock, past.query_clock]).for_each(|(c, time)| c.follow(time));
         let [clock, event_clock, query_clock] = clocks;
-        let mut events = Ring::new(EVENTS_WEIGHT);
-        let mut queries = Ring::new(QUERIES_WEIGHT);
+        let mut events = Ring::new(MAX_RECENT_EVENT_BYTES);
+        let mut queries = Ring::new(MAX_RECENT_QUERIES);
         events.ignore_before(past.event_clock.saturating_add(1));
         queries.ignore_before(past.query_clock.saturating_add(1));
         let mut serf = Serf {
-            dice: Seed(dice.next()),
+            rng: SplitMix64(rng.next()),
             clock,
             event_clock,
             query_clock,
@@ -129,18 +117,18 @@ impl Serf {
             events,
             queries,
             ignore_old: false,
-            met: false,
-            inquiries: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            has_merged_state: false,
+            sent_queries: BTreeMap::new(),
+            received_queries: BTreeMap::new(),
             next_key: 1,
             queues: Queues::new(config.retransmit),
             vivaldi: Vivaldi::default(),
-            journal: config.snapshot.then(|| Journal::new(past, config.rejoin)),
+            snapshot: config.snapshot.then(|| SnapshotWriter::new(past, config.rejoin)),
             coalescer: config.coalesce.then(Coalescer::default),
             leave: Leave::No,
             rejoin: rejoin.into(),
-            upkeep: Upkeep::new(now),
-            complaints: Paced::default(),
+            maintenance: Maintenance::new(now),
+            warnings: RateLimiter::default(),
             out: VecDeque::new(),
             config,
         };
@@ -159,7 +147,7 @@ impl Serf {
         [min, max, current, delegate_min, delegate_max, self.config.protocol]
     }
 
-    /// Checks whether other members would accept these tags: whether they are short enough.
+    /// Checks that the encoded tags are short enough for other members to accept them.
     pub fn check_tags(&self, tags: &Tags) -> Result<(), Refusal> {
         encode_tags(self.config.protocol, tags).map(drop)
     }
@@ -183,7 +171,7 @@ impl Serf {
         &self.config.tags
     }
 
-    /// Drops the queries that wait to be sent on.
+    /// Drops the queries that are queued for broadcast.
     pub fn drop_queued_queries(&mut self) {
         self.queues.queries.prune(0);
     }
@@ -196,52 +184,52 @@ impl Serf {
     /// The next action for the node; call it until it returns `None`.
     #[expect(clippy::should_implement_trait, reason = "as the other machines have it")]
     pub fn next(&mut self) -> Option<Output> {
-        if let Some(journal) = &mut self.journal {
-            self.out.extend(journal.take().into_iter().map(Output::Snapshot));
+        if let Some(snapshot) = &mut self.snapshot {
+            self.out.extend(snapshot.take().into_iter().map(Output::Snapshot));
         }
         self.out.pop_front()
     }
 
     /// Performs everything that is due.
     pub fn tick(&mut self, now: Time) {
-        self.close_inquiries(now);
-        self.keep_up(now);
-        self.go_on_leaving(now);
+        self.expire_queries(now);
+        self.run_maintenance(now);
+        self.advance_leave(now);
         if let Some(coalescer) = &mut self.coalescer {
             self.out.extend(coalescer.due(now).into_iter().map(Output::Event));
         }
-        self.settle(now);
+        self.record_clock(now);
     }
 
     /// When to call [`Serf::tick`] at the latest; `None` if nothing is pending.
     pub fn deadline(&self) -> Option<Time> {
         let coalesced = self.coalescer.as_ref().and_then(Coalescer::deadline);
-        let noted = self.journal.as_ref().and_then(Journal::deadline);
-        let asked = self.inquiries.values().map(|inquiry| inquiry.until).min();
-        [coalesced, noted, asked, self.upkeep_deadline(), self.leave.deadline()].into_iter().flatten().min()
+        let noted = self.snapshot.as_ref().and_then(SnapshotWriter::deadline);
+        let asked = self.sent_queries.values().map(|sent| sent.until).min();
+        [coalesced, noted, asked, self.maintenance_deadline(), self.leave.deadline()].into_iter().flatten().min()
     }
 
     /// All members.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().map(|(_, cell)| &cell.member)
+        self.members.iter().map(|(_, entry)| &entry.member)
     }
 
     /// A member by its name.
     pub fn member(&self, name: &Name) -> Option<&Member> {
-        self.members.get(name).map(|cell| &cell.member)
+        self.members.get(name).map(|entry| &entry.member)
     }
 
     /// The network coordinate of a member, or of this node.
     pub fn coordinate(&self, name: &Name) -> Option<Coordinate> {
         if *name == self.config.name {
-            return self.config.coordinates.then(|| *self.vivaldi.place());
+            return self.config.coordinates.then(|| *self.vivaldi.coordinate());
         }
-        self.members.get(name).and_then(|cell| cell.coordinate)
+        self.members.get(name).and_then(|entry| entry.coordinate)
     }
 
     /// Statistics for `serf info`.
-    pub fn numbers(&self) -> Numbers {
-        Numbers {
+    pub fn stats(&self) -> SerfStats {
+        SerfStats {
             members: self.members.len(),
             failed: self.members.of(Status::Failed),
             left: self.members.of(Status::Left),
@@ -255,11 +243,11 @@ impl Serf {
         }
     }
 
-    /// Passes the Lamport clock of members to the snapshot.
-    pub(super) fn settle(&mut self, now: Time) {
-        if let Some(journal) = &mut self.journal {
-            journal.due(now, self.clock.time());
-            journal.ticked(now, self.clock.time());
+    /// Passes the member Lamport clock to the snapshot writer.
+    pub(super) fn record_clock(&mut self, now: Time) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.due(now, self.clock.time());
+            snapshot.clock_advanced(now, self.clock.time());
         }
     }
 
@@ -268,14 +256,14 @@ impl Serf {
     }
 
     /// Logs a warning about another node. Each kind is logged at most once a minute.
-    pub(super) fn complain(&mut self, now: Time, complaint: Complaint, text: impl FnOnce() -> String) {
-        if let Some(more) = self.complaints.count(now, complaint) {
-            self.log(complaint.level(), text() + &more);
+    pub(super) fn warn(&mut self, now: Time, kind: WarningKind, text: impl FnOnce() -> String) {
+        if let Some(more) = self.warnings.count(now, kind) {
+            self.log(kind.level(), text() + &more);
         }
     }
 
     /// Reports an event to handlers and clients, possibly after a delay.
-    pub(super) fn tell(&mut self, now: Time, event: Event) {
+    pub(super) fn emit(&mut self, now: Time, event: Event) {
         let passed = match &mut self.coalescer {
             Some(coalescer) => coalescer.take(now, event),
             None => Some(event),
@@ -284,31 +272,35 @@ impl Serf {
     }
 
     /// Reports a change of a member to the log, the snapshot, handlers and clients.
-    pub(super) fn tell_member(&mut self, now: Time, kind: Kind, forced: bool, cell: &MemberEntry) {
-        let member = &cell.member;
+    pub(super) fn emit_member_event(&mut self, now: Time, kind: MemberEventKind, forced: bool, entry: &MemberEntry) {
+        let member = &entry.member;
         let forced = if forced { " (forced)" } else { "" };
         let text = match kind {
-            Kind::Join | Kind::Leave | Kind::Failed => {
-                format!("serf: {}{forced}: {} {}", kind.camel(), member.name, member.shown_ip())
+            MemberEventKind::Join | MemberEventKind::Leave | MemberEventKind::Failed => {
+                format!("serf: {}{forced}: {} {}", kind.log_name(), member.name, member.shown_ip())
             }
-            Kind::Update | Kind::Reap => format!("serf: {}{forced}: {}", kind.camel(), member.name),
+            MemberEventKind::Update | MemberEventKind::Reap => {
+                format!("serf: {}{forced}: {}", kind.log_name(), member.name)
+            }
         };
         self.log(Level::Info, text);
-        if let Some(journal) = &mut self.journal {
+        if let Some(snapshot) = &mut self.snapshot {
             match (kind, member.socket()) {
-                (Kind::Join, Some(address)) => journal.alive(&member.name, address, self.clock.time()),
-                (Kind::Leave | Kind::Failed, _) => journal.not_alive(&member.name, self.clock.time()),
-                (Kind::Join, None) | (Kind::Update | Kind::Reap, _) => {}
+                (MemberEventKind::Join, Some(address)) => snapshot.alive(&member.name, address, self.clock.time()),
+                (MemberEventKind::Leave | MemberEventKind::Failed, _) => {
+                    snapshot.not_alive(&member.name, self.clock.time())
+                }
+                (MemberEventKind::Join, None) | (MemberEventKind::Update | MemberEventKind::Reap, _) => {}
             }
         }
-        self.tell(now, Event::Members { kind, members: vec![member.clone()] });
+        self.emit(now, Event::Members { kind, members: vec![member.clone()] });
     }
 }
 
 /// Encodes tags as memberlist's metadata. Before protocol 3, that is the value of the tag `role` alone.
 fn encode_tags(protocol: u8, tags: &Tags) -> Result<Vec<u8>, Refusal> {
     let meta = if protocol < 3 { tags::encode_role(tags) } else { tags::encode(tags) };
-    if meta.len() > tags::LARGEST { Err(Refusal::Tags(tags::LARGEST)) } else { Ok(meta) }
+    if meta.len() > tags::MAX_TAGS_BYTES { Err(Refusal::Tags(tags::MAX_TAGS_BYTES)) } else { Ok(meta) }
 }
 
 #[cfg(test)]
@@ -316,14 +308,14 @@ pub(super) mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::{Config, Output, Past, Serf};
+    use super::{Config, Output, Serf, SnapshotState};
     use crate::gossip::Name;
-    use crate::gossip::dice::tests::Seeded;
     use crate::gossip::serf::{Event, Refusal};
     use crate::gossip::swim::{Delegate, Member, Notice, Record, State};
     use crate::gossip::wire::message::{Addr, VSN};
     use crate::gossip::wire::serf::SerfMessage;
     use crate::gossip::wire::tags::{self, Tags};
+    use crate::rng::SplitMix64;
     use crate::unit::Time;
 
     /// This many milliseconds after the start.
@@ -355,7 +347,8 @@ pub(super) mod tests {
 
     /// The node `me` with these other members; the outputs for them are already removed.
     pub fn serf_with(config: Config, others: &[&str]) -> Serf {
-        let mut serf = Serf::new(config, Past::default(), Time::ZERO, &mut Seeded(1)).expect("a configuration");
+        let mut serf =
+            Serf::new(config, SnapshotState::default(), Time::ZERO, &mut SplitMix64(1)).expect("a configuration");
         serf.notice(Time::ZERO, &Notice::Joined(known("me", 1)));
         for (name, host) in others.iter().zip(2..) {
             serf.notice(Time::ZERO, &Notice::Joined(known(name, host)));
@@ -387,7 +380,7 @@ pub(super) mod tests {
         let word = |output| match output {
             Output::Event(Event::Members { kind, members }) => {
                 let names: Vec<_> = members.iter().map(|member| member.name.to_string()).collect();
-                Some(format!("{} {}", kind.word(), names.join(",")))
+                Some(format!("{} {}", kind.as_str(), names.join(",")))
             }
             Output::Event(Event::User { ltime, name, .. }) => Some(format!("user {name} {ltime}")),
             Output::Event(Event::Query { ltime, name, .. }) => Some(format!("query {name} {ltime}")),
@@ -397,12 +390,12 @@ pub(super) mod tests {
     }
 
     /// Passes the node a message from another one.
-    pub fn hear(serf: &mut Serf, now: Time, message: SerfMessage) {
+    pub fn receive(serf: &mut Serf, now: Time, message: SerfMessage) {
         serf.user_message(now, &message.encode());
     }
 
     /// The queued broadcasts of the node, each once.
-    pub fn said(serf: &mut Serf) -> Vec<SerfMessage> {
+    pub fn queued(serf: &mut Serf) -> Vec<SerfMessage> {
         let queues = [&mut serf.queues.intents, &mut serf.queues.queries, &mut serf.queues.events];
         let bytes: Vec<Vec<u8>> = queues.into_iter().flat_map(|queue| queue.take(0, usize::MAX, 1)).collect();
         bytes.iter().map(|bytes| SerfMessage::decode(bytes).expect("a message")).collect()
@@ -420,7 +413,10 @@ pub(super) mod tests {
         assert_eq!(drain(&mut serf), []);
         assert_eq!((serf.tags(), serf.meta().len()), (&fits, 512));
         let config = Config { tags: tags(&[("role", &"x".repeat(600))]), ..config() };
-        assert_eq!(Serf::new(config, Past::default(), at(0), &mut Seeded(1)).err(), Some(Refusal::Tags(512)));
+        assert_eq!(
+            Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).err(),
+            Some(Refusal::Tags(512))
+        );
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub enum Status {
 
 impl Status {
     /// The name of the status.
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Status::None => "none",
             Status::Alive => "alive",
@@ -40,7 +40,7 @@ impl Status {
     }
 }
 
-/// A member: its status, and the record that it sends about itself. A `Member` dereferences to the record.
+/// A member: its status, and the record that it announces about itself. A `Member` dereferences to the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// Its record, shared with memberlist: a large cluster has thousands of members.
@@ -78,7 +78,7 @@ impl Member {
 pub(super) struct MemberEntry {
     pub member: Member,
     /// The Lamport time of the last intent that was applied to it.
-    pub heard: u64,
+    pub status_ltime: u64,
     /// When it failed or left; `None` if it did not.
     pub gone: Option<Time>,
     /// Its last network coordinate.
@@ -88,7 +88,7 @@ pub(super) struct MemberEntry {
 /// All members, up to a maximum number.
 #[derive(Debug)]
 pub(super) struct Members {
-    cells: BTreeMap<Name, MemberEntry>,
+    entries: BTreeMap<Name, MemberEntry>,
     capacity: usize,
     /// Number of members of each status.
     counts: [usize; 5],
@@ -96,31 +96,31 @@ pub(super) struct Members {
 
 impl Members {
     pub fn new(capacity: usize) -> Members {
-        Members { cells: BTreeMap::new(), capacity, counts: [0; 5] }
+        Members { entries: BTreeMap::new(), capacity, counts: [0; 5] }
     }
 
     pub fn get(&self, name: &Name) -> Option<&MemberEntry> {
-        self.cells.get(name)
+        self.entries.get(name)
     }
 
     /// Changes a member, and updates the counts. `None` if there is no such member.
     pub fn change<R>(&mut self, name: &Name, change: impl FnOnce(&mut MemberEntry) -> R) -> Option<R> {
-        let cell = self.cells.get_mut(name)?;
-        let before = cell.member.status;
-        let result = change(cell);
-        let after = cell.member.status;
+        let entry = self.entries.get_mut(name)?;
+        let before = entry.member.status;
+        let result = change(entry);
+        let after = entry.member.status;
         self.count(before, -1);
         self.count(after, 1);
         Some(result)
     }
 
     /// Adds or replaces a member. Returns false if the table is full.
-    pub fn insert(&mut self, cell: MemberEntry) -> bool {
-        if self.cells.len() >= self.capacity && !self.cells.contains_key(&cell.member.name) {
+    pub fn insert(&mut self, entry: MemberEntry) -> bool {
+        if self.entries.len() >= self.capacity && !self.entries.contains_key(&entry.member.name) {
             return false;
         }
-        let status = cell.member.status;
-        if let Some(old) = self.cells.insert(cell.member.name.clone(), cell) {
+        let status = entry.member.status;
+        if let Some(old) = self.entries.insert(entry.member.name.clone(), entry) {
             self.count(old.member.status, -1);
         }
         self.count(status, 1);
@@ -128,9 +128,9 @@ impl Members {
     }
 
     pub fn remove(&mut self, name: &Name) -> Option<MemberEntry> {
-        let cell = self.cells.remove(name)?;
-        self.count(cell.member.status, -1);
-        Some(cell)
+        let entry = self.entries.remove(name)?;
+        self.count(entry.member.status, -1);
+        Some(entry)
     }
 
     /// Adds `by` to the number of members with this status.
@@ -141,11 +141,11 @@ impl Members {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &MemberEntry)> {
-        self.cells.iter()
+        self.entries.iter()
     }
 
     pub fn len(&self) -> usize {
-        self.cells.len()
+        self.entries.len()
     }
 
     /// Number of members with this status.
@@ -160,7 +160,7 @@ impl Members {
 
     /// The member that failed or left the longest time ago.
     pub fn longest_gone(&self) -> Option<Name> {
-        let gone = self.cells.iter().filter_map(|(name, cell)| cell.gone.map(|since| (since, name)));
+        let gone = self.entries.iter().filter_map(|(name, entry)| entry.gone.map(|since| (since, name)));
         gone.min().map(|(_, name)| name.clone())
     }
 }
@@ -170,7 +170,7 @@ mod tests {
     use super::{Member, MemberEntry, Members, Record, Status};
     use crate::gossip::wire::message::Addr;
 
-    fn cell(name: &str, status: Status) -> MemberEntry {
+    fn entry(name: &str, status: Status) -> MemberEntry {
         let record = Record { name: name.into(), ..Record::default() };
         MemberEntry { member: Member { record: record.into(), status }, ..MemberEntry::default() }
     }
@@ -186,12 +186,12 @@ mod tests {
     #[test]
     fn members_are_counted_by_status() {
         let mut members = Members::new(2);
-        assert!(members.insert(cell("a", Status::Alive)));
-        assert!(members.insert(cell("b", Status::Failed)));
-        assert!(!members.insert(cell("c", Status::Alive)));
-        members.change(&"a".into(), |cell| cell.member.status = Status::Leaving);
+        assert!(members.insert(entry("a", Status::Alive)));
+        assert!(members.insert(entry("b", Status::Failed)));
+        assert!(!members.insert(entry("c", Status::Alive)));
+        members.change(&"a".into(), |entry| entry.member.status = Status::Leaving);
         assert_eq!((members.of(Status::Alive), members.of(Status::Leaving), members.present()), (0, 1, 1));
-        assert!(members.insert(cell("b", Status::Alive)));
+        assert!(members.insert(entry("b", Status::Alive)));
         assert_eq!((members.of(Status::Failed), members.present(), members.len()), (0, 2, 2));
         members.remove(&"a".into());
         assert_eq!((members.present(), members.len()), (1, 1));

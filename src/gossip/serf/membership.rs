@@ -1,16 +1,17 @@
 //! Changes the status of members, by memberlist's notices and by intents: messages that a node joins or leaves.
 
-use super::complaint::Complaint;
-use super::config::LEAVE_PROPAGATE;
-use super::event::Kind;
-use super::intent::Aim;
+use super::config::LEAVE_PROPAGATE_DELAY;
+use super::event::MemberEventKind;
+use super::intent::IntentKind;
 use super::leave::Leave;
 use super::machine::Serf;
 use super::member::{Member, MemberEntry, Status};
 use super::queues::push;
+use super::warning::WarningKind;
 use crate::gossip::swim;
 use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
-use crate::gossip::{Dice, Level, Name};
+use crate::gossip::{Level, Name};
+use crate::rng::Rng;
 use crate::unit::Time;
 
 /// A member from memberlist, with this status.
@@ -21,31 +22,32 @@ fn member(node: &swim::Member, status: Status) -> Member {
 impl Serf {
     /// Handles memberlist's notice of a new member, or of one that is alive again.
     pub(super) fn joined(&mut self, now: Time, node: &swim::Member) {
-        let cell = match self.members.get(&node.name) {
+        let entry = match self.members.get(&node.name) {
             Some(known) => MemberEntry { member: member(node, Status::Alive), gone: None, ..known.clone() },
             None => {
-                let (status, heard) = match self.intents.get(&node.name) {
-                    Some((Aim::Join, ltime)) => (Status::Alive, ltime),
-                    Some((Aim::Leave, ltime)) => (Status::Leaving, ltime),
+                let (status, status_ltime) = match self.intents.get(&node.name) {
+                    Some((IntentKind::Join, ltime)) => (Status::Alive, ltime),
+                    Some((IntentKind::Leave, ltime)) => (Status::Leaving, ltime),
                     None => (Status::Alive, 0),
                 };
-                MemberEntry { member: member(node, status), heard, ..MemberEntry::default() }
+                MemberEntry { member: member(node, status), status_ltime, ..MemberEntry::default() }
             }
         };
-        if !self.make_room(now, &node.name) {
+        if !self.evict_if_full(now, &node.name) {
             let name = node.name.clone();
             let limit = self.config.members;
-            return self.complain(now, Complaint::TooManyMembers, || {
+            return self.warn(now, WarningKind::TooManyMembers, || {
                 format!("serf: unable to take the member {name}: there are {limit} already; see whether all of them belong here")
             });
         }
         self.prunes.remove(&node.name);
-        self.members.insert(cell.clone());
-        self.tell_member(now, Kind::Join, false, &cell);
+        self.members.insert(entry.clone());
+        self.emit_member_event(now, MemberEventKind::Join, false, &entry);
     }
 
-    /// Makes room for a new member by forgetting the one that failed or left first. False if none has.
-    fn make_room(&mut self, now: Time, name: &Name) -> bool {
+    /// Ensures capacity for a new member: a full table evicts the member that failed or left first. False if there is
+    /// none to evict.
+    fn evict_if_full(&mut self, now: Time, name: &Name) -> bool {
         if self.members.get(name).is_some() || self.members.len() < self.config.members {
             return true;
         }
@@ -56,25 +58,25 @@ impl Serf {
 
     /// Handles memberlist's notice that a member failed or left.
     pub(super) fn gone(&mut self, now: Time, name: &Name) {
-        let change = self.members.change(name, |cell| {
-            let (status, kind) = match cell.member.status {
-                Status::Leaving => (Status::Left, Kind::Leave),
-                Status::Alive => (Status::Failed, Kind::Failed),
-                Status::None | Status::Left | Status::Failed => return Err(cell.member.status),
+        let change = self.members.change(name, |entry| {
+            let (status, kind) = match entry.member.status {
+                Status::Leaving => (Status::Left, MemberEventKind::Leave),
+                Status::Alive => (Status::Failed, MemberEventKind::Failed),
+                Status::None | Status::Left | Status::Failed => return Err(entry.member.status),
             };
-            cell.member.status = status;
-            cell.gone = Some(now);
-            Ok((kind, cell.clone()))
+            entry.member.status = status;
+            entry.gone = Some(now);
+            Ok((kind, entry.clone()))
         });
         match change {
-            Some(Ok((kind, cell))) => {
-                let (failed, share) = (self.members.of(Status::Failed), self.dice.fraction());
-                self.upkeep.something_gone(now, failed, self.config.reconnect_interval, share);
-                self.tell_member(now, kind, false, &cell);
+            Some(Ok((kind, entry))) => {
+                let (failed, share) = (self.members.of(Status::Failed), self.rng.fraction());
+                self.maintenance.schedule_reconnect(now, failed, self.config.reconnect_interval, share);
+                self.emit_member_event(now, kind, false, &entry);
                 self.continue_leave_if_intent_sent();
             }
             Some(Err(status)) => {
-                self.complain(now, Complaint::BadState, || format!("serf: Bad state when leaving: {}", status as u8));
+                self.warn(now, WarningKind::BadState, || format!("serf: Bad state when leaving: {}", status as u8));
             }
             None => {}
         }
@@ -82,84 +84,84 @@ impl Serf {
 
     /// Handles memberlist's notice of new tags or a new address of a member.
     pub(super) fn updated(&mut self, now: Time, node: &swim::Member) {
-        let cell = self.members.change(&node.name, |cell| {
-            cell.member = member(node, cell.member.status);
-            cell.clone()
+        let entry = self.members.change(&node.name, |entry| {
+            entry.member = member(node, entry.member.status);
+            entry.clone()
         });
-        if let Some(cell) = cell {
-            self.tell_member(now, Kind::Update, false, &cell);
+        if let Some(entry) = entry {
+            self.emit_member_event(now, MemberEventKind::Update, false, &entry);
         }
     }
 
-    /// Handles a join intent. Returns whether to forward it.
-    pub(super) fn hear_join(&mut self, now: Time, intent: &JoinIntent) -> bool {
+    /// Handles a join intent. Returns whether to rebroadcast it.
+    pub(super) fn handle_join_intent(&mut self, now: Time, intent: &JoinIntent) -> bool {
         self.clock.witness(intent.ltime);
         if intent.ltime > self.clock.time() {
             return false;
         }
-        let news = self.members.change(&intent.node, |cell| {
-            if intent.ltime <= cell.heard {
+        let is_new = self.members.change(&intent.node, |entry| {
+            if intent.ltime <= entry.status_ltime {
                 return false;
             }
-            cell.heard = intent.ltime;
-            if cell.member.status == Status::Leaving {
-                cell.member.status = Status::Alive;
+            entry.status_ltime = intent.ltime;
+            if entry.member.status == Status::Leaving {
+                entry.member.status = Status::Alive;
             }
             true
         });
-        if news == Some(true) {
+        if is_new == Some(true) {
             self.prunes.remove(&intent.node);
         }
-        news.unwrap_or_else(|| self.intents.take(now, &intent.node, Aim::Join, intent.ltime))
+        is_new.unwrap_or_else(|| self.intents.take(now, &intent.node, IntentKind::Join, intent.ltime))
     }
 
-    /// Handles a leave intent, of the node itself or by a force-leave. Returns whether to forward it.
-    pub(super) fn hear_leave(&mut self, now: Time, intent: &LeaveIntent) -> bool {
+    /// Handles a leave intent, of the node itself or by a force-leave. Returns whether to rebroadcast it.
+    pub(super) fn handle_leave_intent(&mut self, now: Time, intent: &LeaveIntent) -> bool {
         self.clock.witness(intent.ltime);
         if intent.ltime > self.clock.time() {
             return false;
         }
         let Some(known) = self.members.get(&intent.node) else {
-            return self.intents.take(now, &intent.node, Aim::Leave, intent.ltime);
+            return self.intents.take(now, &intent.node, IntentKind::Leave, intent.ltime);
         };
-        if intent.ltime <= known.heard {
+        if intent.ltime <= known.status_ltime {
             return false;
         }
         if intent.node == self.config.name && self.leave == Leave::No {
             self.log(Level::Debug, "serf: Refuting an older leave intent".to_owned());
-            self.say_join(now);
+            self.broadcast_join(now);
             return false;
         }
-        let change = self.members.change(&intent.node, |cell| {
-            cell.heard = intent.ltime;
-            let before = cell.member.status;
+        let change = self.members.change(&intent.node, |entry| {
+            entry.status_ltime = intent.ltime;
+            let before = entry.member.status;
             match before {
-                Status::Alive => cell.member.status = Status::Leaving,
-                Status::Failed => cell.member.status = Status::Left,
+                Status::Alive => entry.member.status = Status::Leaving,
+                Status::Failed => entry.member.status = Status::Left,
                 Status::Leaving | Status::Left | Status::None => {}
             }
-            (before, cell.clone())
+            (before, entry.clone())
         });
-        let Some((before, cell)) = change else { return false };
+        let Some((before, entry)) = change else { return false };
         if before == Status::Failed {
-            self.tell_member(now, Kind::Leave, true, &cell);
+            self.emit_member_event(now, MemberEventKind::Leave, true, &entry);
         }
         if intent.prune {
-            self.prune(now, &cell);
+            self.prune(now, &entry);
         }
         before != Status::None
     }
 
     /// Erases a member that has left. One that is still leaving is erased after the longest time that a leave takes.
-    fn prune(&mut self, now: Time, cell: &MemberEntry) {
-        let name = &cell.member.name;
+    fn prune(&mut self, now: Time, entry: &MemberEntry) {
+        let name = &entry.member.name;
         if *name == self.config.name {
             return;
         }
-        match cell.member.status {
+        match entry.member.status {
             Status::Left => self.erase(now, name, true),
             Status::Leaving => {
-                let until = now + self.config.broadcast_timeout + LEAVE_PROPAGATE;
+                let until = now + self.config.broadcast_timeout + LEAVE_PROPAGATE_DELAY;
                 self.prunes.entry(name.clone()).or_insert(until);
             }
             Status::None | Status::Alive | Status::Failed => {}
@@ -170,21 +172,21 @@ impl Serf {
     pub(super) fn erase(&mut self, now: Time, name: &Name, forced: bool) {
         self.prunes.remove(name);
         self.vivaldi.forget(name);
-        if let Some(cell) = self.members.remove(name) {
-            self.tell_member(now, Kind::Reap, forced, &cell);
+        if let Some(entry) = self.members.remove(name) {
+            self.emit_member_event(now, MemberEventKind::Reap, forced, &entry);
         }
     }
 
     /// Announces this node to all members: after each join, and to refute a leave intent in its name.
     pub fn join_intent(&mut self, now: Time) {
-        self.say_join(now);
-        self.settle(now);
+        self.broadcast_join(now);
+        self.record_clock(now);
     }
 
     /// Broadcasts a join intent of this node.
-    fn say_join(&mut self, now: Time) {
+    fn broadcast_join(&mut self, now: Time) {
         let intent = JoinIntent { ltime: self.clock.time(), node: self.config.name.clone() };
-        self.hear_join(now, &intent);
+        self.handle_join_intent(now, &intent);
         push(&mut self.queues.intents, SerfMessage::Join(intent).encode());
     }
 
@@ -192,16 +194,16 @@ impl Serf {
     /// error.
     pub fn force_leave(&mut self, now: Time, node: Name, prune: bool) {
         let intent = LeaveIntent { ltime: self.clock.stamp(), node, prune };
-        self.hear_leave(now, &intent);
+        self.handle_leave_intent(now, &intent);
         if self.others_alive() {
             push(&mut self.queues.intents, SerfMessage::Leave(intent).encode());
         }
-        self.settle(now);
+        self.record_clock(now);
     }
 
     /// Whether any other member is alive.
     pub(super) fn others_alive(&self) -> bool {
-        let me = self.members.get(&self.config.name).is_some_and(|cell| cell.member.status == Status::Alive);
+        let me = self.members.get(&self.config.name).is_some_and(|entry| entry.member.status == Status::Alive);
         self.members.of(Status::Alive) > usize::from(me)
     }
 }
@@ -215,7 +217,7 @@ mod tests {
     use crate::gossip::serf::Serf;
     use crate::gossip::serf::config::Config;
     use crate::gossip::serf::machine::tests::{
-        at, config, drain, events, hear, known, lines, said, serf, serf_with, tags,
+        at, config, drain, events, known, lines, queued, receive, serf, serf_with, tags,
     };
     use crate::gossip::swim::{Delegate, Notice};
     use crate::gossip::wire::message::Addr;
@@ -233,8 +235,8 @@ mod tests {
         serf.member(&name.into()).map(|member| member.status)
     }
 
-    fn heard(serf: &Serf, name: &str) -> Option<u64> {
-        serf.members.get(&name.into()).map(|cell| cell.heard)
+    fn status_ltime(serf: &Serf, name: &str) -> Option<u64> {
+        serf.members.get(&name.into()).map(|entry| entry.status_ltime)
     }
 
     fn lost(serf: &mut Serf, now: u64, name: &str) {
@@ -242,18 +244,21 @@ mod tests {
     }
 
     #[test]
-    fn an_intent_from_the_end_of_time_changes_nothing() {
+    fn an_intent_from_the_far_future_is_ignored() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), leave("a", u64::MAX, false));
-        hear(&mut serf, at(0), join("a", u64::MAX));
-        hear(&mut serf, at(0), leave("me", u64::MAX, false));
-        assert_eq!((status(&serf, "a"), heard(&serf, "a"), said(&mut serf)), (Some(Status::Alive), Some(0), vec![]));
-        hear(&mut serf, at(0), leave("a", 1, false));
+        receive(&mut serf, at(0), leave("a", u64::MAX, false));
+        receive(&mut serf, at(0), join("a", u64::MAX));
+        receive(&mut serf, at(0), leave("me", u64::MAX, false));
+        assert_eq!(
+            (status(&serf, "a"), status_ltime(&serf, "a"), queued(&mut serf)),
+            (Some(Status::Alive), Some(0), vec![])
+        );
+        receive(&mut serf, at(0), leave("a", 1, false));
         assert_eq!(status(&serf, "a"), Some(Status::Leaving));
     }
 
     #[test]
-    fn what_a_member_says_of_itself_is_kept_once() {
+    fn the_record_is_shared_with_memberlist() {
         let (mut serf, node) = (serf(&[]), known("a", 7));
         serf.notice(at(0), &Notice::Joined(node.clone()));
         assert!(serf.member(&"a".into()).is_some_and(|member| Arc::ptr_eq(&member.record, &node.record)));
@@ -274,20 +279,20 @@ mod tests {
     #[test]
     fn an_intent_applies_to_a_member_that_joins_later() {
         let mut serf = serf(&[]);
-        hear(&mut serf, at(0), join("a", 7));
-        hear(&mut serf, at(0), leave("b", 8, false));
+        receive(&mut serf, at(0), join("a", 7));
+        receive(&mut serf, at(0), leave("b", 8, false));
         serf.notice(at(0), &Notice::Joined(known("a", 2)));
         serf.notice(at(0), &Notice::Joined(known("b", 3)));
-        assert_eq!((status(&serf, "a"), heard(&serf, "a")), (Some(Status::Alive), Some(7)));
-        assert_eq!((status(&serf, "b"), heard(&serf, "b")), (Some(Status::Leaving), Some(8)));
-        assert_eq!(said(&mut serf).len(), 2);
-        assert_eq!(serf.numbers().member_time, 9);
+        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(7)));
+        assert_eq!((status(&serf, "b"), status_ltime(&serf, "b")), (Some(Status::Leaving), Some(8)));
+        assert_eq!(queued(&mut serf).len(), 2);
+        assert_eq!(serf.stats().member_time, 9);
     }
 
     #[test]
     fn a_lost_member_has_left_after_a_leave_intent_and_failed_without_one() {
         let mut serf = serf(&["a", "b"]);
-        hear(&mut serf, at(0), leave("a", 1, false));
+        receive(&mut serf, at(0), leave("a", 1, false));
         assert_eq!(status(&serf, "a"), Some(Status::Leaving));
         lost(&mut serf, 0, "a");
         lost(&mut serf, 0, "b");
@@ -296,20 +301,20 @@ mod tests {
         assert_eq!(events(&mut serf), ["member-leave a", "member-failed b"]);
         lost(&mut serf, 0, "a");
         assert_eq!(lines(&mut serf), ["serf: Bad state when leaving: 3"]);
-        let numbers = serf.numbers();
+        let numbers = serf.stats();
         assert_eq!((numbers.members, numbers.failed, numbers.left), (3, 1, 1));
     }
 
     #[test]
     fn a_returning_member_is_alive_with_its_new_record() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), join("a", 5));
+        receive(&mut serf, at(0), join("a", 5));
         lost(&mut serf, 0, "a");
         serf.notice(at(9), &Notice::Joined(known("a", 77)));
-        assert_eq!((status(&serf, "a"), heard(&serf, "a")), (Some(Status::Alive), Some(5)));
+        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(5)));
         assert_eq!(serf.member(&"a".into()).map(|member| member.addr.clone()), Some(Addr(vec![10, 0, 0, 77])));
         assert_eq!(
-            (events(&mut serf), serf.numbers().failed),
+            (events(&mut serf), serf.stats().failed),
             (vec!["member-failed a".into(), "member-join a".into()], 0)
         );
     }
@@ -317,7 +322,7 @@ mod tests {
     #[test]
     fn an_update_keeps_the_status() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), leave("a", 1, false));
+        receive(&mut serf, at(0), leave("a", 1, false));
         serf.notice(at(0), &Notice::Updated(known("a", 8)));
         serf.notice(at(0), &Notice::Updated(known("stranger", 8)));
         assert_eq!(status(&serf, "a"), Some(Status::Leaving));
@@ -327,30 +332,30 @@ mod tests {
     #[test]
     fn only_a_newer_join_intent_counts() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), leave("a", 5, false));
-        hear(&mut serf, at(0), join("a", 5));
-        assert_eq!((status(&serf, "a"), said(&mut serf)), (Some(Status::Leaving), vec![leave("a", 5, false)]));
-        hear(&mut serf, at(0), join("a", 6));
-        assert_eq!((status(&serf, "a"), heard(&serf, "a")), (Some(Status::Alive), Some(6)));
-        assert_eq!((said(&mut serf), serf.numbers().member_time), (vec![join("a", 6)], 7));
-        hear(&mut serf, at(0), join("a", 6));
-        assert_eq!(said(&mut serf), []);
+        receive(&mut serf, at(0), leave("a", 5, false));
+        receive(&mut serf, at(0), join("a", 5));
+        assert_eq!((status(&serf, "a"), queued(&mut serf)), (Some(Status::Leaving), vec![leave("a", 5, false)]));
+        receive(&mut serf, at(0), join("a", 6));
+        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(6)));
+        assert_eq!((queued(&mut serf), serf.stats().member_time), (vec![join("a", 6)], 7));
+        receive(&mut serf, at(0), join("a", 6));
+        assert_eq!(queued(&mut serf), []);
     }
 
     #[test]
     fn an_intent_for_an_unknown_member_is_forwarded_once() {
         let mut serf = serf(&[]);
-        hear(&mut serf, at(0), join("a", 0));
-        hear(&mut serf, at(0), join("a", 0));
-        assert_eq!(said(&mut serf), [join("a", 0)]);
+        receive(&mut serf, at(0), join("a", 0));
+        receive(&mut serf, at(0), join("a", 0));
+        assert_eq!(queued(&mut serf), [join("a", 0)]);
     }
 
     #[test]
     fn this_node_refutes_a_foreign_leave_intent() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), leave("me", 5, false));
-        assert_eq!((status(&serf, "me"), heard(&serf, "me")), (Some(Status::Alive), Some(6)));
-        assert_eq!((said(&mut serf), serf.numbers().member_time), (vec![join("me", 6)], 7));
+        receive(&mut serf, at(0), leave("me", 5, false));
+        assert_eq!((status(&serf, "me"), status_ltime(&serf, "me")), (Some(Status::Alive), Some(6)));
+        assert_eq!((queued(&mut serf), serf.stats().member_time), (vec![join("me", 6)], 7));
         assert!(serf.is_staying());
     }
 
@@ -359,46 +364,46 @@ mod tests {
         let mut serf = serf(&["a"]);
         lost(&mut serf, 0, "a");
         drain(&mut serf);
-        hear(&mut serf, at(0), leave("a", 1, false));
+        receive(&mut serf, at(0), leave("a", 1, false));
         assert_eq!(status(&serf, "a"), Some(Status::Left));
         assert_eq!(lines(&mut serf), ["serf: EventMemberLeave (forced): a 10.0.0.2"]);
-        assert_eq!(said(&mut serf), [leave("a", 1, false)]);
+        assert_eq!(queued(&mut serf), [leave("a", 1, false)]);
         // A newer intent is forwarded, though it changes nothing.
-        hear(&mut serf, at(0), leave("a", 2, false));
-        assert_eq!((said(&mut serf), events(&mut serf).len()), (vec![leave("a", 2, false)], 0));
+        receive(&mut serf, at(0), leave("a", 2, false));
+        assert_eq!((queued(&mut serf), events(&mut serf).len()), (vec![leave("a", 2, false)], 0));
     }
 
     #[test]
     fn a_pruned_member_is_forgotten() {
         let mut serf = serf(&["a", "b", "c"]);
         ["a", "b"].iter().for_each(|name| lost(&mut serf, 0, name));
-        hear(&mut serf, at(0), leave("a", 1, true));
-        hear(&mut serf, at(0), leave("b", 1, false));
-        hear(&mut serf, at(0), leave("b", 2, true));
+        receive(&mut serf, at(0), leave("a", 1, true));
+        receive(&mut serf, at(0), leave("b", 1, false));
+        receive(&mut serf, at(0), leave("b", 2, true));
         let told = ["member-failed a", "member-failed b", "member-leave a", "member-reap a", "member-leave b"];
         assert_eq!(events(&mut serf), [&told[..], &["member-reap b"]].concat());
-        assert_eq!((status(&serf, "a"), status(&serf, "b"), serf.numbers().members), (None, None, 2));
+        assert_eq!((status(&serf, "a"), status(&serf, "b"), serf.stats().members), (None, None, 2));
         // A member that is alive has the broadcast timeout and the propagation delay to leave: 6 s.
-        hear(&mut serf, at(0), leave("c", 1, true));
+        receive(&mut serf, at(0), leave("c", 1, true));
         assert_eq!((status(&serf, "c"), serf.deadline()), (Some(Status::Leaving), Some(at(6000))));
         serf.tick(at(5999));
-        assert_eq!(serf.numbers().members, 2);
+        assert_eq!(serf.stats().members, 2);
         serf.tick(at(6000));
-        assert_eq!((events(&mut serf), serf.numbers().members), (vec!["member-reap c".to_owned()], 1));
+        assert_eq!((events(&mut serf), serf.stats().members), (vec!["member-reap c".to_owned()], 1));
     }
 
     #[test]
     fn a_returning_member_is_not_pruned() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), leave("a", 1, true));
+        receive(&mut serf, at(0), leave("a", 1, true));
         serf.notice(at(1), &Notice::Joined(known("a", 2)));
         serf.tick(at(7000));
         assert_eq!(status(&serf, "a"), Some(Status::Alive));
-        hear(&mut serf, at(7000), leave("me", 9, true));
+        receive(&mut serf, at(7000), leave("me", 9, true));
         assert!(status(&serf, "me").is_some());
         // A member that announces a new join is not pruned either.
-        hear(&mut serf, at(7000), leave("a", 11, true));
-        hear(&mut serf, at(7000), join("a", 12));
+        receive(&mut serf, at(7000), leave("a", 11, true));
+        receive(&mut serf, at(7000), join("a", 12));
         serf.tick(at(14_000));
         assert_eq!(status(&serf, "a"), Some(Status::Alive));
     }
@@ -407,8 +412,8 @@ mod tests {
     fn a_join_is_broadcast() {
         let mut serf = serf(&["a"]);
         serf.join_intent(at(0));
-        assert_eq!((said(&mut serf), heard(&serf, "me")), (vec![join("me", 1)], Some(1)));
-        assert_eq!(serf.numbers().member_time, 2);
+        assert_eq!((queued(&mut serf), status_ltime(&serf, "me")), (vec![join("me", 1)], Some(1)));
+        assert_eq!(serf.stats().member_time, 2);
     }
 
     #[test]
@@ -418,17 +423,20 @@ mod tests {
         drain(&mut serf);
         serf.force_leave(at(0), "a".into(), false);
         assert_eq!(
-            (events(&mut serf), said(&mut serf)),
+            (events(&mut serf), queued(&mut serf)),
             (vec!["member-leave a".to_owned()], vec![leave("a", 1, false)])
         );
         serf.force_leave(at(0), "a".into(), true);
-        assert_eq!((events(&mut serf), said(&mut serf)), (vec!["member-reap a".to_owned()], vec![leave("a", 2, true)]));
+        assert_eq!(
+            (events(&mut serf), queued(&mut serf)),
+            (vec!["member-reap a".to_owned()], vec![leave("a", 2, true)])
+        );
         serf.force_leave(at(0), "stranger".into(), false);
-        assert_eq!((drain(&mut serf), said(&mut serf).len(), serf.numbers().member_time), (vec![], 1, 4));
+        assert_eq!((drain(&mut serf), queued(&mut serf).len(), serf.stats().member_time), (vec![], 1, 4));
         // No other member is alive to receive it.
         lost(&mut serf, 0, "b");
         serf.force_leave(at(0), "b".into(), false);
-        assert_eq!((status(&serf, "b"), said(&mut serf)), (Some(Status::Left), vec![]));
+        assert_eq!((status(&serf, "b"), queued(&mut serf)), (Some(Status::Left), vec![]));
     }
 
     #[test]

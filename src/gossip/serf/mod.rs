@@ -1,11 +1,10 @@
-//! Serf's additions to memberlist: intents, user events, queries, tags, coordinates, the snapshot, operations on all
-//! members' keys, and the vote between two nodes with the same name.
+//! Serf's layer on top of memberlist: intents, user events, queries, tags, coordinates, the snapshot, cluster-wide key
+//! operations, and name conflict resolution.
 //!
 //! [`Serf`] is the state machine. It is memberlist's delegate, takes requests from the node, and returns [`Output`]s.
 //! Its memory is bounded, whatever other nodes send.
 
 mod coalesce;
-mod complaint;
 mod config;
 mod conflict;
 mod coordinate;
@@ -14,33 +13,34 @@ mod event;
 #[cfg(test)]
 mod golden;
 mod intent;
-mod internal;
+mod internal_query;
 mod keys;
 mod lamport;
 mod leave;
 mod machine;
+mod maintenance;
 mod member;
 mod membership;
 mod output;
+mod push_pull;
 mod query;
-mod question;
 mod queues;
+#[cfg(test)]
+mod random_tests;
+mod received_query;
 mod ring;
+#[cfg(test)]
+mod simulation;
 mod snapshot;
-#[cfg(test)]
-mod soup;
-mod state;
-mod upkeep;
 mod user_event;
-#[cfg(test)]
-mod village;
+mod warning;
 
 pub use config::Config;
 pub use coordinate::Coordinate;
-pub use event::{Event, Kind};
-pub use internal::KeyOutcome;
-pub use machine::{Numbers, Serf};
+pub use event::{Event, MemberEventKind};
+pub use internal_query::KeyOutcome;
+pub use machine::{Serf, SerfStats};
 pub use member::{Member, Status};
 pub use output::{KeyChange, KeyOperation, KeyReport, Output, Refusal, Reply};
-pub use query::Request;
-pub use snapshot::{Past, Record};
+pub use query::QueryParams;
+pub use snapshot::{SnapshotState, SnapshotWrite};

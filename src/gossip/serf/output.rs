@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use zeroize::Zeroizing;
 
 use super::event::Event;
-use super::snapshot::Record;
+use super::snapshot::SnapshotWrite;
 use crate::gossip::wire::message::Addr;
 use crate::gossip::{Level, Name};
 
@@ -34,7 +34,7 @@ pub enum Output {
     Relocate(Addr),
     /// Leave memberlist, and report it by [`Serf::departed`](super::Serf::departed).
     Leave,
-    /// The node has left: answer the waiting clients, and end.
+    /// The node has left: answer the waiting clients, and exit.
     Left,
     /// Report this event to handlers and clients.
     Event(Event),
@@ -45,7 +45,7 @@ pub enum Output {
         /// The reply.
         reply: Reply,
     },
-    /// The result of an operation on the keys of all members.
+    /// The result of a cluster-wide key operation.
     Keys {
         /// The key that [`Serf::keys`](super::Serf::keys) returned.
         key: u64,
@@ -54,23 +54,23 @@ pub enum Output {
     },
     /// Change this node's keyring, and report the result by [`Serf::key_changed`](super::Serf::key_changed).
     Ring {
-        /// The key for that report.
+        /// The id to pass back with the result.
         key: u64,
         /// The change.
         change: KeyChange,
     },
-    /// End at once, without leaving the cluster.
+    /// Exit at once, without leaving the cluster.
     Shutdown {
         /// The reason.
         why: String,
     },
     /// Apply this record to the snapshot file.
-    Snapshot(Record),
+    Snapshot(SnapshotWrite),
     /// Write a line to the log.
     Log {
         /// Its level.
         level: Level,
-        /// The line, in Serf's words.
+        /// The line, in Serf's wording.
         text: String,
     },
 }
@@ -82,11 +82,11 @@ pub enum Reply {
     Ack(Name),
     /// This member's response.
     Response(Name, Vec<u8>),
-    /// The query is over.
+    /// The query has timed out; no further reply follows.
     Done,
 }
 
-/// An operation on the keys of all members. The key is in base64, as the client sent it.
+/// A cluster-wide key operation. The key is in base64, as the client sent it.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyOperation {
     /// Add the key.
@@ -136,7 +136,7 @@ impl fmt::Debug for KeyChange {
     }
 }
 
-/// The result of an operation on the keys of all members.
+/// The result of a cluster-wide key operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyReport {
     /// The summary of the errors; empty on success.
@@ -153,7 +153,7 @@ pub struct KeyReport {
     pub responses: usize,
 }
 
-/// An error for a refused request, with the text that Serf's clients know.
+/// An error for a refused request, with the text that Serf's clients expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The configured protocol is too old.

@@ -3,30 +3,31 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::complaint::Complaint;
-use super::config::{INTERNAL, QUERY_ROUNDS, RUNNING};
+use super::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES, QUERY_TIMEOUT_MULTIPLIER};
 use super::conflict::Votes;
-use super::keys::Collection;
+use super::keys::KeyResponses;
 use super::machine::Serf;
 use super::output::{Output, Refusal, Reply};
 use super::queues::push;
+use super::warning::WarningKind;
+use crate::gossip::Name;
 use crate::gossip::swim::broadcast::digits;
 use crate::gossip::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag};
 use crate::gossip::wire::tags::Tags;
-use crate::gossip::{Dice, Name};
+use crate::rng::Rng;
 use crate::unit::Time;
 
-/// Minimum number of responses that are accepted for a query, however small the cluster.
-const FEW: usize = 256;
+/// A query accepts at least this many responses, however small the cluster.
+const MIN_REPLY_LIMIT: usize = 256;
 
 /// A query to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct QueryParams {
     /// Its name.
     pub name: Name,
     /// Its payload, if there is one.
     pub payload: Option<Vec<u8>>,
-    /// The members that receive it; empty: all.
+    /// The names of the members that handle the query; empty: all.
     pub nodes: Vec<Name>,
     /// Tags and regular expressions: only members whose tags match respond. An expression may match a part of the
     /// value.
@@ -46,8 +47,8 @@ pub(super) enum Purpose {
     Client,
     /// The vote on this node's name.
     Conflict(Votes),
-    /// An operation on the keys of all members.
-    Keys(Collection),
+    /// A cluster-wide key operation.
+    Keys(KeyResponses),
 }
 
 /// A pending query of this node.
@@ -59,43 +60,43 @@ pub(super) struct SentQuery {
     acks: BTreeSet<Name>,
     responses: BTreeSet<Name>,
     /// Maximum number of acks, and of responses.
-    room: usize,
+    max_replies: usize,
     pub purpose: Purpose,
 }
 
 impl Serf {
     /// Sends a query to the members. Returns the key of its replies.
-    pub fn query(&mut self, now: Time, request: Request) -> Result<u64, Refusal> {
+    pub fn query(&mut self, now: Time, request: QueryParams) -> Result<u64, Refusal> {
         let ping = request.name.bytes() == b"_serf_ping" && request.payload.is_none();
-        if request.name.bytes().starts_with(INTERNAL) && !ping {
+        if request.name.bytes().starts_with(INTERNAL_QUERY_PREFIX) && !ping {
             return Err(Refusal::Internal);
         }
-        let key = self.ask(now, request, Purpose::Client)?;
-        self.settle(now);
+        let key = self.send_query(now, request, Purpose::Client)?;
+        self.record_clock(now);
         Ok(key)
     }
 
     /// Forgets the query of a client that has disconnected.
     pub fn close_query(&mut self, key: u64) {
-        if self.inquiries.get(&key).is_some_and(|inquiry| matches!(inquiry.purpose, Purpose::Client)) {
-            self.inquiries.remove(&key);
+        if self.sent_queries.get(&key).is_some_and(|sent| matches!(sent.purpose, Purpose::Client)) {
+            self.sent_queries.remove(&key);
         }
     }
 
     /// The default timeout of a query: long enough for gossip to reach all members, and for their responses.
     pub fn query_timeout(&self) -> Duration {
-        self.config.gossip_interval * QUERY_ROUNDS * digits(self.members.present())
+        self.config.gossip_interval * QUERY_TIMEOUT_MULTIPLIER * digits(self.members.present())
     }
 
     /// Sends a query for this purpose. This node handles it, too. Returns its Lamport time, which is the key of its
     /// replies.
-    pub(super) fn ask(&mut self, now: Time, request: Request, purpose: Purpose) -> Result<u64, Refusal> {
+    pub(super) fn send_query(&mut self, now: Time, request: QueryParams, purpose: Purpose) -> Result<u64, Refusal> {
         if self.config.protocol < 4 {
             return Err(Refusal::Feature);
         }
         let ltime = self.query_clock.time();
-        if self.inquiries.len() >= RUNNING || self.inquiries.contains_key(&ltime) {
-            return Err(Refusal::Crowded(RUNNING));
+        if self.sent_queries.len() >= MAX_PENDING_QUERIES || self.sent_queries.contains_key(&ltime) {
+            return Err(Refusal::Crowded(MAX_PENDING_QUERIES));
         }
         let timeout = if request.timeout.is_zero() { self.query_timeout() } else { request.timeout };
         let mut filters = Vec::new();
@@ -106,7 +107,7 @@ impl Serf {
         let query = Query {
             ltime,
             // 31 bits, as in Serf.
-            id: (self.dice.next() >> 33) as u32,
+            id: (self.rng.next() >> 33) as u32,
             addr: self.config.addr.clone(),
             port: self.config.port,
             source: self.config.name.clone(),
@@ -121,66 +122,67 @@ impl Serf {
         if bytes.len() > self.config.query_size {
             return Err(Refusal::Query(self.config.query_size));
         }
-        let inquiry = SentQuery {
+        let sent = SentQuery {
             id: query.id,
             until: now + timeout,
             wants_acks: request.ack,
             acks: BTreeSet::new(),
             responses: BTreeSet::new(),
             // More members may respond than this node knows: one that has just joined knows few.
-            room: FEW.max(2 * self.members.len()),
+            max_replies: MIN_REPLY_LIMIT.max(2 * self.members.len()),
             purpose,
         };
-        self.inquiries.insert(ltime, inquiry);
-        self.hear_query(now, query, true);
+        self.sent_queries.insert(ltime, sent);
+        self.handle_query(now, query, true);
         push(&mut self.queues.queries, bytes);
         Ok(ltime)
     }
 
     /// Handles a response or an ack.
-    pub(super) fn hear_response(&mut self, now: Time, response: QueryResponse) {
+    pub(super) fn handle_response(&mut self, now: Time, response: QueryResponse) {
         let QueryResponse { ltime, id, from, flags, payload } = response;
-        let Some(inquiry) = self.inquiries.get_mut(&ltime) else {
-            return self.complain(now, Complaint::StrayResponse, || {
+        let Some(sent) = self.sent_queries.get_mut(&ltime) else {
+            return self.warn(now, WarningKind::StrayResponse, || {
                 format!("serf: reply for non-running query (LTime: {ltime}, ID: {id}) From: {from}")
             });
         };
-        if inquiry.id != id {
-            let local = inquiry.id;
-            return self.complain(now, Complaint::StrayResponse, || {
+        if sent.id != id {
+            let local = sent.id;
+            return self.warn(now, WarningKind::StrayResponse, || {
                 format!("serf: query reply ID mismatch (Local: {local}, Response: {id})")
             });
         }
         let ack = flags & flag::ACK != 0;
-        let heard = if ack { &mut inquiry.acks } else { &mut inquiry.responses };
-        if ack && !inquiry.wants_acks || heard.len() >= inquiry.room || !heard.insert(from.clone()) {
+        let senders = if ack { &mut sent.acks } else { &mut sent.responses };
+        if ack && !sent.wants_acks || senders.len() >= sent.max_replies || !senders.insert(from.clone()) {
             return;
         }
-        match (&mut inquiry.purpose, ack) {
+        match (&mut sent.purpose, ack) {
             (Purpose::Client, true) => self.out.push_back(Output::Reply { key: ltime, reply: Reply::Ack(from) }),
             (Purpose::Client, false) => {
                 self.out.push_back(Output::Reply { key: ltime, reply: Reply::Response(from, payload) });
             }
-            (Purpose::Conflict(_), false) => self.hear_vote(now, ltime, &payload),
-            (Purpose::Keys(_), false) => self.hear_keys(now, ltime, from, &payload),
+            (Purpose::Conflict(_), false) => self.handle_vote(now, ltime, &payload),
+            (Purpose::Keys(_), false) => self.handle_key_response(now, ltime, from, &payload),
             (Purpose::Conflict(_) | Purpose::Keys(_), true) => {}
         }
     }
 
-    /// Ends the queries whose timeout is over.
-    pub(super) fn close_inquiries(&mut self, now: Time) {
-        let over: Vec<u64> = self.inquiries.iter().filter(|(_, i)| i.until <= now).map(|(ltime, _)| *ltime).collect();
-        over.into_iter().for_each(|ltime| self.close_inquiry(now, ltime));
+    /// Finishes the queries that have timed out.
+    pub(super) fn expire_queries(&mut self, now: Time) {
+        let over: Vec<u64> =
+            self.sent_queries.iter().filter(|(_, i)| i.until <= now).map(|(ltime, _)| *ltime).collect();
+        over.into_iter().for_each(|ltime| self.finish_query(now, ltime));
     }
 
     /// Ends a query, and reports its result.
-    pub(super) fn close_inquiry(&mut self, now: Time, ltime: u64) {
-        let Some(inquiry) = self.inquiries.remove(&ltime) else { return };
-        match inquiry.purpose {
+    pub(super) fn finish_query(&mut self, now: Time, ltime: u64) {
+        let Some(sent) = self.sent_queries.remove(&ltime) else { return };
+        match sent.purpose {
             Purpose::Client => self.out.push_back(Output::Reply { key: ltime, reply: Reply::Done }),
             Purpose::Conflict(votes) => self.evaluate_vote(now, votes),
-            Purpose::Keys(collection) => {
-                self.out.push_back(Output::Keys { key: ltime, report: collection.report() });
+            Purpose::Keys(responses) => {
+                self.out.push_back(Output::Keys { key: ltime, report: responses.report() });
             }
         }
     }
@@ -190,21 +192,21 @@ impl Serf {
 mod tests {
     use std::time::Duration;
 
-    use super::Request;
+    use super::QueryParams;
     use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, hear, known, lines, said, serf, serf_with};
+    use crate::gossip::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
     use crate::gossip::serf::{Event, Output, Refusal, Reply, Serf};
     use crate::gossip::swim::{Delegate, Notice};
     use crate::gossip::wire::message::Addr;
     use crate::gossip::wire::serf::{Filter, Query, QueryResponse, SerfMessage};
 
-    fn load() -> Request {
-        Request { name: "load".into(), payload: Some(b"hello".to_vec()), ack: true, ..Request::default() }
+    fn load() -> QueryParams {
+        QueryParams { name: "load".into(), payload: Some(b"hello".to_vec()), ack: true, ..QueryParams::default() }
     }
 
     /// The query as sent.
     fn asked(serf: &mut Serf) -> Query {
-        match &said(serf)[..] {
+        match &queued(serf)[..] {
             [SerfMessage::Query(query)] => query.clone(),
             other => panic!("{other:?}"),
         }
@@ -223,7 +225,7 @@ mod tests {
     #[test]
     fn a_query_is_broadcast_and_handled_here() {
         let mut serf = serf(&["a"]);
-        let request = Request {
+        let request = QueryParams {
             nodes: vec!["a".into(), "me".into()],
             tags: [("role".into(), "".into())].into(),
             relay: 2,
@@ -249,7 +251,7 @@ mod tests {
             name: "load".into(),
             payload: b"hello".to_vec(),
         };
-        assert_eq!((query, serf.numbers().query_time), (expected, 2));
+        assert_eq!((query, serf.stats().query_time), (expected, 2));
         let outputs = drain(&mut serf);
         // Its own ack does not use the network.
         let ack = Output::Reply { key: 1, reply: Reply::Ack("me".into()) };
@@ -266,14 +268,14 @@ mod tests {
         let query = asked(&mut serf);
         drain(&mut serf);
         for (from, flags) in [("a", 1), ("a", 1), ("a", 0), ("a", 0), ("b", 0), ("b", 1)] {
-            hear(&mut serf, at(1), response(&query, from, flags));
+            receive(&mut serf, at(1), response(&query, from, flags));
         }
         let says = |from: &str| Reply::Response(from.into(), b"42".to_vec());
         assert_eq!(replies(&mut serf), [Reply::Ack("a".into()), says("a"), says("b"), Reply::Ack("b".into())]);
         assert_eq!(serf.deadline(), Some(at(3200)));
         serf.tick(at(3200));
         assert_eq!(drain(&mut serf), [Output::Reply { key, reply: Reply::Done }]);
-        hear(&mut serf, at(3201), response(&query, "c", 0));
+        receive(&mut serf, at(3201), response(&query, "c", 0));
         let told = lines(&mut serf);
         assert_eq!(told, [format!("serf: reply for non-running query (LTime: 1, ID: {}) From: c", query.id)]);
     }
@@ -281,13 +283,13 @@ mod tests {
     #[test]
     fn unwanted_acks_and_foreign_responses_are_dropped() {
         let mut serf = serf(&["a"]);
-        serf.query(at(0), Request { ack: false, ..load() }).expect("a query");
+        serf.query(at(0), QueryParams { ack: false, ..load() }).expect("a query");
         let query = asked(&mut serf);
         drain(&mut serf);
-        hear(&mut serf, at(0), response(&query, "a", 1));
+        receive(&mut serf, at(0), response(&query, "a", 1));
         assert_eq!(drain(&mut serf), []);
         let other = Query { id: query.id ^ 1, ..query.clone() };
-        hear(&mut serf, at(0), response(&other, "a", 0));
+        receive(&mut serf, at(0), response(&other, "a", 0));
         let line = format!("serf: query reply ID mismatch (Local: {}, Response: {})", query.id, other.id);
         assert_eq!(lines(&mut serf), [line]);
     }
@@ -303,7 +305,7 @@ mod tests {
         serf.notice(at(0), &Notice::Left(known("n0", 2)));
         assert_eq!(serf.query_timeout(), Duration::from_millis(3200));
         let mut serf = self::serf(&["a"]);
-        let request = Request { timeout: Duration::from_secs(60), ..load() };
+        let request = QueryParams { timeout: Duration::from_secs(60), ..load() };
         serf.query(at(0), request).expect("a query");
         assert_eq!((asked(&mut serf).timeout, serf.deadline()), (Duration::from_secs(60), Some(at(60_000))));
     }
@@ -311,20 +313,20 @@ mod tests {
     #[test]
     fn a_query_has_at_most_1024_bytes() {
         let mut serf = serf(&[]);
-        let of = |size: usize| Request { payload: Some(vec![b'x'; size]), ..load() };
+        let of = |size: usize| QueryParams { payload: Some(vec![b'x'; size]), ..load() };
         assert_eq!(serf.query(at(0), of(1024)), Err(Refusal::Query(1024)));
-        assert_eq!(serf.numbers().query_time, 1);
+        assert_eq!(serf.stats().query_time, 1);
         assert_eq!(serf.query(at(0), of(800)), Ok(1));
     }
 
     #[test]
     fn clients_can_send_only_the_ping_of_the_internal_queries() {
         let mut serf = serf(&[]);
-        let of = |name: &str, payload| Request { name: name.into(), payload, ..Request::default() };
+        let of = |name: &str, payload| QueryParams { name: name.into(), payload, ..QueryParams::default() };
         assert_eq!(serf.query(at(0), of("_serf_conflict", None)), Err(Refusal::Internal));
         assert_eq!(serf.query(at(0), of("_serf_ping", Some(vec![]))), Err(Refusal::Internal));
         assert_eq!(serf.query(at(0), of("_serf_ping", None)), Ok(1));
-        // No other member receives it.
+        // The ping is not reported as an event.
         assert_eq!(drain(&mut serf), []);
     }
 
@@ -341,15 +343,15 @@ mod tests {
         assert_eq!(serf.query(at(0), load()), Err(Refusal::Crowded(1024)));
         serf.tick(at(3200));
         drain(&mut serf);
-        said(&mut serf);
+        queued(&mut serf);
         serf.query(at(3200), load()).expect("a query");
         let query = asked(&mut serf);
-        (0..300).for_each(|n| hear(&mut serf, at(3200), response(&query, &format!("n{n}"), 0)));
+        (0..300).for_each(|n| receive(&mut serf, at(3200), response(&query, &format!("n{n}"), 0)));
         assert_eq!(replies(&mut serf).len(), 1 + 256);
     }
 
     #[test]
-    fn a_client_that_is_gone_hears_nothing() {
+    fn a_closed_query_has_no_replies() {
         let mut serf = serf(&["a"]);
         let key = serf.query(at(0), load()).expect("a query");
         drain(&mut serf);

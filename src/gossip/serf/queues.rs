@@ -1,14 +1,14 @@
 //! Serf's three queues of broadcasts. A packet is filled with intents first, then with queries, then with user events.
 
 use crate::gossip::swim::Queue;
-use crate::gossip::swim::broadcast::{Ticket, enough, retransmit_limit};
+use crate::gossip::swim::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
 
 /// Size limit of a message. A longer one fits into no packet and would stay queued for ever: of memberlist's 1400
-/// bytes, encryption takes 29 and the frame of the message 5.
-const LONGEST: usize = 1400 - 29 - 5;
+/// bytes, encryption takes 29 and the framing 5.
+const MAX_BROADCAST_BYTES: usize = 1400 - 29 - 5;
 
 /// A queue with more messages is pruned at once to half of this number. The periodic check would be too late.
-const HARD: usize = 8192;
+const HARD_QUEUE_LIMIT: usize = 8192;
 
 /// The three queues.
 #[derive(Debug)]
@@ -21,12 +21,12 @@ pub(super) struct Queues {
 
 /// Queues a message and returns its ticket; `None` if it is too long to be sent.
 pub(super) fn push(queue: &mut Queue, bytes: Vec<u8>) -> Option<Ticket> {
-    if bytes.len() > LONGEST {
+    if bytes.len() > MAX_BROADCAST_BYTES {
         return None;
     }
     let ticket = queue.push(None, bytes);
-    if queue.len() > HARD {
-        queue.prune(HARD / 2);
+    if queue.len() > HARD_QUEUE_LIMIT {
+        queue.prune(HARD_QUEUE_LIMIT / 2);
     }
     Some(ticket)
 }
@@ -36,21 +36,21 @@ impl Queues {
         Queues { intents: Queue::default(), queries: Queue::default(), events: Queue::default(), multiplier }
     }
 
-    /// Returns the messages for one packet: as many as fit into `room` bytes, each with `overhead` more bytes. In a
-    /// cluster with more `members`, each message is sent more often.
-    pub fn take(&mut self, overhead: usize, room: usize, members: usize) -> Vec<Vec<u8>> {
+    /// Returns the messages for one packet: as many as fit into `max_bytes` bytes, each with `overhead` more bytes. In
+    /// a cluster with more `members`, each message is sent more often.
+    pub fn take(&mut self, overhead: usize, max_bytes: usize, members: usize) -> Vec<Vec<u8>> {
         let limit = retransmit_limit(self.multiplier, members);
         let mut taken: Vec<Vec<u8>> = Vec::new();
         for queue in [&mut self.intents, &mut self.queries, &mut self.events] {
             let used: usize = taken.iter().map(|bytes| bytes.len() + overhead).sum();
-            taken.extend(queue.take(overhead, room.saturating_sub(used), limit));
+            taken.extend(queue.take(overhead, max_bytes.saturating_sub(used), limit));
         }
         taken
     }
 
-    /// Whether an intent was sent often enough that most of the `members` have it.
-    pub fn was_told(&self, intent: Ticket, members: usize) -> bool {
-        self.intents.was_sent(intent, enough(self.multiplier, members))
+    /// Whether an intent was sent often enough to have reached most of the `members`.
+    pub fn was_disseminated(&self, intent: Ticket, members: usize) -> bool {
+        self.intents.was_sent(intent, memberlist_retransmit_limit(self.multiplier, members))
     }
 
     /// All queues, each with its name for the log.
@@ -66,7 +66,7 @@ impl Queues {
 
 #[cfg(test)]
 mod tests {
-    use super::{HARD, LONGEST, Queues, push};
+    use super::{HARD_QUEUE_LIMIT, MAX_BROADCAST_BYTES, Queues, push};
 
     #[test]
     fn intents_are_sent_before_queries_and_queries_before_events() {
@@ -80,17 +80,17 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_into_no_packet_is_not_queued() {
+    fn an_oversized_message_is_not_queued() {
         let mut queues = Queues::new(4);
-        assert_eq!(push(&mut queues.events, vec![0; LONGEST + 1]), None);
-        assert!(push(&mut queues.events, vec![0; LONGEST]).is_some());
+        assert_eq!(push(&mut queues.events, vec![0; MAX_BROADCAST_BYTES + 1]), None);
+        assert!(push(&mut queues.events, vec![0; MAX_BROADCAST_BYTES]).is_some());
         assert_eq!(queues.take(3, 1400 - 2 - 29, 1).len(), 1);
     }
 
     #[test]
     fn a_queue_is_bounded() {
         let mut queues = Queues::new(4);
-        (0..3 * HARD).for_each(|_| assert!(push(&mut queues.events, vec![0]).is_some()));
-        assert!(queues.len() <= HARD);
+        (0..3 * HARD_QUEUE_LIMIT).for_each(|_| assert!(push(&mut queues.events, vec![0]).is_some()));
+        assert!(queues.len() <= HARD_QUEUE_LIMIT);
     }
 }

@@ -1,22 +1,22 @@
-//! Remembers recent events or queries, in 512 slots by Lamport time, so that each is handled once.
+//! A ring buffer of recent events or queries, with 512 slots indexed by Lamport time, so that each is handled once.
 
 use std::collections::BTreeSet;
 
-use crate::gossip::wire::serf::RING;
+use crate::gossip::wire::serf::RING_SLOTS;
 
 /// Number of slots, and how far an item may be behind the clock.
-pub const SLOTS: usize = RING;
+pub const SLOT_COUNT: usize = RING_SLOTS;
 
-/// Whether an item is accepted.
+/// The result of [`Ring::admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// New: it is remembered now.
+pub enum Admission {
+    /// The item is new, and is now remembered.
     New,
-    /// It was accepted before.
+    /// The item is a duplicate.
     Seen,
-    /// From before the minimum: it is not meant for this node.
-    Past,
-    /// Older than the remembered times, or ahead of the clock.
+    /// The item is from before the time given to [`Ring::ignore_before`], or from an evicted slot.
+    BeforeMinimum,
+    /// The item is older than the ring covers, or ahead of the clock.
     Old,
     /// Too many items of this time are remembered already.
     Full,
@@ -39,8 +39,8 @@ pub struct Ring<T> {
 }
 
 impl<T: Ord + Clone> Ring<T> {
-    /// Creates a ring whose items weigh at most `capacity` together. Serf's ring has no such limit. At the limit the
-    /// oldest slots are forgotten, and no item of their times is accepted any more.
+    /// Creates a ring whose items have a total weight of at most `capacity`. Serf's ring has no such limit. At the
+    /// limit the oldest slots are evicted, and items of their times are refused from then on.
     pub fn new(capacity: usize) -> Ring<T> {
         Ring { slots: Vec::new(), minimum: 0, weight: 0, capacity }
     }
@@ -51,32 +51,32 @@ impl<T: Ord + Clone> Ring<T> {
     }
 
     /// Accepts an item of `time`, unless it was accepted before or is too old. The `clock` must have witnessed `time`.
-    pub fn admit(&mut self, time: u64, clock: u64, item: &T, weight: usize) -> Verdict {
+    pub fn admit(&mut self, time: u64, clock: u64, item: &T, weight: usize) -> Admission {
         if time < self.minimum {
-            return Verdict::Past;
+            return Admission::BeforeMinimum;
         }
-        if time < clock.saturating_sub(SLOTS as u64) || time > clock {
-            return Verdict::Old;
+        if time < clock.saturating_sub(SLOT_COUNT as u64) || time > clock {
+            return Admission::Old;
         }
         if self.slots.is_empty() {
-            self.slots.resize_with(SLOTS, || Slot { time: 0, items: BTreeSet::new(), weight: 0 });
+            self.slots.resize_with(SLOT_COUNT, || Slot { time: 0, items: BTreeSet::new(), weight: 0 });
         }
-        let index = (time % SLOTS as u64) as usize;
+        let index = (time % SLOT_COUNT as u64) as usize;
         if let Some(slot) = self.slots.get_mut(index)
             && slot.time != time
         {
             if slot.time > time {
-                return Verdict::Old;
+                return Admission::Old;
             }
             self.weight -= slot.weight;
             *slot = Slot { time, items: BTreeSet::new(), weight: 0 };
         }
         if self.slots.get(index).is_some_and(|slot| slot.items.contains(item)) {
-            return Verdict::Seen;
+            return Admission::Seen;
         }
         while self.weight.saturating_add(weight) > self.capacity {
             if !self.forget_before(time) {
-                return Verdict::Full;
+                return Admission::Full;
             }
         }
         if let Some(slot) = self.slots.get_mut(index) {
@@ -84,7 +84,7 @@ impl<T: Ord + Clone> Ring<T> {
             slot.weight += weight;
             self.weight += weight;
         }
-        Verdict::New
+        Admission::New
     }
 
     /// Forgets the oldest slot from before `time`. False if there is none.
@@ -101,7 +101,8 @@ impl<T: Ord + Clone> Ring<T> {
     /// All slots in their order; `None` for an empty one.
     pub fn slots(&self) -> impl Iterator<Item = Option<(u64, &BTreeSet<T>)>> {
         let of = |slot: &'_ Slot<T>| -> bool { !slot.items.is_empty() };
-        (0..SLOTS).map(move |index| self.slots.get(index).filter(|slot| of(slot)).map(|slot| (slot.time, &slot.items)))
+        (0..SLOT_COUNT)
+            .map(move |index| self.slots.get(index).filter(|slot| of(slot)).map(|slot| (slot.time, &slot.items)))
     }
 
     /// The weight of all items.
@@ -113,37 +114,37 @@ impl<T: Ord + Clone> Ring<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Ring, Verdict};
+    use super::{Admission, Ring};
 
     #[test]
     fn a_repeated_message_is_refused() {
         let mut ring = Ring::new(1000);
-        assert_eq!(ring.admit(1, 2, &"a", 1), Verdict::New);
-        assert_eq!(ring.admit(1, 2, &"a", 1), Verdict::Seen);
-        assert_eq!(ring.admit(1, 2, &"b", 1), Verdict::New);
-        assert_eq!(ring.admit(2, 3, &"a", 1), Verdict::New);
+        assert_eq!(ring.admit(1, 2, &"a", 1), Admission::New);
+        assert_eq!(ring.admit(1, 2, &"a", 1), Admission::Seen);
+        assert_eq!(ring.admit(1, 2, &"b", 1), Admission::New);
+        assert_eq!(ring.admit(2, 3, &"a", 1), Admission::New);
     }
 
     #[test]
     fn a_message_more_than_512_behind_the_clock_is_refused() {
         let mut ring = Ring::new(1000);
-        assert_eq!(ring.admit(600, 601, &"a", 1), Verdict::New);
-        assert_eq!(ring.admit(88, 601, &"a", 1), Verdict::Old);
-        assert_eq!(ring.admit(89, 601, &"a", 1), Verdict::New);
+        assert_eq!(ring.admit(600, 601, &"a", 1), Admission::New);
+        assert_eq!(ring.admit(88, 601, &"a", 1), Admission::Old);
+        assert_eq!(ring.admit(89, 601, &"a", 1), Admission::New);
         // A new time replaces the slot that is 512 older.
-        assert_eq!(ring.admit(601, 602, &"b", 1), Verdict::New);
+        assert_eq!(ring.admit(601, 602, &"b", 1), Admission::New);
         assert_eq!(ring.weight(), 2);
-        assert_eq!(ring.admit(0, 513, &"c", 1), Verdict::Old);
-        assert_eq!(Ring::new(9).admit(0, 512, &"c", 1), Verdict::New);
+        assert_eq!(ring.admit(0, 513, &"c", 1), Admission::Old);
+        assert_eq!(Ring::new(9).admit(0, 512, &"c", 1), Admission::New);
     }
 
     #[test]
-    fn what_is_newer_keeps_its_slot() {
+    fn a_newer_time_keeps_its_slot() {
         let mut ring = Ring::new(1000);
         let last = u64::MAX;
-        assert_eq!(ring.admit(last, last, &"a", 1), Verdict::New);
-        assert_eq!(ring.admit(last - 512, last, &"b", 1), Verdict::Old);
-        assert_eq!(ring.admit(last, last, &"a", 1), Verdict::Seen);
+        assert_eq!(ring.admit(last, last, &"a", 1), Admission::New);
+        assert_eq!(ring.admit(last - 512, last, &"b", 1), Admission::Old);
+        assert_eq!(ring.admit(last, last, &"a", 1), Admission::Seen);
     }
 
     #[test]
@@ -151,29 +152,29 @@ mod tests {
         let mut ring = Ring::new(1000);
         ring.ignore_before(5);
         ring.ignore_before(3);
-        assert_eq!(ring.admit(4, 5, &"a", 1), Verdict::Past);
-        assert_eq!(ring.admit(5, 6, &"a", 1), Verdict::New);
+        assert_eq!(ring.admit(4, 5, &"a", 1), Admission::BeforeMinimum);
+        assert_eq!(ring.admit(5, 6, &"a", 1), Admission::New);
     }
 
     #[test]
     fn a_full_ring_forgets_its_oldest_and_never_takes_from_that_time_again() {
         let mut ring = Ring::new(3);
         for (time, item) in [(1, 'a'), (2, 'a'), (2, 'b')] {
-            assert_eq!(ring.admit(time, 3, &item, 1), Verdict::New);
+            assert_eq!(ring.admit(time, 3, &item, 1), Admission::New);
         }
-        assert_eq!(ring.admit(3, 4, &'a', 1), Verdict::New);
-        assert_eq!(ring.admit(1, 4, &'a', 1), Verdict::Past);
+        assert_eq!(ring.admit(3, 4, &'a', 1), Admission::New);
+        assert_eq!(ring.admit(1, 4, &'a', 1), Admission::BeforeMinimum);
         assert_eq!(ring.weight(), 3);
-        assert_eq!(ring.admit(9, 10, &'x', 4), Verdict::Full);
+        assert_eq!(ring.admit(9, 10, &'x', 4), Admission::Full);
     }
 
     #[test]
     fn a_full_time_takes_no_more() {
         let mut ring = Ring::new(2);
-        assert_eq!(ring.admit(1, 2, &'a', 1), Verdict::New);
-        assert_eq!(ring.admit(1, 2, &'b', 1), Verdict::New);
-        assert_eq!(ring.admit(1, 2, &'c', 1), Verdict::Full);
-        assert_eq!(ring.admit(1, 2, &'b', 1), Verdict::Seen);
+        assert_eq!(ring.admit(1, 2, &'a', 1), Admission::New);
+        assert_eq!(ring.admit(1, 2, &'b', 1), Admission::New);
+        assert_eq!(ring.admit(1, 2, &'c', 1), Admission::Full);
+        assert_eq!(ring.admit(1, 2, &'b', 1), Admission::Seen);
         assert_eq!(ring.weight(), 2);
     }
 

@@ -1,18 +1,18 @@
 //! Sends and receives user events, which every member reports once.
 
-use super::complaint::Complaint;
-use super::config::EVENT_SIZE_MAX;
+use super::config::MAX_EVENT_BYTES;
 use super::event::Event;
 use super::machine::Serf;
 use super::output::Refusal;
 use super::queues::push;
-use super::ring::Verdict;
+use super::ring::Admission;
+use super::warning::WarningKind;
 use crate::gossip::wire::serf::{SerfMessage, UserEvent};
 use crate::gossip::{Level, Name};
 use crate::unit::Time;
 
-/// Estimated weight of a remembered event, without its name and payload.
-const WEIGHT: usize = 96;
+/// Estimated memory of a remembered event, without its name and payload.
+const EVENT_OVERHEAD_BYTES: usize = 96;
 
 impl Serf {
     /// Sends a user event to all members. With `coalesce` they may report only the newest one of its name.
@@ -22,50 +22,50 @@ impl Serf {
         if size > limit {
             return Err(Refusal::EventBefore(limit));
         }
-        if size > EVENT_SIZE_MAX {
-            return Err(Refusal::EventSane(EVENT_SIZE_MAX));
+        if size > MAX_EVENT_BYTES {
+            return Err(Refusal::EventSane(MAX_EVENT_BYTES));
         }
         let event = UserEvent { ltime: self.event_clock.time(), name, payload, coalesce };
         let bytes = SerfMessage::Event(event.clone()).encode();
-        if bytes.len() > limit.min(EVENT_SIZE_MAX) {
+        if bytes.len() > limit.min(MAX_EVENT_BYTES) {
             return Err(Refusal::EventAfter(limit));
         }
-        self.hear_event(now, event);
+        self.handle_user_event(now, event);
         push(&mut self.queues.events, bytes);
-        self.settle(now);
+        self.record_clock(now);
         Ok(())
     }
 
-    /// Handles a user event, of this node or of another. Returns whether to forward it.
-    pub(super) fn hear_event(&mut self, now: Time, event: UserEvent) -> bool {
+    /// Handles a user event, of this node or of another. Returns whether to rebroadcast it.
+    pub(super) fn handle_user_event(&mut self, now: Time, event: UserEvent) -> bool {
         let UserEvent { ltime, name, payload, coalesce } = event;
         self.event_clock.witness(ltime);
         let clock = self.event_clock.time();
-        let weight = name.bytes().len() + payload.len() + WEIGHT;
+        let weight = name.bytes().len() + payload.len() + EVENT_OVERHEAD_BYTES;
         let item = (name, payload);
-        let verdict = self.events.admit(ltime, clock, &item, weight);
+        let admission = self.events.admit(ltime, clock, &item, weight);
         let (name, payload) = item;
-        match verdict {
-            Verdict::New => {}
-            Verdict::Seen | Verdict::Past => return false,
-            Verdict::Old => {
-                self.complain(now, Complaint::OldEvent, || {
+        match admission {
+            Admission::New => {}
+            Admission::Seen | Admission::BeforeMinimum => return false,
+            Admission::Old => {
+                self.warn(now, WarningKind::OldEvent, || {
                     format!("serf: received old event {name} from time {ltime} (current: {clock})")
                 });
                 return false;
             }
-            Verdict::Full => {
-                self.complain(now, Complaint::Crowded, || {
+            Admission::Full => {
+                self.warn(now, WarningKind::Crowded, || {
                     format!("serf: unable to remember the event {name}: too much happened at time {ltime}")
                 });
                 return false;
             }
         }
-        if let Some(journal) = &mut self.journal {
-            journal.event(ltime);
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.event(ltime);
         }
         self.log(Level::Debug, format!("serf: messageUserEventType: {name}"));
-        self.tell(now, Event::User { ltime, name, payload, coalesce });
+        self.emit(now, Event::User { ltime, name, payload, coalesce });
         true
     }
 }
@@ -73,8 +73,8 @@ impl Serf {
 #[cfg(test)]
 mod tests {
     use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, events, hear, lines, said, serf, serf_with};
-    use crate::gossip::serf::{Event, Output, Past, Refusal, Serf};
+    use crate::gossip::serf::machine::tests::{at, config, drain, events, lines, queued, receive, serf, serf_with};
+    use crate::gossip::serf::{Event, Output, Refusal, Serf, SnapshotState};
     use crate::gossip::swim::Delegate;
     use crate::gossip::wire::serf::{SerfMessage, UserEvent, UserState};
 
@@ -91,50 +91,50 @@ mod tests {
             Output::Event(Event::User { ltime, name: "deploy".into(), payload: b"v1".to_vec(), coalesce: true })
         };
         assert_eq!(drain(&mut serf), [own(1), own(2)]);
-        let sent = said(&mut serf);
+        let sent = queued(&mut serf);
         assert_eq!(sent, [SerfMessage::Event(event(2, "deploy")), SerfMessage::Event(event(1, "deploy"))]);
-        assert_eq!(serf.numbers().event_time, 3);
+        assert_eq!(serf.stats().event_time, 3);
         // Copies of the event from other members are ignored.
-        sent.into_iter().for_each(|message| hear(&mut serf, at(0), message));
-        assert_eq!((events(&mut serf).len(), said(&mut serf).len()), (0, 0));
+        sent.into_iter().for_each(|message| receive(&mut serf, at(0), message));
+        assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
     }
 
     #[test]
     fn a_new_event_is_reported_and_forwarded_once() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
-        hear(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
-        hear(&mut serf, at(0), SerfMessage::Event(event(7, "other")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(7, "other")));
         assert_eq!(events(&mut serf), ["user deploy 7", "user other 7"]);
-        assert_eq!((said(&mut serf).len(), serf.numbers().event_time), (2, 8));
+        assert_eq!((queued(&mut serf).len(), serf.stats().event_time), (2, 8));
     }
 
     #[test]
     fn an_event_that_is_too_old_is_dropped_and_logged() {
         let mut serf = serf(&["a"]);
-        hear(&mut serf, at(0), SerfMessage::Event(event(600, "new")));
-        hear(&mut serf, at(0), SerfMessage::Event(event(88, "old")));
-        hear(&mut serf, at(0), SerfMessage::Event(event(89, "late")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(600, "new")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(88, "old")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(89, "late")));
         let told = lines(&mut serf);
         assert!(told.contains(&"serf: received old event old from time 88 (current: 601)".to_owned()), "{told:?}");
-        assert_eq!(said(&mut serf).len(), 2);
+        assert_eq!(queued(&mut serf).len(), 2);
     }
 
     #[test]
-    fn an_event_from_the_end_of_time_changes_nothing() {
+    fn an_event_from_the_far_future_is_ignored() {
         let mut serf = serf(&["a"]);
         for _ in 0..3 {
             [u64::MAX, u64::MAX - 512, 1 << 40].into_iter().for_each(|ltime| {
-                hear(&mut serf, at(0), SerfMessage::Event(event(ltime, "storm")));
+                receive(&mut serf, at(0), SerfMessage::Event(event(ltime, "storm")));
             });
         }
         let state = UserState { event_ltime: u64::MAX, query_ltime: u64::MAX, ltime: u64::MAX, ..UserState::default() };
         serf.ignore_old(true);
         serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);
-        assert_eq!((events(&mut serf).len(), said(&mut serf).len()), (0, 0));
-        let numbers = serf.numbers();
+        assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
+        let numbers = serf.stats();
         assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (1, 1, 1));
-        hear(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
         assert_eq!(events(&mut serf), ["user deploy 7"]);
     }
 
@@ -148,7 +148,7 @@ mod tests {
         let frame = 1 + 1 + 3 + 1 + 6 + 1 + 5 + 2 + 8 + 3;
         assert_eq!(tell(512 - frame + 1), Err(Refusal::EventAfter(512)));
         assert_eq!(tell(512 - frame), Ok(()));
-        assert_eq!(serf.numbers().event_time, 2);
+        assert_eq!(serf.stats().event_time, 2);
 
         let mut serf = serf_with(Config { event_size: 100_000, ..config() }, &[]);
         let mut tell = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
@@ -158,13 +158,13 @@ mod tests {
 
     #[test]
     fn events_from_before_the_snapshot_are_not_reported_again() {
-        let past = Past { event_clock: 5, query_clock: 3, clock: 9, ..Past::default() };
-        let dice = &mut crate::gossip::dice::tests::Seeded(1);
-        let mut serf = Serf::new(config(), past, at(0), dice).expect("a configuration");
-        let numbers = serf.numbers();
+        let past = SnapshotState { event_clock: 5, query_clock: 3, clock: 9, ..SnapshotState::default() };
+        let rng = &mut crate::rng::SplitMix64(1);
+        let mut serf = Serf::new(config(), past, at(0), rng).expect("a configuration");
+        let numbers = serf.stats();
         assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (10, 6, 4));
-        hear(&mut serf, at(0), SerfMessage::Event(event(5, "old")));
-        hear(&mut serf, at(0), SerfMessage::Event(event(6, "new")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(5, "old")));
+        receive(&mut serf, at(0), SerfMessage::Event(event(6, "new")));
         assert_eq!(events(&mut serf), ["user new 6"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The health score of this node, from the results of its probes (Lifeguard's local health).
+//! The health score of this node, from the results of its probes (Lifeguard's local health awareness).
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Awareness {
     }
 
     /// Multiplies a timeout by the score plus one: an unhealthy node waits longer.
-    pub fn stretch(self, span: Duration) -> Duration {
+    pub fn scale_timeout(self, span: Duration) -> Duration {
         span * (self.score + 1)
     }
 }
@@ -43,12 +43,12 @@ mod tests {
     use super::Awareness;
 
     #[test]
-    fn the_score_stays_between_its_ends_2_3() {
+    fn the_score_is_clamped_2_3() {
         let mut awareness = Awareness::new(8);
         awareness.improve();
         assert_eq!(awareness.score(), 0);
         awareness.worsen(3);
-        assert_eq!(awareness.stretch(Duration::from_secs(1)), Duration::from_secs(4));
+        assert_eq!(awareness.scale_timeout(Duration::from_secs(1)), Duration::from_secs(4));
         awareness.worsen(9);
         assert_eq!(awareness.score(), 7);
         awareness.improve();

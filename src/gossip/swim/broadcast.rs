@@ -10,16 +10,16 @@ pub fn digits(members: usize) -> u32 {
     members.checked_ilog10().map_or(1, |log| log + 1)
 }
 
-/// How often each node of memberlist sends a message in a cluster of `members`. A node that leaves waits for that many.
-pub fn enough(multiplier: u32, members: usize) -> u32 {
+/// memberlist's retransmit limit for a cluster of `members`. A leaving node waits for this many transmissions.
+pub fn memberlist_retransmit_limit(multiplier: u32, members: usize) -> u32 {
     multiplier.saturating_mul(digits(members)).max(1)
 }
 
-/// How often each node sends a message in a cluster of `members`. The receivers are random: if nodes sent a message 4
-/// times, as memberlist does in a small cluster, one of fifty would miss a node, which then had to wait for the next
-/// full exchange. With 12 times it is one of 100,000.
+/// How often this node sends a message in a cluster of `members`. The receivers are random. With 4 transmissions,
+/// memberlist's limit in a small cluster, one message in fifty misses a node, which then waits for the next push/pull.
+/// With 12 it is one in 100,000.
 pub fn retransmit_limit(multiplier: u32, members: usize) -> u32 {
-    enough(multiplier, members).max(multiplier.saturating_mul(3))
+    memberlist_retransmit_limit(multiplier, members).max(multiplier.saturating_mul(3))
 }
 
 /// Identifies a queued message for [`Queue::was_sent`].
@@ -70,12 +70,12 @@ impl Queue {
         ticket
     }
 
-    /// Returns the messages for one packet: as many as fit into `room` bytes, each with `overhead` more bytes. A
+    /// Returns the messages for one packet: as many as fit into `max_bytes` bytes, each with `overhead` more bytes. A
     /// message that has been sent `limit` times is removed.
-    pub fn take(&mut self, overhead: usize, room: usize, limit: u32) -> Vec<Vec<u8>> {
+    pub fn take(&mut self, overhead: usize, max_bytes: usize, limit: u32) -> Vec<Vec<u8>> {
         let (mut chosen, mut used) = (Vec::new(), 0);
         let mut ranks = self.waiting.range(..);
-        while let Some(free) = room.checked_sub(used + overhead).filter(|free| *free > 0) {
+        while let Some(free) = max_bytes.checked_sub(used + overhead).filter(|free| *free > 0) {
             let Some((rank, broadcast)) = ranks.next() else { break };
             if broadcast.bytes.len() > free {
                 // Continue with the largest message that fits among those sent equally often. If none fits, continue
@@ -98,8 +98,8 @@ impl Queue {
             return Some(broadcast.bytes.into_vec());
         }
         let bytes = broadcast.bytes.to_vec();
-        if let Some(place) = broadcast.about.as_ref().and_then(|name| self.about.get_mut(name)) {
-            *place = again;
+        if let Some(indexed) = broadcast.about.as_ref().and_then(|name| self.about.get_mut(name)) {
+            *indexed = again;
         }
         self.waiting.insert(again, broadcast);
         Some(bytes)
@@ -126,16 +126,16 @@ impl Queue {
         self.waiting.is_empty()
     }
 
-    /// Drops the most often sent messages until at most `most` are left.
-    pub fn prune(&mut self, most: usize) {
-        while self.waiting.len() > most {
+    /// Drops the most often sent messages until at most `max_len` are left.
+    pub fn prune(&mut self, max_len: usize) {
+        while self.waiting.len() > max_len {
             self.forget_last();
         }
     }
 
     /// Like [`Queue::prune`], but keeps messages that were never sent.
-    pub fn prune_sent(&mut self, most: usize) {
-        while self.waiting.len() > most && self.waiting.last_key_value().is_some_and(|(rank, _)| rank.sent > 0) {
+    pub fn prune_sent(&mut self, max_len: usize) {
+        while self.waiting.len() > max_len && self.waiting.last_key_value().is_some_and(|(rank, _)| rank.sent > 0) {
             self.forget_last();
         }
     }
@@ -150,7 +150,7 @@ impl Queue {
     /// Removes the name of a dropped message from the index.
     fn forget(&mut self, about: Option<Name>) {
         if about.is_some_and(|name| self.about.remove(&name).is_some()) && self.about.is_empty() {
-            // After messages about all members the index may be large.
+            // The index may be large after a burst of messages about all members.
             self.about.shrink_to_fit();
         }
     }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_sent_just_so_often_2_6() {
+    fn a_message_is_removed_at_the_retransmit_limit_2_6() {
         let mut queue = Queue::default();
         let ticket = queue.push(None, b"a".to_vec());
         for _ in 0..3 {
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn news_about_a_name_replaces_what_was_said_before_2_6() {
+    fn a_broadcast_replaces_an_older_one_about_the_member_2_6() {
         let mut queue = Queue::default();
         let first = queue.push(Some("x".into()), b"suspect".to_vec());
         queue.push(Some("y".into()), b"other".to_vec());
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_sent_stays_in_a_queue_that_is_too_long() {
+    fn unsent_messages_stay_in_a_queue_that_is_too_long() {
         let mut queue = Queue::default();
         let [once, twice] = ["once", "twice and longer"].map(|message| queue.push(None, message.into()));
         queue.take(2, 20, 9);

@@ -1,4 +1,4 @@
-//! The interface to the layer above memberlist, which is Serf.
+//! The interface through which memberlist calls the layer above it, which is Serf.
 
 use std::time::Duration;
 
@@ -6,19 +6,20 @@ use super::event::Notice;
 use crate::gossip::Name;
 use crate::unit::Time;
 
-/// The layer above memberlist. Its methods are called within [`super::Swim::handle`] and similar calls.
+/// The layer above memberlist, called the delegate. Its methods are called from within [`super::Swim::handle`] and
+/// similar calls.
 pub trait Delegate {
-    /// Handles a message for this layer, from any sender. `bytes` is never empty.
+    /// Handles a message for the delegate, from any sender. `bytes` is never empty.
     fn user_message(&mut self, now: Time, bytes: &[u8]);
 
-    /// Messages to broadcast in one packet, without the type byte `user`. Together they fit into `room` bytes, with
-    /// `overhead` for each. No message is empty. [`super::Queue`] implements this.
-    fn broadcasts(&mut self, overhead: usize, room: usize) -> Vec<Vec<u8>>;
+    /// Messages to broadcast in one packet, without the type byte `user`. Together they fit into `max_bytes` bytes,
+    /// with `overhead` for each. No message is empty. [`super::Queue`] implements this.
+    fn broadcasts(&mut self, overhead: usize, max_bytes: usize) -> Vec<Vec<u8>>;
 
     /// Whether [`Delegate::broadcasts`] has a message. Ticks of gossip are skipped while there is none.
     fn pending(&self) -> bool;
 
-    /// This layer's part of a push/pull.
+    /// The delegate's part of a push/pull.
     fn local_state(&mut self, join: bool) -> Vec<u8>;
 
     /// Merges another node's part of a push/pull. `state` is never empty.
@@ -27,7 +28,7 @@ pub trait Delegate {
     /// The payload for an ack.
     fn ack_payload(&mut self) -> Vec<u8>;
 
-    /// Handles the answer to a direct ping: `node` sent `payload` after `rtt`.
+    /// Handles the ack of a direct ping: `node` sent `payload` after `rtt`.
     fn ping_complete(&mut self, now: Time, node: &Name, rtt: Duration, payload: &[u8]);
 
     /// Handles a change of a member.

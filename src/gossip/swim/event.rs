@@ -28,8 +28,8 @@ pub enum Outcome {
 /// An event for the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Time has passed. Events that arrived before must be handled first: otherwise an answer that arrived in time
-    /// would count as late.
+    /// A deadline has passed. Pending events must be handled first: otherwise an ack that arrived in time would count
+    /// as late.
     Tick,
     /// One message of a datagram, decrypted and decoded. The messages of a compound keep their order.
     Message {
@@ -45,24 +45,24 @@ pub enum Event {
         /// The result.
         outcome: Outcome,
     },
-    /// A host reported by ICMP that no socket listens at the address of a datagram. Any host can forge this report, so
-    /// it only speeds up what would happen anyway.
+    /// A host sent ICMP port unreachable for a datagram. Any host can forge this, so it only speeds up what would
+    /// happen anyway.
     PortUnreachable {
-        /// The address of that datagram.
+        /// The destination of that datagram.
         to: SocketAddr,
     },
-    /// The layer above has new metadata for this node.
+    /// The delegate has new metadata for this node.
     UpdateMeta(Vec<u8>),
     /// This node has a new address, with the same port.
     Relocate {
         /// The new address.
         to: Addr,
-        /// The longest time to announce that it has left the old address.
+        /// The timeout for announcing that the node has left the old address.
         within: Duration,
     },
     /// This node leaves. [`Action::Departed`] follows when that is announced, at the latest after `within`.
     Leave {
-        /// The longest time for the announcement.
+        /// The timeout for the announcement.
         within: Duration,
     },
 }
@@ -74,8 +74,8 @@ pub enum Action {
     Send {
         /// The receiver.
         to: SocketAddr,
-        /// The highest protocol version of the receiver, where memberlist would look it up: from version 5 on the
-        /// packet has a checksum.
+        /// The highest protocol version of the receiver, in the cases in which memberlist looks it up. From version 5
+        /// on, the packet gets a checksum.
         node_pmax: Option<u8>,
         /// Encoded messages: one or more, none of them empty.
         parts: Vec<Vec<u8>>,
@@ -88,11 +88,11 @@ pub enum Action {
         to: SocketAddr,
         /// The ping to send.
         ping: Ping,
-        /// The time limit: a later answer has no effect.
+        /// The deadline: a later ack has no effect.
         deadline: Time,
     },
-    /// Exchange the whole state over TCP: connect, send [`super::Swim::local_state`] with `join` false, read the other
-    /// node's state, and pass it to [`super::Swim::merge`].
+    /// Start a push/pull over TCP: connect, send [`super::Swim::local_state`] with `join` false, read the other node's
+    /// state, and pass it to [`super::Swim::merge`].
     PushPull {
         /// The other node's address.
         to: SocketAddr,
@@ -101,21 +101,21 @@ pub enum Action {
     },
     /// This node has left.
     Departed {
-        /// Whether the leave was sent as often as any other news.
-        told: bool,
+        /// Whether the leave reached memberlist's retransmit limit, or had no receiver; false after a timeout.
+        disseminated: bool,
     },
-    /// A warning for the log. Strangers can cause most of them, so limit how often each kind is logged.
+    /// A warning for the log. Any host can cause most of them, so the caller must rate-limit each kind.
     Warn(Warning),
 }
 
-/// A change of a member, for the layer above.
+/// A change of a member, for the delegate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// It joined, or is alive again.
+    /// The member joined, or is alive again.
     Joined(Member),
-    /// It failed or left; its state tells which.
+    /// The member failed or left; its state says which.
     Left(Member),
-    /// Its record changed. Only this node's own address can change this way.
+    /// The member's record changed. An address changes this way only for this node itself.
     Updated(Member),
     /// Another node claims the same name.
     Conflict {
@@ -138,7 +138,7 @@ pub enum Warning {
     },
     /// A member answers over TCP, but not over UDP.
     OnlyStreams(Name),
-    /// There is no room for this member.
+    /// The member table is full, so this member was ignored.
     Full(Name),
     /// A member was ignored: its versions, address or name are missing, or its data is too long.
     Unusable {

@@ -5,39 +5,40 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::answer::Relays;
 use super::awareness::Awareness;
 use super::broadcast::Queue;
+use super::dead_notice::DeadNotices;
 use super::delegate::Delegate;
-use super::departure::Departure;
 use super::event::{Action, Event, Notice, Warning};
+use super::leave::LeaveState;
 use super::member::{Member, Record, State};
-use super::obituary::Obituaries;
+use super::member_table::{ME, MemberTable};
+use super::ping::Relays;
 use super::probe::Probe;
 use super::profile::{LAN, Profile};
-use super::refusal::Refusals;
+use super::refused_connections::RefusedConnections;
 use super::relocation::Relocation;
-use super::roster::{ME, Roster};
-use super::rules::Suspicions;
+use super::transitions::Suspicions;
 use super::version::Versions;
+use crate::gossip::Name;
 use crate::gossip::wire::message::{Addr, Message};
-use crate::gossip::{Dice, Name};
+use crate::rng::Rng;
 use crate::unit::Time;
 
 /// Maximum number of pending warnings; further ones are dropped.
-pub(super) const WARNINGS: usize = 16;
+pub(super) const MAX_PENDING_WARNINGS: usize = 16;
 
 /// The configuration of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The timing of the protocol.
     pub profile: Profile,
-    /// Whether datagrams are encrypted, which leaves less room in them.
+    /// Whether datagrams are encrypted, which reduces their payload.
     pub encrypted: bool,
     /// Maximum number of members.
     pub members: usize,
-    /// How long a member that has left is remembered, if there is room. While any node remembers the leave, a member
-    /// that restarts has to learn of it: otherwise its lower incarnation shuts it out.
+    /// How long a member that has left is remembered, unless the table is full. While any node remembers the leave, a
+    /// restarted member must learn of it: otherwise its alive messages are ignored for their lower incarnation.
     pub tombstone: Duration,
     /// Whether nodes whose names are not host names are ignored.
     pub validate_names: bool,
@@ -59,16 +60,16 @@ pub struct Local {
     pub addr: Addr,
     /// The port that other members use.
     pub port: u16,
-    /// The metadata of the layer above.
+    /// The metadata of the delegate.
     pub meta: Vec<u8>,
     /// [`crate::gossip::wire::message::VSN`], possibly with other versions of the delegate.
     pub vsn: Versions,
 }
 
-/// The arguments that every step needs.
-pub(super) struct Turn<'a> {
+/// The current time, the random generator and the delegate, which every step needs.
+pub(super) struct Context<'a> {
     pub now: Time,
-    pub dice: &'a mut dyn Dice,
+    pub rng: &'a mut dyn Rng,
     pub delegate: &'a mut dyn Delegate,
 }
 
@@ -79,15 +80,15 @@ pub(super) struct Turn<'a> {
 #[derive(Debug)]
 pub struct Swim {
     pub(super) config: Config,
-    pub(super) roster: Roster,
+    pub(super) table: MemberTable,
     pub(super) awareness: Awareness,
     pub(super) queue: Queue,
     pub(super) suspicions: Suspicions,
     pub(super) probe: Option<Probe>,
-    pub(super) refusals: Refusals,
-    pub(super) obituaries: Obituaries,
+    pub(super) refusals: RefusedConnections,
+    pub(super) dead_notices: DeadNotices,
     pub(super) relays: Relays,
-    pub(super) departure: Departure,
+    pub(super) leave_state: LeaveState,
     pub(super) relocation: Relocation,
     pub(super) probe_at: Time,
     pub(super) gossip_at: Time,
@@ -98,22 +99,22 @@ pub struct Swim {
 
 impl Swim {
     /// Creates a node that knows no other member. The delegate is notified that this node has joined.
-    pub fn new(config: Config, local: Local, now: Time, dice: &mut dyn Dice, delegate: &mut dyn Delegate) -> Swim {
+    pub fn new(config: Config, local: Local, now: Time, rng: &mut dyn Rng, delegate: &mut dyn Delegate) -> Swim {
         let Local { name, addr, port, meta, vsn } = local;
         let record = Arc::new(Record { name, addr, port, meta, vsn });
         let me = Member { record, incarnation: 1, state: State::Alive, since: now };
         let profile = config.profile;
-        let mut stagger = |interval: Duration| now + interval.mul_f64(dice.fraction());
+        let mut stagger = |interval: Duration| now + interval.mul_f64(rng.fraction());
         let mut swim = Swim {
-            roster: Roster::new(me.clone(), config.members),
+            table: MemberTable::new(me.clone(), config.members),
             awareness: Awareness::new(profile.awareness_limit),
             queue: Queue::default(),
             suspicions: Suspicions::default(),
             probe: None,
-            refusals: Refusals::default(),
-            obituaries: Obituaries::new(now),
+            refusals: RefusedConnections::default(),
+            dead_notices: DeadNotices::new(now),
             relays: Relays::default(),
-            departure: Departure::No,
+            leave_state: LeaveState::No,
             relocation: Relocation::default(),
             probe_at: stagger(profile.probe_interval),
             gossip_at: stagger(profile.gossip_interval),
@@ -127,20 +128,20 @@ impl Swim {
         swim
     }
 
-    /// Handles an event. Messages for the layer above go to the delegate.
-    pub fn handle(&mut self, now: Time, event: Event, dice: &mut dyn Dice, delegate: &mut dyn Delegate) {
-        let turn = &mut Turn { now, dice, delegate };
+    /// Handles an event. Messages for the delegate go to the delegate.
+    pub fn handle(&mut self, now: Time, event: Event, rng: &mut dyn Rng, delegate: &mut dyn Delegate) {
+        let cx = &mut Context { now, rng, delegate };
         match event {
-            Event::Tick => self.tick(turn),
-            Event::Message { from, message } => self.message(turn, from, message),
-            Event::StreamPinged { probe, outcome } => self.stream_pinged(now, probe, outcome),
-            Event::PortUnreachable { to } => self.port_unreachable(turn, to),
-            Event::UpdateMeta(meta) => self.update(turn, meta),
-            Event::Relocate { to, within } => self.relocate(turn, to, within),
-            Event::Leave { within } => self.leave(turn, within),
+            Event::Tick => self.tick(cx),
+            Event::Message { from, message } => self.message(cx, from, message),
+            Event::StreamPinged { probe, outcome } => self.handle_stream_ping(now, probe, outcome),
+            Event::PortUnreachable { to } => self.port_unreachable(cx, to),
+            Event::UpdateMeta(meta) => self.update(cx, meta),
+            Event::Relocate { to, within } => self.relocate(cx, to, within),
+            Event::Leave { within } => self.leave(cx, within),
         }
-        self.go_on_relocating(turn);
-        self.go_on_leaving(now);
+        self.advance_relocation(cx);
+        self.advance_leave(now);
     }
 
     /// The next action to perform. Call it until it returns `None`.
@@ -156,46 +157,46 @@ impl Swim {
     /// When to call [`Swim::handle`] with [`Event::Tick`] at the latest; `None` if only another event changes anything.
     /// The time may have passed already.
     pub fn deadline(&self, delegate: &dyn Delegate) -> Option<Time> {
-        let company = self.roster.len_without_left() > 1;
-        let news = !self.queue.is_empty() || delegate.pending();
-        let probe = self.probe.as_ref().map_or(company.then_some(self.probe_at), |probe| Some(probe.deadline()));
-        let gossip = (company && news).then_some(self.gossip_at);
-        let push_pull = (self.roster.present_others() > 0).then_some(self.push_pull_at);
-        let failed = self.obituaries.deadline();
-        let moves = [self.departure.deadline(), self.relocation.deadline()];
+        let has_peers = self.table.len_without_left() > 1;
+        let has_broadcasts = !self.queue.is_empty() || delegate.pending();
+        let probe = self.probe.as_ref().map_or(has_peers.then_some(self.probe_at), |probe| Some(probe.deadline()));
+        let gossip = (has_peers && has_broadcasts).then_some(self.gossip_at);
+        let push_pull = (self.table.present_others() > 0).then_some(self.push_pull_at);
+        let failed = self.dead_notices.deadline();
+        let moves = [self.leave_state.deadline(), self.relocation.deadline()];
         let others = [self.suspicions.deadline(), self.relays.deadline(), failed];
         [probe, gossip, push_pull].into_iter().chain(others).chain(moves).flatten().min()
     }
 
-    /// Adds members as alive, without broadcasts or notices. Simulations of large clusters start like this.
-    pub fn recall(&mut self, records: &[Arc<Record>], now: Time, dice: &mut dyn Dice) {
-        self.roster.reserve(records.len());
+    /// Adds members as alive, without broadcasts or notices. Simulations use this to set up large clusters.
+    pub fn recall(&mut self, records: &[Arc<Record>], now: Time, rng: &mut dyn Rng) {
+        self.table.reserve(records.len());
         for record in records.iter().cloned() {
-            self.roster.insert(Member { record, incarnation: 1, state: State::Alive, since: now }, dice);
+            self.table.insert(Member { record, incarnation: 1, state: State::Alive, since: now }, rng);
         }
         self.push_pull_at =
-            now + self.config.profile.push_pull_every(self.roster.len_without_left()).mul_f64(dice.fraction());
+            now + self.config.profile.push_pull_every(self.table.len_without_left()).mul_f64(rng.fraction());
         self.queue = Queue::default();
     }
 
     /// All members, with this node and those that are gone but still remembered.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
-        self.roster.iter()
+        self.table.iter()
     }
 
     /// The member of this name.
     pub fn member(&self, name: &Name) -> Option<&Member> {
-        self.roster.get(self.roster.find(name)?)
+        self.table.get(self.table.find(name)?)
     }
 
     /// This node, as other members see it.
     pub fn me(&self) -> Option<&Member> {
-        self.roster.get(ME)
+        self.table.get(ME)
     }
 
     /// Number of other members that are alive or suspected.
     pub fn present_others(&self) -> usize {
-        self.roster.present_others()
+        self.table.present_others()
     }
 
     /// This node's health score; 0 is healthy.
@@ -204,44 +205,44 @@ impl Swim {
     }
 
     /// Handles a message. The sender of an outdated accusation gets the current record of the accused member.
-    fn message(&mut self, turn: &mut Turn, from: SocketAddr, message: Message) {
+    fn message(&mut self, cx: &mut Context, from: SocketAddr, message: Message) {
         match message {
-            Message::Ping(ping) => self.pinged(turn, from, ping),
-            Message::IndirectPing(ping) => self.asked_to_ping(turn, from, ping),
-            Message::Ack(ack) => self.acked(turn, &ack),
-            Message::Nack(nack) => self.nacked(nack),
+            Message::Ping(ping) => self.handle_ping(cx, from, ping),
+            Message::IndirectPing(ping) => self.handle_indirect_ping(cx, from, ping),
+            Message::Ack(ack) => self.handle_ack(cx, &ack),
+            Message::Nack(nack) => self.handle_nack(nack),
             Message::Suspect(suspect) => {
-                self.correct_accuser(turn, from, &suspect.from, &suspect.node, suspect.incarnation);
-                self.hear_suspect(turn, suspect);
+                self.correct_accuser(cx, from, &suspect.from, &suspect.node, suspect.incarnation);
+                self.handle_suspect(cx, suspect);
             }
-            Message::Alive(alive) => self.alive(turn, alive),
+            Message::Alive(alive) => self.alive(cx, alive),
             Message::Dead(dead) => {
-                self.correct_accuser(turn, from, &dead.from, &dead.node, dead.incarnation);
-                self.hear_dead(turn, dead);
+                self.correct_accuser(cx, from, &dead.from, &dead.node, dead.incarnation);
+                self.handle_dead(cx, dead);
             }
             Message::User(bytes) if bytes.is_empty() => {}
-            Message::User(bytes) => turn.delegate.user_message(turn.now, &bytes),
+            Message::User(bytes) => cx.delegate.user_message(cx.now, &bytes),
         }
     }
 
     /// Performs all work that is due.
-    fn tick(&mut self, turn: &mut Turn) {
-        self.end_suspicions(turn);
-        self.end_relays(turn);
-        self.go_on_probing(turn);
-        self.send_obituaries(turn);
+    fn tick(&mut self, cx: &mut Context) {
+        self.end_suspicions(cx);
+        self.end_relays(cx);
+        self.advance_probe(cx);
+        self.send_dead_notices(cx);
         let profile = self.config.profile;
-        if self.probe_at <= turn.now && self.probe.is_none() {
-            self.probe_at = after(self.probe_at, profile.probe_interval, turn.now);
-            self.start_probe(turn);
+        if self.probe_at <= cx.now && self.probe.is_none() {
+            self.probe_at = after(self.probe_at, profile.probe_interval, cx.now);
+            self.start_probe(cx);
         }
-        if self.gossip_at <= turn.now {
-            self.gossip_at = after(self.gossip_at, profile.gossip_interval, turn.now);
-            self.gossip(turn);
+        if self.gossip_at <= cx.now {
+            self.gossip_at = after(self.gossip_at, profile.gossip_interval, cx.now);
+            self.gossip(cx);
         }
-        if self.push_pull_at <= turn.now {
-            self.push_pull_at = turn.now + profile.push_pull_every(self.roster.len_without_left());
-            self.push_pull(turn);
+        if self.push_pull_at <= cx.now {
+            self.push_pull_at = cx.now + profile.push_pull_every(self.table.len_without_left());
+            self.push_pull(cx);
         }
     }
 
@@ -263,9 +264,9 @@ impl Swim {
         self.actions.push_back(action);
     }
 
-    /// Queues a warning for the caller, unless [`WARNINGS`] are pending.
+    /// Queues a warning for the caller, unless [`MAX_PENDING_WARNINGS`] are pending.
     pub(super) fn warn(&mut self, warning: Warning) {
-        if self.warnings < WARNINGS {
+        if self.warnings < MAX_PENDING_WARNINGS {
             self.warnings += 1;
             self.actions.push_back(Action::Warn(warning));
         }

@@ -19,7 +19,7 @@ pub struct Record {
     pub addr: Addr,
     /// Its port.
     pub port: u16,
-    /// The metadata of the layer above: Serf's tags.
+    /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
     /// Minimum, maximum and current version of memberlist's protocol, then of the delegate's.
     pub vsn: Versions,
@@ -55,11 +55,11 @@ impl Record {
 pub enum State {
     /// Alive.
     Alive,
-    /// It has not answered a probe, and can still refute that it is dead.
+    /// The member has not answered a probe, and can still refute the suspicion.
     Suspect,
-    /// It has failed.
+    /// The member has failed.
     Dead,
-    /// It has left on purpose.
+    /// The member has left gracefully.
     Left,
 }
 

@@ -1,28 +1,27 @@
 //! memberlist's protocol: which members are alive. It knows nothing of Serf.
 //!
-//! [`Swim`] takes the time, random numbers and events, and returns [`Action`]s. The layer above implements
-//! [`Delegate`].
+//! [`Swim`] takes the time, random numbers and events, and returns [`Action`]s. The delegate implements [`Delegate`].
 
-mod answer;
 mod awareness;
-pub mod broadcast;
+pub(super) mod broadcast;
+mod dead_notice;
 mod delegate;
-mod departure;
+mod dissemination;
 mod event;
-mod exchange;
+mod leave;
 mod machine;
 mod member;
-mod obituary;
+mod member_table;
+mod ping;
 mod probe;
 mod profile;
-mod refusal;
+mod push_pull;
+mod refused_connections;
 mod relocation;
-mod roster;
-mod rules;
-mod spread;
 mod suspicion;
 #[cfg(test)]
-mod trial;
+mod test_support;
+mod transitions;
 mod version;
 
 pub use broadcast::{Queue, retransmit_limit};

@@ -5,19 +5,19 @@ use std::time::Duration;
 /// Timing parameters of the protocol. All nodes of a cluster should have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// The time limit for a whole TCP connection.
+    /// The timeout for a whole TCP connection.
     pub stream_timeout: Duration,
-    /// Number of members that are asked to ping a silent one.
+    /// Number of members that are asked for an indirect ping.
     pub indirect_checks: usize,
-    /// How often a message is sent, to be multiplied by the number of decimal digits of the node count, at least by 3.
+    /// Each message is sent this often for each decimal digit of the node count, counting at least 3 digits.
     pub retransmit_multiplier: u32,
-    /// The shortest suspicion in probe intervals, to be multiplied by the decimal logarithm of the node count.
+    /// The minimum suspicion timeout is this many probe intervals, times the decimal logarithm of the node count.
     pub suspicion_multiplier: u32,
-    /// How many times longer a suspicion lasts that no other member confirms.
+    /// The timeout of an unconfirmed suspicion is this many times the minimum.
     pub suspicion_max_multiplier: u32,
-    /// The interval between exchanges of the whole state with one member, in a cluster of up to 32.
+    /// The interval between push/pulls, in a cluster of up to 32 nodes.
     pub push_pull_interval: Duration,
-    /// How long to wait for an ack before other members are asked.
+    /// How long to wait for an ack before indirect pings are requested.
     pub probe_timeout: Duration,
     /// The interval between two probes.
     pub probe_interval: Duration,
@@ -47,8 +47,8 @@ pub const LAN: Profile = Profile {
     gossip_nodes: 3,
     gossip_interval: Duration::from_millis(200),
     gossip_to_the_dead: Duration::from_secs(30),
-    // Serf's default is never: a node that lost its power and returned at another address stayed out for a day. In the
-    // simulation, with a fifth of all datagrams lost, no member was wrongly considered dead for more than 6 s.
+    // Serf's default is never, which locks out for a day a node that lost power and returned at another address. In the
+    // simulation with 20 % packet loss, no member was wrongly considered dead for more than 6 s.
     reclaim: Some(Duration::from_secs(10)),
 };
 
@@ -80,8 +80,8 @@ pub const LOCAL: Profile = Profile {
 };
 
 impl Profile {
-    /// The interval between exchanges of the whole state with one member, in a cluster of `nodes`. Above 32 nodes, each
-    /// doubling adds one [`Profile::push_pull_interval`].
+    /// The interval between push/pulls in a cluster of `nodes`. Above 32 nodes, each doubling adds one
+    /// [`Profile::push_pull_interval`].
     pub fn push_pull_every(&self, nodes: usize) -> Duration {
         if nodes <= 32 {
             return self.push_pull_interval;

@@ -37,7 +37,7 @@ impl Suspicion {
         true
     }
 
-    /// When it ends. The first confirmations shorten it the most.
+    /// The deadline of the suspicion. The first confirmations shorten it the most.
     pub fn until(&self) -> Time {
         if self.wanted == 0 {
             return self.since + self.min;
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn it_shrinks_with_each_that_confirms_2_4() {
+    fn each_confirmation_shortens_the_timeout_2_4() {
         let mut suspicion = suspicion(3);
         let mut seen = vec![millis(&suspicion)];
         for from in ["b", "c", "d"] {

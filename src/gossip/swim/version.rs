@@ -37,9 +37,9 @@ impl fmt::Display for Incompatible {
     }
 }
 
-/// The ranges of versions that all nodes passed to [`Common::narrow`] support.
+/// The ranges of versions that all nodes passed to [`VersionRange::narrow`] support.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Common {
+pub(super) struct VersionRange {
     min: u8,
     max: u8,
     delegate_min: u8,
@@ -47,13 +47,13 @@ pub(super) struct Common {
 }
 
 /// Admits all versions.
-impl Default for Common {
-    fn default() -> Common {
-        Common { min: 0, max: u8::MAX, delegate_min: 0, delegate_max: u8::MAX }
+impl Default for VersionRange {
+    fn default() -> VersionRange {
+        VersionRange { min: 0, max: u8::MAX, delegate_min: 0, delegate_max: u8::MAX }
     }
 }
 
-impl Common {
+impl VersionRange {
     /// Restricts the ranges to the versions that another node supports.
     pub fn narrow(&mut self, versions: &Versions) {
         let [min, max, _, delegate_min, delegate_max, _] = *versions;
@@ -80,7 +80,7 @@ impl Common {
 
 #[cfg(test)]
 mod tests {
-    use super::{Common, versions};
+    use super::{VersionRange, versions};
 
     const USUAL: [u8; 6] = [1, 5, 2, 2, 5, 5];
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn living_members_decide_the_common_versions_1_5() {
-        let mut common = Common::default();
+        let mut common = VersionRange::default();
         common.narrow(&USUAL);
         common.narrow(&[1, 3, 2, 2, 4, 4]);
         assert_eq!(common.admit(&"a".into(), &[1, 5, 2, 2, 4, 4]), Ok(()));

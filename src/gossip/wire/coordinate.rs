@@ -1,6 +1,6 @@
 //! Encodes and decodes Serf's network coordinate, the payload of acks.
 
-use super::pack::{Malformed, gossiped, read, record};
+use super::msgpack::{Malformed, gossiped, read, record};
 
 /// Number of dimensions of the position. A coordinate with another number is ignored.
 pub const DIMENSIONS: usize = 8;

@@ -13,25 +13,25 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STAN
 use zeroize::Zeroizing;
 
 /// Length of a nonce in bytes.
-pub const NONCE: usize = 12;
+pub const NONCE_BYTES: usize = 12;
 /// Number of bytes that encryption adds.
-pub const OVERHEAD: usize = 1 + NONCE + TAG;
-/// Maximum number of keys in a keyring: each is tried on every packet that a stranger sends.
-pub const KEYS: usize = 64;
+pub const ENCRYPTION_OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
+/// Maximum number of keys in a keyring. Each is tried on every packet that does not decrypt.
+pub const MAX_KEYS: usize = 64;
 
-const TAG: usize = 16;
-const BLOCK: usize = 16;
+const TAG_BYTES: usize = 16;
+const BLOCK_BYTES: usize = 16;
 
-/// Like Go's decoder, this one ignores the unused bits of the last letter.
-const LENIENT: GeneralPurpose =
+/// Like Go's decoder, this one ignores the unused bits of the last character.
+const LENIENT_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
 type Aes192Gcm = AesGcm<Aes192, U12>;
 
 /// The authentication tag at the end of an encrypted message. It identifies the message, since no two have the same.
-pub type Seal = [u8; TAG];
+pub type AuthTag = [u8; TAG_BYTES];
 
-/// An error about a key, in the words that Serf's users know.
+/// An error about a key, in Serf's wording.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyError {
     /// The key does not have 16, 24 or 32 bytes.
@@ -42,7 +42,7 @@ pub enum KeyError {
     Absent,
     /// The primary key cannot be removed.
     Primary,
-    /// The keyring has [`KEYS`] keys already.
+    /// The keyring has [`MAX_KEYS`] keys already.
     Full,
 }
 
@@ -60,7 +60,7 @@ impl fmt::Display for KeyError {
 
 impl std::error::Error for KeyError {}
 
-/// A key of 16, 24 or 32 bytes, which are wiped when it is dropped.
+/// A key of 16, 24 or 32 bytes, which is zeroized on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key(Zeroizing<Vec<u8>>);
 
@@ -75,10 +75,10 @@ impl Key {
 
     /// Decodes a key from base64. As in Go, line breaks are ignored.
     pub fn from_base64(text: &str) -> Result<Key, KeyError> {
-        // The capacity suffices: a reallocation would leave a copy of the key in memory.
+        // The capacity must suffice: a reallocation would leave a copy of the key in memory.
         let mut letters = Zeroizing::new(String::with_capacity(text.len()));
         letters.extend(text.chars().filter(|letter| !matches!(letter, '\r' | '\n')));
-        let bytes = Zeroizing::new(LENIENT.decode(&*letters).map_err(|_| KeyError::Base64)?);
+        let bytes = Zeroizing::new(LENIENT_BASE64.decode(&*letters).map_err(|_| KeyError::Base64)?);
         Key::new(&bytes)
     }
 
@@ -102,38 +102,38 @@ impl fmt::Debug for Key {
 /// The expanded key. It is computed once, not for each datagram.
 #[derive(Clone)]
 enum Cipher {
-    Short(Box<Aes128Gcm>),
-    Middle(Box<Aes192Gcm>),
-    Long(Box<Aes256Gcm>),
+    Aes128(Box<Aes128Gcm>),
+    Aes192(Box<Aes192Gcm>),
+    Aes256(Box<Aes256Gcm>),
 }
 
 impl Cipher {
     fn new(key: &Key) -> Option<Cipher> {
         Some(match key.bytes().len() {
-            16 => Cipher::Short(Box::new(Aes128Gcm::new_from_slice(key.bytes()).ok()?)),
-            24 => Cipher::Middle(Box::new(Aes192Gcm::new_from_slice(key.bytes()).ok()?)),
-            _ => Cipher::Long(Box::new(Aes256Gcm::new_from_slice(key.bytes()).ok()?)),
+            16 => Cipher::Aes128(Box::new(Aes128Gcm::new_from_slice(key.bytes()).ok()?)),
+            24 => Cipher::Aes192(Box::new(Aes192Gcm::new_from_slice(key.bytes()).ok()?)),
+            _ => Cipher::Aes256(Box::new(Aes256Gcm::new_from_slice(key.bytes()).ok()?)),
         })
     }
 
-    fn encrypt(&self, nonce: [u8; NONCE], aad: &[u8], buffer: &mut [u8]) -> Option<[u8; TAG]> {
+    fn encrypt(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut [u8]) -> Option<[u8; TAG_BYTES]> {
         let nonce: Nonce<Aes256Gcm> = nonce.into();
         let tag = match self {
-            Cipher::Short(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
-            Cipher::Middle(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
-            Cipher::Long(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
+            Cipher::Aes128(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
+            Cipher::Aes192(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
+            Cipher::Aes256(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
         };
         tag.ok().map(Into::into)
     }
 
     /// Checks the tag first: with the wrong key `buffer` stays unchanged.
-    fn decrypt(&self, nonce: [u8; NONCE], aad: &[u8], buffer: &mut [u8], tag: [u8; TAG]) -> bool {
+    fn decrypt(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut [u8], tag: [u8; TAG_BYTES]) -> bool {
         let nonce: Nonce<Aes256Gcm> = nonce.into();
         let tag: Tag<Aes256Gcm> = tag.into();
         let done = match self {
-            Cipher::Short(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
-            Cipher::Middle(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
-            Cipher::Long(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
+            Cipher::Aes128(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
+            Cipher::Aes192(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
+            Cipher::Aes256(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
         };
         done.is_ok()
     }
@@ -178,7 +178,7 @@ impl Keyring {
         if self.keys().any(|known| *known == key) {
             return Ok(false);
         }
-        if self.keys.len() >= KEYS {
+        if self.keys.len() >= MAX_KEYS {
             return Err(KeyError::Full);
         }
         let cipher = Cipher::new(&key).ok_or(KeyError::Length)?;
@@ -204,23 +204,23 @@ impl Keyring {
         Ok(at.map(|at| self.keys.remove(at)).is_some())
     }
 
-    /// Encrypts `bytes` with the primary key. A nonce must never be used twice. `aad` is authenticated, but is not part
-    /// of the result.
-    pub fn seal(&self, version: Version, nonce: [u8; NONCE], aad: &[u8], bytes: &[u8]) -> Vec<u8> {
-        let mut sealed = Vec::with_capacity(bytes.len() + OVERHEAD + BLOCK);
+    /// Encrypts `bytes` with the primary key. A nonce must never be reused. `aad` is authenticated, but is not part of
+    /// the result.
+    pub fn seal(&self, version: Version, nonce: [u8; NONCE_BYTES], aad: &[u8], bytes: &[u8]) -> Vec<u8> {
+        let mut sealed = Vec::with_capacity(bytes.len() + ENCRYPTION_OVERHEAD_BYTES + BLOCK_BYTES);
         sealed.push(version as u8);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(bytes);
         if version == Version::Padded {
-            let padding = BLOCK - bytes.len() % BLOCK;
+            let padding = BLOCK_BYTES - bytes.len() % BLOCK_BYTES;
             sealed.resize(sealed.len() + padding, padding as u8);
         }
-        let tag = match (self.keys.first(), sealed.get_mut(1 + NONCE..)) {
+        let tag = match (self.keys.first(), sealed.get_mut(1 + NONCE_BYTES..)) {
             (Some((_, cipher)), Some(body)) => cipher.encrypt(nonce, aad, body),
             _ => None,
         };
-        // A keyring is never empty, and only messages of 64 GiB and more cannot be encrypted. If it fails, nothing is
-        // sent, rather than plain text.
+        // A keyring is never empty, and only messages of 64 GiB and more cannot be encrypted. On a failure the result
+        // is empty, never plaintext.
         match tag {
             Some(tag) => sealed.extend_from_slice(&tag),
             None => sealed.clear(),
@@ -229,19 +229,19 @@ impl Keyring {
     }
 
     /// Decrypts a message in place with any of the keys. If none fits, returns false, and the content of `sealed` is
-    /// useless.
+    /// unspecified.
     pub fn open(&self, aad: &[u8], sealed: &mut Vec<u8>) -> bool {
         let Some(length) = self.opened(aad, sealed) else { return false };
-        sealed.truncate(1 + NONCE + length);
-        sealed.drain(..1 + NONCE);
+        sealed.truncate(1 + NONCE_BYTES + length);
+        sealed.drain(..1 + NONCE_BYTES);
         true
     }
 
-    /// Decrypts a message in place, and returns the length of its text, which begins after the nonce.
+    /// Decrypts a message in place, and returns the length of the plaintext, which begins after the nonce.
     fn opened(&self, aad: &[u8], sealed: &mut [u8]) -> Option<usize> {
         let (version, rest) = sealed.split_first_mut()?;
-        let (nonce, rest) = rest.split_first_chunk_mut::<NONCE>()?;
-        let (body, tag) = rest.split_last_chunk_mut::<TAG>()?;
+        let (nonce, rest) = rest.split_first_chunk_mut::<NONCE_BYTES>()?;
+        let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
         if *version > Version::Plain as u8 {
             return None;
         }
@@ -251,7 +251,7 @@ impl Keyring {
         }
         let padding = usize::from(*body.last()?);
         let length = body.len().checked_sub(padding)?;
-        let whole = (1..=BLOCK).contains(&padding) && body.len().is_multiple_of(BLOCK);
+        let whole = (1..=BLOCK_BYTES).contains(&padding) && body.len().is_multiple_of(BLOCK_BYTES);
         let filled = body.get(length..)?.iter().all(|byte| usize::from(*byte) == padding);
         (whole && filled).then_some(length)
     }
@@ -259,7 +259,7 @@ impl Keyring {
 
 #[cfg(test)]
 mod tests {
-    use super::{Key, KeyError, Keyring, OVERHEAD, Version};
+    use super::{ENCRYPTION_OVERHEAD_BYTES, Key, KeyError, Keyring, Version};
 
     fn key(length: usize, byte: u8) -> Key {
         Key::new(&vec![byte; length]).unwrap()
@@ -271,11 +271,11 @@ mod tests {
     }
 
     #[test]
-    fn any_key_opens_and_the_first_seals() {
+    fn any_key_decrypts_and_the_primary_encrypts() {
         for length in [16, 24, 32] {
             let mut ring = Keyring::new(key(length, 1)).unwrap();
             let old = ring.seal(Version::Plain, [7; 12], b"", b"hello");
-            assert_eq!(old.len(), 5 + OVERHEAD);
+            assert_eq!(old.len(), 5 + ENCRYPTION_OVERHEAD_BYTES);
             assert_eq!(ring.install(key(16, 2)), Ok(true));
             assert_eq!(ring.install(key(16, 2)), Ok(false));
             assert_eq!(ring.seal(Version::Plain, [7; 12], b"", b"hello"), old);
@@ -317,8 +317,7 @@ mod tests {
                 for bit in 0..sealed.len() * 8 {
                     let mut flipped = sealed.clone();
                     flipped[bit / 8] ^= 1 << (bit % 8);
-                    // The version byte is not authenticated: a padded message whose version is changed decrypts to
-                    // another text, but to nothing worse.
+                    // The version byte is not authenticated. Flipping it changes only whether the padding is removed.
                     let other = opened(&ring, b"a", &flipped);
                     assert!(other.is_none() || bit == 0 && other != Some(bytes.clone()));
                 }

@@ -8,11 +8,11 @@ use super::push_pull::PushPull;
 use super::serf::SerfMessage;
 use super::stream::{Incoming, Reply, Request};
 use super::{lzw, packet, tags};
-use crate::gossip::dice::tests::Seeded;
+use crate::rng::SplitMix64;
 
 /// The parts whose bytes differ when they are encoded again. Go writes maps with several keys in random order; here
 /// they are sorted. Go's compressor clears its full table one code earlier than ours.
-const OTHER: [&str; 8] = [
+const KNOWN_DIFFERENCES: [&str; 8] = [
     "udp-compound-crc: tags",
     "udp-compound-ping-gossip: tags",
     "udp-compound-ack-gossip: tags",
@@ -85,7 +85,7 @@ impl Check {
             bytes = inside;
         }
         if bytes[0] == kind::COMPRESS {
-            bytes = self.expanded(&bytes);
+            bytes = self.decompressed(&bytes);
         }
         if bytes[0] != kind::COMPOUND {
             return vec![bytes];
@@ -100,14 +100,14 @@ impl Check {
                 bytes[from..at].to_vec()
             })
             .collect();
-        let again = packet::encode(&parts, None, &Layers::default(), &mut Seeded(0));
+        let again = packet::encode(&parts, None, &Layers::default(), &mut SplitMix64(0));
         self.same("compound", &again[0], &bytes);
         parts
     }
 
     /// Decompresses a message, and checks that it can be compressed again.
-    fn expanded(&mut self, bytes: &[u8]) -> Vec<u8> {
-        let inside = lzw::expanded(&lzw::body(&bytes[1..]).unwrap(), 1 << 20).unwrap();
+    fn decompressed(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let inside = lzw::decompressed(&lzw::body(&bytes[1..]).unwrap(), 1 << 20).unwrap();
         self.same("compression", &lzw::compressed(&inside).unwrap(), bytes);
         inside
     }
@@ -175,12 +175,12 @@ impl Check {
             self.same("seal", &[head, sealed].concat(), &vector.bytes);
             bytes = inside;
         }
-        if bytes[0] == kind::COMPRESS { self.expanded(&bytes) } else { bytes }
+        if bytes[0] == kind::COMPRESS { self.decompressed(&bytes) } else { bytes }
     }
 }
 
 #[test]
-fn what_real_agents_send_is_understood_and_written_again() {
+fn captures_of_serf_survive_a_round_trip() {
     let (mut check, vectors) = (Check::default(), vectors());
     assert_eq!(vectors.len(), 44);
     for vector in &vectors {
@@ -194,11 +194,11 @@ fn what_real_agents_send_is_understood_and_written_again() {
             continue;
         }
         let bytes = check.stream(vector);
-        let (plain, dice) = (Layers::default(), &mut Seeded(0));
+        let (plain, rng) = (Layers::default(), &mut SplitMix64(0));
         match bytes[0] {
             kind::PING => {
                 let request = Incoming::<Request>::new().feed(&vector.bytes, &vector.layers()).unwrap().unwrap();
-                check.same("ping", &request.encode(&plain, dice), &bytes);
+                check.same("ping", &request.encode(&plain, rng), &bytes);
             }
             kind::PUSH_PULL => {
                 let request = Incoming::<Request>::new().feed(&vector.bytes, &vector.layers()).unwrap();
@@ -209,9 +209,9 @@ fn what_real_agents_send_is_understood_and_written_again() {
             }
             _ => {
                 let reply = Incoming::<Reply>::new().feed(&vector.bytes, &vector.layers()).unwrap().unwrap();
-                check.same("reply", &reply.encode(&plain, dice), &bytes);
+                check.same("reply", &reply.encode(&plain, rng), &bytes);
             }
         }
     }
-    assert_eq!((check.same, check.other), (179, OTHER.map(str::to_owned).to_vec()));
+    assert_eq!((check.same, check.other), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
 }

@@ -5,18 +5,18 @@ use std::borrow::Cow;
 use weezl::{BitOrder, LzwStatus, decode, encode};
 
 use super::message::kind;
-use super::pack::{Flavour, Malformed, Reader, Writer};
+use super::msgpack::{Flavour, Malformed, Reader, Writer};
 
-/// The number of this compression on the wire.
+/// The id of this algorithm on the wire.
 const ALGORITHM: u8 = 0;
 /// Number of bits of a literal.
-const LITERAL: u8 = 8;
+const LITERAL_BITS: u8 = 8;
 /// Number of bytes that are decompressed at a time.
-const CHUNK: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Compresses `message`, and adds the type byte and the header. The result may be longer than `message`.
 pub fn compressed(message: &[u8]) -> Option<Vec<u8>> {
-    let small = encode::Encoder::new(BitOrder::Lsb, LITERAL).encode(message).ok()?;
+    let small = encode::Encoder::new(BitOrder::Lsb, LITERAL_BITS).encode(message).ok()?;
     let mut out = Writer::new(Flavour::Gossip);
     out.put(&[kind::COMPRESS]);
     out.map(2);
@@ -43,21 +43,21 @@ pub fn body(frame: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
     Ok(body)
 }
 
-/// Decompresses `body` in chunks, and passes each to `take` until that returns false. Fails if there are more than
-/// `largest` bytes.
-pub fn expand(
+/// Decompresses `body` in chunks, and passes each to `take` until that returns false. Fails if the output exceeds
+/// `max_bytes`.
+pub fn decompress(
     body: &[u8],
-    largest: usize,
+    max_bytes: usize,
     mut take: impl FnMut(&[u8]) -> Result<bool, Malformed>,
 ) -> Result<(), Malformed> {
-    let mut decoder = decode::Decoder::new(BitOrder::Lsb, LITERAL);
-    let mut chunk = vec![0; CHUNK.min(largest.saturating_add(1))];
+    let mut decoder = decode::Decoder::new(BitOrder::Lsb, LITERAL_BITS);
+    let mut chunk = vec![0; CHUNK_BYTES.min(max_bytes.saturating_add(1))];
     let (mut rest, mut total) = (body, 0);
     loop {
         let made = decoder.decode_bytes(rest, &mut chunk);
         rest = rest.get(made.consumed_in..).unwrap_or_default();
         total += made.consumed_out;
-        if total > largest {
+        if total > max_bytes {
             return Err(Malformed("a compressed message that expands to too many bytes"));
         }
         if !take(chunk.get(..made.consumed_out).unwrap_or_default())? {
@@ -72,10 +72,10 @@ pub fn expand(
     }
 }
 
-/// Decompresses `body`. Fails if there are more than `largest` bytes.
-pub fn expanded(body: &[u8], largest: usize) -> Result<Vec<u8>, Malformed> {
+/// Decompresses `body`. Fails if the output exceeds `max_bytes`.
+pub fn decompressed(body: &[u8], max_bytes: usize) -> Result<Vec<u8>, Malformed> {
     let mut whole = Vec::new();
-    expand(body, largest, |chunk| {
+    decompress(body, max_bytes, |chunk| {
         whole.extend_from_slice(chunk);
         Ok(true)
     })?;
@@ -84,45 +84,44 @@ pub fn expanded(body: &[u8], largest: usize) -> Result<Vec<u8>, Malformed> {
 
 #[cfg(test)]
 mod tests {
-    use super::{body, compressed, expanded};
-    use crate::gossip::Dice;
-    use crate::gossip::dice::tests::Seeded;
+    use super::{body, compressed, decompressed};
+    use crate::rng::{Rng, SplitMix64};
 
     fn small(bytes: &[u8]) -> Vec<u8> {
         body(&compressed(bytes).unwrap()[1..]).unwrap().into_owned()
     }
 
     #[test]
-    fn it_comes_back_as_it_was() {
-        let mut dice = Seeded(1);
+    fn compression_survives_a_round_trip() {
+        let mut rng = SplitMix64(1);
         for length in [0, 1, 2, 61, 1400, 4095, 5000, 65_535, 300_000] {
-            let letters: Vec<u8> = (0..length).map(|_| b'a' + dice.below(3) as u8).collect();
+            let letters: Vec<u8> = (0..length).map(|_| b'a' + rng.below(3) as u8).collect();
             let mut noise = vec![0; length];
-            dice.fill(&mut noise);
+            rng.fill(&mut noise);
             for bytes in [letters, noise, vec![0; length]] {
-                assert_eq!(expanded(&small(&bytes), length).unwrap(), bytes);
+                assert_eq!(decompressed(&small(&bytes), length).unwrap(), bytes);
             }
         }
     }
 
     #[test]
-    fn a_bomb_is_cut_short() {
+    fn a_decompression_bomb_is_refused() {
         let bomb = small(&vec![0; 8 << 20]);
         assert!(bomb.len() < 8_000, "{}", bomb.len());
-        assert!(expanded(&bomb, 65_535).is_err());
-        assert!(expanded(&small(b"ab"), 1).is_err());
-        assert!(expanded(&small(b"ab"), 2).is_ok());
+        assert!(decompressed(&bomb, 65_535).is_err());
+        assert!(decompressed(&small(b"ab"), 1).is_err());
+        assert!(decompressed(&small(b"ab"), 2).is_ok());
     }
 
     #[test]
-    fn what_is_cut_off_does_not_end() {
+    fn truncated_input_is_refused() {
         let whole = small(&vec![7; 2000]);
         for cut in 0..whole.len() {
-            assert!(expanded(&whole[..cut], 10_000).is_err(), "{cut}");
+            assert!(decompressed(&whole[..cut], 10_000).is_err(), "{cut}");
         }
         let mut longer = whole.clone();
         longer.extend_from_slice(b"what comes behind is not looked at");
-        assert_eq!(expanded(&longer, 10_000).unwrap(), vec![7; 2000]);
+        assert_eq!(decompressed(&longer, 10_000).unwrap(), vec![7; 2000]);
     }
 
     #[test]
@@ -131,6 +130,6 @@ mod tests {
         frame[7] = 1;
         assert!(body(&frame[1..]).is_err());
         assert!(body(b"\x80").unwrap().is_empty());
-        assert!(expanded(b"", 10).is_err());
+        assert!(decompressed(b"", 10).is_err());
     }
 }

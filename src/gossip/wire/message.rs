@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::pack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, read, record};
+use super::msgpack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, read, record};
 use crate::gossip::Name;
 
 /// The type bytes of messages.
@@ -23,7 +23,7 @@ pub mod kind {
     pub const PUSH_PULL: u8 = 6;
     /// A compound of several messages.
     pub const COMPOUND: u8 = 7;
-    /// A message of the layer above.
+    /// A message of the delegate.
     pub const USER: u8 = 8;
     /// A compressed message.
     pub const COMPRESS: u8 = 9;
@@ -43,7 +43,8 @@ pub mod kind {
 /// delegate's, which is Serf.
 pub const VSN: [u8; 6] = [1, 5, 2, 2, 5, 5];
 
-/// The address of a member, with the same bytes as received. Real agents compare them, so they are forwarded unchanged.
+/// The address of a member, with the same bytes as received. `serf agent` compares the bytes, so they are forwarded
+/// unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Addr(pub Vec<u8>);
 
@@ -63,7 +64,7 @@ impl Addr {
     }
 }
 
-/// Encodes an IPv4 address in 4 bytes, like a real agent with a configured address.
+/// Encodes an IPv4 address in 4 bytes, like `serf agent` with a configured address.
 impl From<IpAddr> for Addr {
     fn from(ip: IpAddr) -> Addr {
         Addr(match ip.to_canonical() {
@@ -87,7 +88,7 @@ impl Unpack for Addr {
 
 /// The sender of a ping, to which the answer is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Source {
+pub struct PingSource {
     /// Its address.
     pub addr: Addr,
     /// Its port.
@@ -96,9 +97,9 @@ pub struct Source {
     pub node: Name,
 }
 
-impl Source {
+impl PingSource {
     /// Returns the fields to encode. Those that are zero are left out.
-    fn fields(source: Option<&Source>) -> impl Iterator<Item = (&str, &dyn Pack)> {
+    fn fields(source: Option<&PingSource>) -> impl Iterator<Item = (&str, &dyn Pack)> {
         source.into_iter().flat_map(|source| {
             let addr = (!source.addr.0.is_empty()).then_some(("SourceAddr", &source.addr as &dyn Pack));
             let node = (!source.node.is_empty()).then_some(("SourceNode", &source.node as &dyn Pack));
@@ -108,7 +109,7 @@ impl Source {
     }
 
     /// Decodes the field `name` into `source`.
-    fn take(source: &mut Option<Source>, name: &str, reader: &mut Reader<'_>) -> Result<(), Malformed> {
+    fn take(source: &mut Option<PingSource>, name: &str, reader: &mut Reader<'_>) -> Result<(), Malformed> {
         let source = source.get_or_insert_default();
         match name {
             "SourceAddr" => source.addr = reader.get()?,
@@ -120,8 +121,8 @@ impl Source {
     }
 
     /// Returns the decoded source, or `None` if all its fields are zero.
-    fn some(source: Option<Source>) -> Option<Source> {
-        source.filter(|source| *source != Source::default())
+    fn some(source: Option<PingSource>) -> Option<PingSource> {
+        source.filter(|source| *source != PingSource::default())
     }
 }
 
@@ -133,13 +134,13 @@ pub struct Ping {
     /// The name of the receiver. If it is empty, any node may answer.
     pub node: Name,
     /// The sender.
-    pub source: Option<Source>,
+    pub source: Option<PingSource>,
 }
 
 impl Pack for Ping {
     fn pack(&self, out: &mut Writer) {
         let mut fields: Vec<(&str, &dyn Pack)> = vec![("SeqNo", &self.seq), ("Node", &self.node)];
-        fields.extend(Source::fields(self.source.as_ref()));
+        fields.extend(PingSource::fields(self.source.as_ref()));
         out.fields(&mut fields);
     }
 }
@@ -151,11 +152,11 @@ impl Unpack for Ping {
             match name {
                 "SeqNo" => ping.seq = reader.get()?,
                 "Node" => ping.node = reader.get()?,
-                _ => Source::take(&mut ping.source, name, reader)?,
+                _ => PingSource::take(&mut ping.source, name, reader)?,
             }
             Ok(())
         })?;
-        ping.source = Source::some(ping.source);
+        ping.source = PingSource::some(ping.source);
         Ok(ping)
     }
 }
@@ -174,7 +175,7 @@ pub struct IndirectPing {
     /// Whether the receiver sends a nack if the node does not answer.
     pub nack: bool,
     /// The sender.
-    pub source: Option<Source>,
+    pub source: Option<PingSource>,
 }
 
 impl Pack for IndirectPing {
@@ -186,7 +187,7 @@ impl Pack for IndirectPing {
             ("Node", &self.node),
             ("Nack", &self.nack),
         ];
-        fields.extend(Source::fields(self.source.as_ref()));
+        fields.extend(PingSource::fields(self.source.as_ref()));
         out.fields(&mut fields);
     }
 }
@@ -202,11 +203,11 @@ impl Unpack for IndirectPing {
                 "Port" => ping.port = reader.get()?,
                 "Node" => ping.node = reader.get()?,
                 "Nack" => ping.nack = reader.get()?,
-                _ => Source::take(&mut ping.source, name, reader)?,
+                _ => PingSource::take(&mut ping.source, name, reader)?,
             }
             Ok(())
         })?;
-        ping.source = Source::some(ping.source);
+        ping.source = PingSource::some(ping.source);
         Ok(ping)
     }
 }
@@ -216,7 +217,7 @@ impl Unpack for IndirectPing {
 pub struct Ack {
     /// The sequence number of the ping.
     pub seq: u32,
-    /// The payload of the layer above: Serf's coordinate.
+    /// The payload of the delegate: Serf's coordinate.
     pub payload: Vec<u8>,
 }
 record!(Ack { "SeqNo" => seq, "Payload" => payload });
@@ -241,7 +242,7 @@ pub struct Suspect {
 }
 record!(Suspect { "Incarnation" => incarnation, "Node" => node, "From" => from });
 
-/// The message that a node is dead. If `from` is the node itself, it has left on purpose.
+/// The message that a node is dead. If `from` is the node itself, it has left gracefully.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dead {
     /// The node's incarnation.
@@ -264,7 +265,7 @@ pub struct Alive {
     pub addr: Addr,
     /// Its port.
     pub port: u16,
-    /// The metadata of the layer above: Serf's tags.
+    /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
     /// Its versions, as [`VSN`].
     pub vsn: Vec<u8>,
@@ -290,7 +291,7 @@ pub enum Message {
     Alive(Alive),
     /// Reports that a node is dead.
     Dead(Dead),
-    /// A message of the layer above; never empty.
+    /// A message of the delegate; never empty.
     User(Vec<u8>),
 }
 
@@ -339,7 +340,7 @@ pub(super) fn typed(kind: u8, value: &dyn Pack) -> Vec<u8> {
 mod tests {
     use std::net::IpAddr;
 
-    use super::{Ack, Addr, Alive, IndirectPing, Message, Ping, Source};
+    use super::{Ack, Addr, Alive, IndirectPing, Message, Ping, PingSource};
     use crate::gossip::Name;
 
     #[test]
@@ -358,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_source_is_left_out_where_it_is_zero() {
-        let source = Source { addr: Addr(vec![127, 0, 0, 1]), port: 0, node: Name::default() };
+        let source = PingSource { addr: Addr(vec![127, 0, 0, 1]), port: 0, node: Name::default() };
         for source in [None, Some(source)] {
             let ping = Message::Ping(Ping { seq: 1, node: Name::from("b"), source: source.clone() });
             assert_eq!(ping.encode()[1], 0x82 + u8::from(source.is_some()));
@@ -366,12 +367,12 @@ mod tests {
             let indirect = Message::IndirectPing(IndirectPing { source, ..IndirectPing::default() });
             assert_eq!(Message::decode(&indirect.encode()), Ok(indirect));
         }
-        let zero = Ping { source: Some(Source::default()), ..Ping::default() };
+        let zero = Ping { source: Some(PingSource::default()), ..Ping::default() };
         assert_eq!(Message::decode(&Message::Ping(zero).encode()), Ok(Message::Ping(Ping::default())));
     }
 
     #[test]
-    fn what_is_nil_or_missing_is_zero() {
+    fn nil_and_missing_fields_are_zero() {
         assert_eq!(Message::decode(b"\x02\x80"), Ok(Message::Ack(Ack::default())));
         assert_eq!(Message::decode(b"\x02\xc0"), Ok(Message::Ack(Ack::default())));
         assert_eq!(Message::decode(b"\x02\x82\xa5SeqNo\xc0\xa7Payload\xc0"), Ok(Message::Ack(Ack::default())));

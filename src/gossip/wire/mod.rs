@@ -1,7 +1,7 @@
 //! Encodes and decodes the messages of Serf and memberlist.
 //!
-//! Any host can send bytes to a node. They never cause a panic, nested values are decoded without recursion, and no
-//! memory is reserved for lengths that are only announced.
+//! Any host can send bytes to a node. So no input may cause a panic, nested values are decoded without recursion, and
+//! no memory is reserved for a length that is only announced.
 
 pub mod coordinate;
 pub mod crypt;
@@ -10,7 +10,7 @@ mod golden;
 mod layers;
 pub mod lzw;
 pub mod message;
-pub mod pack;
+pub mod msgpack;
 pub mod packet;
 pub mod push_pull;
 pub mod serf;
@@ -18,4 +18,4 @@ pub mod stream;
 pub mod tags;
 
 pub use layers::{Layers, Refusal};
-pub use pack::Malformed;
+pub use msgpack::Malformed;

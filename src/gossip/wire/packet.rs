@@ -2,38 +2,38 @@
 
 use super::layers::{Layers, Refusal, sealed};
 use super::message::{Message, kind};
-use super::pack::Malformed;
+use super::msgpack::Malformed;
 use super::{crypt, lzw};
-use crate::gossip::Dice;
+use crate::rng::Rng;
 
 /// Size limit of a datagram before compression. The headers of memberlist and Serf are included.
-pub const SIZE: usize = 1400;
+pub const MAX_PACKET_BYTES: usize = 1400;
 /// Bytes that each part of a compound adds.
-pub const PART: usize = 2;
+pub const PART_OVERHEAD_BYTES: usize = 2;
 /// Bytes that a compound adds besides its parts.
-pub const COMPOUND: usize = 2;
-/// Maximum number of parts in a compound: real members compute the length of its header, two bytes a part, in 8 bits.
-pub const PARTS: usize = 127;
+pub const COMPOUND_OVERHEAD_BYTES: usize = 2;
+/// Maximum number of parts in a compound: memberlist computes the length of its header, two bytes a part, in 8 bits.
+pub const MAX_PARTS: usize = 127;
 /// The first version of memberlist's protocol with checksums.
-pub const CHECKSUMS: u8 = 5;
+pub const MIN_CHECKSUM_VERSION: u8 = 5;
 
 /// Maximum number of bytes that all compressed parts of a datagram may expand to.
-const EXPANDED: usize = 65_535;
+const MAX_DECOMPRESSED_BYTES: usize = 65_535;
 /// Maximum number of messages in a datagram: as many as fit into one compound.
-const MESSAGES: usize = 255;
-/// Maximum depth of nested compounds and compressed messages. Real members use two levels.
-const DEPTH: usize = 16;
+const MAX_MESSAGES: usize = 255;
+/// Maximum depth of nested compounds and compressed messages. memberlist uses two levels.
+const MAX_DEPTH: usize = 16;
 
-const CUT: Malformed = Malformed("a compound that is cut off");
+const TRUNCATED: Malformed = Malformed("a compound that is cut off");
 
-/// Encodes messages as a datagram, or as several if there are more than [`PARTS`]. `pmax` is the highest protocol
-/// version of the receiver, if it is known. Empty parts are left out, since they crash real members.
-pub fn encode(parts: &[Vec<u8>], pmax: Option<u8>, layers: &Layers<'_>, dice: &mut dyn Dice) -> Vec<Vec<u8>> {
+/// Encodes messages as a datagram, or as several if there are more than [`MAX_PARTS`]. `pmax` is the highest protocol
+/// version of the receiver, if it is known. Empty parts are omitted, since they crash memberlist.
+pub fn encode(parts: &[Vec<u8>], pmax: Option<u8>, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<Vec<u8>> {
     let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).filter(|part| !part.is_empty()).collect();
     parts
-        .chunks(PARTS)
+        .chunks(MAX_PARTS)
         .flat_map(|parts| compounds(parts).into_iter())
-        .map(|bytes| wrapped(bytes, pmax, layers, dice))
+        .map(|bytes| wrapped(bytes, pmax, layers, rng))
         .collect()
 }
 
@@ -55,17 +55,17 @@ fn compounds(parts: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// Adds the layers of a datagram: compression, a checksum and encryption.
-fn wrapped(mut bytes: Vec<u8>, pmax: Option<u8>, layers: &Layers<'_>, dice: &mut dyn Dice) -> Vec<u8> {
+fn wrapped(mut bytes: Vec<u8>, pmax: Option<u8>, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
     if layers.compress {
         let smaller = lzw::compressed(&bytes).filter(|small| small.len() < bytes.len());
         bytes = smaller.unwrap_or(bytes);
     }
-    if pmax.is_some_and(|pmax| pmax >= CHECKSUMS) {
+    if pmax.is_some_and(|pmax| pmax >= MIN_CHECKSUM_VERSION) {
         let sum = crc32fast::hash(&bytes).to_be_bytes();
         bytes.splice(..0, [&[kind::CRC], sum.as_slice()].concat());
     }
     if let Some(ring) = layers.keyring {
-        bytes = sealed(ring, &[], &bytes, dice);
+        bytes = sealed(ring, &[], &bytes, rng);
     }
     bytes
 }
@@ -108,21 +108,21 @@ pub fn decode(bytes: &[u8], layers: &Layers<'_>) -> Result<Packet, Refusal> {
         }
         _ => bytes,
     };
-    let mut unpacking = Unpacking { packet: Packet::default(), room: EXPANDED };
-    unpacking.take(bytes, DEPTH)?;
+    let mut unpacking = Unpacking { packet: Packet::default(), remaining_bytes: MAX_DECOMPRESSED_BYTES };
+    unpacking.take(bytes, MAX_DEPTH)?;
     Ok(unpacking.packet)
 }
 
 struct Unpacking {
     packet: Packet,
     /// Number of bytes that compressed parts may still expand to.
-    room: usize,
+    remaining_bytes: usize,
 }
 
 impl Unpacking {
     /// Decodes one part. An error means that the rest of the datagram is to be ignored.
     fn take(&mut self, bytes: &[u8], depth: usize) -> Result<(), Malformed> {
-        if self.packet.messages.len() + self.packet.broken >= MESSAGES {
+        if self.packet.messages.len() + self.packet.broken >= MAX_MESSAGES {
             return Err(Malformed("more messages than a datagram has"));
         }
         match self.unpack(bytes, depth) {
@@ -140,8 +140,8 @@ impl Unpacking {
             [kind::COMPOUND | kind::COMPRESS, ..] if depth == 0 => Err(Malformed("too deeply nested")),
             [kind::COMPOUND, parts @ ..] => Ok(Unpacked::Parts(parts)),
             [kind::COMPRESS, frame @ ..] => {
-                let bytes = lzw::expanded(&lzw::body(frame)?, self.room)?;
-                self.room -= bytes.len();
+                let bytes = lzw::decompressed(&lzw::body(frame)?, self.remaining_bytes)?;
+                self.remaining_bytes -= bytes.len();
                 Ok(Unpacked::Expanded(bytes))
             }
             _ => Message::decode(bytes).map(Unpacked::Message),
@@ -152,13 +152,13 @@ impl Unpacking {
     fn parts(&mut self, bytes: &[u8], depth: usize) -> Result<(), Malformed> {
         let lengths = bytes.split_first().and_then(|(count, rest)| rest.split_at_checked(usize::from(*count) * 2));
         let Some((lengths, mut bodies)) = lengths else {
-            self.broken(CUT);
+            self.broken(TRUNCATED);
             return Ok(());
         };
         for length in lengths.chunks_exact(2) {
             let length = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
             let Some((part, rest)) = bodies.split_at_checked(length) else {
-                self.broken(CUT);
+                self.broken(TRUNCATED);
                 return Ok(());
             };
             bodies = rest;
@@ -184,12 +184,12 @@ enum Unpacked<'a> {
 #[cfg(test)]
 mod tests {
     use super::{Packet, decode, encode};
-    use crate::gossip::dice::tests::Seeded;
     use crate::gossip::wire::crypt::{Key, Keyring, Version};
     use crate::gossip::wire::layers::{Layers, Refusal};
     use crate::gossip::wire::lzw;
     use crate::gossip::wire::message::{Message, Nack, kind};
-    use crate::gossip::wire::pack::Malformed;
+    use crate::gossip::wire::msgpack::Malformed;
+    use crate::rng::SplitMix64;
 
     const PLAIN: Layers<'_> = Layers { keyring: None, compress: false };
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     fn sent(parts: &[Vec<u8>], layers: &Layers<'_>) -> Vec<u8> {
-        let mut packets = encode(parts, None, layers, &mut Seeded(1));
+        let mut packets = encode(parts, None, layers, &mut SplitMix64(1));
         assert_eq!(packets.len(), 1);
         packets.remove(0)
     }
@@ -218,13 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn every_layer_comes_off_again() {
+    fn all_layers_survive_a_round_trip() {
         let ring = ring(1);
         for bits in 0..8 {
             let layers = Layers { keyring: (bits & 1 != 0).then_some(&ring), compress: bits & 2 != 0 };
             for count in [1, 2, 60, 127] {
                 let pmax = (bits & 4 != 0).then_some(5);
-                let packets = encode(&nacks(count), pmax, &layers, &mut Seeded(bits));
+                let packets = encode(&nacks(count), pmax, &layers, &mut SplitMix64(bits));
                 assert_eq!(packets.len(), 1);
                 let packet = decode(&packets[0], &layers).unwrap();
                 assert_eq!((seqs(&packet), packet.broken), ((0..count).collect(), 0));
@@ -235,9 +235,9 @@ mod tests {
     }
 
     #[test]
-    fn members_of_before_checksums_get_none() {
+    fn old_protocol_versions_get_no_checksum() {
         for (pmax, sum) in [(None, false), (Some(4), false), (Some(5), true)] {
-            let packets = encode(&nacks(1), pmax, &PLAIN, &mut Seeded(1));
+            let packets = encode(&nacks(1), pmax, &PLAIN, &mut SplitMix64(1));
             assert_eq!(packets[0][0] == kind::CRC, sum);
         }
     }
@@ -245,13 +245,13 @@ mod tests {
     #[test]
     fn packets_have_at_most_127_parts_and_no_empty_one() {
         let parts: Vec<Vec<u8>> = nacks(300).into_iter().flat_map(|part| [part, Vec::new()]).collect();
-        let packets = encode(&parts, None, &PLAIN, &mut Seeded(1));
+        let packets = encode(&parts, None, &PLAIN, &mut SplitMix64(1));
         assert_eq!(packets.iter().map(|packet| packet[1]).collect::<Vec<_>>(), [127, 127, 46]);
         let seen = packets.iter().flat_map(|packet| seqs(&decode(packet, &PLAIN).unwrap()));
         assert_eq!(seen.collect::<Vec<_>>(), (0..300).collect::<Vec<_>>());
-        assert!(encode(&[Vec::new()], None, &PLAIN, &mut Seeded(1)).is_empty());
+        assert!(encode(&[Vec::new()], None, &PLAIN, &mut SplitMix64(1)).is_empty());
         let long = [vec![kind::USER; 70_000], nacks(1).remove(0)];
-        assert_eq!(encode(&long, None, &PLAIN, &mut Seeded(1)).len(), 2);
+        assert_eq!(encode(&long, None, &PLAIN, &mut SplitMix64(1)).len(), 2);
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn bombs_do_not_go_off() {
+    fn decompression_bombs_are_refused() {
         let bomb = lzw::compressed(&vec![kind::USER; 1 << 20]).unwrap();
         assert_eq!(decode(&bomb, &PLAIN).unwrap().broken, 1);
         // Each one alone would be accepted.
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_refused_and_why() {
+    fn foreign_packets_are_refused_with_the_reason() {
         let (ours, theirs) = (ring(1), ring(2));
         let (nack, keyed) = (nacks(1), Layers { keyring: Some(&ours), ..PLAIN });
         let foreign = Layers { keyring: Some(&theirs), ..PLAIN };
@@ -307,12 +307,12 @@ mod tests {
         assert_eq!(decode(&sent(&nack, &foreign), &keyed), Err(Refusal::Key));
         assert_eq!(decode(&[b"\xf4\x04blue", &sent(&nack, &keyed)[..]].concat(), &keyed), Err(Refusal::Label));
         assert!(decode(&sent(&nack, &keyed), &PLAIN).is_ok_and(|packet| packet.messages.is_empty()));
-        let mut checked = encode(&nack, Some(5), &PLAIN, &mut Seeded(1)).remove(0);
+        let mut checked = encode(&nack, Some(5), &PLAIN, &mut SplitMix64(1)).remove(0);
         checked[7] ^= 1;
         assert_eq!(decode(&checked, &PLAIN), Err(Refusal::Checksum));
         assert_eq!(decode(&checked[..4], &PLAIN), Err(Refusal::Malformed(Malformed("half a checksum"))));
         // A checksum is allowed only around the whole datagram.
-        let inner = encode(&nack, Some(5), &PLAIN, &mut Seeded(1)).remove(0);
+        let inner = encode(&nack, Some(5), &PLAIN, &mut SplitMix64(1)).remove(0);
         assert_eq!(decode(&compound(&[&inner]), &PLAIN).unwrap().broken, 1);
     }
 

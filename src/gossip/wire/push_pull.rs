@@ -1,11 +1,11 @@
-//! Encodes the whole state of a node for a push/pull, in which two nodes exchange their states over a stream.
+//! Encodes the state that a node sends in a push/pull, the full state sync of two nodes over a stream.
 
 use super::message::{Addr, kind};
-use super::pack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, record};
+use super::msgpack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, record};
 use crate::gossip::Name;
 
-/// Maximum number of nodes in a state: half as many again as the intended number of members, for those that are gone.
-pub const NODES: usize = 16_384;
+/// Maximum number of nodes in a state: about 1.5 times the limit of members, to allow for dead and left ones.
+pub const MAX_NODES: usize = 16_384;
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,7 +17,7 @@ pub enum State {
     Suspect,
     /// The node has failed.
     Dead,
-    /// The node has left on purpose.
+    /// The node has left gracefully.
     Left,
     /// An unknown state of a later version.
     Other(u8),
@@ -68,7 +68,7 @@ pub struct NodeState {
     pub addr: Addr,
     /// Its port.
     pub port: u16,
-    /// The metadata of the layer above: Serf's tags.
+    /// The metadata of the delegate: Serf's tags.
     pub meta: Vec<u8>,
     /// Its incarnation.
     pub incarnation: u32,
@@ -86,21 +86,21 @@ record!(NodeState {
 pub(super) struct Header {
     /// Number of nodes.
     pub nodes: u32,
-    /// Length of the state of the layer above.
+    /// Length of the state of the delegate.
     pub user: u32,
     /// Whether the sender joins the cluster.
     pub join: bool,
 }
 record!(Header { "Nodes" => nodes, "UserStateLen" => user, "Join" => join });
 
-/// The state that one side of an exchange sends.
+/// The state that one side of a push/pull sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PushPull {
-    /// Whether the node that began the exchange joins the cluster by it. The answer repeats this.
+    /// Whether the push/pull is part of a join. The reply repeats this.
     pub join: bool,
     /// All nodes that the sender knows, including itself.
     pub nodes: Vec<NodeState>,
-    /// The state of the layer above: Serf's.
+    /// The state of the delegate: Serf's.
     pub user: Vec<u8>,
 }
 

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::pack::{Reader, gossiped};
+use super::msgpack::{Reader, gossiped};
 use crate::gossip::Name;
 
 /// Size limit of a node's encoded tags.
-pub const LARGEST: usize = 512;
+pub const MAX_TAGS_BYTES: usize = 512;
 
 /// Names and values of tags. They are Go strings, so they may contain any bytes.
 pub type Tags = BTreeMap<Name, Name>;
 
 /// The first byte of tags that are encoded as a map.
-const MAP: u8 = 0xff;
+const MAGIC_BYTE: u8 = 0xff;
 
-/// Encodes tags for version 3 of Serf's protocol and later. The caller checks [`LARGEST`].
+/// Encodes tags for version 3 of Serf's protocol and later. The caller checks [`MAX_TAGS_BYTES`].
 pub fn encode(tags: &Tags) -> Vec<u8> {
     let mut meta = gossiped(tags);
-    meta.insert(0, MAP);
+    meta.insert(0, MAGIC_BYTE);
     meta
 }
 
@@ -30,7 +30,7 @@ pub fn encode_role(tags: &Tags) -> Vec<u8> {
 /// entries are returned.
 pub fn decode(meta: &[u8]) -> Tags {
     let mut tags = Tags::new();
-    let Some(map) = meta.strip_prefix(&[MAP]) else {
+    let Some(map) = meta.strip_prefix(&[MAGIC_BYTE]) else {
         tags.insert(Name::from("role"), Name::from(meta));
         return tags;
     };
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_come_back() {
+    fn tags_survive_a_round_trip() {
         assert_eq!(encode(&Tags::new()), [0xff, 0x80]);
         let two = tags(&[("role", "web"), ("dc", "east")]);
         assert_eq!(encode(&two), b"\xff\x82\xa2dc\xa4east\xa4role\xa3web");
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_broken_gives_what_comes_before_it() {
+    fn truncated_tags_yield_their_complete_entries() {
         assert_eq!(decode(b"\xff\x82\xa1a\xa1b\xa1c"), tags(&[("a", "b")]));
         assert_eq!(decode(b"\xff\x82\xa1a\xa1b\xa1c\x01"), tags(&[("a", "b")]));
         assert_eq!(decode(b"\xff"), Tags::new());

@@ -4,12 +4,12 @@
 //! An interface is *inner* if only this host, its pods, its containers or members of the mesh can send on it. Every
 //! other interface is *outer*, so one that appears later is closed without a new rule.
 
-pub mod ports;
-pub mod rule;
+pub(crate) mod ports;
+pub(crate) mod rule;
 
 use std::net::Ipv4Addr;
 
-use super::overlap::Holding;
+use super::overlap::HostNetwork;
 use super::{Subnet, ula};
 use ports::{Ports, Protocol};
 use rule::{Chain, ChainName, Interface, Match, Network, Rule, Verdict};
@@ -22,12 +22,12 @@ const DHCP_PORTS: [u16; 2] = [68, 546];
 
 /// The interfaces of flannel, behind which the pods are.
 const POD_INTERFACES: [&str; 2] = ["cni0", "flannel*"];
-/// The interfaces of Calico and Cilium, which may take flannel's place in k3s.
+/// The interfaces of Calico and Cilium, which may replace flannel in k3s.
 const OTHER_POD_INTERFACES: [&str; 5] = ["cali*", "vxlan.calico", "tunl0", "cilium_*", "lxc*"];
 /// The bridges of Docker and Podman that have fixed names.
 const CONTAINER_INTERFACES: [&str; 3] = ["docker*", "podman*", "cni-podman*"];
 
-/// What `firewall:` in node.yaml asks for, unless it is `false`.
+/// The settings of `firewall:` in node.yaml, unless it is `false`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
     /// The only ports that are open on the outer interfaces; `None` if no port is closed.
@@ -54,7 +54,7 @@ pub struct Host {
     /// The port of gossip.
     pub gossip_port: u16,
     /// The addresses and routes of the other interfaces.
-    pub holdings: Vec<Holding>,
+    pub host_networks: Vec<HostNetwork>,
 }
 
 /// The chains of the family `inet`. A chain comes before those that refer to it.
@@ -96,10 +96,11 @@ pub fn arp_chain(policy: &Policy, host: &Host) -> Chain {
 /// The rules on the addresses of a packet from an outer interface. They apply before DNAT, so a NodePort on the address
 /// of that interface passes, and the address of a service does not.
 fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
-    let ula = Network { address: ula::network(host.mesh).into(), length: ula::LENGTH };
+    let ula = Network { address: ula::network(host.mesh).into(), length: ula::PREFIX_LENGTH };
     let closed: Vec<Network> = [&host.mesh].into_iter().chain(&host.ranges).map(|subnet| (*subnet).into()).collect();
     let mut rules = vec![rule([Match::Source(ula)], Verdict::Drop), rule([Match::Destination(ula)], Verdict::Drop)];
-    // A LAN may overlap these networks. Its hosts have a reverse path, and a forged member or pod has none.
+    // A LAN may overlap these networks. Packets of its hosts pass the reverse-path check; those with the spoofed
+    // address of a member or a pod do not.
     rules.extend(closed.iter().map(|network| rule([Match::Source(*network), Match::NoReversePath], Verdict::Drop)));
     let hidden = hidden_addresses(host).into_iter();
     rules.extend(hidden.map(|address| rule([Match::Destination(address.into())], Verdict::Drop)));
@@ -115,11 +116,13 @@ fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
 /// their bridge.
 fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
     let mut lans = Vec::new();
-    for holding in host.holdings.iter().filter(|_| !host.k3s) {
-        let (Holding::Address(address, length, name) | Holding::Route(address, length, Some(name))) = holding else {
+    for host_network in host.host_networks.iter().filter(|_| !host.k3s) {
+        let (HostNetwork::Address(address, length, name) | HostNetwork::Route(address, length, Some(name))) =
+            host_network
+        else {
             continue;
         };
-        let Some(range) = host.ranges.iter().find(|range| holding.overlaps(**range)) else { continue };
+        let Some(range) = host.ranges.iter().find(|range| host_network.overlaps(**range)) else { continue };
         // The mesh stays closed, also if the LAN is wider than the range.
         let length = range.length().max(*length);
         let address = Ipv4Addr::from_bits(address.to_bits() & u32::MAX << 32u8.saturating_sub(length));
@@ -135,9 +138,9 @@ fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
 /// because the owner may reach the host by it.
 fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
     let of_pods = |name: &str| POD_INTERFACES.iter().any(|pattern| Interface::pattern(pattern).matches(name));
-    let addresses = host.holdings.iter().filter_map(|holding| match holding {
-        Holding::Address(address, _, name) => Some((*address, of_pods(name))),
-        Holding::Route(..) => None,
+    let addresses = host.host_networks.iter().filter_map(|host_network| match host_network {
+        HostNetwork::Address(address, _, name) => Some((*address, of_pods(name))),
+        HostNetwork::Route(..) => None,
     });
     let all: Vec<(Ipv4Addr, bool)> = addresses.collect();
     let only_of_pods = all.iter().map(|(address, _)| *address).filter(|address| !all.contains(&(*address, false)));
@@ -148,9 +151,9 @@ fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
 fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
     let other_pods = OTHER_POD_INTERFACES.into_iter().filter(|_| host.k3s);
     let fixed = ["lo"].into_iter().chain(POD_INTERFACES).chain(other_pods).chain(CONTAINER_INTERFACES);
-    let bridges = host.holdings.iter().filter_map(|holding| match holding {
-        Holding::Address(_, _, name) if is_docker_bridge(name) => Some(Interface::Named(name.clone())),
-        Holding::Address(..) | Holding::Route(..) => None,
+    let bridges = host.host_networks.iter().filter_map(|host_network| match host_network {
+        HostNetwork::Address(_, _, name) if is_docker_bridge(name) => Some(Interface::Named(name.clone())),
+        HostNetwork::Address(..) | HostNetwork::Route(..) => None,
     });
     let mut inner = vec![Interface::Named(host.interface.clone())];
     inner.extend(fixed.map(Interface::pattern).chain(bridges).chain(policy.trust.iter().cloned()));
@@ -184,13 +187,13 @@ mod tests {
     use super::rule::{ChainName, Interface, Match, Verdict};
     use super::{Host, Policy, chains, hidden_addresses, inner_interfaces, routed_lans};
     use crate::mesh::Subnet;
-    use crate::mesh::overlap::Holding;
+    use crate::mesh::overlap::HostNetwork;
 
     /// A node without k3s that has these addresses, each as `INTERFACE ADDRESS/LENGTH`.
     fn host(addresses: &[&str]) -> Host {
-        let holding = |text: &&str| {
+        let host_network = |text: &&str| {
             let parts: Vec<&str> = text.split([' ', '/']).collect();
-            Holding::Address(parts[1].parse().unwrap(), parts[2].parse().unwrap(), parts[0].to_owned())
+            HostNetwork::Address(parts[1].parse().unwrap(), parts[2].parse().unwrap(), parts[0].to_owned())
         };
         Host {
             interface: "mesh0".to_owned(),
@@ -200,7 +203,7 @@ mod tests {
             k3s: false,
             wireguard_port: 51000,
             gossip_port: 7000,
-            holdings: addresses.iter().map(holding).collect(),
+            host_networks: addresses.iter().map(host_network).collect(),
         }
     }
 

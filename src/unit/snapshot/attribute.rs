@@ -1,9 +1,9 @@
 //! The keys for the attributes of a process, in one table: how a snapshot stores each, and how two tables are compared.
 
-use super::super::attributes::{Attributes, EnvFile, Folder, Limit, UserOrGroup};
+use super::super::attributes::{Attributes, Directory, EnvFile, Limit, UserOrGroup};
 use super::super::cgroup::Setting;
-use super::super::undoing::StopKeys;
-use super::page::{Page, Part, record};
+use super::super::stop_settings::StopSettings;
+use super::codec::{Codec, Record, record};
 
 /// One of these keys.
 pub struct Attribute {
@@ -13,8 +13,8 @@ pub struct Attribute {
     pub differs: fn(&Attributes, &Attributes) -> bool,
 }
 
-/// Lists the entries in the syntax of `record!`: `perhaps` is for an `Option`, and `may` for a value that is left out
-/// if it is the default. The first key of each is also the key in the unit table.
+/// Lists the entries in the syntax of `record!`: `optional` is for an `Option`, and `defaulted` for a value that is
+/// left out if it is the default. The first key of each is also the key in the unit table.
 macro_rules! attributes {
     ($($field:ident: $how:ident $key:literal $($more:literal)*,)*) => {
         /// All these keys, in the order of the list of keys.
@@ -28,66 +28,66 @@ macro_rules! attributes {
 }
 
 attributes! {
-    env_file: perhaps "env-file",
-    clear_env: may "clear-env",
-    pass_env: each "pass-env" "name",
-    user: perhaps "user",
-    group: perhaps "group",
-    groups: perhaps "groups",
-    umask: may "umask",
-    cwd: may "cwd",
-    nice: may "nice",
-    oom_score_adj: may "oom-score-adj",
+    env_file: optional "env-file",
+    clear_env: defaulted "clear-env",
+    pass_env: scalars "pass-env" "name",
+    user: optional "user",
+    group: optional "group",
+    groups: optional "groups",
+    umask: defaulted "umask",
+    cwd: defaulted "cwd",
+    nice: defaulted "nice",
+    oom_score_adj: defaulted "oom-score-adj",
     rlimits: list "rlimits",
-    capabilities: may "capabilities",
-    no_new_privileges: may "no-new-privileges",
+    capabilities: defaulted "capabilities",
+    no_new_privileges: defaulted "no-new-privileges",
     secrets: pairs "secrets" "name" "path",
     folders: list "folders",
-    pid_file: may "pid-file",
+    pid_file: defaulted "pid-file",
     cgroup: list "cgroup",
 }
 
 record! {
-    StopKeys {
+    StopSettings {
         stop: command "stop",
-        stop_signal: must "stop-signal",
+        stop_signal: required "stop-signal",
         finish: command "finish",
         env: pairs "env" "name" "value",
         attributes: flat,
     }
-    EnvFile { path: must "path", optional: may "optional", }
-    Folder { path: must "path", mode: may "mode", }
-    Limit { resource: must "resource", soft: must "soft", hard: must "hard", }
-    Setting { knob: must "key", text: must "text", }
+    EnvFile { path: required "path", optional: defaulted "optional", }
+    Directory { path: required "path", mode: defaulted "mode", }
+    Limit { resource: required "resource", soft: required "soft", hard: required "hard", }
+    Setting { knob: required "key", text: required "text", }
 }
 
 /// Stored as a number or as a name.
-impl Part for UserOrGroup {
-    fn pass(&mut self, page: &mut Page<'_>) {
+impl Record for UserOrGroup {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
         let (mut number, mut name) = match self {
             UserOrGroup::Number(number) => (Some(*number), None),
             UserOrGroup::Name(name) => (None, Some(name.clone())),
         };
-        page.may("number", &mut number);
-        page.may("name", &mut name);
+        codec.defaulted("number", &mut number);
+        codec.defaulted("name", &mut name);
         match (number, name) {
             (_, Some(name)) => *self = UserOrGroup::Name(name),
             (Some(number), None) => *self = UserOrGroup::Number(number),
-            (None, None) => page.refuse(|of| format!("a user or group of {of} has neither number nor name")),
+            (None, None) => codec.refuse(|of| format!("a user or group of {of} has neither number nor name")),
         }
     }
 }
 
-impl Part for Vec<UserOrGroup> {
-    fn pass(&mut self, page: &mut Page<'_>) {
-        page.list("of", self);
+impl Record for Vec<UserOrGroup> {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        codec.list("of", self);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::read;
-    use super::super::page::parse;
+    use super::super::super::parse_table;
+    use super::super::codec::parse;
     use super::*;
 
     #[test]
@@ -121,13 +121,13 @@ mod tests {
             exec = ["a"]
             groups = []
         "#;
-        let table = read(&[("t".to_owned(), text.to_owned())]).unwrap();
+        let table = parse_table(&[("t".to_owned(), text.to_owned())]).unwrap();
         for unit in &table.units {
-            let mut undoing = StopKeys::of(unit);
-            let mut page = String::new();
-            undoing.pass(&mut Page::write(&mut page, &table));
-            assert_eq!(undoing, StopKeys::of(unit), "writing changes nothing");
-            assert_eq!(parse(&page, &table), Ok(undoing), "{page}");
+            let mut stop_settings = StopSettings::of(unit);
+            let mut written = String::new();
+            stop_settings.visit(&mut Codec::write(&mut written, &table));
+            assert_eq!(stop_settings, StopSettings::of(unit), "writing changes nothing");
+            assert_eq!(parse(&written, &table), Ok(stop_settings), "{written}");
         }
     }
 }

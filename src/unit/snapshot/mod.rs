@@ -1,118 +1,118 @@
-//! Writes the whole state of the machine as text, and reads it back, so that a re-executed PID 1 continues where the
-//! old one was.
+//! Writes the whole state machine as text, and reads it back, so that a re-executed PID 1 continues where the old one
+//! was.
 //!
 //! The unit table is passed on as the texts of its files. Everything else is here, with units by name. Every field is
 //! listed, so that a new one cannot be forgotten. Times are stored unchanged, because the clock continues. Later
-//! changes are appended as additions.
+//! changes are appended as deltas.
 
-pub mod page;
+pub mod codec;
 
 mod action;
 mod attribute;
-mod cell;
+mod runtime;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::dependency_index::{DependencyIndex, numbered};
 use super::event::{Action, Role};
-use super::links::{Links, numbered};
 use super::machine::{Machine, Options};
-use super::owners::Owners;
+use super::pid_index::PidIndex;
 use super::probing::Probing;
-use super::shutdown::{Life, ShutdownProgress};
-use super::state::{State, Step, Stop, UnitRuntime};
+use super::shutdown::{NodePhase, ShutdownProgress};
+use super::state::{State, Stop, StopStep, UnitRuntime};
 use super::table::{Table, UnitId};
 use super::time::Time;
 pub(super) use attribute::ATTRIBUTES;
-use page::{Page, Part, choice, quote, record};
+use codec::{Codec, Record, choice, quote, record};
 
 /// The version of the format. It must increase if an older program could not continue correctly without the new
 /// entries. Other entries that a program does not know are ignored.
 pub const VERSION: u32 = 2;
 
-/// Precedes each addition to a snapshot. A section of an addition replaces the earlier one of the same name. Values
-/// contain no line breaks, so none can contain this text.
-pub const MORE: &str = "\n# more\n";
-/// Tables whose sections are replaced one by one by an addition.
-const TABLES: [&str; 2] = ["unit", "process"];
+/// Precedes each delta that is appended to a snapshot. A section of a delta replaces the earlier one of the same name.
+/// Values contain no line breaks, so none can contain this text.
+pub const DELTA_MARKER: &str = "\n# more\n";
+/// Tables whose sections are replaced one by one by a delta.
+const MERGED_TABLES: [&str; 2] = ["unit", "process"];
 
 impl Machine {
     /// Appends a complete snapshot to `out`. The caller may append sections of its own.
     pub fn write(&mut self, out: &mut String) {
-        Page::write(out, &self.table).must("version", &mut { VERSION });
+        Codec::write(out, &self.table).required("version", &mut { VERSION });
         self.write_units(true, out);
     }
 
-    /// Appends an addition to `out`: the units that have changed since the last saved snapshot. The caller may append
+    /// Appends a delta to `out`: the units that have changed since the last saved snapshot. The caller may append
     /// sections of its own.
-    pub fn write_more(&mut self, out: &mut String) {
-        out.push_str(MORE);
+    pub fn write_delta(&mut self, out: &mut String) {
+        out.push_str(DELTA_MARKER);
         self.write_units(false, out);
     }
 
-    /// Writes the section of the machine, and those of all units or, unless `whole`, of the changed ones.
+    /// Writes the section of the state machine, and those of all units or, unless `whole`, of the changed ones.
     fn write_units(&mut self, whole: bool, out: &mut String) {
-        // Take the table out of `self`: the page borrows the table while `self` is changed.
+        // Take the table out of `self`: the codec borrows it while `self` is changed.
         let table = std::mem::take(&mut self.table);
         out.push_str("[machine]\n");
-        self.pass(&mut Page::write(out, &table));
-        self.cells.write(whole, &mut |unit, cell| {
+        self.visit(&mut Codec::write(out, &table));
+        self.runtimes.write(whole, &mut |unit, runtime| {
             let Some(unit) = table.units.get(unit.index()) else { return };
             out.push_str("[unit.");
             quote(&unit.name, out);
             out.push_str("]\n");
-            cell.pass(&mut Page::write(out, &table));
+            runtime.visit(&mut Codec::write(out, &table));
         });
         self.table = table;
     }
 
     /// Writes or reads everything that belongs to no unit.
-    fn pass(&mut self, page: &mut Page<'_>) {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
         let Machine {
             table: _,
-            cells: _,
+            runtimes: _,
             leaving: _,
-            links: _,
+            dependency_index: _,
             agenda: _,
-            owners: _,
+            pid_index: _,
             options,
-            life,
+            phase,
             queue,
             main_status,
             cause_status,
             killed,
-            tally,
+            request_counts,
         } = self;
-        options.pass(page);
-        page.part("life", life);
+        options.visit(codec);
+        codec.nested("life", phase);
         let mut actions = Vec::from(std::mem::take(queue));
-        page.list("queue", &mut actions);
+        codec.list("queue", &mut actions);
         *queue = actions.into();
-        page.may("main-status", main_status);
-        page.may("cause-status", cause_status);
-        page.may("killed", killed);
-        tally.pass(page);
+        codec.defaulted("main-status", main_status);
+        codec.defaulted("cause-status", cause_status);
+        codec.defaulted("killed", killed);
+        request_counts.visit(codec);
     }
 }
 
 record! {
-    Options { seed: must "seed", budget: must "budget", goal: must "goal", }
+    Options { seed: required "seed", budget: required "budget", goal: required "goal", }
     ShutdownProgress {
-        goal: must "goal",
-        begun: must "begun",
-        until: must "until",
-        hurried: may "hurried",
-        forced: may "forced",
+        goal: required "goal",
+        begun: required "begun",
+        until: required "until",
+        hurried: defaulted "hurried",
+        forced: defaulted "forced",
     }
 }
 
 choice! {
-    Life "is" {
+    NodePhase "is" {
         "running" Running,
-        "stopping" Stopping(ending: flat),
-        "sweeping" Sweeping { ending: flat, signal: must "signal", due: may "due", until: must "sweeping-until" },
-        "logs" Logs { ending: flat, killed: may "killed", until: must "logs-until" },
-        "halted" Halted(goal: must "goal"),
+        "stopping" Stopping(progress: flat),
+        "sweeping" Sweeping { progress: flat, signal: required "signal", due: defaulted "due", until: required "sweeping-until" },
+        "logs" Logs { progress: flat, killed: defaulted "killed", until: required "logs-until" },
+        "halted" Halted(goal: required "goal"),
     }
 }
 
@@ -120,16 +120,16 @@ choice! {
 pub struct Snapshot<'a>(DeTable<'a>);
 
 impl<'a> Snapshot<'a> {
-    /// Parses a snapshot and its additions.
+    /// Parses a snapshot and its deltas.
     ///
     /// # Errors
     /// If the text is damaged, or has another version.
     pub fn parse(text: &'a str) -> Result<Snapshot<'a>, String> {
         let mut root = DeTable::new();
-        for part in text.split(MORE) {
+        for part in text.split(DELTA_MARKER) {
             let part = DeTable::parse(part).map_err(|error| format!("it is damaged: {}", error.message()))?;
             for (key, value) in part.into_inner() {
-                let of_sections = TABLES.contains(&key.get_ref().as_ref());
+                let of_sections = MERGED_TABLES.contains(&key.get_ref().as_ref());
                 match (root.get_mut(&key).map(|known| known.get_mut()), value.into_inner()) {
                     (Some(DeValue::Table(known)), DeValue::Table(more)) if of_sections => known.extend(more),
                     (Some(known), value) => *known = value,
@@ -140,7 +140,7 @@ impl<'a> Snapshot<'a> {
             }
         }
         let (mut version, mut refusal) = (0, None);
-        Page::read(&root, "the snapshot", &mut refusal, &Table::default()).must("version", &mut version);
+        Codec::read(&root, "the snapshot", &mut refusal, &Table::default()).required("version", &mut version);
         match (refusal, version) {
             (Some(refusal), _) => Err(refusal),
             (None, VERSION) => Ok(Snapshot(root)),
@@ -152,32 +152,37 @@ impl<'a> Snapshot<'a> {
     ///
     /// # Errors
     /// If the section is missing or invalid.
-    pub fn section(&self, name: &str, table: &Table, pass: &mut dyn FnMut(&mut Page<'_>)) -> Result<(), String> {
+    pub fn section(&self, name: &str, table: &Table, visit: &mut dyn FnMut(&mut Codec<'_>)) -> Result<(), String> {
         let Some(DeValue::Table(found)) = self.0.get(name).map(|found| found.get_ref()) else {
             return Err(format!("it has no section {name}"));
         };
         let mut refusal = None;
-        pass(&mut Page::read(found, name, &mut refusal, table));
+        visit(&mut Codec::read(found, name, &mut refusal, table));
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Reads every section of the table `name`, if there is one, and passes the name of each to `pass`.
+    /// Reads every section of the table `name`, if there is one, and passes the name of each to `visit`.
     ///
     /// # Errors
     /// If a section is invalid.
-    pub fn sections(&self, name: &str, table: &Table, pass: &mut dyn FnMut(&str, &mut Page<'_>)) -> Result<(), String> {
+    pub fn sections(
+        &self,
+        name: &str,
+        table: &Table,
+        visit: &mut dyn FnMut(&str, &mut Codec<'_>),
+    ) -> Result<(), String> {
         let Some(DeValue::Table(all)) = self.0.get(name).map(|found| found.get_ref()) else { return Ok(()) };
         let mut refusal = None;
         for (key, value) in all {
             match value.get_ref() {
-                DeValue::Table(found) => pass(key.get_ref(), &mut Page::read(found, name, &mut refusal, table)),
+                DeValue::Table(found) => visit(key.get_ref(), &mut Codec::read(found, name, &mut refusal, table)),
                 _ => return Err(format!("{} of {name} makes no sense", key.get_ref())),
             }
         }
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Restores the machine. `table` must be the table that it had.
+    /// Restores the state machine. `table` must be the table that it had.
     ///
     /// # Errors
     /// If the snapshot is invalid, or does not fit `table`.
@@ -189,52 +194,58 @@ impl<'a> Snapshot<'a> {
         if let Some(name) = units.keys().find(|name| !index.contains_key(name.get_ref().as_ref())) {
             return Err(format!("the unit table has no unit {}", name.get_ref()));
         }
-        let mut cells: Vec<UnitRuntime> = Vec::with_capacity(table.units.len());
-        let mut owners = Owners::default();
+        let mut runtimes: Vec<UnitRuntime> = Vec::with_capacity(table.units.len());
+        let mut pid_index = PidIndex::default();
         for (id, unit) in numbered(&table) {
             let Some(DeValue::Table(found)) = units.get(unit.name.as_str()).map(|found| found.get_ref()) else {
                 return Err(format!("it knows nothing of unit {}", unit.name));
             };
-            let (mut cell, mut refusal) = (UnitRuntime::default(), None);
-            cell.pass(&mut Page::read(found, &unit.name, &mut refusal, &table));
+            let (mut runtime, mut refusal) = (UnitRuntime::default(), None);
+            runtime.visit(&mut Codec::read(found, &unit.name, &mut refusal, &table));
             if let Some(refusal) = refusal {
                 return Err(refusal);
             }
-            // Earlier versions stored a limit for every oneshot, and every service with a probe, that was not in the
-            // table.
-            if let (State::Starting { deadline, .. }, None) = (&mut cell.state, unit.start_timeout) {
+            // Earlier versions stored an implicit start deadline for oneshots and for services with a probe. It is
+            // dropped unless the table has a `start-timeout`.
+            if let (State::Starting { deadline, .. }, None) = (&mut runtime.state, unit.start_timeout) {
                 *deadline = None;
             }
-            if !owners.claim(id, &cell) {
+            if !pid_index.claim(id, &runtime) {
                 return Err(format!("a process of unit {} is another unit's, too", unit.name));
             }
-            cells.push(cell);
+            runtimes.push(runtime);
         }
-        let (leaving, links) = (vec![false; table.units.len()], Links::new(&table));
-        let mut machine = Machine { cells: cells.into_iter().collect(), leaving, links, owners, ..Machine::default() };
-        self.section("machine", &table, &mut |page| machine.pass(page))?;
+        let (leaving, dependency_index) = (vec![false; table.units.len()], DependencyIndex::new(&table));
+        let mut machine = Machine {
+            runtimes: runtimes.into_iter().collect(),
+            leaving,
+            dependency_index,
+            pid_index,
+            ..Machine::default()
+        };
+        self.section("machine", &table, &mut |codec| machine.visit(codec))?;
         machine.table = table;
-        machine.want_no_unit();
+        machine.clear_wanted();
         machine.mark_leaving();
         Ok(machine)
     }
 }
 
 impl Machine {
-    /// The units that a reload has removed, but that still have an id. They are behind the units of the table, in this
+    /// The units that a reload has removed, but that still have an id. They follow the units of the table, in this
     /// order.
-    pub fn behind(&self) -> Vec<String> {
-        let first = self.cells.iter().rposition(|cell| !cell.removed).map_or(0, |last| last + 1);
+    pub fn removed_units(&self) -> Vec<String> {
+        let first = self.runtimes.iter().rposition(|runtime| !runtime.removed).map_or(0, |last| last + 1);
         self.table.units.iter().skip(first).map(|unit| unit.name.clone()).collect()
     }
 
     /// The processes that were requested by an action, but not confirmed. If PID 1 had an internal error, it was
     /// probably forking one of them.
-    pub fn unanswered(&self) -> Vec<(UnitId, Role)> {
-        let asked = |(id, cell): (UnitId, &UnitRuntime)| match &cell.state {
+    pub fn unconfirmed_spawns(&self) -> Vec<(UnitId, Role)> {
+        let asked = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
             State::Starting { pid: None, .. } => Some((id, Role::Main)),
-            State::Stopping(Stop { step: Step::Command(None), .. }) => Some((id, Role::Stop)),
-            State::Stopping(Stop { step: Step::Finish(None), .. }) => Some((id, Role::Finish)),
+            State::Stopping(Stop { step: StopStep::Command(None), .. }) => Some((id, Role::Stop)),
+            State::Stopping(Stop { step: StopStep::Finish(None), .. }) => Some((id, Role::Finish)),
             State::Off
             | State::Skipped(_)
             | State::Waiting
@@ -247,26 +258,28 @@ impl Machine {
             | State::Failed(_) => None,
         };
         let queued = |(unit, role): &(UnitId, Role)| self.queue.contains(&Action::Spawn { unit: *unit, role: *role });
-        let probed = |(id, cell): (UnitId, &UnitRuntime)| (cell.probing == Probing::Asked).then_some((id, Role::Probe));
-        let cells = || (0..=u16::MAX).map(UnitId).zip(&*self.cells);
-        cells().filter_map(asked).chain(cells().filter_map(probed)).filter(|asked| !queued(asked)).collect()
+        let probed =
+            |(id, runtime): (UnitId, &UnitRuntime)| (runtime.probing == Probing::Asked).then_some((id, Role::Probe));
+        let runtimes = || (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
+        runtimes().filter_map(asked).chain(runtimes().filter_map(probed)).filter(|asked| !queued(asked)).collect()
     }
 
-    /// Repeats requests whose answer was lost with the previous program: the sweep of a shutdown, and the look for
+    /// Repeats requests whose answer was lost with the previous program: the sweep of a shutdown, and the scan for
     /// processes that a main process has left behind.
-    pub fn look_again(&mut self) {
-        self.life.child_ended();
-        let looked_for = |action: &Action| match action {
-            Action::Look { unit, .. } => Some(*unit),
+    pub fn repeat_lost_queries(&mut self) {
+        self.phase.child_ended();
+        let polled_unit = |action: &Action| match action {
+            Action::FindLeftovers { unit, .. } => Some(*unit),
             _ => None,
         };
-        let queued: Vec<UnitId> = self.queue.iter().filter_map(looked_for).collect();
-        for (id, cell) in (0..=u16::MAX).map(UnitId).zip(self.cells.touch_all_again()) {
-            if let State::Stopping(Stop { step: Step::GroupLeftovers { look, .. }, deadline, .. }) = &mut cell.state
-                && look == deadline
+        let queued: Vec<UnitId> = self.queue.iter().filter_map(polled_unit).collect();
+        for (id, runtime) in (0..=u16::MAX).map(UnitId).zip(self.runtimes.touch_all_transient()) {
+            if let State::Stopping(Stop { step: StopStep::GroupLeftovers { next_poll, .. }, deadline, .. }) =
+                &mut runtime.state
+                && next_poll == deadline
                 && !queued.contains(&id)
             {
-                *look = Time::ZERO;
+                *next_poll = Time::ZERO;
             }
         }
     }
@@ -276,7 +289,7 @@ impl Machine {
 mod tests {
     use std::time::Duration;
 
-    use super::super::event::{Event, ExitReason, Goal, Level, Notice, Pid, Request, Wish};
+    use super::super::event::{Event, ExitReason, Goal, Level, Notice, Operation, Pid, Request};
     use super::super::table::{Signal, Unit};
     use super::*;
 
@@ -300,8 +313,8 @@ mod tests {
             if let Some(how) = how {
                 machine.handle(now, Event::Exited { pid: Pid(pid), how });
                 while let Some(action) = machine.next(now) {
-                    if let Action::Look { unit, .. } = action {
-                        machine.handle(now, Event::Looked { unit, left: false, heir: None });
+                    if let Action::FindLeftovers { unit, .. } = action {
+                        machine.handle(now, Event::LeftoversFound { unit, left: false, new_main: None });
                     }
                 }
                 now = machine.deadline().unwrap();
@@ -309,7 +322,7 @@ mod tests {
         }
         let status = Notice::Status("50 \"%\"\u{1b}".to_owned());
         machine.handle(now, Event::Notify { unit: UnitId(0), pid: Pid(7), kin: false, notices: vec![status] });
-        machine.handle(now, Event::Request(Request { unit: UnitId(9), wish: Wish::Stop }));
+        machine.handle(now, Event::Request(Request { unit: UnitId(9), wish: Operation::Stop }));
         machine.handle(now, Event::Execed { pid: Pid(7) });
         machine
     }
@@ -333,7 +346,7 @@ mod tests {
         assert!(text.contains("queue=[{is=\"say\",level=\"info\",text=\"web is up after 0 ms (pid 7)\"},]"), "{text}");
         assert!(text.contains("last-exit=\"core 11\""), "{text}");
         let first = read(&text).unwrap().next(Time::from_nanos(9));
-        assert_eq!(first, Some(Action::Say(Level::Info, "web is up after 0 ms (pid 7)".to_owned())));
+        assert_eq!(first, Some(Action::Log(Level::Info, "web is up after 0 ms (pid 7)".to_owned())));
     }
 
     #[test]
@@ -349,17 +362,17 @@ mod tests {
         }
         machine.reload(now, Table { units: vec![units[2].clone()] }, Vec::new()).unwrap();
         while machine.next(now).is_some() {}
-        assert_eq!(machine.behind(), ["web", "old"]);
+        assert_eq!(machine.removed_units(), ["web", "old"]);
         for unit in [0, 1] {
             machine.handle(now, Event::Exited { pid: Pid(20 + unit), how: ExitReason::Code(0) });
-            machine.handle(now, Event::Looked { unit: UnitId(1 + unit as u16), left: false, heir: None });
+            machine.handle(now, Event::LeftoversFound { unit: UnitId(1 + unit as u16), left: false, new_main: None });
         }
         while machine.next(now) != Some(Action::Forget { unit: UnitId(1) }) {}
         machine.queue.push_back(Action::Forget { unit: UnitId(2) });
         let text = written(&mut machine);
         assert!(text.contains("queue=[{is=\"forget\",unit=\"old\"},]"), "{text}");
         assert!(text.contains("[unit.\"web\"]") && text.contains("[unit.\"old\"]"), "{text}");
-        assert_eq!(machine.behind(), ["web", "old"]);
+        assert_eq!(machine.removed_units(), ["web", "old"]);
         let mut copy = Snapshot::parse(&text).unwrap().machine(machine.table().clone()).unwrap();
         assert_eq!(written(&mut copy), text);
     }
@@ -369,18 +382,18 @@ mod tests {
         let mut machine = machine();
         let mut text = written(&mut machine);
         machine.snapshot_saved();
-        for (unit, wish) in [(0, Wish::Stop), (1, Wish::Stop), (0, Wish::Start)] {
+        for (unit, wish) in [(0, Operation::Stop), (1, Operation::Stop), (0, Operation::Start)] {
             let now = Time::from_nanos(u64::MAX / 2);
             machine.handle(now, Event::Request(Request { unit: UnitId(unit), wish }));
             while machine.next(now).is_some() {}
             let mut more = String::new();
-            machine.write_more(&mut more);
+            machine.write_delta(&mut more);
             machine.snapshot_saved();
             text.push_str(&more);
             assert_eq!(written(&mut read(&text).unwrap()), written(&mut machine));
         }
         let mut nothing = String::new();
-        machine.write_more(&mut nothing);
+        machine.write_delta(&mut nothing);
         assert!(!nothing.contains("[unit."), "{nothing}");
     }
 

@@ -1,5 +1,5 @@
-//! Counts the system calls of PID 1 for each event, by a tracer beside a real PID 1, and its wake-ups at rest. Both
-//! ways of reaping are measured.
+//! Counts the system calls of PID 1 for each event, by tracing a real PID 1, and its idle wake-ups. It does so
+//! once with the kernel reaping orphans, and once with PID 1's event loop.
 //!
 //! Each event is sent after all effects of the one before have ended. So the figures do not depend on the speed of the
 //! machine, except those of events that come in bursts.
@@ -12,49 +12,49 @@ use std::time::Duration;
 use clusteros_init::sys::pidfd;
 
 use crate::Figures;
-use crate::called::name;
 use crate::kit::{Node, Plan, SOON, children, kill, no_namespaces, wait_until, within, zombies};
+use crate::syscall_names::name;
 use crate::tracer::Tracer;
 
 /// The number of repetitions of each event.
-const TIMES: usize = 8;
-/// The number of orphans that end at the same time.
-const BURST: usize = 500;
+const REPETITIONS: usize = 8;
+/// The number of orphans that exit at the same time.
+const BURST_ORPHANS: usize = 500;
 /// The time for which an idle PID 1 is observed.
-const IDLE: Duration = Duration::from_secs(5);
-/// The last event has no more effects after this number of equal counts, 5 ms apart. That is six times the interval of
-/// the status document. It is also longer than the 500 ms after which `initctl` trusts that document: before that, it
+const IDLE_TIME: Duration = Duration::from_secs(5);
+/// PID 1 counts as quiet after this many polls, 5 ms apart, without a new call. That is six times the write interval of
+/// the status document. It also exceeds the 500 ms after which `initctl` trusts that document; before that, `initctl`
 /// sometimes requests a new one.
-const LOOKS: usize = 120;
+const QUIET_POLLS: usize = 120;
 
 const WINCH: i32 = 28;
 const KILL: i32 = 9;
 const TERM: i32 = 15;
 
-/// The number of calls, by the number of the system call.
+/// The number of calls, by system call number.
 type Calls = BTreeMap<i64, u64>;
 
 /// Why system calls cannot be counted here; `None` if they can.
-pub fn lack() -> Option<&'static str> {
+pub fn skip_reason() -> Option<&'static str> {
     if cfg!(target_arch = "x86_64") { no_namespaces() } else { Some("the tracer knows x86-64") }
 }
 
-/// The same for a PID 1 for which the kernel reaps.
-pub fn lack_of_the_kernel() -> Option<&'static str> {
-    lack().or_else(|| (!pidfd::tells_ends()).then_some("the kernel reaps from Linux 6.16 on"))
+/// Why system calls cannot be counted here with the kernel reaping; `None` if they can.
+pub fn kernel_reaping_skip_reason() -> Option<&'static str> {
+    skip_reason().or_else(|| (!pidfd::supports_kernel_reaping()).then_some("the kernel reaps from Linux 6.16 on"))
 }
 
-/// Measures PID 1 with ten and with a hundred units at the same time, since most of the time is waiting. `way` is what
-/// reaps: `kernel` or `loop`.
-pub fn count(programs: &Path, way: &'static str) -> Result<Figures, String> {
+/// Measures PID 1 with ten and with a hundred units at the same time, since most of the time is waiting. `reaper` is
+/// `kernel` or `loop`.
+pub fn count(programs: &Path, reaper: &'static str) -> Result<Figures, String> {
     std::thread::scope(|scope| {
         let threads =
-            [10, 100].map(|units| (units, scope.spawn(move || Traced::start(programs, way, units).measure())));
+            [10, 100].map(|units| (units, scope.spawn(move || Traced::start(programs, reaper, units).measure())));
         let mut figures = Figures::new();
         for (units, thread) in threads {
-            let broke = |_| format!("unable to count calls: PID 1 ({way}, {units} units) did not do it; see above");
+            let broke = |_| format!("unable to count calls: PID 1 ({reaper}, {units} units) failed; see above");
             let taken = thread.join().map_err(broke)?;
-            figures.extend(taken.into_iter().map(|(what, calls)| (format!("calls/{way}/{what}"), calls)));
+            figures.extend(taken.into_iter().map(|(what, calls)| (format!("calls/{reaper}/{what}"), calls)));
         }
         Ok(figures)
     })
@@ -65,37 +65,37 @@ struct Traced<'a> {
     node: Node,
     tracer: Tracer,
     programs: &'a Path,
-    way: &'static str,
+    reaper: &'static str,
     units: usize,
 }
 
-/// A unit that leaves orphans on request. `one` leaves one that ends at once. `many` leaves `BURST` orphans, which live
-/// until `end`. It writes a line after each request.
-const STORM: &str = "mkfifo @/storm; exec 3<>@/storm; n=0; while read word <&3; do case $word in \
+/// A unit that leaves orphans on request. `one` leaves one that exits at once. `many` leaves [`BURST_ORPHANS`], which
+/// live until `end`. It writes a line after each request.
+const ORPHAN_MAKER: &str = "mkfifo @/storm; exec 3<>@/storm; n=0; while read word <&3; do case $word in \
     one) (true &);; \
     many) setsid sh -c 'echo $$ > @/group; i=0; while [ $i -lt BURST ]; do (sleep 1000 &); i=$((i+1)); done';; \
     end) kill -KILL -$(cat @/group);; \
     esac; n=$((n+1)); echo $n. >> @/said; done";
 
-/// A unit that ends 0.1 s after a stop signal. By then PID 1 has finished its work for the request. Otherwise the count
-/// would depend on the speed of the machine.
-const LINGERS: &str = "exec 3<>@/still; trap 'sleep 0.1; exit' TERM; read word <&3";
+/// A unit that exits 0.1 s after a stop signal. By then PID 1 has finished its work for the request. Otherwise the
+/// count would depend on the speed of the machine.
+const SLOW_TO_STOP: &str = "exec 3<>@/still; trap 'sleep 0.1; exit' TERM; read word <&3";
 
 impl<'a> Traced<'a> {
     /// Starts the node, and attaches the tracer before the program starts.
-    fn start(programs: &'a Path, way: &'static str, units: usize) -> Traced<'a> {
-        let storm = STORM.replace("BURST", &BURST.to_string());
+    fn start(programs: &'a Path, reaper: &'static str, units: usize) -> Traced<'a> {
+        let storm = ORPHAN_MAKER.replace("BURST", &BURST_ORPHANS.to_string());
         let mut table = format!(
             "[unit.storm]\nexec = [\"sh\", \"-c\", {storm:?}]\n[unit.ear]\nexec = [\"sleep\", \"1000\"]\nforward = [\"WINCH\"]\n"
         );
         for at in 0..units {
             table.push_str(&format!(
-                "[unit.u{at}]\nexec = [\"sh\", \"-c\", {LINGERS:?}]\nreload-signal = \"WINCH\"\nbackoff = \"10ms..10ms\"\n"
+                "[unit.u{at}]\nexec = [\"sh\", \"-c\", {SLOW_TO_STOP:?}]\nreload-signal = \"WINCH\"\nbackoff = \"10ms..10ms\"\n"
             ));
         }
         // The shell that becomes PID 1 waits until the tracer is attached.
         let call = format!(
-            "env CLUSTEROS_REAP={way} sh -c 'mkfifo @/still @/gate && read go < @/gate && exec \"$@\"' sh {{}}"
+            "env CLUSTEROS_REAP={reaper} sh -c 'mkfifo @/still @/gate && read go < @/gate && exec \"$@\"' sh {{}}"
         );
         let mut node =
             Plan::new("gate").table(&table).program(&programs.join("clusteros-init")).started_as(&call).launch();
@@ -104,17 +104,17 @@ impl<'a> Traced<'a> {
         let tracer = Tracer::attach(node.first().expect("a process")).expect("to trace it");
         std::fs::write(gate, "go\n").expect("the gate");
         node.wait_for_program();
-        Traced { node, tracer, programs, way, units }
+        Traced { node, tracer, programs, reaper, units }
     }
 
-    /// Waits until there are no more effects, and returns the calls so far.
-    fn quiet(&self) -> Calls {
+    /// Waits until PID 1 makes no more calls, and returns the calls so far.
+    fn wait_until_quiet(&self) -> Calls {
         let (mut last, mut same) = (Calls::new(), 0);
         wait_until("it is quiet", Duration::from_secs(60), || {
             let calls = self.tracer.calls();
             same = if last == calls { same + 1 } else { 0 };
             last = calls;
-            same > LOOKS
+            same > QUIET_POLLS
         });
         last
     }
@@ -123,23 +123,24 @@ impl<'a> Traced<'a> {
     fn calls_per_event(&self, what: &'static str, before: &Calls, events: usize) -> (&'static str, f64) {
         let each = |count: u64| (count as f64 / events as f64 * 1000.0).round() / 1000.0;
         let of = |(call, count): (i64, u64)| (call, count - before.get(&call).copied().unwrap_or(0));
-        let calls: Vec<(i64, u64)> = self.quiet().into_iter().map(of).filter(|(_, count)| *count > 0).collect();
+        let calls: Vec<(i64, u64)> =
+            self.wait_until_quiet().into_iter().map(of).filter(|(_, count)| *count > 0).collect();
         let names = calls.iter().map(|(call, count)| format!("{} {}", name(*call), each(*count)));
-        eprintln!("gate: {}, {} units: {what}: {}", self.way, self.units, names.collect::<Vec<_>>().join(", "));
+        eprintln!("gate: {}, {} units: {what}: {}", self.reaper, self.units, names.collect::<Vec<_>>().join(", "));
         (what, each(calls.iter().map(|(_, count)| count).sum()))
     }
 
     /// The average number of calls for `act`, over several repetitions one after the other.
     fn average_calls(&self, what: &'static str, act: impl Fn(&str)) -> (&'static str, f64) {
-        let before = self.quiet();
-        for time in 0..TIMES {
+        let before = self.wait_until_quiet();
+        for time in 0..REPETITIONS {
             act(&format!("u{time}"));
-            self.quiet();
+            self.wait_until_quiet();
         }
-        self.calls_per_event(what, &before, TIMES)
+        self.calls_per_event(what, &before, REPETITIONS)
     }
 
-    /// Measures all events, and ends the node.
+    /// Measures all events, and shuts the node down.
     fn measure(mut self) -> Vec<(String, f64)> {
         let all = self.units + 3;
         wait_until("all units", SOON, || children(self.node.pid).len() == all);
@@ -155,8 +156,8 @@ impl<'a> Traced<'a> {
         // These do not depend on the size of the table.
         if self.units == 10 {
             let signal = self.average_calls("signal", |_| kill(self.node.pid, WINCH));
-            let orphans = match self.way {
-                "loop" => [self.average_calls("orphan-lone", |_| self.storm("one")), self.burst()],
+            let orphans = match self.reaper {
+                "loop" => [self.average_calls("orphan-lone", |_| self.make_orphans("one")), self.burst()],
                 // The kernel reports orphans to a traced process. So this is measured without the tracer.
                 _ => self.wakeups_per_orphan(),
             };
@@ -167,7 +168,7 @@ impl<'a> Traced<'a> {
         figures
     }
 
-    /// The number of context switches of PID 1. Without one it has not slept, and so was not woken.
+    /// The number of context switches of PID 1. Each wake-up from a sleep adds one.
     fn switches(&self) -> u64 {
         ["voluntary_ctxt_switches", "nonvoluntary_ctxt_switches"]
             .map(|kind| self.node.fact(kind).parse::<u64>().expect("a number"))
@@ -178,58 +179,58 @@ impl<'a> Traced<'a> {
     /// The number of wake-ups of an idle PID 1.
     fn wakeups(&self) -> f64 {
         let before = self.switches();
-        within(IDLE, || self.switches() > before + 1000);
+        within(IDLE_TIME, || self.switches() > before + 1000);
         (self.switches() - before) as f64
     }
 
     /// Detaches the tracer, and counts the wake-ups of PID 1 for each orphan: for orphans one after
     /// the other, and for a burst.
     fn wakeups_per_orphan(&self) -> [(&'static str, f64); 2] {
-        self.quiet();
-        assert!(self.tracer.hold(), "it is held");
-        self.tracer.let_go(false);
+        self.wait_until_quiet();
+        assert!(self.tracer.stop(), "PID 1 is stopped");
+        self.tracer.resume(false);
         let at_rest = || {
             let (mut last, mut same) = (0, 0);
             wait_until("it is at rest", SOON, || {
                 let switches = self.switches();
                 same = if std::mem::replace(&mut last, switches) == switches { same + 1 } else { 0 };
-                same > LOOKS
+                same > QUIET_POLLS
             });
             last
         };
         let before = at_rest();
-        (0..TIMES).for_each(|_| self.storm("one"));
-        let lone = (at_rest() - before) as f64 / TIMES as f64;
+        (0..REPETITIONS).for_each(|_| self.make_orphans("one"));
+        let lone = (at_rest() - before) as f64 / REPETITIONS as f64;
         let others = children(self.node.pid).len();
-        self.storm("many");
-        wait_until("the orphans", SOON, || children(self.node.pid).len() == others + BURST);
+        self.make_orphans("many");
+        wait_until("the orphans", SOON, || children(self.node.pid).len() == others + BURST_ORPHANS);
         let before = at_rest();
-        self.storm("end");
+        self.make_orphans("end");
         wait_until("none is left", SOON, || children(self.node.pid).len() == others);
-        [("orphan-lone-wakeups", lone), ("orphan-burst-wakeups", (at_rest() - before) as f64 / BURST as f64)]
+        [("orphan-lone-wakeups", lone), ("orphan-burst-wakeups", (at_rest() - before) as f64 / BURST_ORPHANS as f64)]
     }
 
     /// Sends a request to the unit that leaves orphans, and waits until it is done.
-    fn storm(&self, word: &str) {
+    fn make_orphans(&self, word: &str) {
         let said = || self.node.read("said").lines().count();
         let before = said();
         std::fs::write(self.node.dir.join("storm"), format!("{word}\n")).expect("the storm");
         wait_until("the storm", SOON, || said() > before);
     }
 
-    /// The calls for each orphan if many end at the same time. PID 1 is stopped until all of them have.
+    /// The calls for each orphan if many exit at the same time. PID 1 is stopped until all of them have.
     fn burst(&self) -> (&'static str, f64) {
         let before = children(self.node.pid).len();
-        self.storm("many");
-        wait_until("the orphans", SOON, || children(self.node.pid).len() == before + BURST);
-        let calls = self.quiet();
-        assert!(self.tracer.hold(), "it is held");
-        self.storm("end");
+        self.make_orphans("many");
+        wait_until("the orphans", SOON, || children(self.node.pid).len() == before + BURST_ORPHANS);
+        let calls = self.wait_until_quiet();
+        assert!(self.tracer.stop(), "PID 1 is stopped");
+        self.make_orphans("end");
         let living = || children(self.node.pid).len() - zombies(self.node.pid);
         wait_until("their end", SOON, || living() == before);
-        self.tracer.let_go(true);
+        self.tracer.resume(true);
         wait_until("none is left", SOON, || children(self.node.pid).len() == before);
-        self.calls_per_event("orphan-burst", &calls, BURST)
+        self.calls_per_event("orphan-burst", &calls, BURST_ORPHANS)
     }
 
     /// Runs `initctl`, and waits for the result.
@@ -237,7 +238,7 @@ impl<'a> Traced<'a> {
         let mut command = Command::new(self.programs.join("initctl"));
         command.args([verb, "--pid", &self.node.pid.to_string(), unit]).stdout(Stdio::null());
         assert!(command.status().expect("initctl").success(), "initctl {verb} {unit}");
-        // `initctl` ends when PID 1 has accepted the request, which may be earlier.
+        // `initctl` exits when PID 1 has accepted the request, which may be before the unit has reached its state.
         match verb {
             "stop" => self.node.wait_state(unit, "off"),
             _ => self.node.wait_state(unit, "up"),

@@ -1,4 +1,4 @@
-//! Counts the instructions and allocations of the scenarios in `tests/bench/rooms`, by callgrind.
+//! Counts the instructions and allocations of the scenarios in `tests/bench/modules`, by callgrind.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,28 +6,28 @@ use std::sync::Mutex;
 
 use crate::Figures;
 
-/// Why they cannot be counted here; `None` if they can.
-pub fn lack() -> Option<&'static str> {
-    let there = Command::new("valgrind").arg("--version").output();
-    match there {
+/// Why instructions cannot be counted here; `None` if they can.
+pub fn skip_reason() -> Option<&'static str> {
+    let version = Command::new("valgrind").arg("--version").output();
+    match version {
         _ if cfg!(not(target_arch = "x86_64")) => Some("the limits are of x86-64"),
-        Ok(told) if told.status.success() => None,
+        Ok(output) if output.status.success() => None,
         _ => Some("no valgrind(1)"),
     }
 }
 
-/// Counts every scenario of the program `rooms`, two at a time. Each runs with two numbers of repetitions: the
-/// difference is without the start of the program.
-pub fn count(rooms: &Path) -> Result<Figures, String> {
-    let list = run(Command::new(rooms))?.0;
+/// Counts every scenario of the program `modules`, two at a time. Each runs twice, with different repetition
+/// counts, so that the difference excludes the start of the program.
+pub fn count(modules: &Path) -> Result<Figures, String> {
+    let list = run(Command::new(modules))?.0;
     let scenario =
-        |line: &str| Some((line.split_once(' ')?.0.to_owned(), line.split_once(' ')?.1.parse::<u32>().ok()?));
+        |line: &str| Some((line.split_count_run(' ')?.0.to_owned(), line.split_count_run(' ')?.1.parse::<u32>().ok()?));
     let scenarios = Mutex::new(list.lines().rev().filter_map(scenario).collect::<Vec<_>>());
     let next = || scenarios.lock().map_or(None, |mut left| left.pop());
     let counted = || -> Result<Figures, String> {
         let mut figures = Figures::new();
         while let Some((name, times)) = next() {
-            let [one, two] = [once(rooms, &name, times)?, once(rooms, &name, 2 * times)?];
+            let [one, two] = [count_run(modules, &name, times)?, count_run(modules, &name, 2 * times)?];
             let each = |at: usize| two[at].saturating_sub(one[at]) as f64 / f64::from(times);
             figures.insert(format!("instructions/{name}"), each(0).round());
             figures.insert(format!("allocations/{name}"), (each(1) * 100.0).round() / 100.0);
@@ -38,30 +38,30 @@ pub fn count(rooms: &Path) -> Result<Figures, String> {
         let both = [scope.spawn(counted), scope.spawn(counted)];
         let mut figures = Figures::new();
         for half in both {
-            figures.extend(half.join().map_err(|_| "unable to count instructions: a thread broke".to_owned())??);
+            figures.extend(half.join().map_err(|_| "unable to count instructions: a thread panicked".to_owned())??);
         }
         Ok(figures)
     })
 }
 
 /// The instructions and allocations of one run.
-fn once(rooms: &Path, name: &str, times: u32) -> Result<[u64; 2], String> {
+fn count_run(modules: &Path, name: &str, times: u32) -> Result<[u64; 2], String> {
     let mut command = Command::new("valgrind");
-    command.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]).arg(rooms).args([name, &times.to_string()]);
+    command.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]).arg(modules).args([name, &times.to_string()]);
     let (out, errors) = run(command)?;
     let collected = errors.lines().find_map(|line| line.split("Collected : ").nth(1)?.trim().parse().ok());
     let allocations = out.trim().parse().ok();
     collected.zip(allocations).map(|(instructions, allocations)| [instructions, allocations]).ok_or_else(|| {
-        format!("unable to count {name}: callgrind said no sum; {}", errors.lines().last().unwrap_or_default())
+        format!("unable to count {name}: callgrind printed no total; {}", errors.lines().last().unwrap_or_default())
     })
 }
 
-/// Runs a command, and returns its output and its errors.
+/// Runs a command, and returns its standard output and standard error.
 fn run(mut command: Command) -> Result<(String, String), String> {
-    let told = command.output().map_err(|error| format!("unable to run {:?}: {error}", command.get_program()))?;
-    let [out, errors] = [told.stdout, told.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    if told.status.success() {
+    let output = command.output().map_err(|error| format!("unable to run {:?}: {error}", command.get_program()))?;
+    let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    if output.status.success() {
         return Ok((out, errors));
     }
-    Err(format!("unable to run {command:?}: {}; it said {errors}", told.status))
+    Err(format!("unable to run {command:?}: {}; it said {errors}", output.status))
 }

@@ -1,4 +1,4 @@
-//! The file of limits: the earlier value of each figure, and the allowed increase. Judges new values by it.
+//! Parses and writes the file of limits, which has a baseline and a tolerance for each figure, and checks new values.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,15 +6,15 @@ use std::fmt::Write as _;
 /// The path of the file in the repository.
 pub const FILE: &str = "tests/bench/gate/limits";
 
-/// The allowed increase in percent for code from another compiler than that of the limits.
-const OTHER_COMPILER: f64 = 25.0;
+/// The tolerance for code from a compiler other than the one that the baselines come from.
+const OTHER_COMPILER_TOLERANCE_PERCENT: f64 = 25.0;
 
 /// A line of the file.
 #[derive(Clone, Debug, PartialEq)]
 struct Limit {
     value: f64,
     /// The allowed increase, in percent of the value.
-    more: f64,
+    tolerance: f64,
     /// Where the value comes from.
     source: String,
 }
@@ -31,13 +31,13 @@ pub struct Limits {
 
 /// The result for a figure.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Judgement {
+pub enum Verdict {
     /// The value is within its limit.
     Within,
-    /// The value is so much lower than the earlier one that the limit should be lowered.
-    Better,
+    /// The value is so much lower than the baseline that the limit should be lowered.
+    Improved,
     /// The value exceeds its limit.
-    Beyond,
+    Exceeded,
     /// The figure has no limit.
     Unknown,
 }
@@ -55,18 +55,18 @@ impl Limits {
                 [name, value, more, source @ ..] if !source.is_empty() => {
                     let number_of = |word: &str| {
                         word.parse::<f64>().map_err(|_| {
-                            format!("unable to read {FILE}:{number}: {word} is no number; a line is FIGURE VALUE MORE% SOURCE")
+                            format!("unable to read {FILE}:{number}: {word} is not a number; a line is FIGURE VALUE MORE% SOURCE")
                         })
                     };
-                    let more = number_of(more.trim_end_matches('%'))?;
-                    let limit = Limit { value: number_of(value)?, more, source: source.join(" ") };
+                    let tolerance = number_of(more.trim_end_matches('%'))?;
+                    let limit = Limit { value: number_of(value)?, tolerance, source: source.join(" ") };
                     if read.limits.insert((*name).to_owned(), limit).is_some() {
-                        return Err(format!("unable to read {FILE}:{number}: {name} has two limits; take one away"));
+                        return Err(format!("unable to read {FILE}:{number}: {name} has two limits; remove one"));
                     }
                 }
                 _ => {
                     return Err(format!(
-                        "unable to read {FILE}:{number}: it is no limit; a line is FIGURE VALUE MORE% SOURCE"
+                        "unable to read {FILE}:{number}: invalid limit; a line is FIGURE VALUE MORE% SOURCE"
                     ));
                 }
             }
@@ -75,34 +75,38 @@ impl Limits {
     }
 
     /// The highest allowed value of `figure` for code from `compiler`; `None` if it has no limit.
-    pub fn most(&self, figure: &str, compiler: &str) -> Option<f64> {
+    pub fn max(&self, figure: &str, compiler: &str) -> Option<f64> {
         let limit = self.limits.get(figure)?;
-        let code = ["instructions/", "allocations/", "size/"].iter().any(|area| figure.starts_with(area));
-        let more = if code && compiler != self.compiler { limit.more.max(OTHER_COMPILER) } else { limit.more };
-        Some(limit.value * (1.0 + more / 100.0))
+        let code = ["instructions/", "allocations/", "size/"].iter().any(|group| figure.starts_with(group));
+        let tolerance = if code && compiler != self.compiler {
+            limit.tolerance.max(OTHER_COMPILER_TOLERANCE_PERCENT)
+        } else {
+            limit.tolerance
+        };
+        Some(limit.value * (1.0 + tolerance / 100.0))
     }
 
-    /// The earlier value of `figure`, and its source.
-    pub fn was(&self, figure: &str) -> Option<(f64, &str)> {
+    /// The baseline of `figure`, and its source.
+    pub fn baseline(&self, figure: &str) -> Option<(f64, &str)> {
         self.limits.get(figure).map(|limit| (limit.value, limit.source.as_str()))
     }
 
     /// Compares `value` with the limit of `figure`.
-    pub fn judge(&self, figure: &str, value: f64, compiler: &str) -> Judgement {
-        let (Some(most), Some(limit)) = (self.most(figure, compiler), self.limits.get(figure)) else {
-            return Judgement::Unknown;
+    pub fn check(&self, figure: &str, value: f64, compiler: &str) -> Verdict {
+        let (Some(max), Some(limit)) = (self.max(figure, compiler), self.limits.get(figure)) else {
+            return Verdict::Unknown;
         };
-        if value > most {
-            return Judgement::Beyond;
+        if value > max {
+            return Verdict::Exceeded;
         }
         // A decrease counts if it is larger than the allowed increase, and larger than 1 %.
-        let slack = limit.value * limit.more.max(1.0) / 100.0;
-        if value < limit.value - slack { Judgement::Better } else { Judgement::Within }
+        let slack = limit.value * limit.tolerance.max(1.0) / 100.0;
+        if value < limit.value - slack { Verdict::Improved } else { Verdict::Within }
     }
 
-    /// The figures of `area` that have a limit but were not measured.
-    pub fn missing<'a>(&'a self, area: &'a str, measured: &'a BTreeMap<String, f64>) -> impl Iterator<Item = &'a str> {
-        let of = move |name: &&String| name.starts_with(area) && !measured.contains_key(*name);
+    /// The figures of `group` that have a limit but were not measured.
+    pub fn missing<'a>(&'a self, group: &'a str, measured: &'a BTreeMap<String, f64>) -> impl Iterator<Item = &'a str> {
+        let of = move |name: &&String| name.starts_with(group) && !measured.contains_key(*name);
         self.limits.keys().filter(of).map(String::as_str)
     }
 
@@ -110,13 +114,13 @@ impl Limits {
     /// another compiler are not used.
     pub fn lower(&mut self, measured: &BTreeMap<String, f64>, compiler: &str) {
         for (name, value) in measured {
-            let better = self.judge(name, *value, compiler) == Judgement::Better;
+            let better = self.check(name, *value, compiler) == Verdict::Improved;
             let (value, of_code) = (*value, !name.starts_with("calls/"));
             match self.limits.get_mut(name) {
                 Some(limit) if better && (compiler == self.compiler || !of_code) => limit.value = value,
                 Some(_) => {}
                 None => {
-                    let limit = Limit { value, more: 3.0, source: "measured when it was new".to_owned() };
+                    let limit = Limit { value, tolerance: 3.0, source: "measured when it was new".to_owned() };
                     self.limits.insert(name.clone(), limit);
                 }
             }
@@ -127,38 +131,39 @@ impl Limits {
     pub fn text(&self) -> String {
         let mut text = self.head.iter().map(|line| format!("{line}\n")).collect::<String>();
         let _ = write!(text, "\ncompiler {}\n", self.compiler);
-        let mut area = "";
-        for (name, Limit { value, more, source }) in &self.limits {
+        let mut group = "";
+        for (name, Limit { value, tolerance, source }) in &self.limits {
             let of = name.split('/').next().unwrap_or_default();
-            if std::mem::replace(&mut area, of) != of {
+            if std::mem::replace(&mut group, of) != of {
                 text.push('\n');
             }
-            let _ = writeln!(text, "{name:<40} {value:>10} {:>5}  {source}", format!("{more}%"));
+            let _ = writeln!(text, "{name:<40} {value:>10} {:>5}  {source}", format!("{tolerance}%"));
         }
         text
     }
 }
 
-/// Tests this module before each use: with planted values. Also checks that `text` has the same limits after it was
+/// Tests this module before each use, with known values. Also checks that `text` has the same limits after it was
 /// parsed and written again.
-pub fn prove(text: &str) -> Result<(), String> {
-    let planted = "# words\n\ncompiler 1\n\nsize/a  100  3%  a source\ncalls/b  0  0%  none\n";
-    let limits = Limits::parse(planted)?;
-    let judged = |figure, value, compiler| limits.judge(figure, value, compiler);
-    let as_it_should = judged("size/a", 103.0, "1") == Judgement::Within
-        && judged("size/a", 104.0, "1") == Judgement::Beyond
-        && judged("size/a", 124.0, "2") == Judgement::Within
-        && judged("size/a", 96.0, "1") == Judgement::Better
-        && judged("calls/b", 0.0, "1") == Judgement::Within
-        && judged("calls/b", 0.01, "2") == Judgement::Beyond
-        && judged("calls/c", 0.0, "1") == Judgement::Unknown
+pub fn self_test(text: &str) -> Result<(), String> {
+    let sample = "# words\n\ncompiler 1\n\nsize/a  100  3%  a source\ncalls/b  0  0%  none\n";
+    let limits = Limits::parse(sample)?;
+    let verdict = |figure, value, compiler| limits.check(figure, value, compiler);
+    let correct = verdict("size/a", 103.0, "1") == Verdict::Within
+        && verdict("size/a", 104.0, "1") == Verdict::Exceeded
+        && verdict("size/a", 124.0, "2") == Verdict::Within
+        && verdict("size/a", 96.0, "1") == Verdict::Improved
+        && verdict("calls/b", 0.0, "1") == Verdict::Within
+        && verdict("calls/b", 0.01, "2") == Verdict::Exceeded
+        && verdict("calls/c", 0.0, "1") == Verdict::Unknown
         && Limits::parse("size/a 1 2%\n").is_err()
         && Limits::parse("size/a x 2% s\n").is_err()
         && Limits::parse("a 1 2% s\na 1 2% s\n").is_err();
     let mut lowered = limits.clone();
     let measured = [("size/a", 90.0), ("calls/b", 3.0)].map(|(name, value)| (name.to_owned(), value));
     lowered.lower(&BTreeMap::from(measured), "1");
-    let lowered = lowered.was("size/a") == Some((90.0, "a source")) && lowered.was("calls/b") == Some((0.0, "none"));
+    let lowered =
+        lowered.baseline("size/a") == Some((90.0, "a source")) && lowered.baseline("calls/b") == Some((0.0, "none"));
     let same = Limits::parse(text).and_then(|limits| Limits::parse(&limits.text()).map(|again| again == limits))?;
-    if as_it_should && lowered && same { Ok(()) } else { Err("the gate does not judge as it should".to_owned()) }
+    if correct && lowered && same { Ok(()) } else { Err("the gate's self-test failed".to_owned()) }
 }

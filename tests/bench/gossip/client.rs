@@ -1,4 +1,4 @@
-//! A client of the RPC that stays connected, so that a request costs little.
+//! A client of Serf's RPC that stays connected, so that a request costs little.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,8 +11,8 @@ use crate::value::{Value, split};
 pub struct Client {
     stream: TcpStream,
     /// Received bytes that are not parsed yet.
-    come: Vec<u8>,
-    asked: u8,
+    received: Vec<u8>,
+    sequence: u8,
 }
 
 impl Client {
@@ -21,9 +21,9 @@ impl Client {
         let stream = TcpStream::connect(rpc).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(30))).ok()?;
         stream.set_nodelay(true).ok()?;
-        let mut client = Client { stream, come: Vec::new(), asked: 0 };
-        client.ask("handshake", b"\x81\xa7Version\x01")?;
-        client.answer(1).map(|_| client)
+        let mut client = Client { stream, received: Vec::new(), sequence: 0 };
+        client.send("handshake", b"\x81\xa7Version\x01")?;
+        client.receive(1).map(|_| client)
     }
 
     /// Requests a join with another member. [`Client::joined`] waits for the result.
@@ -33,51 +33,51 @@ impl Client {
         body.push(0xa0 | u8::try_from(other.len()).expect("a short address"));
         body.extend_from_slice(other.as_bytes());
         body.extend_from_slice(b"\xa6Replay\xc2");
-        self.ask("join", &body).expect("it is there");
+        self.send("join", &body).expect("it is there");
     }
 
     /// Waits until the join is done.
     pub fn joined(&mut self) {
-        let parts = self.answer(2).expect("it answers");
+        let parts = self.receive(2).expect("it answers");
         assert_eq!(Value::of(&parts[0]).get("Error").text(), "", "the join");
     }
 
-    /// Leaves the cluster. The agent may end before it answers.
+    /// Leaves the cluster. The agent may exit before it answers.
     pub fn leave(&mut self) {
-        self.ask("leave", b"").expect("it is there");
+        self.send("leave", b"").expect("it is there");
     }
 
     /// The status of each member, by name.
     pub fn members(&mut self) -> BTreeMap<String, String> {
-        self.ask("members", b"").expect("it is there");
-        let body = Value::of(&self.answer(2).expect("it answers")[1]);
+        self.send("members", b"").expect("it is there");
+        let body = Value::of(&self.receive(2).expect("it answers")[1]);
         let shown = |member: &Value| (member.get("Name").text(), member.get("Status").text());
         body.get("Members").list().iter().map(shown).collect()
     }
 
     /// Sends a command with this encoded body.
-    fn ask(&mut self, command: &str, body: &[u8]) -> Option<()> {
-        self.asked = self.asked % 100 + 1;
+    fn send(&mut self, command: &str, body: &[u8]) -> Option<()> {
+        self.sequence = self.sequence % 100 + 1;
         let mut request = b"\x82\xa7Command".to_vec();
         request.push(0xa0 | u8::try_from(command.len()).ok()?);
         request.extend_from_slice(command.as_bytes());
-        request.extend_from_slice(&[0xa3, b'S', b'e', b'q', self.asked]);
+        request.extend_from_slice(&[0xa3, b'S', b'e', b'q', self.sequence]);
         request.extend_from_slice(body);
         self.stream.write_all(&request).ok()
     }
 
-    /// Reads the next `count` objects.
-    fn answer(&mut self, count: usize) -> Option<Vec<Vec<u8>>> {
+    /// Reads the next `count` msgpack objects.
+    fn receive(&mut self, count: usize) -> Option<Vec<Vec<u8>>> {
         let mut buffer = [0; 65_536];
         loop {
-            let mut parts = split(&self.come);
+            let mut parts = split(&self.received);
             if parts.len() >= count {
                 parts.truncate(count);
-                self.come.drain(..parts.iter().map(Vec::len).sum::<usize>());
+                self.received.drain(..parts.iter().map(Vec::len).sum::<usize>());
                 return Some(parts);
             }
             let read = self.stream.read(&mut buffer).ok().filter(|read| *read > 0)?;
-            self.come.extend_from_slice(&buffer[..read]);
+            self.received.extend_from_slice(&buffer[..read]);
         }
     }
 }

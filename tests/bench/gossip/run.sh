@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Measures gossipd beside Debian's serf agent, each cluster in a network namespace of its own, and prints a table of
-# Markdown. As root, on a machine that does nothing else; about ten minutes.
+# Compares gossipd with Debian's serf agent, each cluster in its own network namespace, and prints Markdown tables. Run
+# it as root on an idle machine; it takes about twenty minutes.
 #
-#   tests/bench/gossip/run.sh      BENCH_ROUNDS=5 BENCH_REST=30 BENCH_NODES="5 20" BENCH_JSON=FILE (every trial, a line each)
+#   tests/bench/gossip/run.sh      BENCH_ROUNDS=5 BENCH_REST=30 BENCH_NODES="5 20" BENCH_JSON=FILE (the samples)
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 cargo build --release --no-default-features --features gossip --bin gossipd

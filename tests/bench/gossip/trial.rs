@@ -10,14 +10,14 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
 use crate::client::Client;
-use crate::usage::{Memory, Sent, memory, processor, sent};
+use crate::usage::{Memory, cpu_time, memory, sent_bytes};
 
-/// The time limit for each step.
-const LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of each step.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The program that is measured.
 #[derive(Clone, Debug)]
-pub struct Contender {
+pub struct Program {
     pub name: &'static str,
     /// The program and its first arguments.
     pub command: Vec<PathBuf>,
@@ -28,16 +28,14 @@ pub struct Contender {
 pub struct Outcome {
     /// From the first join until all agents show all members.
     pub converged: Duration,
-    /// The largest memory of an agent.
+    /// The memory of the agent with the largest RSS.
     pub memory: Memory,
-    /// The processor time of an agent at rest, in ms for each second.
-    pub processor: f64,
-    /// UDP datagrams at rest, for each node and second.
-    pub datagrams: f64,
-    /// Bytes at rest, for each node and second, with headers and streams.
+    /// The CPU time of an idle agent, in ms per second.
+    pub cpu_time: f64,
+    /// The UDP and TCP bytes that an idle agent sends per second, with headers.
     pub bytes: f64,
-    /// From a kill until the first and the last agent show the member as failed.
-    pub failed: [Duration; 2],
+    /// From a kill until all others show the member as failed.
+    pub failed: Duration,
     /// From the request to leave until all others show the member as left.
     pub left: Duration,
 }
@@ -51,30 +49,30 @@ struct Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        // The agent may have ended by itself.
+        // The agent may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Runs a cluster of `nodes` agents, which is idle for the time `rest`.
-pub fn trial(contender: &Contender, nodes: usize, rest: Duration, folder: &Path) -> Outcome {
+/// Runs a cluster of `nodes` agents, which is left idle for `idle_time`.
+pub fn trial(program: &Program, nodes: usize, idle_time: Duration, directory: &Path) -> Outcome {
     // A network namespace belongs to a thread, and its children inherit it.
     std::thread::scope(|scope| {
-        scope.spawn(|| alone(contender, nodes, rest, folder)).join().expect("the trial goes well")
+        scope.spawn(|| run_in_namespace(program, nodes, idle_time, directory)).join().expect("the trial goes well")
     })
 }
 
 /// Runs the trial in a new network namespace of this thread.
-fn alone(contender: &Contender, nodes: usize, rest: Duration, folder: &Path) -> Outcome {
+fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, directory: &Path) -> Outcome {
     unshare(CloneFlags::CLONE_NEWNET).expect("a network namespace, as root");
     let up = Command::new("ip").args(["link", "set", "lo", "up"]).status().expect("ip(8)");
     assert!(up.success());
-    let mut agents: Vec<_> = (0..nodes).map(|node| start(contender, node, folder)).collect();
+    let mut agents: Vec<_> = (0..nodes).map(|node| start(program, node, directory)).collect();
     for agent in &mut agents {
         let began = Instant::now();
         while agent.client.is_none() {
-            assert!(began.elapsed() < LIMIT, "{} answers", agent.rpc);
+            assert!(began.elapsed() < TIMEOUT, "{} answers", agent.rpc);
             agent.client = Client::connect(agent.rpc);
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -85,17 +83,17 @@ fn alone(contender: &Contender, nodes: usize, rest: Duration, folder: &Path) -> 
     clients[1..].iter_mut().for_each(|client| client.join(agents[0].gossip));
     clients[1..].iter_mut().for_each(Client::joined);
     let all = |client: &mut Client| client.members().values().filter(|status| *status == "alive").count() == nodes;
-    let converged = each(&mut clients, began, Duration::from_millis(1), all)[1];
+    let converged = poll_all(&mut clients, began, Duration::from_millis(1), all);
 
-    // The effects of the start have ended.
+    // The gossip about the joins must die down first.
     std::thread::sleep(Duration::from_secs(5));
     let pids: Vec<_> = agents.iter().map(|agent| agent.child.id()).collect();
-    let used = || pids.iter().map(|pid| processor(*pid)).sum::<Duration>();
-    let (began, before, ran) = (Instant::now(), sent(), used());
-    std::thread::sleep(rest);
-    let (ran, Sent { datagrams, bytes, .. }, span) = (used() - ran, sent().since(before), began.elapsed());
+    let used = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
+    let (began, before, cpu_used) = (Instant::now(), sent_bytes(), used());
+    std::thread::sleep(idle_time);
+    let (cpu_used, bytes, span) = (used() - cpu_used, sent_bytes() - before, began.elapsed());
     let memory = pids.iter().map(|pid| memory(*pid)).max_by_key(|memory| memory.resident).expect("some");
-    let each_second = nodes as f64 * span.as_secs_f64();
+    let node_seconds = nodes as f64 * span.as_secs_f64();
 
     let (mut victim, _) = (agents.pop().expect("some"), clients.pop());
     let began = Instant::now();
@@ -104,51 +102,54 @@ fn alone(contender: &Contender, nodes: usize, rest: Duration, folder: &Path) -> 
     let is = |status: &'static str, name: String| {
         move |client: &mut Client| client.members().get(&name).is_some_and(|seen| seen == status)
     };
-    let failed = each(&mut clients, began, Duration::from_millis(5), is("failed", name));
+    let failed = poll_all(&mut clients, began, Duration::from_millis(5), is("failed", name));
 
     let mut leaver = clients.pop().expect("some");
     let began = Instant::now();
     leaver.leave();
-    let left = each(&mut clients, began, Duration::from_millis(1), is("left", format!("n{}", nodes - 2)))[1];
+    let left = poll_all(&mut clients, began, Duration::from_millis(1), is("left", format!("n{}", nodes - 2)));
     Outcome {
         converged,
         memory,
-        processor: 1000.0 * ran.as_secs_f64() / each_second,
-        datagrams: datagrams as f64 / each_second,
-        bytes: bytes as f64 / each_second,
+        cpu_time: 1000.0 * cpu_used.as_secs_f64() / node_seconds,
+        bytes: bytes as f64 / node_seconds,
         failed,
         left,
     }
 }
 
 /// Starts one agent.
-fn start(contender: &Contender, node: usize, folder: &Path) -> Agent {
+fn start(program: &Program, node: usize, directory: &Path) -> Agent {
     let host = u8::try_from(node + 1).expect("few nodes");
     let at = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, host)), port);
     let (gossip, rpc) = (at(7946), at(7373));
     let configuration = json!({ "node_name": format!("n{node}"), "bind": gossip, "rpc_addr": rpc });
-    let file = folder.join(format!("{}-{node}.json", contender.name));
+    let file = directory.join(format!("{}-{node}.json", program.name));
     fs::write(&file, configuration.to_string()).expect("a configuration");
     let log = File::create(file.with_extension("log")).expect("a log");
-    let (program, words) = contender.command.split_first().expect("a program");
+    let (program, words) = program.command.split_first().expect("a program");
     let mut command = Command::new(program);
     command.args(words).arg(format!("-config-file={}", file.display()));
     command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
     Agent { child: command.spawn().expect("it starts"), client: None, gossip, rpc }
 }
 
-/// Polls all clients until `holds` is true for each. Returns the times of the first and the last one.
-fn each(clients: &mut [Client], began: Instant, pause: Duration, holds: impl Fn(&mut Client) -> bool) -> [Duration; 2] {
+/// Polls all clients until `condition` is true for each. Returns the time from `began` until then.
+fn poll_all(
+    clients: &mut [Client],
+    began: Instant,
+    pause: Duration,
+    condition: impl Fn(&mut Client) -> bool,
+) -> Duration {
     let mut when = vec![None; clients.len()];
     while when.iter().any(Option::is_none) {
-        assert!(began.elapsed() < LIMIT, "not all came to be so");
+        assert!(began.elapsed() < TIMEOUT, "timeout: not all agents show the expected state");
         for (client, when) in clients.iter_mut().zip(&mut when) {
-            if when.is_none() && holds(client) {
+            if when.is_none() && condition(client) {
                 *when = Some(began.elapsed());
             }
         }
         std::thread::sleep(pause);
     }
-    let when = || when.iter().copied().flatten();
-    [when().min().expect("some"), when().max().expect("some")]
+    when.into_iter().flatten().max().expect("a client")
 }

@@ -1,13 +1,12 @@
-//! Reads the kernel's counters: memory and processor time of a process, and packets of a network namespace.
+//! Reads the kernel's counters: memory and CPU time of a process, and traffic of a network namespace.
 
 use std::fs;
 use std::time::Duration;
 
-/// The memory of a process, in kB.
+/// The memory of a process, in KiB.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Memory {
     pub resident: u64,
-    pub proportional: u64,
     pub private_dirty: u64,
 }
 
@@ -15,51 +14,26 @@ pub struct Memory {
 pub fn memory(pid: u32) -> Memory {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).expect("it runs");
     let line = |key: &str| {
-        let line = text.lines().find_map(|line| line.strip_prefix(key)).expect("the kernel says it");
+        let line = text.lines().find_map(|line| line.strip_prefix(key)).expect("a field of smaps_rollup");
         line.trim().trim_end_matches(" kB").parse().expect("a number")
     };
-    Memory { resident: line("Rss:"), proportional: line("Pss:"), private_dirty: line("Private_Dirty:") }
+    Memory { resident: line("Rss:"), private_dirty: line("Private_Dirty:") }
 }
 
-/// The processor time of all current threads of a process.
-pub fn processor(pid: u32) -> Duration {
+/// The CPU time of all current threads of a process.
+pub fn cpu_time(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");
-    let ran = threads.filter_map(|thread| {
+    let cpu_used = threads.filter_map(|thread| {
         let text = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
         text.split_whitespace().next()?.parse::<u64>().ok()
     });
-    Duration::from_nanos(ran.sum())
+    Duration::from_nanos(cpu_used.sum())
 }
 
-/// The traffic that this thread's network namespace has sent: UDP datagrams, and packets and bytes of
-/// all protocols with headers.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Sent {
-    pub datagrams: u64,
-    pub packets: u64,
-    pub bytes: u64,
-}
-
-impl Sent {
-    /// The traffic since `before`.
-    pub fn since(self, before: Sent) -> Sent {
-        Sent {
-            datagrams: self.datagrams - before.datagrams,
-            packets: self.packets - before.packets,
-            bytes: self.bytes - before.bytes,
-        }
-    }
-}
-
-/// Reads the counters of the loopback interface, and of UDP.
-pub fn sent() -> Sent {
-    let counters = fs::read_to_string("/proc/thread-self/net/snmp").expect("counters");
-    let mut udp = counters.lines().filter_map(|line| line.strip_prefix("Udp: "));
-    let (names, values) = (udp.next().expect("names"), udp.next().expect("values"));
-    let at = names.split(' ').position(|name| name == "OutDatagrams").expect("the kernel says it");
-    let datagrams = values.split(' ').nth(at).expect("a value").parse().expect("a number");
-    let links = fs::read_to_string("/proc/thread-self/net/dev").expect("counters");
-    let lo = links.lines().find_map(|line| line.trim().strip_prefix("lo:")).expect("a loopback");
-    let lo: Vec<u64> = lo.split_whitespace().map(|value| value.parse().expect("a number")).collect();
-    Sent { datagrams, packets: lo[9], bytes: lo[8] }
+/// The bytes that this thread's network namespace has sent on its loopback interface, with headers.
+pub fn sent_bytes() -> u64 {
+    let interfaces = fs::read_to_string("/proc/thread-self/net/dev").expect("counters");
+    let lo = interfaces.lines().find_map(|line| line.trim().strip_prefix("lo:")).expect("a loopback interface");
+    // Eight counters of received traffic come first.
+    lo.split_whitespace().nth(8).and_then(|bytes| bytes.parse().ok()).expect("a number")
 }

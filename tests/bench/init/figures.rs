@@ -1,4 +1,4 @@
-//! The figures, and how each is measured.
+//! The figures of the inits, and how each is measured.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -6,254 +6,199 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::peers::{Peer, Place};
-use crate::rig::{Kind, Run, memory, now, processor, switches, threads, until, zombies};
+use crate::peers::{Paths, Peer};
+use crate::rig::{Event, Run, context_switches, cpu_time, memory, now, threads, wait_until, zombies};
 use crate::tracer::Tracer;
 
-/// The values of one run, by row; `None` if the init did not do its task.
-pub type Taken = Vec<(&'static str, Option<f64>)>;
+/// The titles of the tables.
+const COMMAND: &str = "one command";
+const SERVICES: &str = "services";
+pub const GENERAL: &str = "orphans and size";
 
-/// A figure: one table of the result.
+/// The value of one row in one round.
+pub struct Sample {
+    pub table: &'static str,
+    pub row: String,
+    /// `None` if the init did not do its task.
+    pub value: Option<f64>,
+}
+
+impl Sample {
+    pub fn new(table: &'static str, row: impl Into<String>, value: Option<f64>) -> Sample {
+        Sample { table, row: row.into(), value }
+    }
+}
+
+/// A measurement that can be selected on the command line.
 pub struct Figure {
     pub name: &'static str,
-    /// The unit of its values.
-    pub unit: &'static str,
-    pub about: &'static str,
     pub rounds: usize,
-    pub take: fn(&Place, Peer) -> Taken,
+    /// Whether the values are counts or sizes, and not times.
+    pub counted: bool,
+    /// Whether all inits run at the same time. This is for measurements that mostly wait.
+    pub concurrent: bool,
+    /// Runs one round. Returns no sample if the figure does not apply to the init.
+    pub measure: fn(&Paths, Peer) -> Vec<Sample>,
+}
+
+const fn timed(name: &'static str, rounds: usize, measure: fn(&Paths, Peer) -> Vec<Sample>) -> Figure {
+    Figure { name, rounds, counted: false, concurrent: false, measure }
 }
 
 pub const FIGURES: &[Figure] = &[
-    Figure {
-        name: "start",
-        unit: "us",
-        about: "called until the command's first act; also if `/etc/cluster-os` has a `node.yaml` and an empty `units.d`",
-        rounds: 60,
-        take: start,
-    },
-    Figure {
-        name: "table",
-        unit: "us",
-        about: "called until the first of four services' first act",
-        rounds: 40,
-        take: table,
-    },
-    Figure {
-        name: "memory",
-        unit: "KiB",
-        about: "a command that is wrapped, and 1, 10 and 100 services; of PID 1, and of all processes of the init (RSS has what they share once for each)",
-        rounds: 3,
-        take: rest,
-    },
-    Figure {
-        name: "orphans",
-        unit: "us",
-        about: "20,000 orphans: processor time of PID 1 for each",
-        rounds: 3,
-        take: orphans,
-    },
-    Figure {
-        name: "calls",
-        unit: "calls",
-        about: "system calls of PID 1 for an orphan",
-        rounds: 1,
-        take: calls_per_orphan,
-    },
-    Figure {
-        name: "signal",
-        unit: "us",
-        about: "USR1 sent until it is received, over one sent directly",
-        rounds: 5,
-        take: latency,
-    },
-    Figure {
-        name: "control",
-        unit: "us",
-        about: "a command called until its service receives HUP",
-        rounds: 20,
-        take: control,
-    },
-    Figure {
-        name: "restart",
-        unit: "ms",
-        about: "a service is killed until it begins again",
-        rounds: 5,
-        take: restart,
-    },
-    Figure {
-        name: "one",
-        unit: "ms",
-        about: "one service, and one command that is wrapped: up, and down after TERM",
-        rounds: 20,
-        take: one,
-    },
-    Figure {
-        name: "hundred",
-        unit: "ms",
-        about: "100 services: all up, and all down after TERM",
-        rounds: 10,
-        take: hundred,
-    },
-    Figure {
-        name: "thousand",
-        unit: "ms",
-        about: "1,000 services: all up, and all down after TERM",
-        rounds: 6,
-        take: thousand,
-    },
-    Figure {
-        name: "idle",
-        unit: "",
-        about: "100 services, 10 s of nothing (ours: the worst of a minute); of all processes of the init",
-        rounds: 1,
-        take: idle,
-    },
-    Figure {
-        name: "crash",
-        unit: "ms",
-        about: "one of eleven services ends at once, for 10 s",
-        rounds: 3,
-        take: crash,
-    },
-    Figure {
-        name: "size",
-        unit: "KiB",
-        about: "the program that is PID 1; all that it takes to keep a service, with libraries, without an interpreter's modules",
-        rounds: 1,
-        take: crate::size::size,
-    },
+    timed("start", 60, start),
+    timed("stop", 15, stop),
+    timed("signal", 20, signal),
+    timed("table", 40, first_service),
+    timed("hundred", 7, |paths, peer| start_and_stop(paths, peer, 100)),
+    timed("thousand", 5, |paths, peer| start_and_stop(paths, peer, 1000)),
+    timed("orphans", 5, orphans),
+    Figure { concurrent: true, ..timed("control", 15, control) },
+    Figure { concurrent: true, ..timed("restart", 5, restart) },
+    Figure { concurrent: true, ..timed("crash", 5, crash_loop) },
+    Figure { concurrent: true, counted: true, ..timed("idle", 1, idle) },
+    Figure { counted: true, ..timed("memory", 3, idle_memory) },
+    Figure { counted: true, ..timed("calls", 1, calls_per_orphan) },
+    Figure { counted: true, ..timed("size", 1, crate::size::size) },
 ];
+
+/// The time for which an init runs before it is stopped. Otherwise the stop would include the rest of its start.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// Starts the init with a single command; `None` if it cannot run one.
-fn wrapped(place: &Place, peer: Peer, how: &str) -> Option<Run> {
-    Some(Run::start(&place.bin, &place.file(), &peer.wraps(place, how)?))
+fn start_command(paths: &Paths, peer: Peer, task: &str) -> Option<Run> {
+    Some(Run::start(&paths.bin, &paths.file(), &peer.command_args(paths, task)?))
 }
 
-/// Starts the init with `count` services; `None` if it cannot run any.
-fn kept_up(place: &Place, peer: Peer, count: usize, last: &str) -> Option<Run> {
-    Some(Run::start(&place.bin, &place.file(), &peer.keeps_up(place, count, last)?))
+/// Starts the init with `count` services, of which the last has the task `last`; `None` if it cannot run services.
+fn start_services(paths: &Paths, peer: Peer, count: usize, last: &str) -> Option<Run> {
+    Some(Run::start(&paths.bin, &paths.file(), &peer.supervisor_args(paths, count, last)?))
 }
 
-/// The time from the call of the init to the start of the service number `count`, in nanoseconds.
-fn up(run: &Run, count: usize) -> Option<f64> {
-    let started = run.wait(Kind::Started, count)?;
-    let called = *run.stamps(Kind::Called).first()?;
-    Some(started.get(count - 1)?.saturating_sub(called) as f64)
+/// The milliseconds between two time stamps.
+fn millis(from: u64, to: u64) -> f64 {
+    to.saturating_sub(from) as f64 / 1e6
 }
 
-/// Measures the time from the call of the init to the start of its command.
-fn start(place: &Place, peer: Peer) -> Taken {
-    // This init is called through `env`, whose time would be included.
-    if peer == Peer::OursLooping {
-        return Vec::new();
-    }
-    let mut taken = Vec::new();
-    for (name, has_folder) in [("start", false), ("beside a folder without a table", true)] {
-        place.clear();
-        if has_folder {
-            place.without_a_table();
+/// The milliseconds from the `execve` of the init until `count` services have started.
+fn time_to_start(run: &Run, count: usize) -> Option<f64> {
+    let started = run.wait(Event::Started, count)?;
+    Some(millis(*run.stamps(Event::Called).first()?, *started.get(count - 1)?))
+}
+
+/// Sends TERM to the init, and returns the milliseconds until it has exited.
+fn time_to_stop(run: &Run, count: usize) -> Option<f64> {
+    std::thread::park_timeout(SETTLE_TIME);
+    let at = run.signal(Signal::SIGTERM);
+    let ended = run.ended()?;
+    // An init that exits without stopping its services has failed.
+    (run.stamps(Event::Terminated).len() >= count).then(|| millis(at, ended))
+}
+
+/// Measures the start of a command that exits at once, and the whole life of the init with it.
+fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for has_config in [false, true] {
+        paths.clear();
+        if has_config {
+            paths.add_config_without_table();
         }
-        let Some(run) = wrapped(place, peer, "once") else { return Vec::new() };
-        let started = up(&run, 1);
+        let Some(run) = start_command(paths, peer, "once") else { return Vec::new() };
+        let (started, ended) = (time_to_start(&run, 1), run.ended());
         // An init that does not exit after its command has failed.
-        taken.push((name, run.ended().and(started).map(|nanos| nanos / 1e3)));
+        let started = ended.and(started);
+        if has_config {
+            samples.push(Sample::new(COMMAND, "start, with `/etc/cluster-os` but no units, ms", started));
+        } else {
+            let life = started.and_then(|_| Some(millis(*run.stamps(Event::Called).first()?, ended?)));
+            samples.push(Sample::new(COMMAND, "whole life with a command that exits at once, ms", life));
+            samples.push(Sample::new(COMMAND, "start of the command, ms", started));
+        }
     }
-    taken
+    samples
 }
 
-/// Measures the time to the first start of four services.
-fn table(place: &Place, peer: Peer) -> Taken {
-    if peer == Peer::OursLooping {
-        return Vec::new();
-    }
-    let Some(run) = kept_up(place, peer, 4, "") else { return Vec::new() };
-    let all = up(&run, 4);
-    vec![("table", all.and_then(|_| up(&run, 1)).map(|nanos| nanos / 1e3))]
+/// Measures the time from TERM to the exit of an init with a single command.
+fn stop(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_command(paths, peer, "") else { return Vec::new() };
+    vec![Sample::new(COMMAND, "TERM to exit, ms", run.wait(Event::Started, 1).and_then(|_| time_to_stop(&run, 1)))]
 }
 
-/// The number of services, or 0 for a single command, and the names of the rows.
-const RESTING: [(usize, [&str; 5]); 4] = [
-    (
-        0,
-        [
-            "RSS of PID 1, a command",
-            "private dirty of PID 1, a command",
-            "RSS of all, a command",
-            "PSS of all, a command",
-            "private dirty of all, a command",
-        ],
-    ),
-    (1, ["RSS of PID 1, 1", "private dirty of PID 1, 1", "RSS of all, 1", "PSS of all, 1", "private dirty of all, 1"]),
-    (
-        10,
-        [
-            "RSS of PID 1, 10",
-            "private dirty of PID 1, 10",
-            "RSS of all, 10",
-            "PSS of all, 10",
-            "private dirty of all, 10",
-        ],
-    ),
-    (
-        100,
-        [
-            "RSS of PID 1, 100",
-            "private dirty of PID 1, 100",
-            "RSS of all, 100",
-            "PSS of all, 100",
-            "private dirty of all, 100",
-        ],
-    ),
-];
+/// Measures the time until the first of four services starts.
+fn first_service(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_services(paths, peer, 4, "") else { return Vec::new() };
+    let first = time_to_start(&run, 4).and_then(|_| time_to_start(&run, 1));
+    vec![Sample::new(SERVICES, "start of the first of 4, ms", first)]
+}
 
-/// Measures the memory of an idle init.
-fn rest(place: &Place, peer: Peer) -> Taken {
-    let mut taken = Vec::new();
-    for (count, names) in RESTING {
-        place.clear();
-        let kept = || if count == 0 { peer.wraps(place, "") } else { peer.keeps_up(place, count, "") };
-        let Some(words) = peer.waits(place, count).or_else(kept) else { continue };
-        let run = Run::start(&place.bin, &place.file(), &words);
-        let all = run.wait(Kind::Started, count.max(1)).is_some();
-        // The init may free memory of its start later. It is idle when there was no context switch for 300 ms.
+/// Measures the start and the stop of `count` services.
+fn start_and_stop(paths: &Paths, peer: Peer, count: usize) -> Vec<Sample> {
+    let Some(run) = start_services(paths, peer, count, "") else { return Vec::new() };
+    let up = time_to_start(&run, count);
+    let down = up.and_then(|_| time_to_stop(&run, count));
+    vec![
+        Sample::new(SERVICES, format!("start of {count}, ms"), up),
+        Sample::new(SERVICES, format!("TERM to exit with {count}, ms"), down),
+    ]
+}
+
+/// Measures the memory of an idle init with a single command, and with 10 and 100 services.
+fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for count in [0, 10, 100] {
+        paths.clear();
+        let args = || if count == 0 { peer.command_args(paths, "") } else { peer.supervisor_args(paths, count, "") };
+        let Some(args) = peer.waiting_args(paths, count).or_else(args) else { continue };
+        let run = Run::start(&paths.bin, &paths.file(), &args);
+        let started = run.wait(Event::Started, count.max(1)).is_some();
+        // The init may free start-up memory later. It counts as idle after 300 ms without a context switch.
         let mut before = 0;
-        until(|| {
+        wait_until(|| {
             std::thread::park_timeout(Duration::from_millis(300));
-            let known = switches(run.init);
-            std::mem::replace(&mut before, known) == known
+            let switches = context_switches(run.init);
+            std::mem::replace(&mut before, switches) == switches
         });
-        let sum = |of: &str| run.own().into_iter().map(|pid| memory(pid, of)).sum::<u64>();
-        let own = ["Rss", "Private_Dirty"].map(|of| memory(run.init, of));
-        let values = own.into_iter().chain(["Rss", "Pss", "Private_Dirty"].map(sum));
-        taken.extend(names.into_iter().zip(values).map(|(name, value)| (name, all.then_some(value as f64))));
+        let (table, with) = if count == 0 { (COMMAND, String::new()) } else { (SERVICES, format!(" with {count}")) };
+        let pss = run.own_processes().into_iter().map(|pid| memory(pid, "Pss")).sum();
+        let rows = [
+            ("RSS of PID 1", memory(run.init, "Rss")),
+            ("private dirty memory of PID 1", memory(run.init, "Private_Dirty")),
+            ("PSS of the init and its helpers", pss),
+        ];
+        for (name, kib) in rows {
+            samples.push(Sample::new(table, format!("{name}{with}, KiB"), started.then_some(kib as f64)));
+        }
     }
-    taken
+    samples
 }
 
-/// Measures the processor time of PID 1 for each orphan.
-fn orphans(place: &Place, peer: Peer) -> Taken {
-    const COUNT: u32 = 20_000;
-    let mut taken = Vec::new();
-    for (name, how) in [("one after another", "orphans 20000"), ("all at once", "burst 20000")] {
-        place.clear();
-        let run = wrapped(place, peer, how).or_else(|| kept_up(place, peer, 1, how));
+/// Measures the CPU time of PID 1 for each orphan.
+fn orphans(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    const COUNT: u32 = 2000;
+    let mut samples = Vec::new();
+    for (row, task) in [("CPU time per orphan, us", "orphans"), ("CPU time per orphan in a burst, us", "burst")] {
+        paths.clear();
+        let task = format!("{task} {COUNT}");
+        let run = start_command(paths, peer, &task).or_else(|| start_services(paths, peer, 1, &task));
         let Some(run) = run else { continue };
-        let begun = run.wait(Kind::Started, 1).map(|_| processor(run.init));
-        let done = run.wait(Kind::Done, 1).is_some() && until(|| zombies(run.init) == 0);
-        let spent = begun.filter(|_| done).and_then(|begun| processor(run.init).checked_sub(begun));
-        taken.push((name, spent.map(|nanos| nanos as f64 / 1e3 / f64::from(COUNT))));
+        let before = run.wait(Event::Started, 1).map(|_| cpu_time(run.init));
+        let done = run.wait(Event::Done, 1).is_some() && wait_until(|| zombies(run.init) == 0);
+        let spent = before.filter(|_| done).and_then(|before| cpu_time(run.init).checked_sub(before));
+        samples.push(Sample::new(GENERAL, row, spent.map(|nanos| nanos as f64 / 1e3 / f64::from(COUNT))));
     }
-    taken
+    samples
 }
 
 /// Counts the system calls of PID 1 for each orphan, for orphans one at a time and all at once.
-fn calls_per_orphan(place: &Place, peer: Peer) -> Taken {
-    let mut taken = Vec::new();
-    for (name, how, count) in [("one at a time", "lone 200", 200), ("all at once", "burst 2000", 2000_u32)] {
-        place.clear();
+fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    let rows =
+        [("system calls per orphan", "lone 200", 200), ("system calls per orphan in a burst", "burst 2000", 2000_u32)];
+    for (row, task, count) in rows {
+        paths.clear();
         let start = || {
-            let run = wrapped(place, peer, how).or_else(|| kept_up(place, peer, 1, how))?;
-            run.wait(Kind::Started, 1).is_some().then_some(run)
+            let run = start_command(paths, peer, task).or_else(|| start_services(paths, peer, 1, task))?;
+            run.wait(Event::Started, 1).is_some().then_some(run)
         };
         // If the kernel reaps, PID 1 makes no call. A tracer would change that, since the kernel reports orphans to a
         // traced process. So the first run is without a tracer.
@@ -262,44 +207,45 @@ fn calls_per_orphan(place: &Place, peer: Peer) -> Taken {
         if threads(run.init) != 1 {
             continue;
         }
-        let before = (switches(run.init), processor(run.init));
-        let done = run.wait(Kind::Done, 1).is_some();
+        let before = (context_switches(run.init), cpu_time(run.init));
+        let done = run.wait(Event::Done, 1).is_some();
         let left = zombies(run.init);
-        let done = done && until(|| zombies(run.init) == 0);
-        // PID 1 has slept if it had few context switches and left no zombie. Processor time does not show that for
+        let done = done && wait_until(|| zombies(run.init) == 0);
+        // PID 1 has slept if it had few context switches and left no zombie. CPU time does not show that for
         // single orphans, since it may include the start of the init.
-        let slept = if how.starts_with("lone") {
-            left == 0 && switches(run.init).checked_sub(before.0).is_some_and(|woken| woken < u64::from(count) / 2)
+        let slept = if task.starts_with("lone") {
+            left == 0
+                && context_switches(run.init).checked_sub(before.0).is_some_and(|woken| woken < u64::from(count) / 2)
         } else {
-            processor(run.init).checked_sub(before.1).is_some_and(|spent| spent < u64::from(count) * 100)
+            cpu_time(run.init).checked_sub(before.1).is_some_and(|spent| spent < u64::from(count) * 100)
         };
         drop(run);
-        place.clear();
+        paths.clear();
         let calls =
-            if done && slept { Some(0) } else { start().and_then(|run| traced(&run, how.starts_with("burst"))) };
-        taken.push((name, calls.map(|calls| calls as f64 / f64::from(count))));
+            if done && slept { Some(0) } else { start().and_then(|run| count_calls(&run, task.starts_with("burst"))) };
+        samples.push(Sample::new(GENERAL, row, calls.map(|calls| calls as f64 / f64::from(count))));
     }
-    taken
+    samples
 }
 
-/// The number of system calls of PID 1 until the service is done and no orphan is left. `held`: PID 1 is stopped
-/// until all orphans have ended.
-fn traced(run: &Run, held: bool) -> Option<u64> {
+/// The number of system calls of PID 1 until the service is done and no orphan is left. With `stopped`, PID 1 is
+/// stopped until all orphans have exited.
+fn count_calls(run: &Run, stopped: bool) -> Option<u64> {
     let tracer = Tracer::attach(run.init).ok()?;
     let total = || tracer.calls().values().sum::<u64>();
     let before = total();
-    if held && !tracer.hold() {
+    if stopped && !tracer.stop() {
         return None;
     }
-    let done = run.wait(Kind::Done, 1).is_some();
-    if held {
-        tracer.let_go(true);
+    let done = run.wait(Event::Done, 1).is_some();
+    if stopped {
+        tracer.resume(true);
     }
     let mut last = before;
-    let quiet = until(|| {
+    let quiet = wait_until(|| {
         std::thread::park_timeout(Duration::from_millis(300));
-        let known = total();
-        std::mem::replace(&mut last, known) == known && zombies(run.init) == 0
+        let calls = total();
+        std::mem::replace(&mut last, calls) == calls && zombies(run.init) == 0
     });
     (done && quiet).then(|| last - before)
 }
@@ -308,146 +254,105 @@ fn traced(run: &Run, held: bool) -> Option<u64> {
 fn signal_latency(run: &Run, pid: i32) -> Option<f64> {
     let mut spans = Vec::new();
     for _ in 0..100 {
-        let before = run.stamps(Kind::Heard).len();
+        let before = run.stamps(Event::Signalled).len();
         let at = now();
         kill(Pid::from_raw(pid), Signal::SIGUSR1).ok()?;
-        let heard = run.wait(Kind::Heard, before + 1)?;
-        spans.push(heard.last()?.saturating_sub(at));
+        let received = run.wait(Event::Signalled, before + 1)?;
+        spans.push(received.last()?.saturating_sub(at));
     }
     spans.sort_unstable();
     Some(spans[spans.len() / 2] as f64)
 }
 
-/// Measures how much longer a signal takes through the init than directly to the service.
-fn latency(place: &Place, peer: Peer) -> Taken {
-    let Some(run) = wrapped(place, peer, "") else { return Vec::new() };
-    let there = run.wait(Kind::Started, 1).is_some();
-    let (through, directly) =
-        (signal_latency(&run, run.init), run.services().first().and_then(|service| signal_latency(&run, *service)));
-    vec![("signal", through.zip(directly).filter(|_| there).map(|(through, directly)| (through - directly) / 1e3))]
+/// Measures how much longer a signal takes through the init than directly to the command.
+fn signal(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_command(paths, peer, "") else { return Vec::new() };
+    let added = run.wait(Event::Started, 1).and_then(|_| {
+        let forwarded = signal_latency(&run, run.init)?;
+        Some((forwarded - signal_latency(&run, *run.services().first()?)?) / 1e3)
+    });
+    vec![Sample::new(COMMAND, "added latency of a forwarded signal, us", added)]
 }
 
 /// Measures the time from a call of the init's control program to the signal in the service.
-fn control(place: &Place, peer: Peer) -> Taken {
-    let Some(run) = kept_up(place, peer, 1, "") else { return Vec::new() };
-    let Some(words) = peer.control(place, run.init) else { return Vec::new() };
-    if run.wait(Kind::Started, 1).is_none() {
-        return vec![("control", None)];
+fn control(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    const ROW: &str = "control command to HUP in the service, ms";
+    let Some(run) = start_services(paths, peer, 1, "") else { return Vec::new() };
+    let Some(args) = peer.control(paths, run.init) else { return Vec::new() };
+    if run.wait(Event::Started, 1).is_none() {
+        return vec![Sample::new(SERVICES, ROW, None)];
     }
     // Most nodes are idle when a request arrives.
     std::thread::park_timeout(Duration::from_secs(1));
-    // The control program may fail until the init is ready for it, so it is called again.
-    let mut heard = None;
-    until(|| {
-        let before = run.stamps(Kind::Heard).len();
+    // The control program may fail until the init is ready for it, so it is retried.
+    let mut latency = None;
+    wait_until(|| {
+        let before = run.stamps(Event::Signalled).len();
         let at = now();
-        let mut command = Command::new(&words[0]);
-        let called = command.args(&words[1..]).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        let mut command = Command::new(&args[0]);
+        let called = command.args(&args[1..]).stdout(Stdio::null()).stderr(Stdio::null()).status();
         if called.is_ok_and(|status| status.success()) {
-            heard = run.wait(Kind::Heard, before + 1).and_then(|stamps| Some(stamps.last()?.saturating_sub(at) as f64));
+            latency = run.wait(Event::Signalled, before + 1).and_then(|stamps| Some(millis(at, *stamps.last()?)));
             return true;
         }
         false
     });
-    vec![("control", heard.map(|nanos| nanos / 1e3))]
+    vec![Sample::new(SERVICES, ROW, latency)]
 }
 
-/// Kills a service, and returns the time until the next one starts, in nanoseconds.
+/// Kills a service, and returns the milliseconds until it starts again.
 fn restart_time(run: &Run) -> Option<f64> {
-    let (before, service) = (run.stamps(Kind::Started).len(), *run.services().first()?);
+    let (before, service) = (run.stamps(Event::Started).len(), *run.services().first()?);
     let at = now();
     kill(Pid::from_raw(service), Signal::SIGKILL).ok()?;
-    run.wait(Kind::Started, before + 1).and_then(|stamps| Some(stamps.last()?.saturating_sub(at) as f64))
+    run.wait(Event::Started, before + 1).and_then(|stamps| Some(millis(at, *stamps.last()?)))
 }
 
-/// Measures the time from the end of a service to its next start.
-fn restart(place: &Place, peer: Peer) -> Taken {
-    let Some(run) = kept_up(place, peer, 1, "") else { return Vec::new() };
-    let there = run.wait(Kind::Started, 1).is_some();
-    // The first two ends come in a row, after which some inits wait longer. The last service has run for a while.
-    let ages = [("after 30 ms", 30), ("after 30 ms, once more", 30), ("after 2.5 s", 2500)];
+/// Measures the restart of a killed service. Some inits delay it if the service has only just started.
+fn restart(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_services(paths, peer, 1, "") else { return Vec::new() };
+    let started = run.wait(Event::Started, 1).is_some();
+    let ages = [
+        ("restart, killed 30 ms after its start, ms", 30),
+        ("restart, killed again 30 ms later, ms", 30),
+        ("restart, killed after 2.5 s, ms", 2500),
+    ];
     ages.map(|(row, age)| {
         std::thread::park_timeout(Duration::from_millis(age));
-        (row, restart_time(&run).filter(|_| there).map(|nanos| nanos / 1e6))
+        Sample::new(SERVICES, row, restart_time(&run).filter(|_| started))
     })
     .into()
 }
 
-/// The time until all services have started, and the time from TERM until the init has ended, in milliseconds.
-fn start_and_stop(run: &Run, count: usize) -> [Option<f64>; 2] {
-    let Some(up) = up(run, count) else { return [None, None] };
-    // Otherwise the rest of the init's own start would be included.
-    std::thread::park_timeout(Duration::from_millis(500));
-    let at = run.signal(Signal::SIGTERM);
-    let down = run.ended().map(|ended| ended.saturating_sub(at) as f64);
-    // An init that ends without a signal to its services has failed.
-    let told = run.stamps(Kind::Told).len();
-    [Some(up / 1e6), down.filter(|_| told >= count).map(|nanos| nanos / 1e6)]
-}
-
-/// Measures the start and the stop of `count` services.
-fn many(place: &Place, peer: Peer, count: usize) -> Taken {
-    let Some(run) = kept_up(place, peer, count, "") else { return Vec::new() };
-    ["up", "down"].into_iter().zip(start_and_stop(&run, count)).collect()
-}
-
-/// The same for one service, and for a single command.
-fn one(place: &Place, peer: Peer) -> Taken {
-    let mut taken = many(place, peer, 1);
-    place.clear();
-    if let Some(run) = wrapped(place, peer, "") {
-        taken.extend(["a command, up", "a command, down"].into_iter().zip(start_and_stop(&run, 1)));
-    }
-    taken
-}
-
-fn hundred(place: &Place, peer: Peer) -> Taken {
-    many(place, peer, 100)
-}
-
-fn thousand(place: &Place, peer: Peer) -> Taken {
-    many(place, peer, 1000)
-}
-
-/// Measures the wake-ups and the processor time of an idle init with 100 services.
-fn idle(place: &Place, peer: Peer) -> Taken {
-    let Some(run) = kept_up(place, peer, 100, "") else { return Vec::new() };
-    let there = run.wait(Kind::Started, 100).is_some();
+/// Counts the wake-ups of an idle init with 100 services in a minute.
+fn idle(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_services(paths, peer, 100, "") else { return Vec::new() };
+    let started = run.wait(Event::Started, 100).is_some();
     std::thread::park_timeout(Duration::from_secs(2));
-    let known = || run.own().into_iter().fold((0, 0), |(s, p), pid| (s + switches(pid), p + processor(pid)));
-    // A rare wake-up may be missed in one interval. So ours is measured six times, and the largest value counts.
-    let times = if peer == Peer::Ours { 6 } else { 1 };
-    let mut worst = Some((0, 0)).filter(|_| there);
-    for _ in 0..times {
-        let before = known();
-        std::thread::park_timeout(Duration::from_secs(10));
-        let after = known();
-        // A smaller sum means that a process of the init has ended.
-        let spent = after.0.checked_sub(before.0).zip(after.1.checked_sub(before.1));
-        worst = worst.zip(spent).map(|(worst, spent)| (spent.0.max(worst.0), spent.1.max(worst.1)));
-    }
-    vec![("wake-ups", worst.map(|worst| worst.0 as f64)), ("processor, us", worst.map(|worst| worst.1 as f64 / 1e3))]
+    let switches = || run.own_processes().into_iter().map(context_switches).sum::<u64>();
+    let before = switches();
+    std::thread::park_timeout(Duration::from_secs(60));
+    // A smaller sum means that a process of the init has exited.
+    let wakeups = switches().checked_sub(before).filter(|_| started);
+    vec![Sample::new(SERVICES, "wake-ups in an idle minute with 100", wakeups.map(|count| count as f64))]
 }
 
-/// Measures the processor time of an init while one of its services fails all the time.
-fn crash(place: &Place, peer: Peer) -> Taken {
-    let Some(run) = kept_up(place, peer, 11, "crash") else { return Vec::new() };
-    let there = run.wait(Kind::Started, 10).is_some();
-    let spent = || (processor(run.init), run.own().into_iter().map(processor).sum::<u64>());
-    let starts = || run.stamps(Kind::Failed).len();
+/// Measures the CPU time of an init and its helpers while one of eleven services fails at every start.
+fn crash_loop(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let Some(run) = start_services(paths, peer, 11, "crash") else { return Vec::new() };
+    let started = run.wait(Event::Started, 10).is_some();
+    let spent = || run.own_processes().into_iter().map(cpu_time).sum::<u64>();
+    let failures = || run.stamps(Event::Failed).len();
     // The first restarts are left out, since some inits make them at once.
     std::thread::park_timeout(Duration::from_millis(300));
-    let (before, begun) = (spent(), starts());
+    let (before, failed_before) = (spent(), failures());
     std::thread::park_timeout(Duration::from_secs(10));
-    let (after, tries) = (spent(), starts() - begun);
-    // Without further starts the init has given up the service.
-    let there = there && tries > 0;
-    let millis = |before: u64, after: u64| there.then_some(after.saturating_sub(before) as f64 / 1e6);
-    let other = restart_time(&run);
+    let (after, restarts) = (spent(), failures() - failed_before);
+    // Without restarts the init has given up on the service.
+    let total = (started && restarts > 0).then(|| millis(before, after));
     vec![
-        ("processor of PID 1", millis(before.0, after.0)),
-        ("processor of all", millis(before.1, after.1)),
-        ("processor of all, each start", millis(before.1, after.1).map(|spent| spent / tries as f64)),
-        ("another's restart", other.map(|nanos| nanos / 1e6)),
+        Sample::new(SERVICES, "crash loop: CPU time in 10 s, ms", total),
+        Sample::new(SERVICES, "crash loop: CPU time per restart, ms", total.map(|total| total / restarts as f64)),
+        Sample::new(SERVICES, "crash loop: restart of another service, ms", restart_time(&run)),
     ]
 }

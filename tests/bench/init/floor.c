@@ -1,7 +1,8 @@
-/* The least that an init can be: it starts COUNT times the same program, restarts each that ends, passes USR1 on to the first, and
- * at TERM tells all of them and ends with the last. One loop, no table, no log, no clock. With "once" it ends with its program.
+/* A minimal init, which shows the lowest possible cost. It starts COUNT copies of a program, restarts each that
+ * exits, and forwards USR1 to the first. On TERM it signals all of them, and exits with the last. It has no
+ * configuration, log or timer. With a COUNT of 0 it runs the program once, and exits with it.
  *
- *   floor COUNT PROGRAM WORD...
+ *   floor COUNT PROGRAM ARG...
  */
 #include "raw.h"
 
@@ -12,12 +13,12 @@ static long start(char **words, char **environment) {
     if (pid == 0) {
         unblock();
         call(EXECVE, (long)words[0], (long)words, (long)environment, 0);
-        leave(127);
+        exit_now(127);
     }
     return pid;
 }
 
-int begin(int count, char **words, char **environment) {
+int raw_main(int count, char **words, char **environment) {
     block();
     (void)count;
     long wanted = number(words[1]), left = wanted, ends = wanted == 0;
@@ -26,7 +27,7 @@ int begin(int count, char **words, char **environment) {
     for (long at = 0; at < wanted; at++)
         pids[at] = start(words + 2, environment);
     for (;;)
-        switch (signalled()) {
+        switch (wait_signal()) {
         case TERM:
             ends = 1;
             for (long at = 0; at < wanted; at++)

@@ -3,99 +3,71 @@
 //!
 //! A value counts only if the init has done the measured task: services started, signals received, orphans reaped.
 //!
-//! This program also draws the results of other benchmarks: `BENCH_LINES` is a file with their samples
-//! ([`document::Line`]), and `BENCH_HEAD` the first lines of the page.
+//! With `BENCH_TABLES=FILE`, this program measures nothing, and prints the tables of any benchmark's file of samples.
 
-mod document;
 mod figures;
-mod goals;
 #[path = "../noise.rs"]
 mod noise;
 mod peers;
-mod plot;
+#[path = "../report.rs"]
+mod report;
 mod rig;
 mod size;
-mod text;
 #[path = "../gate/tracer.rs"]
 mod tracer;
 #[path = "../verdict.rs"]
 mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use document::{Document, Line};
-use figures::{FIGURES, Figure};
+use figures::{FIGURES, Figure, Sample};
 use noise::Noise;
-use peers::{ALL, Peer, Place};
+use peers::{ALL, Paths, Peer};
+use report::{Report, Series};
 
-/// An init that has spent this time on a figure after more than [`ROUNDS`] rounds skips the remaining ones.
-const SLOW: Duration = Duration::from_secs(20);
-const ROUNDS: usize = 3;
-
-/// The samples, by figure, row and index of the init.
-pub type Samples = BTreeMap<(&'static str, &'static str, usize), Vec<f64>>;
+/// `BENCH_ROUNDS` does not reduce the rounds of a figure below this number.
+const MIN_ROUNDS: usize = 5;
+/// An init that has spent this time on a figure skips the rounds after [`MIN_ROUNDS`].
+const TIME_BUDGET: Duration = Duration::from_secs(20);
+/// The delay between inits that run at the same time, so that their timed events do not coincide.
+const STAGGER: Duration = Duration::from_millis(130);
 
 fn main() -> ExitCode {
-    let Some(bin) = std::env::var_os("BENCH_BIN") else {
-        say("skipped: bench-init: it is called by tests/bench/run");
-        return ExitCode::SUCCESS;
+    let report = match ["BENCH_TABLES", "BENCH_BIN"].map(std::env::var_os) {
+        [Some(file), _] => read(Path::new(&file)),
+        [None, Some(bin)] => measure(bin.into()),
+        [None, None] => {
+            log("skipped: bench-init: it is called by tests/bench/run");
+            return ExitCode::SUCCESS;
+        }
     };
-    let out = std::env::var_os("BENCH_OUT").map_or_else(|| PathBuf::from(&bin), PathBuf::from);
-    let of = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let drawn = verdict::prove().and_then(|()| match (of("BENCH_DRAW"), of("BENCH_LINES")) {
-        (Some(file), _) => read(&file).and_then(|document| write(&out, &document)),
-        (None, Some(file)) => told(&file).and_then(|document| write(&out, &document)),
-        (None, None) => measure(bin.into(), &out),
-    });
-    match drawn {
-        Ok(text) => {
-            say(&format!("{text}\nbench: FIGURES.md, FIGURES.json and figures.svg are in {}", out.display()));
+    match verdict::self_test().and(report) {
+        Ok(report) => {
+            let _ = write!(std::io::stdout(), "{}", report.markdown());
             ExitCode::SUCCESS
         }
         Err(error) => {
-            say(&format!("bench: error: {error}"));
+            log(&format!("bench: error: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Reads the stored results of an earlier run.
-fn read(file: &Path) -> Result<Document, String> {
-    let text = std::fs::read_to_string(file).map_err(|error| format!("unable to read {}: {error}", file.display()))?;
-    serde_json::from_str(&text)
-        .map_err(|error| format!("unable to read {}: {error}; is it of BENCH_OUT?", file.display()))
-}
-
-/// Reads the samples of another benchmark.
-fn told(file: &Path) -> Result<Document, String> {
-    let unable = |why: String| format!("unable to read {}: {why}; is it of BENCH_JSON?", file.display());
-    let text = std::fs::read_to_string(file).map_err(|error| unable(error.to_string()))?;
-    let lines: Result<Vec<Line>, _> = text.lines().map(serde_json::from_str).collect();
-    let lines = lines.map_err(|error| unable(error.to_string()))?;
-    Ok(Document::told(std::env::var("BENCH_HEAD").unwrap_or_default() + "\n", &lines))
-}
-
-/// Writes the results to the folder `out` as Markdown, JSON and a plot. Returns the Markdown.
-fn write(out: &Path, document: &Document) -> Result<String, String> {
-    let text = text::markdown(document);
-    let json = serde_json::to_string(document).map_err(|error| format!("unable to put it into JSON: {error}"))?;
-    // One line for each value, so that a diff can be read.
-    let json = json.replace("{\"name\":", "\n{\"name\":").replace("{\"init\":", "\n {\"init\":");
-    let files = [("FIGURES.md", text.clone()), ("FIGURES.json", json + "\n"), ("figures.svg", plot::plot(document))];
-    for (name, text) in files {
-        let path = out.join(name);
-        std::fs::write(&path, text)
-            .map_err(|error| format!("unable to write {}: {error}; BENCH_OUT is a folder", path.display()))?;
+/// Reads a file of samples.
+fn read(file: &Path) -> Result<Report, String> {
+    let unable = |why: String| format!("unable to read {}: {why}", file.display());
+    let mut report = Report::default();
+    for line in std::fs::read_to_string(file).map_err(|error| unable(error.to_string()))?.lines() {
+        report.add(serde_json::from_str(line).map_err(|error| unable(error.to_string()))?);
     }
-    Ok(text)
+    Ok(report)
 }
 
 /// The figures and inits that `words` names, and ours. If no figure or no init is named, all are selected.
-fn asked(words: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
+fn select(words: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
     let (mut figures, mut inits) = (Vec::new(), Vec::new());
     for word in words.split_whitespace() {
         let figure = FIGURES.iter().find(|figure| figure.name == word);
@@ -111,68 +83,92 @@ fn asked(words: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
     if figures.is_empty() {
         figures.extend(FIGURES);
     }
-    // Ours is what the named ones are compared with. This is also the order of the turns, with ours first.
-    let is_asked = |peer: &Peer| *peer == Peer::Ours || inits.is_empty() || inits.contains(peer);
-    Ok((figures, ALL.into_iter().filter(is_asked).collect()))
+    let is_selected = |peer: &Peer| *peer == Peer::Ours || inits.is_empty() || inits.contains(peer);
+    Ok((figures, ALL.into_iter().filter(is_selected).collect()))
 }
 
-/// Measures the selected figures, and writes all results after each one. Returns the Markdown.
-fn measure(bin: PathBuf, out: &Path) -> Result<String, String> {
-    let ours = std::env::var_os("BENCH_OURS").map_or_else(|| bin.clone(), PathBuf::from);
-    let dir = std::env::var_os("BENCH_DIR").map(PathBuf::from).ok_or("BENCH_DIR names no folder")?;
-    let place = Place { bin, ours, dir };
-    let words = |name: &str| std::env::var(name).unwrap_or_default();
-    let (figures, inits) = asked(&words("BENCH_WORDS"))?;
-    let (inits, missing): (Vec<Peer>, Vec<Peer>) = inits.into_iter().partition(|peer| peer.is_there(&place));
-    let mut skipped: Vec<String> =
-        missing.iter().map(|peer| format!("{}: it is not on this machine", peer.name())).collect();
-    let scale = words("BENCH_ROUNDS").parse::<f64>().unwrap_or(1.0);
-    let (mut samples, mut taken, mut text) = (Samples::new(), Vec::new(), String::new());
-    let mut once = BTreeSet::new();
+/// Measures the selected figures, and writes all samples to the file `BENCH_JSON` after each one.
+fn measure(bin: PathBuf) -> Result<Report, String> {
+    let var = |name: &str| std::env::var(name).map_err(|_| format!("{name} is not set; use tests/bench/run"));
+    let paths = Paths { bin, ours: var("BENCH_OURS")?.into(), dir: var("BENCH_DIR")?.into() };
+    let out = var("BENCH_JSON")?;
+    let (figures, inits) = select(&var("BENCH_WORDS")?)?;
+    let (inits, missing): (Vec<Peer>, Vec<Peer>) = inits.into_iter().partition(|peer| peer.is_installed(&paths));
+    missing.iter().for_each(|peer| log(&format!("skipped: {}: it is not installed", peer.name())));
+    let scale = var("BENCH_ROUNDS").ok().and_then(|scale| scale.parse::<f64>().ok()).unwrap_or(1.0);
+    let mut report = Report::default();
     for figure in figures {
-        // At least three rounds, unless the figure needs fewer.
-        let rounds = ((figure.rounds as f64 * scale).round() as usize).max(figure.rounds.min(ROUNDS));
-        let (mut noise, mut spent) = (Noise::default(), vec![Duration::ZERO; inits.len()]);
-        let mut able: Vec<usize> = (0..inits.len()).collect();
-        let span = Duration::from_millis(100).max(Duration::from_secs(1) / u32::try_from(rounds).unwrap_or(u32::MAX));
-        for round in 0..rounds {
-            noise.look(span);
-            for turn in 0..able.len() {
-                let which = able[(turn + round) % able.len()];
-                place.clear();
-                let began = Instant::now();
-                for (row, value) in noise.during(|| (figure.take)(&place, inits[which])) {
-                    let Some(value) = value else {
-                        skipped.push(format!("{}, {row}, of {}: it did not do it", figure.name, inits[which].name()));
-                        continue;
-                    };
-                    samples.entry((figure.name, row, which)).or_default().push(rounded(value));
-                }
-                spent[which] += began.elapsed();
-            }
-            // A slow init skips the other rounds, and does so earlier if a run reached the time limit.
-            able.retain(|which| spent[*which] < if round < ROUNDS { rig::LIMIT } else { SLOW });
+        let rounds = ((figure.rounds as f64 * scale).round() as usize).max(figure.rounds.min(MIN_ROUNDS));
+        let began = Instant::now();
+        let (samples, noise) = run_rounds(figure, rounds, &paths, &inits);
+        let [others, stolen] = noise.map(|fraction| fraction * 100.0);
+        let (name, seconds) = (figure.name, began.elapsed().as_secs());
+        log(&format!("{name}: {rounds} rounds in {seconds} s; other load {others:.1} %, steal time {stolen:.1} %"));
+        for (peer, Sample { table, row, value }) in samples {
+            report.add(Series {
+                table: table.to_owned(),
+                row,
+                program: peer.name().to_owned(),
+                role: peer.role(),
+                counted: figure.counted,
+                noise: Some(noise),
+                failures: usize::from(value.is_none()),
+                samples: value.map(|value| (value * 1e4).round() / 1e4).into_iter().collect(),
+            });
         }
-        noise.look(span);
-        say(&format!("{}: {rounds} rounds", figure.name));
-        taken.push((figure, noise));
-        for line in std::mem::take(&mut skipped) {
-            if once.insert(line.clone()) {
-                say(&format!("skipped: {line}"));
-            }
-        }
-        let skipped = once.iter().cloned().collect();
-        text = write(out, &Document::new(&place, &inits, &taken, &samples, skipped))?;
+        std::fs::write(&out, report.json_lines()).map_err(|error| format!("unable to write {out}: {error}"))?;
     }
-    Ok(text)
+    Ok(report)
 }
 
-/// Rounds to four decimal places, so that a value is the same after it was stored and read.
-pub fn rounded(value: f64) -> f64 {
-    (value * 1e4).round() / 1e4
+/// Measures one figure. Returns the samples, and the load of the machine meanwhile.
+fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> (Vec<(Peer, Sample)>, [f64; 2]) {
+    let run = |peer: Peer| {
+        let paths = Paths { dir: paths.dir.join(peer.name()), ..paths.clone() };
+        paths.clear();
+        let began = Instant::now();
+        (peer, (figure.measure)(&paths, peer), began.elapsed())
+    };
+    let run_all = |order: &[Peer]| -> Vec<_> {
+        if !figure.concurrent {
+            return order.iter().copied().map(run).collect();
+        }
+        std::thread::scope(|scope| {
+            let spawn = |&peer: &Peer| {
+                let thread = scope.spawn(move || run(peer));
+                std::thread::park_timeout(STAGGER);
+                thread
+            };
+            let threads: Vec<_> = order.iter().map(spawn).collect();
+            threads.into_iter().map(|thread| thread.join().expect("a measurement")).collect()
+        })
+    };
+    // The variant differs only in how it reaps orphans.
+    let applies = |peer: &Peer| *peer != Peer::OursLooping || ["orphans", "calls"].contains(&figure.name);
+    let mut order: Vec<Peer> = inits.iter().copied().filter(applies).collect();
+    let (mut samples, mut noise, mut spent) = (Vec::new(), Noise::default(), [Duration::ZERO; ALL.len()]);
+    let pause = Duration::from_millis(100).max(Duration::from_secs(1).div_f64(rounds as f64));
+    for round in 1..=rounds {
+        noise.sample(pause);
+        for (peer, new, took) in noise.during(|| run_all(&order)) {
+            spent[peer as usize] += took;
+            if new.is_empty() {
+                order.retain(|other| *other != peer);
+            }
+            samples.extend(new.into_iter().map(|sample| (peer, sample)));
+        }
+        // In the first rounds, only an init that runs into a timeout in each of them drops out.
+        let budget = if round < MIN_ROUNDS { rig::TIMEOUT.mul_f64(round as f64) } else { TIME_BUDGET };
+        order.retain(|peer| spent[*peer as usize] < budget);
+        if !order.is_empty() {
+            order.rotate_left(1);
+        }
+    }
+    noise.sample(pause);
+    (samples, noise.fractions())
 }
 
 /// Prints a line of progress.
-fn say(text: &str) {
+fn log(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }

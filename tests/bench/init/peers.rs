@@ -6,11 +6,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use crate::report::Role;
+
 /// An init under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
     Ours,
-    /// The same program, with its own loop reaping instead of the kernel.
+    /// The same program with `CLUSTEROS_REAP=loop`: PID 1 reaps orphans, as it must before Linux 6.16.
     OursLooping,
     Floor,
     FloorRust,
@@ -45,49 +47,50 @@ pub const ALL: [Peer; 13] = [
     Supervisor,
 ];
 
-/// The folders of a run.
-pub struct Place {
+/// The directories of a run.
+#[derive(Clone)]
+pub struct Paths {
     /// The programs of the benchmark: the floors, the rig and the service.
     pub bin: PathBuf,
-    /// Our released programs.
+    /// Our release programs.
     pub ours: PathBuf,
-    /// A folder in memory, which is emptied before each run.
+    /// A directory on tmpfs, which is emptied before each run.
     pub dir: PathBuf,
 }
 
-impl Place {
+impl Paths {
     /// The file to which all processes write their time stamps.
     pub fn file(&self) -> PathBuf {
         self.dir.join("stamps")
     }
 
-    /// The `/etc` of the init, in the root folder that the rig gives it.
+    /// The `/etc` of the init, in the root directory that the rig gives it.
     fn etc(&self) -> PathBuf {
         self.dir.join("root/etc")
     }
 
-    /// Empties the folder for the next run. The `/etc` of the init gets what programs need to run, and nothing else of
-    /// this host.
+    /// Empties the directory for the next run. The `/etc` of the init gets only those files of the host that programs
+    /// need to run.
     pub fn clear(&self) {
         drop(fs::remove_dir_all(&self.dir));
-        fs::create_dir_all(self.etc()).expect("a folder");
+        fs::create_dir_all(self.etc()).expect("a directory");
         for name in ["group", "ld.so.cache", "nsswitch.conf", "passwd"] {
-            // A host that lacks one of them needs none.
+            // Programs do not need a file that the host lacks.
             let _ = fs::copy(Path::new("/etc").join(name), self.etc().join(name));
         }
     }
 
-    /// Gives the init a folder for its table, with files but without a table.
-    pub fn without_a_table(&self) {
-        let folder = self.etc().join("cluster-os");
-        fs::create_dir_all(folder.join("units.d")).expect("an empty folder");
-        fs::write(folder.join("node.yaml"), "name: node\n").expect("a file");
+    /// Creates `/etc/cluster-os` with a `node.yaml` and an empty `units.d`, but without a unit table.
+    pub fn add_config_without_table(&self) {
+        let directory = self.etc().join("cluster-os");
+        fs::create_dir_all(directory.join("units.d")).expect("an empty directory");
+        fs::write(directory.join("node.yaml"), "name: node\n").expect("a file");
     }
 
-    /// The command line of the measured service. `how` selects its task.
-    fn service(&self, how: &str) -> Vec<String> {
+    /// The command line of the measured service. `svc.c` lists the tasks.
+    fn service(&self, task: &str) -> Vec<String> {
         let words = [self.bin.join("svc").display().to_string(), self.file().display().to_string()];
-        words.into_iter().chain(how.split_whitespace().map(str::to_owned)).collect()
+        words.into_iter().chain(task.split_whitespace().map(str::to_owned)).collect()
     }
 }
 
@@ -110,21 +113,21 @@ impl Peer {
         }
     }
 
-    /// `ours`, `floor` or `peer`.
-    pub fn kind(self) -> &'static str {
+    pub fn role(self) -> Role {
         match self {
-            Ours | OursLooping => "ours",
-            Floor | FloorRust => "floor",
-            _ => "peer",
+            Ours => Role::Ours,
+            OursLooping => Role::Variant,
+            Floor | FloorRust => Role::Floor,
+            _ => Role::Peer,
         }
     }
 
     /// The path of the program that becomes PID 1.
-    pub fn program(self, place: &Place) -> PathBuf {
+    pub fn program(self, paths: &Paths) -> PathBuf {
         match self {
-            Ours | OursLooping => place.ours.join("clusteros-init"),
-            Floor => place.bin.join("floor"),
-            FloorRust => place.bin.join("floor-rs"),
+            Ours | OursLooping => paths.ours.join("clusteros-init"),
+            Floor => paths.bin.join("floor"),
+            FloorRust => paths.bin.join("floor-rs"),
             Tini => "/usr/bin/tini".into(),
             TiniStatic => "/usr/bin/tini-static".into(),
             DumbInit => "/usr/bin/dumb-init".into(),
@@ -136,84 +139,84 @@ impl Peer {
                 .into_iter()
                 .find(|path| path.exists())
                 .unwrap_or_default(),
-            Horust => place.bin.join("bin/horust"),
+            Horust => paths.bin.join("bin/horust"),
             Supervisor => "/usr/bin/supervisord".into(),
         }
     }
 
     /// The programs that run as long as a service does. The first one is PID 1.
-    pub fn programs(self, place: &Place) -> Vec<PathBuf> {
-        let beside = match self {
-            Ours | OursLooping => Some(place.ours.join("logd")),
+    pub fn programs(self, paths: &Paths) -> Vec<PathBuf> {
+        let helper = match self {
+            Ours | OursLooping => Some(paths.ours.join("logd")),
             S6 => Some("/usr/bin/s6-supervise".into()),
             Runit => Some("/usr/bin/runsv".into()),
             _ => None,
         };
-        std::iter::once(self.program(place)).chain(beside).collect()
+        std::iter::once(self.program(paths)).chain(helper).collect()
     }
 
     /// Whether it is installed on this machine.
-    pub fn is_there(self, place: &Place) -> bool {
-        self.program(place).exists()
+    pub fn is_installed(self, paths: &Paths) -> bool {
+        self.program(paths).exists()
     }
 
-    /// The command line to run a single service with the task `how`; `None` if the init cannot do that.
-    pub fn wraps(self, place: &Place, how: &str) -> Option<Vec<String>> {
-        let program = self.program(place).display().to_string();
+    /// The command line to run a single service with this task; `None` if the init cannot do that.
+    pub fn command_args(self, paths: &Paths, task: &str) -> Option<Vec<String>> {
+        let program = self.program(paths).display().to_string();
         let before: Vec<String> = match self {
             Ours | Tini | TiniStatic | DumbInit | Catatonit => vec![program, "--".to_owned()],
             OursLooping => vec!["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned(), program, "--".to_owned()],
             Floor => vec![program, "0".to_owned()],
             // `floor-rust` neither forwards signals nor adopts orphans.
-            FloorRust if how == "once" => vec![program, "0".to_owned()],
+            FloorRust if task == "once" => vec![program, "0".to_owned()],
             Horust => vec![program, "--".to_owned()],
             FloorRust | S6 | Runit | Busybox | Supervisor => return None,
         };
-        Some(before.into_iter().chain(place.service(how)).collect())
+        Some(before.into_iter().chain(paths.service(task)).collect())
     }
 
     /// The command line to start `count` services and only wait for them; `None` if the init does more than that.
-    pub fn waits(self, place: &Place, count: usize) -> Option<Vec<String>> {
-        let program = self.program(place).display().to_string();
-        (self == FloorRust).then(|| [vec![program, count.to_string()], place.service("")].concat())
+    pub fn waiting_args(self, paths: &Paths, count: usize) -> Option<Vec<String>> {
+        let program = self.program(paths).display().to_string();
+        (self == FloorRust).then(|| [vec![program, count.to_string()], paths.service("")].concat())
     }
 
     /// The command line to run `count` services and restart them. The last one has the task `last`. `None` if
     /// the init cannot do that.
-    pub fn keeps_up(self, place: &Place, count: usize, last: &str) -> Option<Vec<String>> {
-        let program = self.program(place).display().to_string();
-        let services = place.dir.join("services");
-        let how = |at: usize| if at + 1 == count { last } else { "" };
+    pub fn supervisor_args(self, paths: &Paths, count: usize, last: &str) -> Option<Vec<String>> {
+        let program = self.program(paths).display().to_string();
+        let services = paths.dir.join("services");
+        let task = |at: usize| if at + 1 == count { last } else { "" };
         match self {
             Ours | OursLooping => {
                 let mut table = String::new();
                 for at in 0..count {
-                    let exec = place.service(how(at));
+                    let exec = paths.service(task(at));
                     let _ = write!(table, "[unit.s{at}]\nexec = {exec:?}\nreload-signal = \"HUP\"\n");
                 }
-                let folder = place.etc().join("cluster-os");
-                fs::create_dir_all(&folder).expect("its folder");
-                fs::write(folder.join("units.toml"), table).expect("the table");
+                let directory = paths.etc().join("cluster-os");
+                fs::create_dir_all(&directory).expect("its directory");
+                fs::write(directory.join("units.toml"), table).expect("the table");
                 let loops = ["/usr/bin/env".to_owned(), "CLUSTEROS_REAP=loop".to_owned()];
                 let before = if self == Ours { Vec::new() } else { loops.to_vec() };
                 Some(before.into_iter().chain([program]).collect())
             }
-            Floor if last.is_empty() => Some([vec![program, count.to_string()], place.service("")].concat()),
+            Floor if last.is_empty() => Some([vec![program, count.to_string()], paths.service("")].concat()),
             S6 | Runit => {
                 for at in 0..count {
                     let dir = services.join(format!("s{at}"));
                     fs::create_dir_all(&dir).expect("a service");
                     let run = dir.join("run");
-                    let text = match how(at) {
-                        "" => format!("#!{}\n", place.service("").join(" ")),
-                        how => format!("#!/bin/sh\nexec {}\n", place.service(how).join(" ")),
+                    let text = match task(at) {
+                        "" => format!("#!{}\n", paths.service("").join(" ")),
+                        task => format!("#!/bin/sh\nexec {}\n", paths.service(task).join(" ")),
                     };
                     fs::write(&run, text).expect("its program");
                     fs::set_permissions(&run, fs::Permissions::from_mode(0o755)).expect("to be run");
                 }
-                // runsvdir waits for a second if this folder has just changed.
+                // runsvdir waits for a second if this directory has just changed.
                 let before = SystemTime::now() - Duration::from_secs(10);
-                fs::File::open(&services).and_then(|folder| folder.set_modified(before)).expect("an older folder");
+                fs::File::open(&services).and_then(|directory| directory.set_modified(before)).expect("an older mtime");
                 let services = services.display().to_string();
                 Some(match self {
                     S6 => vec![program, "-c".to_owned(), "1010".to_owned(), services],
@@ -222,30 +225,30 @@ impl Peer {
             }
             Busybox => {
                 // busybox runs only one of several equal commands, so each one gets another argument.
-                let own = |at: usize| if how(at).is_empty() { format!("as{at}") } else { how(at).to_owned() };
-                let line = |at: usize| format!("::respawn:{}\n", place.service(&own(at)).join(" "));
-                fs::write(place.etc().join("inittab"), (0..count).map(line).collect::<String>()).expect("its table");
+                let distinct = |at: usize| if task(at).is_empty() { format!("as{at}") } else { task(at).to_owned() };
+                let line = |at: usize| format!("::respawn:{}\n", paths.service(&distinct(at)).join(" "));
+                fs::write(paths.etc().join("inittab"), (0..count).map(line).collect::<String>()).expect("its table");
                 Some(vec![program, "init".to_owned()])
             }
             Horust => {
                 fs::create_dir_all(&services).expect("its services");
                 for at in 0..count {
-                    let command = place.service(how(at)).join(" ");
+                    let command = paths.service(task(at)).join(" ");
                     let text = format!("command = {command:?}\n[restart]\nstrategy = \"always\"\nbackoff = \"0s\"\n");
                     fs::write(services.join(format!("s{at}.toml")), text).expect("a service");
                 }
                 Some(vec![program, "--services-path".to_owned(), services.display().to_string()])
             }
             Supervisor => {
-                let file = place.dir.join("supervisord.conf");
-                let socket = place.dir.join("supervisor.sock").display().to_string();
+                let file = paths.dir.join("supervisord.conf");
+                let socket = paths.dir.join("supervisor.sock").display().to_string();
                 let mut text = format!(
                     "[supervisord]\nnodaemon=true\nuser=root\nlogfile=/dev/null\nlogfile_maxbytes=0\npidfile=/run/supervisord.pid\nminfds=4096\n\
                      [unix_http_server]\nfile={socket}\n[supervisorctl]\nserverurl=unix://{socket}\n[rpcinterface:supervisor]\n\
                      supervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface\n"
                 );
                 for at in 0..count {
-                    let command = place.service(how(at)).join(" ");
+                    let command = paths.service(task(at)).join(" ");
                     let _ = writeln!(
                         text,
                         "[program:s{at}]\ncommand={command}\nautorestart=true\nstartsecs=0\nstdout_logfile=NONE\nstderr_logfile=NONE"
@@ -260,18 +263,18 @@ impl Peer {
     }
 
     /// The command that makes the init with the pid `init` send HUP to its first service; `None` if it has none.
-    pub fn control(self, place: &Place, init: i32) -> Option<Vec<String>> {
-        let service = place.dir.join("services/s0").display().to_string();
+    pub fn control(self, paths: &Paths, init: i32) -> Option<Vec<String>> {
+        let service = paths.dir.join("services/s0").display().to_string();
         let words = |words: &[&str]| Some(words.iter().map(|word| (*word).to_owned()).collect());
         match self {
             Ours | OursLooping => {
-                let initctl = place.ours.join("initctl").display().to_string();
+                let initctl = paths.ours.join("initctl").display().to_string();
                 words(&[&initctl, "reload", "--pid", &init.to_string(), "s0"])
             }
             S6 => words(&["s6-svc", "-h", &service]),
             Runit => words(&["sv", "hup", &service]),
             Supervisor => {
-                let file = place.dir.join("supervisord.conf").display().to_string();
+                let file = paths.dir.join("supervisord.conf").display().to_string();
                 words(&["supervisorctl", "-c", &file, "signal", "HUP", "s0"])
             }
             Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit | Busybox | Horust => None,

@@ -1,4 +1,4 @@
-/* System calls without a C library, whose start would take longer than what is measured. x86-64. */
+/* System calls without a C library, whose start-up would take longer than what is measured. For x86-64 only. */
 #include <linux/sched.h>
 #include <stdint.h>
 
@@ -23,21 +23,21 @@ enum {
 enum { HUP = 1, KILLED = 9, USR1 = 10, TERM = 15, CHLD = 17 };
 
 static inline long call(long number, long a, long b, long c, long d) {
-    long answer;
+    long result;
     register long r10 __asm__("r10") = d;
-    __asm__ volatile("syscall" : "=a"(answer) : "a"(number), "D"(a), "S"(b), "d"(c), "r"(r10) : "rcx", "r11", "memory");
-    return answer;
+    __asm__ volatile("syscall" : "=a"(result) : "a"(number), "D"(a), "S"(b), "d"(c), "r"(r10) : "rcx", "r11", "memory");
+    return result;
 }
 
-/* Shared memory of an open file, from its beginning: PROT_READ | PROT_WRITE, MAP_SHARED. */
+/* Maps an open file from offset 0, with PROT_READ | PROT_WRITE and MAP_SHARED. */
 static inline void *map(long file, long size) {
-    long answer;
+    long result;
     register long r10 __asm__("r10") = 1, r8 __asm__("r8") = file, r9 __asm__("r9") = 0;
-    __asm__ volatile("syscall" : "=a"(answer) : "a"(MAP), "D"(0), "S"(size), "d"(3), "r"(r10), "r"(r8), "r"(r9) : "rcx", "r11", "memory");
-    return (void *)answer;
+    __asm__ volatile("syscall" : "=a"(result) : "a"(MAP), "D"(0), "S"(size), "d"(3), "r"(r10), "r"(r8), "r"(r9) : "rcx", "r11", "memory");
+    return (void *)result;
 }
 
-static inline _Noreturn void leave(int status) {
+static inline _Noreturn void exit_now(int status) {
     for (;;)
         call(EXIT, status, 0, 0, 0);
 }
@@ -72,16 +72,16 @@ static inline void unblock(void) {
     call(SIGMASK, 2, (long)&mask, 0, 8);
 }
 
-/* The next of the signals HUP, USR1, TERM and CHLD. */
-static inline int signalled(void) {
+/* Waits for one of the signals HUP, USR1, TERM and CHLD. */
+static inline int wait_signal(void) {
     uint64_t mask = 1 << (HUP - 1) | 1 << (USR1 - 1) | 1 << (TERM - 1) | 1 << (CHLD - 1);
     return (int)call(SIGTIMEDWAIT, (long)&mask, 0, 0, 8);
 }
 
-int begin(int count, char **words, char **environment);
+int raw_main(int count, char **words, char **environment);
 
-/* The words are on the stack, and nothing has run. */
-__asm__(".globl _start\n_start: mov (%rsp), %edi\n lea 8(%rsp), %rsi\n lea 8(%rsi,%rdi,8), %rdx\n and $-16, %rsp\n call begin\n"
+/* The entry point. It takes argc, argv and envp from the stack, and exits with the result of raw_main. */
+__asm__(".globl _start\n_start: mov (%rsp), %edi\n lea 8(%rsp), %rsi\n lea 8(%rsi,%rdi,8), %rdx\n and $-16, %rsp\n call raw_main\n"
         "mov %eax, %edi\n mov $60, %eax\n syscall\n");
 
 void *memset(void *at, int byte, unsigned long count) {

@@ -1,13 +1,13 @@
-/* Runs an init as PID 1 of new pid, mount, uts and ipc namespaces, and writes to FILE (stamps.h) when it was called
- * and when it ended. Its first line on standard output is the pid of the init.
+/* Runs an init as PID 1 of new pid, mount, uts and ipc namespaces, and writes to FILE (stamps.h) when it was executed
+ * and when it exited. Its first line on standard output is the pid of the init.
  *
- *   rig FILE PROGRAM WORD...
+ *   rig FILE PROGRAM ARG...
  *
- * The root folder of the init is the folder `root` beside FILE, with an empty /run and /var/log. It gets each folder of
- * the host's root that it lacks. So it has only that of the host's /etc that the caller has copied, and a unit table in
- * its /etc is on the mount of the root, as in an image.
+ * The init's root is the directory `root` beside FILE, with an empty /run and /var/log. Each top-level directory of the
+ * host that it lacks is bind-mounted. So its /etc has only what the caller has put there, and a unit table in it is on
+ * the root mount, as in an image.
  *
- * The init ends with it, and it with its caller.
+ * PR_SET_PDEATHSIG kills the init when the rig exits, and the rig when its caller exits.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -31,14 +31,14 @@
 
 #include "stamps.h"
 
-static void say(struct stamps *stamps, uint32_t kind, uint32_t status) {
+static void record(struct stamps *stamps, uint32_t kind, uint32_t status) {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     if (!stamp(stamps, kind, status, (uint64_t)time.tv_sec * 1000000000 + (uint64_t)time.tv_nsec))
         exit(70);
 }
 
-/* Adds a folder or link of the host's root to the working directory, unless that has one of this name. */
+/* Adds a directory or symlink of the host's root to the working directory, unless that has one of this name. */
 static int add(const char *name) {
     char path[300], target[4096] = "";
     struct stat found;
@@ -55,9 +55,9 @@ static int add(const char *name) {
     return own ? 0 : mount(path, name, 0, MS_BIND | MS_REC, 0);
 }
 
-/* Makes `folder` the root of this mount namespace. */
-static int enter(const char *folder) {
-    if (mount("none", "/", 0, MS_REC | MS_PRIVATE, 0) || mount(folder, folder, 0, MS_BIND, 0) || chdir(folder))
+/* Makes `directory` the root of this mount namespace. */
+static int enter(const char *directory) {
+    if (mount("none", "/", 0, MS_REC | MS_PRIVATE, 0) || mount(directory, directory, 0, MS_BIND, 0) || chdir(directory))
         return -1;
     DIR *host = opendir("/");
     for (struct dirent *entry; host && (entry = readdir(host));)
@@ -85,13 +85,13 @@ int main(int count, char **words) {
         int length = (int)(strrchr(words[1], '/') - words[1]);
         if (snprintf(root, sizeof root, "%.*s/root", length, words[1]) >= (int)sizeof root || enter(root))
             return perror("rig"), 70;
-        say(stamps, 1, 0);
+        record(stamps, 1, 0);
         execv(words[2], words + 2);
         return perror("rig"), 70;
     }
     printf("%d\n", init);
     fflush(stdout);
     waitpid(init, &status, 0);
-    say(stamps, 9, (uint32_t)status);
+    record(stamps, 9, (uint32_t)status);
     return 0;
 }

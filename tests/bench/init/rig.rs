@@ -11,28 +11,30 @@ use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 
-/// The time limit of each step.
-pub const LIMIT: Duration = Duration::from_secs(25);
+/// The timeout of each step.
+pub const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The size of the file of time stamps (`stamps.h`), and of one stamp. The place of the first stamp holds their number.
-const STAMPS: (usize, usize) = (1 << 20, 16);
+/// The size of the file of time stamps (`stamps.h`).
+const FILE_BYTES: usize = 1 << 20;
+/// The size of one stamp, and of the header of the file, which holds the number of stamps.
+const STAMP_BYTES: usize = 16;
 
 /// The event of a time stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The init is called.
+pub enum Event {
+    /// The rig is about to execute the init.
     Called = 1,
     /// A service has started.
     Started = 2,
     /// A service has received HUP or USR1.
-    Heard = 3,
+    Signalled = 3,
     /// A service has received TERM.
-    Told = 4,
+    Terminated = 4,
     /// A service has finished its task.
     Done = 5,
     /// A service has started and failed.
     Failed = 6,
-    /// The init has ended.
+    /// The init has exited.
     Ended = 9,
 }
 
@@ -51,10 +53,10 @@ pub fn now() -> u64 {
 }
 
 impl Run {
-    /// Runs `words` as PID 1. `bin` is the folder of the rig, and `file` receives the time stamps.
+    /// Runs `words` as PID 1. `bin` is the directory of the rig, and `file` receives the time stamps.
     pub fn start(bin: &Path, file: &Path, words: &[String]) -> Run {
         // The file is written completely. The first process would otherwise spend time to allocate its blocks.
-        fs::write(file, vec![0; STAMPS.0]).expect("the file of the stamps");
+        fs::write(file, vec![0; FILE_BYTES]).expect("the file of the stamps");
         let mut command = Command::new(bin.join("rig"));
         command.arg(file).args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut rig = command.spawn().expect("the rig");
@@ -66,9 +68,9 @@ impl Run {
     }
 
     /// The times of all stamps of this kind, sorted.
-    pub fn stamps(&self, kind: Kind) -> Vec<u64> {
+    pub fn stamps(&self, kind: Event) -> Vec<u64> {
         let file = fs::File::open(&self.file).expect("the stamps");
-        let (size, each) = STAMPS;
+        let (size, each) = (FILE_BYTES, STAMP_BYTES);
         let mut count = [0; 8];
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let mut bytes = vec![0; (u64::from_ne_bytes(count) as usize * each).min(size - each)];
@@ -81,24 +83,25 @@ impl Run {
         stamps
     }
 
-    /// The number of stamps, and whether the last one is the end of the init.
+    /// The number of stamps, and whether the last one is the exit of the init.
     fn last(&self) -> (usize, bool) {
         let file = fs::File::open(&self.file).expect("the stamps");
         let (mut count, mut kind) = ([0; 8], [0]);
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let count = u64::from_ne_bytes(count) as usize;
-        file.read_exact_at(&mut kind, (count.min(STAMPS.0 / STAMPS.1 - 1) * STAMPS.1) as u64).expect("the last one");
-        (count, count > 0 && kind[0] == Kind::Ended as u8)
+        file.read_exact_at(&mut kind, (count.min(FILE_BYTES / STAMP_BYTES - 1) * STAMP_BYTES) as u64)
+            .expect("the last one");
+        (count, count > 0 && kind[0] == Event::Ended as u8)
     }
 
-    /// Waits for `count` stamps of this kind, and returns them. `None` if the time limit is reached or
-    /// the init has ended before.
-    pub fn wait(&self, kind: Kind, count: usize) -> Option<Vec<u64>> {
+    /// Waits for `count` stamps of this kind, and returns them. `None` after a timeout, or if the init has exited
+    /// before.
+    pub fn wait(&self, kind: Event, count: usize) -> Option<Vec<u64>> {
         let mut found = Vec::new();
-        until(|| {
-            // Reading all stamps each time would take processor time from the measured processes.
+        wait_until(|| {
+            // Reading all stamps each time would take CPU time from the measured processes.
             let (all, over) = self.last();
-            if !over && (kind == Kind::Ended || all < count) {
+            if !over && (kind == Event::Ended || all < count) {
                 return false;
             }
             found = self.stamps(kind);
@@ -107,16 +110,16 @@ impl Run {
         (found.len() >= count).then_some(found)
     }
 
-    /// Sends a signal to the init, and returns the time. An error means that the init has ended.
+    /// Sends a signal to the init, and returns the time. The signal is lost if the init has exited.
     pub fn signal(&self, signal: Signal) -> u64 {
         let at = now();
         let _ = kill(Pid::from_raw(self.init), signal);
         at
     }
 
-    /// Waits until the init has ended, and returns the time.
+    /// Waits until the init has exited, and returns the time.
     pub fn ended(&self) -> Option<u64> {
-        self.wait(Kind::Ended, 1).map(|ends| ends[0])
+        self.wait(Event::Ended, 1).map(|ends| ends[0])
     }
 
     /// The pids of its services.
@@ -125,7 +128,7 @@ impl Run {
     }
 
     /// The pids of the init and its helpers.
-    pub fn own(&self) -> Vec<i32> {
+    pub fn own_processes(&self) -> Vec<i32> {
         let others = descendants(self.init).into_iter().filter(|pid| !is_service(*pid));
         std::iter::once(self.init).chain(others).collect()
     }
@@ -133,16 +136,16 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        // The end of PID 1 also ends all other processes of the namespace.
+        // The exit of PID 1 kills all other processes of the namespace.
         let _ = kill(Pid::from_raw(self.init), Signal::SIGKILL);
         drop(self.rig.wait());
     }
 }
 
-/// Waits until `holds`; false if the time limit is reached.
-pub fn until(mut holds: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + LIMIT;
-    while !holds() {
+/// Polls until `condition` holds. Returns false after [`TIMEOUT`].
+pub fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
+    let end = Instant::now() + TIMEOUT;
+    while !condition() {
         if Instant::now() > end {
             return false;
         }
@@ -171,30 +174,30 @@ pub fn zombies(pid: i32) -> usize {
 }
 
 /// The contents of this file for each thread of `pid`.
-fn of_threads(pid: i32, file: &str) -> Vec<String> {
+fn thread_files(pid: i32, file: &str) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.filter_map(|thread| fs::read_to_string(thread.path().join(file)).ok()).collect()
 }
 
 /// The number of threads of `pid`.
 pub fn threads(pid: i32) -> usize {
-    of_threads(pid, "comm").len()
+    thread_files(pid, "comm").len()
 }
 
-/// The processor time of `pid` in nanoseconds.
-pub fn processor(pid: i32) -> u64 {
+/// The CPU time of `pid` in nanoseconds.
+pub fn cpu_time(pid: i32) -> u64 {
     let time = |text: &String| text.split_whitespace().next()?.parse::<u64>().ok();
-    of_threads(pid, "schedstat").iter().filter_map(time).sum()
+    thread_files(pid, "schedstat").iter().filter_map(time).sum()
 }
 
 /// The number of context switches of `pid`.
-pub fn switches(pid: i32) -> u64 {
-    let threads = of_threads(pid, "status");
+pub fn context_switches(pid: i32) -> u64 {
+    let threads = thread_files(pid, "status");
     let lines = threads.iter().flat_map(|text| text.lines()).filter(|line| line.contains("ctxt_switches"));
     lines.filter_map(|line| line.split_whitespace().next_back()?.parse::<u64>().ok()).sum()
 }
 
-/// A value from the memory summary of `pid`, such as `Rss` or `Private_Dirty`, in KiB.
+/// A value from `smaps_rollup` of `pid`, such as `Rss` or `Private_Dirty`, in KiB.
 pub fn memory(pid: i32, of: &str) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
     let line = text.lines().find(|line| line.split(':').next() == Some(of)).unwrap_or_default();

@@ -1,63 +1,33 @@
-//! Measures the size of an init on the disk.
+//! Measures the size of an init on disk.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::figures::Taken;
-use crate::peers::{Peer, Place};
+use crate::figures::{GENERAL, Sample};
+use crate::peers::{Paths, Peer};
 
-/// How a program is linked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Linked {
-    Statically,
-    Dynamically,
-    /// A script, which is not linked.
-    Not,
-}
-
-impl Linked {
-    /// The word for the results.
-    pub fn word(self) -> &'static str {
-        match self {
-            Linked::Statically => "static",
-            Linked::Dynamically => "dynamic",
-            Linked::Not => "script",
-        }
-    }
-}
-
-/// How `program` is linked, and the files that it needs: its libraries, or the interpreter of a
-/// script and its libraries.
-pub fn needed(program: &Path) -> (Linked, Vec<PathBuf>) {
-    let head = fs::read(program).unwrap_or_default();
-    if let Some(line) = head.strip_prefix(b"#!") {
-        let line = String::from_utf8_lossy(line.split(|byte| *byte == b'\n').next().unwrap_or_default()).into_owned();
-        let interpreter = line.split_whitespace().next().and_then(|path| fs::canonicalize(path).ok());
-        let mut files: Vec<PathBuf> = interpreter.into_iter().collect();
-        files.extend(files.first().map(|interpreter| needed(interpreter).1).unwrap_or_default());
-        return (Linked::Not, files);
-    }
-    let told = Command::new("ldd").arg(program).output().map(|told| told.stdout).unwrap_or_default();
-    let told = String::from_utf8_lossy(&told).into_owned();
+/// The shared libraries of `program`.
+fn libraries(program: &Path) -> Vec<PathBuf> {
+    let output = Command::new("ldd").arg(program).output().map(|output| output.stdout).unwrap_or_default();
     let path = |line: &str| line.split_whitespace().find(|word| word.starts_with('/')).map(PathBuf::from);
-    let files: Vec<PathBuf> = told.lines().filter_map(path).filter(|path| path != program).collect();
-    (if files.is_empty() { Linked::Statically } else { Linked::Dynamically }, files)
+    String::from_utf8_lossy(&output).lines().filter_map(path).filter(|path| path != program).collect()
 }
 
-/// The size of the program that is PID 1, and of all programs that run with a service, including
-/// the files that they need.
-pub fn size(place: &Place, peer: Peer) -> Taken {
-    if peer == Peer::OursLooping {
+/// The size of the program that is PID 1, and the total with its helpers and their shared libraries.
+pub fn size(paths: &Paths, peer: Peer) -> Vec<Sample> {
+    let programs = peer.programs(paths);
+    // The size of a script says nothing: its code is in the interpreter and in modules.
+    if fs::read(&programs[0]).is_ok_and(|bytes| bytes.starts_with(b"#!")) {
         return Vec::new();
     }
-    let programs = peer.programs(place);
-    let all: BTreeSet<PathBuf> =
-        programs.iter().flat_map(|program| needed(program).1).chain(programs.clone()).collect();
-    let bytes = |path: &PathBuf| fs::metadata(path).map(|known| known.len());
+    let all: BTreeSet<PathBuf> = programs.iter().flat_map(|path| libraries(path)).chain(programs.clone()).collect();
+    let bytes = |path: &PathBuf| fs::metadata(path).map(|metadata| metadata.len());
     let kib = |bytes: u64| bytes.div_ceil(1024) as f64;
-    let one = programs.first().and_then(|program| bytes(program).ok()).map(kib);
-    let sum = all.iter().map(bytes).sum::<Result<u64, _>>().ok().map(kib);
-    vec![("program of PID 1", one), ("all with libraries", sum)]
+    let total = all.iter().map(bytes).sum::<Result<u64, _>>().ok().map(kib);
+    vec![
+        Sample::new(GENERAL, "program of PID 1, KiB", bytes(&programs[0]).ok().map(kib)),
+        Sample::new(GENERAL, "with helpers and shared libraries, KiB", total),
+    ]
 }

@@ -1,8 +1,9 @@
-/* What happened when, in a file that all share as memory: to append to it, a thousand services that end at once would wait for its lock. */
+/* Time stamps of events, in a file that all processes map. With write(2), a thousand services that exit at once would
+ * contend for the file's lock. */
 #include <stdint.h>
 
 struct stamp {
-    /* Written last: without it there is none yet. */
+    /* This field is written last, so 0 marks an incomplete stamp. */
     uint32_t kind;
     uint32_t status;
     uint64_t at;
@@ -13,13 +14,13 @@ struct stamps {
     struct stamp all[65535];
 };
 
-/* Whether there was room. */
+/* Appends a stamp. Returns 0 if the file is full. */
 static inline int stamp(struct stamps *stamps, uint32_t kind, uint32_t status, uint64_t at) {
-    uint64_t place = __atomic_fetch_add(&stamps->count, 1, __ATOMIC_RELAXED);
-    if (place >= sizeof stamps->all / sizeof *stamps->all)
+    uint64_t index = __atomic_fetch_add(&stamps->count, 1, __ATOMIC_RELAXED);
+    if (index >= sizeof stamps->all / sizeof *stamps->all)
         return 0;
-    stamps->all[place].status = status;
-    stamps->all[place].at = at;
-    __atomic_store_n(&stamps->all[place].kind, kind, __ATOMIC_RELEASE);
+    stamps->all[index].status = status;
+    stamps->all[index].at = at;
+    __atomic_store_n(&stamps->all[index].kind, kind, __ATOMIC_RELEASE);
     return 1;
 }

@@ -1,29 +1,29 @@
-/* What the inits run. It says when it began, as its first act, and what signals came when.
+/* The service that the inits run. Its first act is to record its start time in FILE (stamps.h). It records signals.
  *
- *   svc FILE               stays; says HUP and USR1; ends at TERM, and says that; so with any other word
- *   svc FILE once          ends at once
- *   svc FILE crash         ends with 1 at once, and says that
- *   svc FILE orphans N     leaves N orphans one after another, then stays
+ *   svc FILE               records HUP and USR1, and exits on TERM; so does any unknown task
+ *   svc FILE once          exits at once
+ *   svc FILE crash         records a failure, and exits with status 1
+ *   svc FILE orphans N     leaves N orphans one after another, then keeps running
  *   svc FILE lone N        the same, 5 ms apart
- *   svc FILE burst N       leaves N orphans that live, ends them together, then stays
+ *   svc FILE burst N       leaves N orphans that live, lets them exit together, then keeps running
  *
- * Where it cannot leave as many it ends with 1, and has not done it.
+ * If it cannot create all orphans, it exits with status 1 and does not record DONE.
  */
 #include "raw.h"
 #include "stamps.h"
 
-enum { STARTED = 2, HEARD = 3, TOLD = 4, DONE = 5, FAILED = 6 };
+enum { STARTED = 2, SIGNALLED = 3, TERMINATED = 4, DONE = 5, FAILED = 6 };
 
-static void say(struct stamps *stamps, uint32_t kind, uint64_t at) {
+static void record(struct stamps *stamps, uint32_t kind, uint64_t at) {
     if (!stamp(stamps, kind, 0, at))
-        leave(1);
+        exit_now(1);
 }
 
-/* Waits for a child that must have ended well. */
+/* Waits for a child, which must exit with status 0. */
 static void await(long child) {
     int status = 0;
     if (child < 0 || call(WAIT4, child, (long)&status, 0, 0) != child || status)
-        leave(1);
+        exit_now(1);
 }
 
 static void orphans(long count, long pause) {
@@ -31,7 +31,7 @@ static void orphans(long count, long pause) {
     while (count--) {
         long child = call(FORK, 0, 0, 0, 0);
         if (child == 0)
-            leave(call(FORK, 0, 0, 0, 0) < 0);
+            exit_now(call(FORK, 0, 0, 0, 0) < 0);
         await(child);
         if (pause)
             call(NANOSLEEP, (long)time, 0, 0, 0);
@@ -49,22 +49,22 @@ static void burst(long count) {
         while (count--) {
             long child = call(FORK, 0, 0, 0, 0);
             if (child < 0)
-                leave(1);
+                exit_now(1);
             if (child == 0) {
                 call(READ, gate[0], (long)&byte, 1, 0);
-                leave(0);
+                exit_now(0);
             }
         }
-        leave(0);
+        exit_now(0);
     }
     await(parent);
     call(CLOSE, gate[1], 0, 0, 0);
     call(CLOSE, gone[1], 0, 0, 0);
-    /* Ends when the last of them has ended. */
+    /* The read returns when the last orphan has exited. */
     call(READ, gone[0], (long)&byte, 1, 0);
 }
 
-int begin(int count, char **words, char **environment) {
+int raw_main(int count, char **words, char **environment) {
     uint64_t at = now();
     (void)environment;
     block();
@@ -72,28 +72,28 @@ int begin(int count, char **words, char **environment) {
     long file = call(OPEN, (long)words[1], 2, 0, 0);
     struct stamps *stamps = map(file, sizeof *stamps);
     call(CLOSE, file, 0, 0, 0);
-    const char *how = count > 2 ? words[2] : "";
-    if (same(how, "crash")) {
-        say(stamps, FAILED, at);
+    const char *task = count > 2 ? words[2] : "";
+    if (same(task, "crash")) {
+        record(stamps, FAILED, at);
         return 1;
     }
-    say(stamps, STARTED, at);
-    if (same(how, "once"))
+    record(stamps, STARTED, at);
+    if (same(task, "once"))
         return 0;
-    if (same(how, "orphans") || same(how, "lone") || same(how, "burst")) {
-        if (!same(how, "burst"))
-            orphans(number(words[3]), same(how, "lone") ? 5000000 : 0);
+    if (same(task, "orphans") || same(task, "lone") || same(task, "burst")) {
+        if (!same(task, "burst"))
+            orphans(number(words[3]), same(task, "lone") ? 5000000 : 0);
         else
             burst(number(words[3]));
-        say(stamps, DONE, now());
+        record(stamps, DONE, now());
     }
     for (;;)
-        switch (signalled()) {
+        switch (wait_signal()) {
         case TERM:
-            say(stamps, TOLD, now());
+            record(stamps, TERMINATED, now());
             return 0;
         case HUP:
         case USR1:
-            say(stamps, HEARD, now());
+            record(stamps, SIGNALLED, now());
         }
 }

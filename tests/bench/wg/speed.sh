@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# How fast WireGuard in user space carries TCP between two network namespaces, and what it costs: each variant in turn, and the medians of all rounds.
+# Measures TCP through WireGuard in user space between two network namespaces. The programs take turns. It prints the
+# samples as JSON (tests/bench/report.rs); `tests/bench/run speed` makes a table of them. It needs root and an idle host.
 #
-#   tests/bench/wg/speed.sh NAME=PROGRAM...    PROGRAM: a node-agent, or wireguard-go; as root, on a machine that does nothing else
+#   tests/bench/wg/speed.sh NAME=PROGRAM...    PROGRAM is a node-agent or wireguard-go; the first one is ours
 #
-# BENCH_ROUNDS (7), BENCH_SECONDS of each run (4)
+# BENCH_ROUNDS is the number of rounds (7), and BENCH_SECONDS the length of each run (4).
 set -euo pipefail
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../kit/check.sh"
@@ -16,7 +17,7 @@ umask 077
 dir=$(mktemp -d)
 ends=("speed-$$-a" "speed-$$-b")
 pids=()
-# The processes of the last run, and their sockets.
+# Stops the processes of the last run.
 stop() {
     [ ${#pids[@]} = 0 ] || kill "${pids[@]}" 2>/dev/null || true
     wait "${pids[@]}" 2>/dev/null || true
@@ -35,16 +36,16 @@ for at in 0 1; do
     wg genkey >"$dir/key$at"
 done
 
-# Clock ticks that the devices have used.
-used() { for pid in "${pids[@]}"; do cut -d ' ' -f 14,15 "/proc/$pid/stat"; done | awk '{ sum += $1 + $2 } END { print sum }'; }
+# The CPU time of both WireGuard processes, in clock ticks.
+cpu_ticks() { for pid in "${pids[@]}"; do cut -d ' ' -f 14,15 "/proc/$pid/stat"; done | awk '{ sum += $1 + $2 } END { print sum }'; }
 
 # NAMESPACE NAME: whether the device NAME answers.
-there() { ip netns exec "$1" wg show "$2" >/dev/null 2>&1; }
+device_answers() { ip netns exec "$1" wg show "$2" >/dev/null 2>&1; }
 # Whether iperf3 listens.
 listens() { [ -n "$(ip netns exec "${ends[1]}" ss -Hltn 'sport = :5201')" ]; }
 
-# PROGRAM AT NAME: the device NAME in one of the two namespaces.
-begin() {
+# PROGRAM INDEX NAME: creates the device NAME in the namespace with this index.
+start_device() {
     local root=$dir/$3
     if [[ $1 == *wireguard-go ]]; then
         ip netns exec "${ends[$2]}" "$1" -f "$3" >"$root.log" 2>&1 &
@@ -56,12 +57,13 @@ begin() {
         "${node[@]}" wg0 >>"$root.log" 2>&1 &
     fi
     pids+=($!)
-    within 20 there "${ends[$2]}" "$3" || { cat "$root.log" >&2; exit 1; }
+    within 20 device_answers "${ends[$2]}" "$3" || { cat "$root.log" >&2; exit 1; }
 }
 
+# NAME PROGRAM ROLE: measures one transfer.
 run() {
-    local name=$1 program=$2 at other before ticks result
-    for at in 0 1; do begin "$program" "$at" "w$$n$at"; done
+    local name=$1 program=$2 role=$3 at other before ticks result
+    for at in 0 1; do start_device "$program" "$at" "w$$n$at"; done
     for at in 0 1; do
         other=$((1 - at))
         ip netns exec "${ends[at]}" wg set "w$$n$at" private-key "$dir/key$at" listen-port 51820 peer "$(wg pubkey <"$dir/key$other")" \
@@ -73,25 +75,21 @@ run() {
     ip netns exec "${ends[1]}" iperf3 -s -1 >/dev/null &
     local server=$!
     within 10 listens
-    before=$(used)
+    before=$(cpu_ticks)
     result=$(ip netns exec "${ends[0]}" iperf3 -J -c 203.0.113.2 -t "$seconds")
-    ticks=$(($(used) - before))
+    ticks=$(($(cpu_ticks) - before))
     wait "$server"
     stop
-    jq -r --arg name "$name" --argjson ticks "$ticks" --argjson hertz "$(getconf CLK_TCK)" \
-        '.end.sum_received | [$name, .bits_per_second / 1e6, $ticks / $hertz / (.bytes / 1e9)] | @tsv' <<<"$result" | tee -a "$dir/runs" >&2
+    jq -c --arg program "$name" --arg role "$role" --argjson ticks "$ticks" --argjson hertz "$(getconf CLK_TCK)" '
+        .end.sum_received | (.bytes / 1e9) as $gb
+        | ["time per GB, s", .seconds], ["CPU time per GB, both ends, s", $ticks / $hertz]
+        | {table: "TCP through the tunnel", row: .[0], $program, $role, samples: [(.[1] / $gb * 1e4 | round) / 1e4]}' <<<"$result"
 }
 
 for ((round = 0; round < rounds; round++)); do
-    for variant; do run "${variant%%=*}" "${variant#*=}"; done
-done
-
-middle() { sort -n | awk '{ all[NR] = $1 } END { print all[int((NR + 1) / 2)], all[1], all[NR] }'; }
-echo '| variant | Mbit/s, median (range) | processor, s/GB, both ends |'
-echo '|---|---|---|'
-for variant; do
-    name=${variant%%=*}
-    read -r median least most < <(awk -F '\t' -v name="$name" '$1 == name { print $2 }' "$dir/runs" | middle)
-    read -r cost _ < <(awk -F '\t' -v name="$name" '$1 == name { print $3 }' "$dir/runs" | middle)
-    printf '| %s | %.0f (%.0f to %.0f) | %.1f |\n' "$name" "$median" "$least" "$most" "$cost"
+    role=ours
+    for variant; do
+        run "${variant%%=*}" "${variant#*=}" "$role"
+        role=peer
+    done
 done

@@ -9,12 +9,12 @@
 //! 6. Any node that was ever a member can be expelled, and `expel` lists the nodes that get the new key.
 //! 7. A stored key is never replaced by an older configured one.
 //!
-//! `RULES_RUNS=2000` is the long form of the random stories.
+//! `RULES_RUNS=2000` is the long form of the random scenarios.
 
+mod fixed_scenarios;
 mod oracle;
 mod random;
 mod regressions;
-mod scenes;
+mod scenario;
 mod steps;
 mod thief;
-mod trial;

@@ -1,5 +1,6 @@
-//! The rules that must hold at every moment: 1, 2, 4 and 5. They are judged by the raw statements that a node holds,
-//! by its device, and by what a thief has read.
+//! The invariants, which must hold at every moment: rules 1, 2, 4 and 5. They are checked against the raw statements
+//! that a node holds, its device, and the keys that a thief has read. A *keeper* is one of the first nodes that was not
+//! stolen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use clusteros_init::mesh::NodeId;
 use clusteros_init::mesh::keyring::Fingerprint;
 use clusteros_init::unit::Time;
 
-use super::trial::{Outcome, Trial, Violation};
+use super::scenario::{Outcome, Scenario, Violation};
 use crate::journal::{Barrier, Held, Note};
 
 /// An agent gets this long to close a tunnel.
@@ -22,8 +23,9 @@ pub struct Oracle {
     pub held: BTreeMap<usize, Held>,
     /// All barriers that any node has signed, by digest.
     pub barriers: BTreeMap<String, Barrier>,
-    /// The owner's barriers that leave a thief no identity: the index of the thief and the digest, with the
-    /// identities of the thief that the barrier knows. That barrier or an earlier one expels each of them.
+    /// The *cuts*: the owner's barriers after which no identity of a thief is a member. The key is the index of the
+    /// thief and the digest. The value has the thief's identities that the barrier knows; that barrier or an earlier
+    /// one expels each of them.
     cuts: BTreeMap<(usize, String), Vec<NodeId>>,
     /// For each barrier, the owner's expulsions that had left the first thief no identity when it was signed.
     signed_after: BTreeMap<String, BTreeSet<String>>,
@@ -40,7 +42,7 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Whether these statements have a barrier that leaves the thief no identity.
+    /// Whether these statements have a barrier after which no identity of the thief is a member.
     pub fn has_cut(&self, held: &Held, thief: usize) -> bool {
         let is_expelled = |node: &NodeId| held.barriers.iter().any(|barrier| barrier.expels.contains(node));
         let mut cuts = held.barriers.iter().filter_map(|barrier| self.cuts.get(&(thief, barrier.digest.clone())));
@@ -59,10 +61,10 @@ impl Oracle {
     }
 }
 
-impl Trial {
+impl Scenario {
     /// Reads what has happened since the last call, and checks the rules.
     pub(super) fn observe(&mut self) -> Outcome {
-        for note in self.village.journal.replace(Vec::new()).unwrap_or_default() {
+        for note in self.cluster.journal.replace(Vec::new()).unwrap_or_default() {
             match note {
                 Note::Holds(at, held) => self.note_held(at, held),
                 Note::Wrote(at, stored) => {
@@ -71,14 +73,14 @@ impl Trial {
                     }
                 }
                 Note::Log(at, text) => self.log(at, &text),
-                Note::Direct(bytes) => self.thieves.iter_mut().for_each(|one| one.read_direct(&self.village, &bytes)),
+                Note::Direct(bytes) => self.thieves.iter_mut().for_each(|one| one.read_direct(&self.cluster, &bytes)),
             }
         }
-        let datagrams = self.village.world.tap.replace(Vec::new()).unwrap_or_default();
+        let datagrams = self.cluster.world.tap.replace(Vec::new()).unwrap_or_default();
         for thief in 0..self.thieves.len() {
             let readable = datagrams.iter().filter(|(_, bytes)| self.thieves[thief].read_datagram(bytes));
             let senders: BTreeSet<usize> = readable.map(|(at, _)| *at).collect();
-            self.thieves[thief].review(&self.village);
+            self.thieves[thief].review(&self.cluster);
             senders.into_iter().try_for_each(|at| self.check_status(at, thief))?;
         }
         self.check_secrecy()?;
@@ -145,9 +147,9 @@ impl Trial {
     /// Rule 1: a thief has no key that a node has chosen with the knowledge of its expulsion.
     fn check_secrecy(&self) -> Outcome {
         for ((thief, id), chooser) in &self.oracle.forbidden {
-            if let Some((key, place)) = self.thieves[*thief].loot.get(id) {
+            if let Some((key, source)) = self.thieves[*thief].stolen_keys.get(id) {
                 let (stolen, key) = (self.thieves[*thief].machines[0], key.fingerprint());
-                let text = format!("the expelled n{stolen} has read in {place} the key {key}, which n{chooser} chose");
+                let text = format!("the expelled n{stolen} has read in {source} the key {key}, which n{chooser} chose");
                 return Err(Violation::of(1, text));
             }
         }
@@ -174,7 +176,7 @@ impl Trial {
     /// Rule 4: a node that knows of an expulsion has no tunnel to that identity, nor to a fresh one of its thief.
     fn check_tunnels(&mut self, at: usize) -> Outcome {
         let Some(held) = self.oracle.held.get(&at) else { return Ok(()) };
-        let agents = &self.village.agents;
+        let agents = &self.cluster.agents;
         let open = self.thieves.iter().enumerate().find_map(|(index, thief)| {
             let mut peers =
                 thief.machines.iter().filter(|other| agents[at].device.peer(&agents[**other].key).is_some());
@@ -184,19 +186,19 @@ impl Trial {
             self.oracle.open_since.remove(&at);
             return Ok(());
         };
-        let now = self.village.world.now;
+        let now = self.cluster.world.now;
         if now.since(*self.oracle.open_since.entry(at).or_insert(now)) > REACTION_TIME {
             return Err(Violation::of(4, format!("n{at} knows that n{other} is out, and keeps its tunnel")));
         }
         Ok(())
     }
 
-    /// Rule 5: no keeper refuses another one on the word of a thief that it knows was expelled before.
+    /// Rule 5: no keeper refuses another one because of a statement by a thief that it knows was expelled before.
     fn check_members(&self, at: usize) -> Outcome {
         if self.thieves.is_empty() || !self.is_up(at) {
             return Ok(());
         }
-        let refused = &self.village.agents[at].reconciler.own().expelled;
+        let refused = &self.cluster.agents[at].reconciler.own().expelled;
         let is_wronged = |other: &&usize| refused.of(self.id(**other)).is_some() && !self.may_refuse(at, **other);
         if let Some(other) = self.keepers.iter().find(is_wronged) {
             return Err(Violation::of(5, format!("n{at} refuses n{other} on the word of an expelled node")));

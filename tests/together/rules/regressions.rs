@@ -1,33 +1,34 @@
-//! Each test tells a story twice: the rules hold with the real shell, and one breaks when a fault is put back.
+//! Each test runs a scenario twice: the rules hold with the normal agent, and one of them breaks when a bug is
+//! injected.
 
 use std::time::Duration;
 
-use super::trial::{Outcome, Trial};
+use super::scenario::{Outcome, Scenario};
 use crate::regression::Regression;
 use crate::seed;
 
 /// Time for a change of the key to reach all connected nodes.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
 
-fn assert_found(regression: Regression, rule: u8, story: fn(&mut Trial) -> Outcome) {
+fn assert_found(regression: Regression, rule: u8, story: fn(&mut Scenario) -> Outcome) {
     let seed = seed();
-    Trial::run(seed, 5, story).unwrap();
-    let regressed = Trial::run(seed, 5, |trial| {
-        trial.village.regression = Some(regression);
-        story(trial)
+    Scenario::run(seed, 5, story).unwrap();
+    let regressed = Scenario::run(seed, 5, |scenario| {
+        scenario.cluster.regression = Some(regression);
+        story(scenario)
     });
     let violation = regressed.expect_err("the oracles notice the fault");
     assert_eq!(violation.rule, rule, "{violation:?}");
 }
 
 /// The node 3 is away while the node 4 is expelled. The node that has taken the command reboots before it is back.
-fn expel_during_an_absence(trial: &mut Trial) -> Outcome {
-    trial.steal(4, false);
-    trial.partition(&[3], 1);
-    assert!(trial.expel(0, 4)?);
-    trial.pass(CHANGE_TIME)?;
-    trial.power_off(0);
-    trial.conclude()
+fn expel_during_an_absence(scenario: &mut Scenario) -> Outcome {
+    scenario.steal(4, false);
+    scenario.partition(&[3], 1);
+    assert!(scenario.expel(0, 4)?);
+    scenario.pass(CHANGE_TIME)?;
+    scenario.power_off(0);
+    scenario.conclude()
 }
 
 #[test]
@@ -47,15 +48,15 @@ fn a_grace_period_for_an_expelled_peer_breaks_rule_4() {
 
 #[test]
 fn taking_the_word_of_an_expelled_node_breaks_rule_5() {
-    assert_found(Regression::TakesRelayedExpulsion, 5, |trial| {
-        trial.steal(4, true);
-        trial.partition(&[3, 4], 1);
-        assert!(trial.expel(0, 4)?);
-        trial.pass(CHANGE_TIME)?;
-        assert!(trial.expel(4, 1)?);
-        trial.pass(CHANGE_TIME)?;
-        trial.repair();
-        trial.pass(3 * CHANGE_TIME)?;
-        trial.conclude()
+    assert_found(Regression::TakesRelayedExpulsion, 5, |scenario| {
+        scenario.steal(4, true);
+        scenario.partition(&[3, 4], 1);
+        assert!(scenario.expel(0, 4)?);
+        scenario.pass(CHANGE_TIME)?;
+        assert!(scenario.expel(4, 1)?);
+        scenario.pass(CHANGE_TIME)?;
+        scenario.repair();
+        scenario.pass(3 * CHANGE_TIME)?;
+        scenario.conclude()
     });
 }

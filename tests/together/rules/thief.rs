@@ -9,14 +9,14 @@ use clusteros_init::gossip::wire::serf::SerfMessage;
 use clusteros_init::gossip::wire::{Layers, Refusal, packet};
 use serde_json::Value;
 
+use crate::cluster::Cluster;
 use crate::journal::{key_id, open};
-use crate::village::Village;
 
 pub struct Thief {
     /// The stolen machine, and then those with its fresh identities.
     pub machines: Vec<usize>,
-    /// Its keys by their ids, each with the place where it has read the key.
-    pub loot: BTreeMap<String, (Secret, &'static str)>,
+    /// Its keys by their ids, each with the source from which it has read the key.
+    pub stolen_keys: BTreeMap<String, (Secret, &'static str)>,
     /// The same keys, to decrypt gossip.
     ring: Keyring,
     /// The datagrams that none of its keys has opened. It tries them again with each new key.
@@ -26,41 +26,41 @@ pub struct Thief {
 
 impl Thief {
     /// Steals the machine `at`.
-    pub fn new(village: &Village, at: usize) -> Thief {
-        let disk = &village.agents[at].disk;
-        let (loot, ring) = (BTreeMap::new(), disk.ring.clone());
-        let mut thief = Thief { machines: vec![at], loot, ring, recorded: Vec::new(), has_new_key: false };
+    pub fn new(cluster: &Cluster, at: usize) -> Thief {
+        let disk = &cluster.agents[at].disk;
+        let (stolen_keys, ring) = (BTreeMap::new(), disk.ring.clone());
+        let mut thief = Thief { machines: vec![at], stolen_keys, ring, recorded: Vec::new(), has_new_key: false };
         disk.ring.keys().for_each(|key| thief.keep(key.bytes(), "its keyring"));
         thief
     }
 
     /// Keeps `bytes` if they are a key.
-    pub fn keep(&mut self, bytes: &[u8], place: &'static str) {
-        let is_known = self.loot.values().any(|(key, _)| key.bytes() == bytes);
+    pub fn keep(&mut self, bytes: &[u8], source: &'static str) {
+        let is_known = self.stolen_keys.values().any(|(key, _)| key.bytes() == bytes);
         if !is_known && let Some(key) = Secret::new(bytes) {
             self.ring.install(Key::new(bytes).expect("a key")).expect("no story has more keys than a ring holds");
-            self.loot.insert(key_id(&key), (key, place));
+            self.stolen_keys.insert(key_id(&key), (key, source));
             self.has_new_key = true;
         }
     }
 
     /// Keeps every string in a document that is a key in base64, whatever its field is called.
-    pub fn read_json(&mut self, value: &Value, place: &'static str) {
+    pub fn read_json(&mut self, value: &Value, source: &'static str) {
         match value {
-            Value::String(text) => Key::from_base64(text).iter().for_each(|key| self.keep(key.bytes(), place)),
-            Value::Array(items) => items.iter().for_each(|item| self.read_json(item, place)),
+            Value::String(text) => Key::from_base64(text).iter().for_each(|key| self.keep(key.bytes(), source)),
+            Value::Array(items) => items.iter().for_each(|item| self.read_json(item, source)),
             Value::Object(fields) => {
                 // The WireGuard keys in statements look like cluster keys. Digests and nonces have no padding.
                 let private = fields.iter().filter(|(name, _)| *name != "statements");
-                private.for_each(|(_, item)| self.read_json(item, place));
+                private.for_each(|(_, item)| self.read_json(item, source));
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
 
     /// Tries to open a direct message with each of its identities.
-    pub fn read_direct(&mut self, village: &Village, message: &[u8]) {
-        let content = self.machines.iter().find_map(|at| open(&village.agents[*at].disk.own.identity, message));
+    pub fn read_direct(&mut self, cluster: &Cluster, message: &[u8]) {
+        let content = self.machines.iter().find_map(|at| open(&cluster.agents[*at].disk.own.identity, message));
         content.inspect(|content| self.read_json(content, "a direct message"));
     }
 
@@ -96,9 +96,9 @@ impl Thief {
     }
 
     /// Reads the keyring files of its machines, and the recorded datagrams if it has a new key.
-    pub fn review(&mut self, village: &Village) {
+    pub fn review(&mut self, cluster: &Cluster) {
         for at in self.machines.clone() {
-            let keys = village.world.hosts[at].keyring.iter().flat_map(Keyring::keys);
+            let keys = cluster.world.hosts[at].keyring.iter().flat_map(Keyring::keys);
             keys.for_each(|key| self.keep(key.bytes(), "its keyring"));
         }
         while std::mem::take(&mut self.has_new_key) {

@@ -1,21 +1,21 @@
 //! Translates the status into systemd's terms: states of units and of the node, results, exit codes and unit names.
 
-pub mod page;
-pub mod property;
-pub mod tree;
+pub(in crate::ctl) mod page;
+pub(in crate::ctl) mod property;
+pub(in crate::ctl) mod tree;
 
 use std::collections::BTreeSet;
 
 use super::health::Health;
 use crate::control::{Status, UnitStatus};
-use crate::unit::words::{
+use crate::unit::messages::{
     FINISH_KILLED, FINISH_RUNS, GAVE_UP, KILLED, NO_PROCESS, NO_WATCHDOG, NOT_READY, STOP_RUNS, TRIGGERED,
 };
 use crate::unit::{UnitState, signal};
 
-/// The state of a unit in systemd's words: `active (running)`.
+/// The state of a unit in systemd's terms: `active (running)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Words {
+pub struct SystemdState {
     /// `ActiveState`: `active`, `activating`, `deactivating`, `inactive` or `failed`.
     pub active: &'static str,
     /// `SubState`, with the words that systemd uses for services.
@@ -23,45 +23,45 @@ pub struct Words {
 }
 
 /// The state of a unit that does not exist.
-pub const NOTHING: Words = Words { active: "inactive", sub: "dead" };
+pub const INACTIVE: SystemdState = SystemdState { active: "inactive", sub: "dead" };
 
 /// Exit code: success; the unit is active.
 pub const OK: u8 = 0;
 /// Exit code: any other error; the unit has not failed.
-pub const NO: u8 = 1;
+pub const FAILURE: u8 = 1;
 /// Exit code: the unit is not active.
 pub const NOT_ACTIVE: u8 = 3;
 /// Exit code of a query: there is no such unit.
-pub const UNKNOWN: u8 = 4;
+pub const NO_SUCH_UNIT: u8 = 4;
 /// Exit code of start, stop, restart and reload: there is no such unit.
-pub const NOT_THERE: u8 = 5;
+pub const NOT_INSTALLED: u8 = 5;
 
 /// All exit codes with their meaning.
 pub const CODES: &[(u8, &str)] = &[
     (OK, "done; is-active, status: active; is-failed: failed; is-enabled: enabled, static or transient"),
-    (NO, "anything else: refused, failed, no answer, a wrong command line, not here; is-failed: not failed"),
+    (FAILURE, "anything else: refused, failed, no answer, a wrong command line, not here; is-failed: not failed"),
     (NOT_ACTIVE, "is-active, status: not active"),
-    (UNKNOWN, "is-active, is-failed, is-enabled, status: there is no such unit"),
-    (NOT_THERE, "start, stop, restart, reload: there is no such unit"),
+    (NO_SUCH_UNIT, "is-active, is-failed, is-enabled, status: there is no such unit"),
+    (NOT_INSTALLED, "start, stop, restart, reload: there is no such unit"),
 ];
 
-/// The state of `unit` in systemd's words.
-pub fn words(unit: &UnitStatus) -> Words {
+/// The state of `unit` in systemd's terms.
+pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
     let why = unit.why.as_deref().unwrap_or_default();
     let (active, sub) = match unit.state {
         UnitState::Up => ("active", "running"),
         UnitState::Done => ("active", "exited"),
         UnitState::Waiting | UnitState::Starting => ("activating", "start"),
         UnitState::Backoff => ("activating", "auto-restart"),
-        UnitState::Stopping => ("deactivating", stopping(why)),
+        UnitState::Stopping => ("deactivating", stopping_sub_state(why)),
         UnitState::Stuck | UnitState::Failed => ("failed", "failed"),
-        UnitState::Off | UnitState::Skipped => return NOTHING,
+        UnitState::Off | UnitState::Skipped => return INACTIVE,
     };
-    Words { active, sub }
+    SystemdState { active, sub }
 }
 
 /// The `SubState` of a stopping unit, derived from the reason for its state.
-fn stopping(why: &str) -> &'static str {
+fn stopping_sub_state(why: &str) -> &'static str {
     match why {
         STOP_RUNS => "stop",
         KILLED => "stop-sigkill",
@@ -73,32 +73,33 @@ fn stopping(why: &str) -> &'static str {
 
 /// The exit code of `is-active` for these units; `None` is a unit that does not exist.
 pub fn is_active(units: &[Option<&UnitStatus>]) -> u8 {
-    asked(units, &["active"], NOT_ACTIVE)
+    query_exit_code(units, &["active"], NOT_ACTIVE)
 }
 
 /// The exit code of `is-failed` for these units; `None` is a unit that does not exist.
 pub fn is_failed(units: &[Option<&UnitStatus>]) -> u8 {
-    asked(units, &["failed"], NO)
+    query_exit_code(units, &["failed"], FAILURE)
 }
 
-/// `OK` if the `ActiveState` of any unit is in `good`, otherwise `else_code`; `UNKNOWN` if none of the units exists.
-fn asked(units: &[Option<&UnitStatus>], good: &[&str], else_code: u8) -> u8 {
+/// `OK` if the `ActiveState` of any unit is in `good`, otherwise `else_code`; `NO_SUCH_UNIT` if none of the units
+/// exists.
+fn query_exit_code(units: &[Option<&UnitStatus>], good: &[&str], else_code: u8) -> u8 {
     let mut known = units.iter().flatten().peekable();
     if known.peek().is_none() {
-        return UNKNOWN;
+        return NO_SUCH_UNIT;
     }
-    if known.any(|unit| good.contains(&words(unit).active)) { OK } else { else_code }
+    if known.any(|unit| good.contains(&systemd_state(unit).active)) { OK } else { else_code }
 }
 
 /// The exit code of `status` for one unit.
 pub fn status(unit: &UnitStatus) -> u8 {
-    if words(unit).active == "active" { OK } else { NOT_ACTIVE }
+    if systemd_state(unit).active == "active" { OK } else { NOT_ACTIVE }
 }
 
 /// The state of the node: `stopping`; `degraded` if a unit has failed or its first start fails repeatedly; `starting`
 /// until every wanted unit was ready once; otherwise `running`.
-pub fn system(status: &Status) -> &'static str {
-    let failed = |unit: &UnitStatus| words(unit).active == "failed" || first_start_fails(unit);
+pub fn system_state(status: &Status) -> &'static str {
+    let failed = |unit: &UnitStatus| systemd_state(unit).active == "failed" || first_start_fails(unit);
     if status.goal.is_some() {
         "stopping"
     } else if status.units.iter().any(failed) {
@@ -112,7 +113,7 @@ pub fn system(status: &Status) -> &'static str {
 
 /// Whether `unit` is starting or waiting and was never ready.
 fn in_first_start(unit: &UnitStatus) -> bool {
-    words(unit).active == "activating" && unit.first_ready_us.is_none()
+    systemd_state(unit).active == "activating" && unit.first_ready_us.is_none()
 }
 
 /// Whether `unit` had a failed start and was never ready.
@@ -123,54 +124,59 @@ fn first_start_fails(unit: &UnitStatus) -> bool {
 /// Whether the node is still starting: a unit is in its first start, or waits for a unit that can still become ready.
 pub fn is_starting_up(status: &Status) -> bool {
     // Waiting units that need a unit that cannot become ready.
-    let mut lost: BTreeSet<&str> = BTreeSet::new();
+    let mut blocked: BTreeSet<&str> = BTreeSet::new();
     // Each round adds the units that wait for units found in the round before.
     loop {
-        let is_lost = |need: &String| {
+        let is_blocked = |need: &String| {
             let (name, optional) = need.strip_suffix('?').map_or((need.as_str(), false), |name| (name, true));
             let unit = status.units.iter().find(|unit| unit.name == name);
             unit.is_some_and(|unit| match Health::of(unit.state) {
                 Health::Idle => !optional,
                 Health::Bad => true,
-                Health::Good | Health::Going => first_start_fails(unit) || lost.contains(name),
+                Health::Good | Health::Changing => first_start_fails(unit) || blocked.contains(name),
             })
         };
-        let waits =
-            |unit: &&UnitStatus| unit.state == UnitState::Waiting && unit.needs.iter().chain(&unit.binds).any(is_lost);
+        let waits = |unit: &&UnitStatus| {
+            unit.state == UnitState::Waiting && unit.needs.iter().chain(&unit.binds).any(is_blocked)
+        };
         let found: BTreeSet<&str> = status.units.iter().filter(waits).map(|unit| unit.name.as_str()).collect();
-        if found.len() == lost.len() {
+        if found.len() == blocked.len() {
             break;
         }
-        lost = found;
+        blocked = found;
     }
     let comes =
-        |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !lost.contains(unit.name.as_str());
+        |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !blocked.contains(unit.name.as_str());
     status.goal.is_none() && status.units.iter().any(comes)
 }
 
 /// How the last run of a unit's main process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct MainExit {
     /// As in waitid(2): 1 exited, 2 killed, 3 dumped core.
     pub code: u8,
     /// The exit status, or the number of the signal.
     pub status: i32,
     /// The OOM killer killed it.
-    pub memory: bool,
+    pub oom_killed: bool,
 }
 
-impl End {
+impl MainExit {
     /// Parses `last_exit` of the status document; `None` if systemd has no term for it.
-    pub fn of(last_exit: &str) -> Option<End> {
+    pub fn parse(last_exit: &str) -> Option<MainExit> {
         if let Some(status) = last_exit.strip_prefix("exit ") {
-            return Some(End { code: 1, status: status.parse().ok()?, memory: false });
+            return Some(MainExit { code: 1, status: status.parse().ok()?, oom_killed: false });
         }
         let (name, more) = match last_exit.strip_prefix("signal ")?.split_once(", ") {
             Some((name, more)) => (name, more),
             None => (last_exit.strip_prefix("signal ")?, ""),
         };
         let number = signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok())?;
-        Some(End { code: if more == "core dumped" { 3 } else { 2 }, status: number, memory: more == "out of memory" })
+        Some(MainExit {
+            code: if more == "core dumped" { 3 } else { 2 },
+            status: number,
+            oom_killed: more == "out of memory",
+        })
     }
 
     /// `exited`, `killed` or `dumped`.
@@ -189,49 +195,49 @@ pub fn result(unit: &UnitStatus) -> &'static str {
         return "success";
     }
     let why = unit.why.as_deref().unwrap_or_default();
-    let end = unit.last_exit.as_deref().and_then(End::of);
+    let end = unit.last_exit.as_deref().and_then(MainExit::parse);
     match () {
         () if unit.state == UnitState::Stuck || why.starts_with(NOT_READY) => "timeout",
         () if why.starts_with(GAVE_UP) => "start-limit-hit",
         () if why.starts_with(NO_WATCHDOG) || why.starts_with(TRIGGERED) => "watchdog",
         () if why.starts_with(NO_PROCESS) => "resources",
         () => match end {
-            Some(End { memory: true, .. }) => "oom-kill",
-            Some(End { code: 2, .. }) => "signal",
-            Some(End { code: 3, .. }) => "core-dump",
+            Some(MainExit { oom_killed: true, .. }) => "oom-kill",
+            Some(MainExit { code: 2, .. }) => "signal",
+            Some(MainExit { code: 3, .. }) => "core-dump",
             _ => "exit-code",
         },
     }
 }
 
 /// The suffix of the names of services.
-const SERVICE: &str = ".service";
+const SERVICE_SUFFIX: &str = ".service";
 
 /// The suffixes of systemd's other types of units, which are not supported here.
-const OTHERS: &[&str] =
+const UNSUPPORTED_TYPES: &[&str] =
     &["automount", "device", "mount", "path", "scope", "slice", "socket", "swap", "target", "timer"];
 
 /// The systemd name of the unit `name`: `web.service`.
-pub fn id(name: &str) -> String {
-    if name.ends_with(SERVICE) { name.to_owned() } else { format!("{name}{SERVICE}") }
+pub fn unit_id(name: &str) -> String {
+    if name.ends_with(SERVICE_SUFFIX) { name.to_owned() } else { format!("{name}{SERVICE_SUFFIX}") }
 }
 
 /// The name `typed` without the suffix `.service`.
-pub fn bare(typed: &str) -> &str {
-    typed.strip_suffix(SERVICE).filter(|name| !name.is_empty()).unwrap_or(typed)
+pub fn strip_service_suffix(typed: &str) -> &str {
+    typed.strip_suffix(SERVICE_SUFFIX).filter(|name| !name.is_empty()).unwrap_or(typed)
 }
 
 /// The type of unit, such as `timer`, if `typed` has the suffix of an unsupported type.
-pub fn foreign(typed: &str) -> Option<&'static str> {
+pub fn unsupported_type(typed: &str) -> Option<&'static str> {
     let (_, end) = typed.rsplit_once('.')?;
-    OTHERS.iter().find(|kind| **kind == end).copied()
+    UNSUPPORTED_TYPES.iter().find(|kind| **kind == end).copied()
 }
 
 impl Status {
     /// Finds the unit with the name `typed`, or with that name without `.service`.
-    pub fn called(&self, typed: &str) -> Option<&UnitStatus> {
+    pub fn find_unit(&self, typed: &str) -> Option<&UnitStatus> {
         let named = |name: &str| self.units.iter().find(|unit| unit.name == name);
-        named(typed).or_else(|| named(bare(typed)))
+        named(typed).or_else(|| named(strip_service_suffix(typed)))
     }
 }
 
@@ -279,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_has_its_words_and_codes() {
+    fn every_state_maps_to_systemd_states_and_codes() {
         for (state, why, active, sub, codes) in [
             ("up", None, "active", "running", (0, 1, 0)),
             ("done", None, "active", "exited", (0, 1, 0)),
@@ -297,7 +303,7 @@ mod tests {
             ("skipped", Some("NODE_K3S_ENABLED is not set"), "inactive", "dead", (3, 1, 3)),
         ] {
             let unit = unit(state, why);
-            assert_eq!(words(&unit), Words { active, sub }, "{state} {why:?}");
+            assert_eq!(systemd_state(&unit), SystemdState { active, sub }, "{state} {why:?}");
             let some = [Some(&unit)];
             assert_eq!((is_active(&some), is_failed(&some), status(&unit)), codes, "{state}");
         }
@@ -308,20 +314,20 @@ mod tests {
         let (up, off, failed) = (unit("up", None), unit("off", None), unit("failed", None));
         assert_eq!(is_active(&[Some(&off), None, Some(&up)]), OK);
         assert_eq!(is_active(&[Some(&off), None]), NOT_ACTIVE);
-        assert_eq!(is_active(&[None, None]), UNKNOWN);
+        assert_eq!(is_active(&[None, None]), NO_SUCH_UNIT);
         assert_eq!(is_failed(&[Some(&up), Some(&failed)]), OK);
-        assert_eq!((is_failed(&[Some(&up)]), is_failed(&[None])), (NO, UNKNOWN));
+        assert_eq!((is_failed(&[Some(&up)]), is_failed(&[None])), (FAILURE, NO_SUCH_UNIT));
     }
 
     #[test]
-    fn the_node_has_a_word() {
+    fn system_state_follows_the_units() {
         let with = |units: Vec<UnitStatus>| Status { units, ..Status::default() };
         let again = UnitStatus { first_ready_us: Some(1), ..unit("backoff", None) };
-        assert_eq!(system(&with(vec![unit("up", None), unit("off", None), unit("skipped", None)])), "running");
-        assert_eq!(system(&with(vec![unit("up", None), unit("waiting", None)])), "starting");
-        assert_eq!(system(&with(vec![unit("up", None), again])), "running");
-        assert_eq!(system(&with(vec![unit("waiting", None), unit("failed", None)])), "degraded");
-        assert_eq!(system(&Status { goal: Some("exit".into()), ..Status::default() }), "stopping");
+        assert_eq!(system_state(&with(vec![unit("up", None), unit("off", None), unit("skipped", None)])), "running");
+        assert_eq!(system_state(&with(vec![unit("up", None), unit("waiting", None)])), "starting");
+        assert_eq!(system_state(&with(vec![unit("up", None), again])), "running");
+        assert_eq!(system_state(&with(vec![unit("waiting", None), unit("failed", None)])), "degraded");
+        assert_eq!(system_state(&Status { goal: Some("exit".into()), ..Status::default() }), "stopping");
     }
 
     #[test]
@@ -345,13 +351,13 @@ mod tests {
             (vec![unit("failed", None), needs("waiting", &["failed?"])], false, "degraded"),
         ] {
             let status = Status { units, ..Status::default() };
-            assert_eq!((is_starting_up(&status), system(&status)), (expected, word), "{:?}", status.units);
+            assert_eq!((is_starting_up(&status), system_state(&status)), (expected, word), "{:?}", status.units);
         }
     }
 
     #[test]
-    fn how_it_ended() {
-        let end = |code, status, memory| Some(End { code, status, memory });
+    fn last_exit_maps_to_a_result() {
+        let end = |code, status, oom_killed| Some(MainExit { code, status, oom_killed });
         for (text, expected, word) in [
             ("exit 0", end(1, 0, false), "success"),
             ("exit 78", end(1, 78, false), "exit-code"),
@@ -362,7 +368,7 @@ mod tests {
             ("signal KILL, out of memory", end(2, 9, true), "oom-kill"),
             ("not known", None, "exit-code"),
         ] {
-            assert_eq!(End::of(text), expected, "{text}");
+            assert_eq!(MainExit::parse(text), expected, "{text}");
             let state = if text == "exit 0" { "done" } else { "failed" };
             let unit = UnitStatus { last_exit: Some(text.into()), ..unit(state, None) };
             assert_eq!(result(&unit), word, "{text}");
@@ -383,22 +389,32 @@ mod tests {
     #[test]
     fn names() {
         assert_eq!(
-            (id("web"), id("web.service"), id("a.b")),
+            (unit_id("web"), unit_id("web.service"), unit_id("a.b")),
             ("web.service".into(), "web.service".into(), "a.b.service".into())
         );
         assert_eq!(
-            (bare("web.service"), bare("web"), bare(".service"), bare("a.timer")),
+            (
+                strip_service_suffix("web.service"),
+                strip_service_suffix("web"),
+                strip_service_suffix(".service"),
+                strip_service_suffix("a.timer")
+            ),
             ("web", "web", ".service", "a.timer")
         );
         assert_eq!(
-            (foreign("a.timer"), foreign("a.b"), foreign("a.service"), foreign("a")),
+            (
+                unsupported_type("a.timer"),
+                unsupported_type("a.b"),
+                unsupported_type("a.service"),
+                unsupported_type("a")
+            ),
             (Some("timer"), None, None, None)
         );
         let unit = |name: &str| UnitStatus { name: name.into(), ..UnitStatus::default() };
         let status = Status { units: ["a", "a.service", "b"].map(unit).to_vec(), ..Status::default() };
-        let called = |typed| status.called(typed).map(|unit| unit.name.as_str());
+        let find_unit = |typed| status.find_unit(typed).map(|unit| unit.name.as_str());
         assert_eq!(
-            (called("a"), called("a.service"), called("b.service"), called("c")),
+            (find_unit("a"), find_unit("a.service"), find_unit("b.service"), find_unit("c")),
             (Some("a"), Some("a.service"), Some("b"), None)
         );
     }

@@ -4,43 +4,44 @@
 use std::time::Duration;
 
 use super::property::{Origin, last_pid};
-use super::{End, NOTHING, Words, id, result, system, words};
-use crate::cli::columns::{aligned, plain, shortened};
+use super::{INACTIVE, MainExit, SystemdState, result, system_state, systemd_state, unit_id};
+use crate::cli::columns::{aligned, truncated};
 use crate::cli::size;
 use crate::control::status::{Status, UnitStatus};
 use crate::ctl::display::calendar;
-use crate::ctl::display::fit::painted;
+use crate::ctl::display::status_table::coloured;
+use crate::text::printable;
 use crate::unit::UnitState;
 use crate::unit::duration::short;
 
 /// The width of the labels.
-const LABEL: usize = 11;
+const LABEL_COLUMNS: usize = 11;
 
 /// Formatting options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
-    /// The longest line, in columns.
+    /// The maximum line width, in columns.
     pub limit: usize,
     /// Colours for a terminal.
     pub colours: bool,
     /// For lists: include inactive units.
     pub all: bool,
-    /// For lists: show the head line and the number of units.
+    /// For lists: show the header line and the number of units.
     pub legend: bool,
-    /// For lists: no `×` before failed units.
-    pub bare: bool,
+    /// For lists: omit the `×` before failed units.
+    pub plain: bool,
 }
 
 /// The symbol of a state.
-pub(super) fn glyph(words: Words) -> char {
-    match words.active {
+pub(super) fn glyph(systemd: SystemdState) -> char {
+    match systemd.active {
         "active" | "activating" | "deactivating" => '●',
         "failed" => '×',
         _ => '○',
     }
 }
 
-/// Text of labelled lines, each cut at the limit of the style.
+/// A page of labelled lines, each truncated at the limit of the style.
 struct Page {
     text: String,
     style: Style,
@@ -49,24 +50,24 @@ struct Page {
 impl Page {
     /// Adds a line `LABEL: TEXT`.
     fn line(&mut self, label: &str, text: &str) {
-        let line = format!("{label:>LABEL$}: {}", plain(text));
-        self.text.push_str(&shortened(&line, self.style.limit));
+        let line = format!("{label:>LABEL_COLUMNS$}: {}", printable(text));
+        self.text.push_str(&truncated(&line, self.style.limit));
         self.text.push('\n');
     }
 
     /// Like `line`; adds nothing if `text` is `None` or empty.
-    fn may(&mut self, label: &str, text: Option<String>) {
+    fn optional_line(&mut self, label: &str, text: Option<String>) {
         if let Some(text) = text.filter(|text| !text.is_empty()) {
             self.line(label, &text);
         }
     }
 
     /// Colours the last occurrence of `part`.
-    fn paint(&mut self, part: &str, state: UnitState) {
+    fn colour_last(&mut self, part: &str, state: UnitState) {
         if self.style.colours
             && let Some(at) = self.text.rfind(part)
         {
-            self.text.replace_range(at..at + part.len(), &painted(part, state));
+            self.text.replace_range(at..at + part.len(), &coloured(part, state));
         }
     }
 }
@@ -74,41 +75,44 @@ impl Page {
 impl Status {
     /// Formats the status of `unit`, a unit of this status. `origin` is its definition, `log` are its last log lines.
     pub fn unit_page(&self, unit: &UnitStatus, origin: Option<&Origin>, log: &[String], style: Style) -> String {
-        let words = words(unit);
+        let systemd = systemd_state(unit);
         let mut page = Page { text: String::new(), style };
-        let mark = glyph(words).to_string();
+        let mark = glyph(systemd).to_string();
         let description = Some(unit.description.as_str()).filter(|text| !text.is_empty());
-        let title = description.map_or_else(String::new, |text| format!(" - {}", plain(text)));
-        page.text.push_str(&shortened(&format!("{mark} {}{title}", plain(&id(&unit.name))), style.limit));
+        let title = description.map_or_else(String::new, |text| format!(" - {}", printable(text)));
+        page.text.push_str(&truncated(&format!("{mark} {}{title}", printable(&unit_id(&unit.name))), style.limit));
         page.text.push('\n');
-        page.paint(&mark, unit.state);
+        page.colour_last(&mark, unit.state);
         page.line("Loaded", &loaded(origin));
-        page.may("Drop-In", origin.and_then(|origin| origin.files.get(1..)).map(|files| files.join(", ")));
-        let state = match (words.active, result(unit)) {
+        page.optional_line("Drop-In", origin.and_then(|origin| origin.files.get(1..)).map(|files| files.join(", ")));
+        let state = match (systemd.active, result(unit)) {
             ("failed", result) => format!("failed (Result: {result})"),
-            (active, "success") => format!("{active} ({})", words.sub),
-            (active, result) => format!("{active} ({}) (Result: {result})", words.sub),
+            (active, "success") => format!("{active} ({})", systemd.sub),
+            (active, result) => format!("{active} ({}) (Result: {result})", systemd.sub),
         };
-        let lasted = calendar::span(self.written.saturating_sub(unit.since));
-        page.line("Active", &format!("{state} since {}; {lasted} ago", calendar::shown(unit.since)));
-        page.paint(&state, unit.state);
-        page.may("Why", unit.why.clone());
-        page.may("Pending", unit.pending.map(|wish| wish.to_string()));
-        page.may("Main PID", main(unit));
-        page.may("Restarts", Some(unit.restarts).filter(|restarts| *restarts > 0).map(|restarts| restarts.to_string()));
-        page.may("Status", unit.status.as_deref().map(|text| format!("\"{text}\"")));
+        let elapsed = calendar::format_duration(self.written.saturating_sub(unit.since));
+        page.line("Active", &format!("{state} since {}; {elapsed} ago", calendar::format_time(unit.since)));
+        page.colour_last(&state, unit.state);
+        page.optional_line("Why", unit.why.clone());
+        page.optional_line("Pending", unit.pending.map(|operation| operation.to_string()));
+        page.optional_line("Main PID", main_pid(unit));
+        page.optional_line(
+            "Restarts",
+            Some(unit.restarts).filter(|restarts| *restarts > 0).map(|restarts| restarts.to_string()),
+        );
+        page.optional_line("Status", unit.status.as_deref().map(|text| format!("\"{text}\"")));
         if let Some(usage) = &unit.usage {
-            page.may("Tasks", usage.pids.map(|pids| pids.to_string()));
-            let peak = usage.memory_peak.map_or_else(String::new, |peak| format!(" (peak: {})", size::shown(peak)));
-            page.may("Memory", usage.memory.map(|memory| format!("{}{peak}", size::shown(memory))));
-            page.may("CPU", usage.cpu_us.map(|micros| short(Duration::from_micros(micros))));
+            page.optional_line("Tasks", usage.pids.map(|pids| pids.to_string()));
+            let peak = usage.memory_peak.map_or_else(String::new, |peak| format!(" (peak: {})", size::format(peak)));
+            page.optional_line("Memory", usage.memory.map(|memory| format!("{}{peak}", size::format(memory))));
+            page.optional_line("CPU", usage.cpu_us.map(|micros| short(Duration::from_micros(micros))));
             page.line("CGroup", &format!("/{}.service", unit.name));
         }
         if !log.is_empty() {
             page.text.push('\n');
         }
         for line in log {
-            page.text.push_str(&shortened(&plain(line), style.limit));
+            page.text.push_str(&truncated(&printable(line), style.limit));
             page.text.push('\n');
         }
         page.text
@@ -116,21 +120,21 @@ impl Status {
 
     /// Formats the status of the node with the name `name`.
     pub fn node_page(&self, name: &str, style: Style) -> String {
-        let mut page = Page { text: format!("● {}\n", plain(name)), style };
-        let state = system(self);
+        let mut page = Page { text: format!("● {}\n", printable(name)), style };
+        let state = system_state(self);
         let colour = match state {
             "running" => UnitState::Up,
             "degraded" => UnitState::Failed,
             _ => UnitState::Waiting,
         };
-        page.paint("●", colour);
+        page.colour_last("●", colour);
         page.line("State", state);
-        page.paint(state, colour);
-        let failed = self.units.iter().filter(|unit| words(unit).active == "failed").count();
+        page.colour_last(state, colour);
+        let failed = self.units.iter().filter(|unit| systemd_state(unit).active == "failed").count();
         page.line("Units", &format!("{} loaded", self.units.len()));
         page.line("Failed", &format!("{failed} {}", if failed == 1 { "unit" } else { "units" }));
-        let lasted = calendar::span(self.written.saturating_sub(self.started));
-        page.line("Since", &format!("{}; {lasted} ago", calendar::shown(self.started)));
+        let elapsed = calendar::format_duration(self.written.saturating_sub(self.started));
+        page.line("Since", &format!("{}; {elapsed} ago", calendar::format_time(self.started)));
         page.line("Init", &self.program);
         page.text
     }
@@ -138,12 +142,12 @@ impl Status {
     /// Formats `units` as a table, one a line.
     pub fn list(&self, units: &[&UnitStatus], style: Style) -> String {
         let shown: Vec<&UnitStatus> =
-            units.iter().copied().filter(|unit| style.all || words(unit) != NOTHING).collect();
+            units.iter().copied().filter(|unit| style.all || systemd_state(unit) != INACTIVE).collect();
         let row = |unit: &&UnitStatus| {
-            let words = words(unit);
-            let id = plain(&id(&unit.name));
-            let description = if unit.description.is_empty() { id.clone() } else { plain(&unit.description) };
-            [id, "loaded".to_owned(), words.active.to_owned(), words.sub.to_owned(), description]
+            let systemd = systemd_state(unit);
+            let id = printable(&unit_id(&unit.name));
+            let description = if unit.description.is_empty() { id.clone() } else { printable(&unit.description) };
+            [id, "loaded".to_owned(), systemd.active.to_owned(), systemd.sub.to_owned(), description]
         };
         let head = ["UNIT", "LOAD", "ACTIVE", "SUB", "DESCRIPTION"].map(str::to_owned);
         let heads = usize::from(style.legend && !shown.is_empty());
@@ -151,11 +155,11 @@ impl Status {
         let units = std::iter::repeat_n(None, heads).chain(shown.iter().map(Some));
         let mut text = String::new();
         for (line, unit) in aligned(&rows, " ").iter().zip(units) {
-            let failed = unit.is_some_and(|unit| words(unit).active == "failed");
+            let failed = unit.is_some_and(|unit| systemd_state(unit).active == "failed");
             let mark = if failed { "× " } else { "  " };
-            let cut = shortened(&format!("{}{line}", if style.bare { "" } else { mark }), style.limit);
+            let cut = truncated(&format!("{}{line}", if style.plain { "" } else { mark }), style.limit);
             let cut = cut.trim_end();
-            text.push_str(&if failed && style.colours { painted(cut, UnitState::Failed) } else { cut.to_owned() });
+            text.push_str(&if failed && style.colours { coloured(cut, UnitState::Failed) } else { cut.to_owned() });
             text.push('\n');
         }
         if style.legend {
@@ -183,11 +187,11 @@ fn loaded(origin: Option<&Origin>) -> String {
 }
 
 /// The value of `Main PID`: the pid of the main process, or how the last one ended.
-fn main(unit: &UnitStatus) -> Option<String> {
+fn main_pid(unit: &UnitStatus) -> Option<String> {
     if let Some(pid) = unit.pid {
         return Some(pid.to_string());
     }
-    let end = End::of(unit.last_exit.as_deref()?)?;
+    let end = MainExit::parse(unit.last_exit.as_deref()?)?;
     let pid = last_pid(unit).map_or_else(String::new, |pid| format!("{pid} "));
     let how = match end.code {
         1 => format!("status={}", end.status),

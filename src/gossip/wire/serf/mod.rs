@@ -7,14 +7,14 @@ mod relay;
 mod state;
 
 use super::message::{Addr, typed};
-use super::pack::{Malformed, read, record};
+use super::msgpack::{Malformed, read, record};
 use super::tags::Tags;
 use crate::gossip::Name;
 
 pub use key::{KeyRequest, KeyResponse};
 pub use query::{Filter, Filters, Query, QueryResponse, flag};
 pub use relay::Relay;
-pub use state::{PastEvent, RING, Ring, Slot, UserState};
+pub use state::{PastEvent, RING_SLOTS, Ring, Slot, UserState};
 
 /// The type bytes of messages.
 mod kind {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_has_every_slot_in_its_place() {
+    fn the_ring_has_every_slot_at_its_index() {
         let slot = |ltime| Slot { ltime, events: vec![PastEvent { name: Name::from("e"), payload: vec![1] }] };
         let state = |slots: &[u64]| {
             let events = Ring(slots.iter().map(|ltime| slot(*ltime)).collect());

@@ -2,7 +2,7 @@
 
 use crate::gossip::Name;
 use crate::gossip::wire::message::{Addr, typed};
-use crate::gossip::wire::pack::{Malformed, Reader, record};
+use crate::gossip::wire::msgpack::{Malformed, Reader, record};
 
 use super::kind;
 

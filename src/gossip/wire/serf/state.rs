@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::gossip::Name;
-use crate::gossip::wire::pack::{Malformed, Pack, Reader, Unpack, Writer, record};
+use crate::gossip::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
 
 /// Number of slots in Serf's ring of recent events, and in that of recent queries.
-pub const RING: usize = 512;
+pub const RING_SLOTS: usize = 512;
 
 /// A recent event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,21 +49,21 @@ record!(UserState {
     "QueryLTime" => query_ltime,
 });
 
-/// The filled slots, in any order. On the wire they are an array of [`RING`] slots, each at its index. If two have the
-/// same index, the last one is sent.
+/// The filled slots, in any order. On the wire they are an array of [`RING_SLOTS`] slots, each at its index. If two
+/// have the same index, the last one is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ring(pub Vec<Slot>);
 
 impl Pack for Ring {
     fn pack(&self, out: &mut Writer) {
-        let mut places = [None; RING];
+        let mut entries = [None; RING_SLOTS];
         for slot in &self.0 {
-            if let Some(place) = places.get_mut(slot.ltime as usize % RING) {
-                *place = Some(slot);
+            if let Some(entry) = entries.get_mut(slot.ltime as usize % RING_SLOTS) {
+                *entry = Some(slot);
             }
         }
-        out.array(places.len());
-        places.iter().for_each(|slot| slot.pack(out));
+        out.array(entries.len());
+        entries.iter().for_each(|slot| slot.pack(out));
     }
 }
 

@@ -1,23 +1,23 @@
 //! Decodes the decrypted and decompressed message of a stream. Each piece is decoded when it arrives, so that only the
 //! decoded values stay in memory.
 
-use super::{Content, Failure, LARGEST, SEALED, UserHeader};
+use super::{Content, Failure, MAX_ENCRYPTED_BYTES, MAX_STREAM_BYTES, UserHeader};
 use crate::gossip::wire::message::kind;
-use crate::gossip::wire::pack::{Malformed, Objects, read};
-use crate::gossip::wire::push_pull::{Header, NODES, NodeState, PushPull};
+use crate::gossip::wire::msgpack::{Malformed, Objects, read};
+use crate::gossip::wire::push_pull::{Header, MAX_NODES, NodeState, PushPull};
 
 /// Size limit of one value: a node, a ping or an error.
-const VALUE: usize = 64 * 1024;
+const MAX_VALUE_BYTES: usize = 64 * 1024;
 
 /// The part that is expected next.
 #[derive(Clone, Copy, Debug)]
-enum Due {
+enum Expected {
     Kind,
     /// The value of a message of this type, or its header.
     Value(u8),
-    /// This many nodes, then this many bytes of the layer above.
+    /// This many nodes, then this many bytes of the delegate.
     Nodes(u32, usize),
-    /// In a message of this type, this many bytes of the layer above.
+    /// In a message of this type, this many bytes of the delegate.
     User(u8, usize),
 }
 
@@ -25,8 +25,8 @@ enum Due {
 #[derive(Debug)]
 pub(super) struct Body {
     /// The accepted message types.
-    takes: &'static [u8],
-    due: Due,
+    accepted_kinds: &'static [u8],
+    expected: Expected,
     bytes: Objects,
     state: PushPull,
     taken: usize,
@@ -34,75 +34,81 @@ pub(super) struct Body {
 
 impl Body {
     /// Creates a message without any bytes.
-    pub(super) fn new(takes: &'static [u8]) -> Body {
-        Body { takes, due: Due::Kind, bytes: Objects::new(VALUE), state: PushPull::default(), taken: 0 }
+    pub(super) fn new(accepted_kinds: &'static [u8]) -> Body {
+        Body {
+            accepted_kinds,
+            expected: Expected::Kind,
+            bytes: Objects::new(MAX_VALUE_BYTES),
+            state: PushPull::default(),
+            taken: 0,
+        }
     }
 
     /// Estimated number of bytes that the message keeps in memory.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.taken + self.state.nodes.len() * size_of::<NodeState>()
     }
 
     /// Decodes the next bytes of the stream, and returns the message once it is complete. Further bytes are ignored.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Option<Content>, Malformed> {
         self.taken += bytes.len();
-        if self.taken > LARGEST {
+        if self.taken > MAX_STREAM_BYTES {
             return Err(Malformed("a stream that is too long"));
         }
         self.bytes.feed(bytes);
         loop {
-            match self.due {
-                Due::Kind => {
+            match self.expected {
+                Expected::Kind => {
                     let Some(kind) = self.bytes.raw(1).first() else { return Ok(None) };
-                    if !self.takes.contains(kind) {
+                    if !self.accepted_kinds.contains(kind) {
                         return Err(Malformed("a type of message that does not belong here"));
                     }
-                    self.due = Due::Value(*kind);
+                    self.expected = Expected::Value(*kind);
                 }
-                Due::Value(kind) => {
+                Expected::Value(kind) => {
                     let Some(value) = self.bytes.take()? else { return Ok(None) };
                     match kind {
                         kind::PING => return read(value).map(|ping| Some(Content::Ping(ping))),
                         kind::ACK => return read(value).map(|ack| Some(Content::Ack(ack))),
                         kind::ERROR => return read(value).map(|Failure { error }| Some(Content::Error(error))),
-                        kind::USER => self.due = Due::User(kind, length(read::<UserHeader>(value)?.length)?),
+                        kind::USER => self.expected = Expected::User(kind, length(read::<UserHeader>(value)?.length)?),
                         kind::PUSH_PULL => {
                             let header: Header = read(value)?;
-                            if header.nodes as usize > NODES {
+                            if header.nodes as usize > MAX_NODES {
                                 return Err(Malformed("more nodes than a cluster has"));
                             }
                             self.state.join = header.join;
-                            self.due = Due::Nodes(header.nodes, length(header.user)?);
+                            self.expected = Expected::Nodes(header.nodes, length(header.user)?);
                         }
                         _ => return Err(Malformed("a type of message that streams do not have")),
                     }
                 }
-                Due::Nodes(0, user) => self.due = Due::User(kind::PUSH_PULL, user),
-                Due::Nodes(nodes, user) => {
+                Expected::Nodes(0, user) => self.expected = Expected::User(kind::PUSH_PULL, user),
+                Expected::Nodes(nodes, user) => {
                     let Some(node) = self.bytes.take()? else { return Ok(None) };
                     self.state.nodes.push(read(node)?);
-                    self.due = Due::Nodes(nodes - 1, user);
+                    self.expected = Expected::Nodes(nodes - 1, user);
                 }
-                Due::User(kind, 0) => {
+                Expected::User(kind, 0) => {
                     let state = std::mem::take(&mut self.state);
                     let user = kind == kind::USER;
                     return Ok(Some(if user { Content::User(state.user) } else { Content::PushPull(state) }));
                 }
-                Due::User(kind, count) => {
+                Expected::User(kind, count) => {
                     let bytes = self.bytes.raw(count);
                     if bytes.is_empty() {
                         return Ok(None);
                     }
                     self.state.user.extend_from_slice(bytes);
-                    self.due = Due::User(kind, count - bytes.len());
+                    self.expected = Expected::User(kind, count - bytes.len());
                 }
             }
         }
     }
 }
 
-/// Checks the announced length of the layer above's part, and returns it.
+/// Validates the announced length of the delegate's part, and returns it.
 fn length(announced: u32) -> Result<usize, Malformed> {
-    let length = usize::try_from(announced).ok().filter(|length| *length <= SEALED);
+    let length = usize::try_from(announced).ok().filter(|length| *length <= MAX_ENCRYPTED_BYTES);
     length.ok_or(Malformed("a state that is too long"))
 }

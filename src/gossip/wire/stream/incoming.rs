@@ -3,27 +3,27 @@
 use std::fmt;
 
 use super::body::Body;
-use super::{Content, LARGEST, Reply, Request, SEALED, direct_payload, head};
-use crate::gossip::wire::crypt::Seal;
+use super::{Content, MAX_ENCRYPTED_BYTES, MAX_STREAM_BYTES, Reply, Request, direct_payload, head};
+use crate::gossip::wire::crypt::AuthTag;
 use crate::gossip::wire::layers::{Layers, Refusal};
 use crate::gossip::wire::message::kind;
-use crate::gossip::wire::pack::{Extent, Malformed};
+use crate::gossip::wire::msgpack::{Extent, Malformed};
 use crate::gossip::wire::{crypt, lzw};
 
-/// Compressed bytes may expand to this many times their length, plus [`SLACK`]. The messages of real members rarely
-/// compress that well.
-const EXPANSION: usize = 64;
+/// Compressed bytes may expand to this many times their length, plus [`EXPANSION_SLACK_BYTES`]. Legitimate messages
+/// rarely compress that well.
+const MAX_EXPANSION_RATIO: usize = 64;
 /// Number of bytes that any message may expand to: enough for a full ring of events with only zeros.
-const SLACK: usize = 1 << 20;
+const EXPANSION_SLACK_BYTES: usize = 1 << 20;
 
 /// Number of decrypted bytes that are decoded at once.
-const PIECE: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
-const CUT: Malformed = Malformed("a stream that ends in the middle of its message");
+const TRUNCATED: Malformed = Malformed("a stream that ends in the middle of its message");
 
 /// The part that is expected next.
 #[derive(Debug)]
-enum Due {
+enum Expected {
     Kind,
     /// The whole encrypted message.
     Sealed,
@@ -36,17 +36,20 @@ enum Due {
 
 /// A [`Request`] or a [`Reply`] that is being received.
 pub struct Incoming<T> {
-    due: Due,
+    expected: Expected,
     /// Bytes that can only be decoded when all have arrived.
     buffer: Vec<u8>,
     body: Body,
-    seal: Option<Seal>,
+    seal: Option<AuthTag>,
     of: fn(Content) -> Option<T>,
 }
 
 impl<T> fmt::Debug for Incoming<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Incoming").field("due", &self.due).field("held", &self.held()).finish_non_exhaustive()
+        f.debug_struct("Incoming")
+            .field("due", &self.expected)
+            .field("held", &self.buffered_bytes())
+            .finish_non_exhaustive()
     }
 }
 
@@ -59,7 +62,7 @@ impl Default for Incoming<Request> {
 impl Incoming<Request> {
     /// Begins to receive a request.
     pub fn new() -> Incoming<Request> {
-        Incoming::taking(&[kind::PING, kind::PUSH_PULL, kind::USER], |content| match content {
+        Incoming::accepting(&[kind::PING, kind::PUSH_PULL, kind::USER], |content| match content {
             Content::Ping(ping) => Some(Request::Ping(ping)),
             Content::PushPull(state) => Some(Request::PushPull(state)),
             Content::User(bytes) => Some(Request::User(bytes)),
@@ -78,7 +81,7 @@ impl Default for Incoming<Reply> {
 impl Incoming<Reply> {
     /// Begins to receive a reply.
     pub fn new() -> Incoming<Reply> {
-        Incoming::taking(&[kind::ACK, kind::PUSH_PULL, kind::ERROR], |content| match content {
+        Incoming::accepting(&[kind::ACK, kind::PUSH_PULL, kind::ERROR], |content| match content {
             Content::Ack(ack) => Some(Reply::Ack(ack)),
             Content::PushPull(state) => Some(Reply::PushPull(state)),
             Content::Error(error) => Some(Reply::Error(error)),
@@ -89,58 +92,58 @@ impl Incoming<Reply> {
 
 impl<T> Incoming<T> {
     /// Begins to receive a message of one of these kinds.
-    fn taking(takes: &'static [u8], of: fn(Content) -> Option<T>) -> Incoming<T> {
-        Incoming { due: Due::Kind, buffer: Vec::new(), body: Body::new(takes), seal: None, of }
+    fn accepting(accepted_kinds: &'static [u8], of: fn(Content) -> Option<T>) -> Incoming<T> {
+        Incoming { expected: Expected::Kind, buffer: Vec::new(), body: Body::new(accepted_kinds), seal: None, of }
     }
 
     /// The tag of the encrypted message, once a key has decrypted it.
-    pub fn seal(&self) -> Option<&Seal> {
+    pub fn seal(&self) -> Option<&AuthTag> {
         self.seal.as_ref()
     }
 
     /// An estimate of its memory in bytes: never much more than has arrived.
-    pub fn held(&self) -> usize {
-        self.buffer.len() + self.body.held()
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len() + self.body.buffered_bytes()
     }
 
     /// Decodes more bytes, and returns the message once it is complete. After that, or after an error, it must not be
     /// called again.
     pub fn feed(&mut self, bytes: &[u8], layers: &Layers<'_>) -> Result<Option<T>, Refusal> {
-        let content = match self.due {
-            Due::Body => self.body.feed(bytes)?,
+        let content = match self.expected {
+            Expected::Body => self.body.feed(bytes)?,
             _ => {
                 self.buffer.extend_from_slice(bytes);
-                self.go_on(layers)?
+                self.decode_buffered(layers)?
             }
         };
         Ok(content.and_then(self.of))
     }
 
     /// Decodes the buffered bytes as far as possible.
-    fn go_on(&mut self, layers: &Layers<'_>) -> Result<Option<Content>, Refusal> {
+    fn decode_buffered(&mut self, layers: &Layers<'_>) -> Result<Option<Content>, Refusal> {
         loop {
-            match &mut self.due {
-                Due::Kind => {
+            match &mut self.expected {
+                Expected::Kind => {
                     let Some(kind) = self.buffer.first() else { return Ok(None) };
-                    self.due = match (*kind, layers.keyring) {
-                        (kind::LABEL, _) if (self.of)(Content::Direct(Vec::new())).is_some() => Due::Direct,
+                    self.expected = match (*kind, layers.keyring) {
+                        (kind::LABEL, _) if (self.of)(Content::Direct(Vec::new())).is_some() => Expected::Direct,
                         (kind::LABEL, _) => return Err(Refusal::Label),
-                        (kind::ENCRYPT, Some(_)) => Due::Sealed,
+                        (kind::ENCRYPT, Some(_)) => Expected::Sealed,
                         (kind::ENCRYPT, None) => return Err(Refusal::Encrypted),
                         (_, Some(_)) => return Err(Refusal::Plain),
-                        (kind::COMPRESS, None) => Due::Compressed(Extent::default()),
-                        (_, None) => Due::Body,
+                        (kind::COMPRESS, None) => Expected::Compressed(Extent::default()),
+                        (_, None) => Expected::Body,
                     };
                 }
-                Due::Sealed => {
+                Expected::Sealed => {
                     let Some((inside, seal)) = opened(&mut self.buffer, layers)? else { return Ok(None) };
                     self.seal = Some(seal);
                     return self.whole(&inside).map(Some);
                 }
-                Due::Compressed(extent) => {
+                Expected::Compressed(extent) => {
                     let frame = self.buffer.get(1..).unwrap_or_default();
                     let end = extent.end(frame)?;
-                    if extent.least() > SEALED {
+                    if extent.min_length() > MAX_ENCRYPTED_BYTES {
                         return Err(Malformed("a stream that is too long").into());
                     }
                     if end.is_none() {
@@ -149,40 +152,42 @@ impl<T> Incoming<T> {
                     let all = std::mem::take(&mut self.buffer);
                     return self.whole(&all).map(Some);
                 }
-                Due::Direct => return Ok(direct_payload(&self.buffer)?.map(|payload| Content::Direct(payload.into()))),
-                Due::Body => return Ok(self.body.feed(&std::mem::take(&mut self.buffer))?),
+                Expected::Direct => {
+                    return Ok(direct_payload(&self.buffer)?.map(|payload| Content::Direct(payload.into())));
+                }
+                Expected::Body => return Ok(self.body.feed(&std::mem::take(&mut self.buffer))?),
             }
         }
     }
 
     /// Decodes a complete message.
     fn whole(&mut self, bytes: &[u8]) -> Result<Content, Refusal> {
-        self.due = Due::Body;
+        self.expected = Expected::Body;
         let [kind::COMPRESS, frame @ ..] = bytes else {
-            let mut pieces = bytes.chunks(PIECE).map(|piece| self.body.feed(piece));
+            let mut pieces = bytes.chunks(CHUNK_BYTES).map(|piece| self.body.feed(piece));
             let content = pieces.find_map(Result::transpose).transpose()?;
-            return Ok(content.ok_or(CUT)?);
+            return Ok(content.ok_or(TRUNCATED)?);
         };
         let compressed = lzw::body(frame)?;
-        let largest = LARGEST.min(SLACK + compressed.len() * EXPANSION);
+        let max_bytes = MAX_STREAM_BYTES.min(EXPANSION_SLACK_BYTES + compressed.len() * MAX_EXPANSION_RATIO);
         let mut content = None;
-        lzw::expand(&compressed, largest, |piece| {
+        lzw::decompress(&compressed, max_bytes, |piece| {
             content = self.body.feed(piece)?;
             Ok(content.is_none())
         })?;
-        Ok(content.ok_or(CUT)?)
+        Ok(content.ok_or(TRUNCATED)?)
     }
 }
 
 /// Decrypts a message, and returns it with its tag; `None` while it is incomplete.
-fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, Seal)>, Refusal> {
+fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, AuthTag)>, Refusal> {
     let Some((front, rest)) = buffer.split_first_chunk::<5>() else { return Ok(None) };
     let [_, length @ ..] = *front;
     let length = u32::from_be_bytes(length) as usize;
-    if length > SEALED {
+    if length > MAX_ENCRYPTED_BYTES {
         return Err(Malformed("a stream that is too long").into());
     }
-    if length < crypt::OVERHEAD {
+    if length < crypt::ENCRYPTION_OVERHEAD_BYTES {
         return Err(Malformed("a seal with nothing in it").into());
     }
     if rest.len() < length {
@@ -191,7 +196,7 @@ fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, 
     let mut sealed = std::mem::take(buffer);
     sealed.truncate(5 + length);
     sealed.drain(..5);
-    let seal = *sealed.last_chunk().ok_or(CUT)?;
+    let seal = *sealed.last_chunk().ok_or(TRUNCATED)?;
     match layers.keyring {
         Some(ring) if ring.open(&head(length), &mut sealed) => Ok(Some((sealed, seal))),
         _ => Err(Refusal::Key),
@@ -202,14 +207,14 @@ fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, 
 mod tests {
     use super::Incoming;
     use crate::gossip::Name;
-    use crate::gossip::dice::tests::Seeded;
     use crate::gossip::wire::crypt::{Key, Keyring};
     use crate::gossip::wire::layers::{Layers, Refusal};
     use crate::gossip::wire::lzw;
     use crate::gossip::wire::message::{Ack, Addr, Ping, VSN};
-    use crate::gossip::wire::pack::Malformed;
+    use crate::gossip::wire::msgpack::Malformed;
     use crate::gossip::wire::push_pull::{NodeState, PushPull, State};
     use crate::gossip::wire::stream::{Reply, Request};
+    use crate::rng::SplitMix64;
 
     const PLAIN: Layers<'_> = Layers { keyring: None, compress: false };
 
@@ -245,18 +250,18 @@ mod tests {
             if let Some(request) = incoming.feed(piece, layers)? {
                 return Ok(Some(request));
             }
-            assert!(incoming.held() <= 64 * 1024 + 3 * stream.len() + 10 * 200 * 120);
+            assert!(incoming.buffered_bytes() <= 64 * 1024 + 3 * stream.len() + 10 * 200 * 120);
         }
         Ok(None)
     }
 
     #[test]
-    fn it_comes_as_it_went_however_it_is_cut() {
+    fn a_request_survives_a_round_trip_in_any_chunks() {
         let ring = ring(1);
         for bits in 0..4 {
             let layers = Layers { keyring: (bits & 1 != 0).then_some(&ring), compress: bits & 2 != 0 };
             for request in requests() {
-                let stream = request.encode(&layers, &mut Seeded(bits));
+                let stream = request.encode(&layers, &mut SplitMix64(bits));
                 for size in [1, 2, 3, 7, 1000, stream.len()] {
                     assert_eq!(fed(&stream, size, &layers), Ok(Some(request.clone())), "{bits} {size}");
                 }
@@ -269,12 +274,12 @@ mod tests {
     }
 
     #[test]
-    fn replies_come_too() {
+    fn a_reply_survives_a_round_trip() {
         let told = "Remote state is encrypted and encryption is not configured";
         for reply in
             [Reply::Ack(Ack { seq: 8, payload: Vec::new() }), Reply::PushPull(state(2)), Reply::Error(Name::from(told))]
         {
-            let stream = reply.encode(&PLAIN, &mut Seeded(1));
+            let stream = reply.encode(&PLAIN, &mut SplitMix64(1));
             assert_eq!(Incoming::<Reply>::new().feed(&stream, &PLAIN), Ok(Some(reply)));
         }
     }
@@ -282,7 +287,7 @@ mod tests {
     #[test]
     fn each_side_takes_what_belongs_to_it() {
         let wrong = Err(Refusal::Malformed(Malformed("a type of message that does not belong here")));
-        let ack = Reply::Ack(Ack::default()).encode(&PLAIN, &mut Seeded(1));
+        let ack = Reply::Ack(Ack::default()).encode(&PLAIN, &mut SplitMix64(1));
         assert_eq!(Incoming::<Request>::new().feed(&ack, &PLAIN), wrong);
         for kind in 0..=255 {
             if ![0, 6, 8, 9, 10, 244].contains(&kind) {
@@ -299,7 +304,7 @@ mod tests {
         let (ours, theirs) = (ring(1), ring(2));
         let (keyed, foreign) = (Layers { keyring: Some(&ours), ..PLAIN }, Layers { keyring: Some(&theirs), ..PLAIN });
         let request = Request::Ping(Ping::default());
-        let sent = |layers: &Layers<'_>| request.encode(layers, &mut Seeded(1));
+        let sent = |layers: &Layers<'_>| request.encode(layers, &mut SplitMix64(1));
         assert_eq!(fed(&sent(&PLAIN), 1, &keyed), Err(Refusal::Plain));
         assert_eq!(fed(&sent(&keyed), 1, &PLAIN), Err(Refusal::Encrypted));
         assert_eq!(fed(&sent(&foreign), 1, &keyed), Err(Refusal::Key));
@@ -315,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_is_not_waited_for_if_it_is_too_much() {
+    fn an_excessive_announced_length_is_refused_at_once() {
         let ours = ring(1);
         let keyed = Layers { keyring: Some(&ours), ..PLAIN };
         let long = Err(Refusal::Malformed(Malformed("a stream that is too long")));
@@ -339,14 +344,14 @@ mod tests {
     }
 
     #[test]
-    fn bombs_do_not_go_off() {
+    fn decompression_bombs_are_refused() {
         let bomb =
             lzw::compressed(&[b"\x08\x81\xaaUserMsgLen\xce\0\xff\xff\xff".to_vec(), vec![0; 0xff_ffff]].concat());
         let bomb = bomb.unwrap();
         assert!(bomb.len() < 16_000);
         let mut incoming = Incoming::<Request>::new();
         assert!(incoming.feed(&bomb, &PLAIN).is_err());
-        assert!(incoming.held() < 3 << 20, "{}", incoming.held());
+        assert!(incoming.buffered_bytes() < 3 << 20, "{}", incoming.buffered_bytes());
         // Nodes of one byte each.
         let nodes = [b"\x06\x81\xa5Nodes\xcd\x40\0".to_vec(), vec![0x80; 16_384]].concat();
         let Ok(Some(Request::PushPull(state))) = fed(&nodes, 100_000, &PLAIN) else { panic!() };

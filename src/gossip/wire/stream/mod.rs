@@ -5,18 +5,19 @@ mod incoming;
 
 use super::layers::{Layers, Refusal, sealed};
 use super::message::{Ack, Ping, kind, typed};
-use super::pack::{Malformed, record};
+use super::msgpack::{Malformed, record};
 use super::push_pull::PushPull;
-use crate::gossip::{Dice, Name};
+use crate::gossip::Name;
+use crate::rng::Rng;
 
 pub use incoming::Incoming;
 
 /// Size limit of an encrypted message in a stream.
-pub const SEALED: usize = 20 << 20;
+pub const MAX_ENCRYPTED_BYTES: usize = 20 << 20;
 /// Size limit of a request or a reply after decompression.
-pub const LARGEST: usize = 40 << 20;
+pub const MAX_STREAM_BYTES: usize = 40 << 20;
 /// Size limit of a direct request or its response.
-pub const DIRECT_BYTES: usize = 4 << 20;
+pub const MAX_DIRECT_BYTES: usize = 4 << 20;
 
 /// The first message on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +26,10 @@ pub enum Request {
     Ping(Ping),
     /// The sender's whole state. The reply contains the receiver's.
     PushPull(PushPull),
-    /// A message for the layer above, without a reply.
+    /// A message for the delegate, without a reply.
     User(Vec<u8>),
-    /// A message for a client, which also makes the reply. It has no layers: the two ends protect it themselves.
+    /// A request that is passed to an RPC client, which also supplies the reply. It is neither compressed nor encrypted
+    /// here: the two ends protect it themselves.
     Direct(Vec<u8>),
 }
 
@@ -38,13 +40,13 @@ pub enum Reply {
     Ack(Ack),
     /// The reply to a push/pull.
     PushPull(PushPull),
-    /// An error, in place of the other replies.
+    /// An error, instead of the other replies.
     Error(Name),
 }
 
 impl Request {
     /// Encodes the request with all layers.
-    pub fn encode(&self, layers: &Layers<'_>, dice: &mut dyn Dice) -> Vec<u8> {
+    pub fn encode(&self, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
         let message = match self {
             Request::Ping(ping) => typed(kind::PING, ping),
             Request::PushPull(state) => state.encode(),
@@ -55,19 +57,19 @@ impl Request {
                 message
             }
         };
-        wrapped(message, layers, dice)
+        wrapped(message, layers, rng)
     }
 }
 
 impl Reply {
     /// Encodes the reply with all layers.
-    pub fn encode(&self, layers: &Layers<'_>, dice: &mut dyn Dice) -> Vec<u8> {
+    pub fn encode(&self, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
         let message = match self {
             Reply::Ack(ack) => typed(kind::ACK, ack),
             Reply::PushPull(state) => state.encode(),
             Reply::Error(error) => typed(kind::ERROR, &Failure { error: error.clone() }),
         };
-        wrapped(message, layers, dice)
+        wrapped(message, layers, rng)
     }
 }
 
@@ -87,13 +89,13 @@ pub fn direct_payload(bytes: &[u8]) -> Result<Option<&[u8]>, Refusal> {
     };
     let Some((length, rest)) = rest.split_first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
-    if length > DIRECT_BYTES {
+    if length > MAX_DIRECT_BYTES {
         return Err(Malformed("a direct message that is too long").into());
     }
     Ok(rest.get(..length))
 }
 
-/// The header before a message of the layer above.
+/// The header before a message of the delegate.
 #[derive(Default)]
 struct UserHeader {
     length: u32,
@@ -108,15 +110,15 @@ struct Failure {
 record!(Failure { "Error" => error });
 
 /// Adds the layers of a stream: compression and encryption.
-fn wrapped(mut message: Vec<u8>, layers: &Layers<'_>, dice: &mut dyn Dice) -> Vec<u8> {
+fn wrapped(mut message: Vec<u8>, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
     if layers.compress {
         let smaller = super::lzw::compressed(&message).filter(|small| small.len() < message.len());
         message = smaller.unwrap_or(message);
     }
     match layers.keyring {
         Some(ring) => {
-            let head = head(message.len() + super::crypt::OVERHEAD);
-            [&head, sealed(ring, &head, &message, dice).as_slice()].concat()
+            let head = head(message.len() + super::crypt::ENCRYPTION_OVERHEAD_BYTES);
+            [&head, sealed(ring, &head, &message, rng).as_slice()].concat()
         }
         None => message,
     }

@@ -1,0 +1,209 @@
+//! The outputs of the main loop: `/etc/hosts`, peers.json, the supervisor's status text and the log.
+
+use std::net::IpAddr;
+
+use log::{Level, info, log, warn};
+
+use super::Agent;
+use crate::agent::files::{self, Location};
+use crate::agent::gossip_diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind};
+use crate::agent::hosts::HostsFile;
+use crate::agent::report::Document;
+use crate::agent::staleness::Freshness;
+use crate::agent::wg::{self, Mode};
+use crate::agent::{node, notify, underlay};
+use crate::cluster::{Member, Original, Status};
+use crate::mesh::keyring::Fingerprint;
+use crate::mesh::overlap::Overlap;
+
+/// Minimum interval between probes of the hosts that call this node with another key.
+const PROBE_INTERVAL_SECS: u64 = 30;
+
+/// The last value of each output, so that each change is written once.
+#[derive(Default)]
+pub(super) struct Outputs {
+    names: HostsFile,
+    /// Whether the names in `/etc/hosts` are those of the last membership.
+    hosts_are_current: bool,
+    /// An address or route of this host that overlaps the mesh.
+    overlap: Option<Overlap>,
+    /// The key in the last report, and when it last changed, in seconds since boot.
+    key: Option<Fingerprint>,
+    key_changed: Option<u64>,
+    /// When the hosts with another key were last probed, in seconds since boot.
+    probed: Option<u64>,
+    last_message: String,
+    status: String,
+    ready: bool,
+    peers_json: String,
+}
+
+impl Agent<'_> {
+    /// Updates all outputs at the end of an iteration of the event loop.
+    pub(super) async fn publish(&mut self, device_failed: bool, new_members: bool) {
+        if !device_failed && !std::mem::take(&mut self.outputs.last_message).is_empty() {
+            info!("{} is up, and its peers are up to date", self.interface);
+        }
+        self.outputs.hosts_are_current &= !new_members;
+        self.update_hosts(!device_failed);
+        self.report(device_failed).await;
+    }
+
+    /// Updates the mesh names in `/etc/hosts` while the link exists (`there`). The command that removes the link also
+    /// removes the names.
+    fn update_hosts(&mut self, there: bool) {
+        if self.node.config.networking.hosts == Some(false) {
+            if !std::mem::replace(&mut self.outputs.hosts_are_current, true) {
+                self.outputs.names.clear(self.paths);
+            }
+        } else if let Some(members) = self.reconciler.members().filter(|_| there) {
+            if !std::mem::replace(&mut self.outputs.hosts_are_current, true) {
+                self.outputs.names.update(self.paths, self.reconciler.local(), self.reconciler.roster(), members);
+            }
+        } else {
+            self.outputs.hosts_are_current = false;
+        }
+    }
+
+    /// Writes peers.json, and reports the status to the supervisor.
+    async fn report(&mut self, failed: bool) {
+        let Some(members) = self.reconciler.members() else {
+            return self
+                .report_status(if failed { "waiting for wg0 and gossip" } else { "waiting for gossip" }.to_owned());
+        };
+        let (reconciler, history) = (&self.reconciler, self.reconciler.history());
+        let (local, roster, targets) = (reconciler.local(), reconciler.roster(), reconciler.targets());
+        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
+        document.since(&history.peer_since);
+        document.news = Freshness { heard: history.heard, silent: history.silent_since };
+        document.overlap.clone_from(&self.outputs.overlap);
+        document.trouble = self.trouble();
+        document.membership = reconciler.membership().status();
+        document.trouble.extend(document.membership.problems());
+        let shared = self.shares_address(members);
+        document.alone_since = history.alone_since;
+        document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
+        let mut reasons = self.reasons.borrow().current(history.alone_since.is_some(), node::since_boot());
+        // Gossip mistakes the packets that are lost during a key change for a closed UDP port.
+        let key = document.membership.key;
+        if std::mem::replace(&mut self.outputs.key, key).is_some_and(|before| Some(before) != key) {
+            self.outputs.key_changed = Some(node::since_boot());
+        }
+        if self.outputs.key_changed.is_some_and(|at| node::since_boot() < at + 2 * REASON_LIFETIME_SECS) {
+            reasons.retain(|reason| reason.kind != ReasonKind::Udp);
+        }
+        // A bootstrap node with an empty disk has no join target to probe, but its old cluster keeps contacting it.
+        let callers: Vec<IpAddr> = reasons.iter().filter_map(|reason| reason.host).collect();
+        let is_due = self.outputs.probed.is_none_or(|at| node::since_boot() >= at + PROBE_INTERVAL_SECS);
+        if history.alone_since.is_some() && !callers.is_empty() && is_due {
+            self.outputs.probed = Some(node::since_boot());
+            callers.iter().for_each(|host| self.membership.resolve(host.to_string()));
+        }
+        if !callers.is_empty() {
+            // Do not report known hosts: a member fetches a missed key by itself, and an expelled node is meant to have
+            // another key.
+            let known = reconciler.membership().known_hosts();
+            reasons.retain(|reason| {
+                reason.kind != ReasonKind::Key || reason.host.is_none_or(|host| !known.contains(&host))
+            });
+        }
+        document.lost(&history.lost);
+        match shared {
+            Some(Ok(trouble)) => document.trouble.push(trouble),
+            Some(Err(text)) => reasons.push(Reason { kind: ReasonKind::Address, text, host: None }),
+            None => {}
+        }
+        reasons.sort();
+        document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
+        let link_status = wg::link_status(self.interface, self.node.ula()).await;
+        document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), node::now());
+        let (peers, connected) = document.counts();
+        let path = self.paths.peers_json();
+        let text = serde_json::to_string_pretty(&document).unwrap_or_default() + "\n";
+        if text != self.outputs.peers_json {
+            match files::replace(&path, &text, false, Location::Run) {
+                Ok(()) => self.outputs.peers_json = text,
+                Err(error) => warn!("unable to write {}: {error}; 'node-agent peers' shows what was", path.display()),
+            }
+        }
+        if failed {
+            return self.report_status(format!("waiting for {}", self.interface));
+        }
+        let status = if history.silent_since.is_some() {
+            "waiting for gossip".to_owned()
+        } else {
+            format!("{peers} peers, {connected} connected")
+        };
+        if !std::mem::replace(&mut self.outputs.ready, true) {
+            self.outputs.status.clone_from(&status);
+            return notify::ready(&status);
+        }
+        self.report_status(status);
+    }
+
+    /// Checks whether an address or route of this host overlaps the mesh, and logs a change.
+    pub(super) async fn check_overlap(&mut self) {
+        let Ok(holdings) = wg::held(self.interface).await else { return };
+        let nodes =
+            self.reconciler.roster().verified().map(|peer| (peer.record().name.as_str(), peer.record().address));
+        let found = Overlap::find(self.node.subnet, &holdings, nodes);
+        if found == self.outputs.overlap {
+            return;
+        }
+        match &found {
+            Some(clash) => warn!("this host overlaps the mesh: {clash}"),
+            None => info!("nothing of this host overlaps the mesh any more"),
+        }
+        self.outputs.overlap = found;
+    }
+
+    /// Checks whether another live node announces the same address and port. `Ok`: this host does not have that
+    /// address, so this node is misconfigured. `Err`: the other node is misconfigured, which explains why it fails
+    /// repeatedly.
+    fn shares_address(&self, members: &[Member]) -> Option<Result<String, String>> {
+        let own = members.iter().find(|member| member.name == self.node.name)?;
+        let address = |member: &Member| (member.addr.to_canonical(), member.port);
+        let same = |member: &&Member| {
+            member.name != own.name && member.status == Status::Alive && address(member) == address(own)
+        };
+        let (other, at) = (&members.iter().find(same)?.name, own.addr.to_canonical());
+        if underlay::own().contains(&at) {
+            return Some(Err(format!(
+                "{other} announces {at}, which is this host's address: correct NODE_ADVERTISE there"
+            )));
+        }
+        Some(Ok(format!(
+            "this node announces {at}, which is the address of {other}, so the others do not reach it: set NODE_ADVERTISE to an address of \
+             this host, or take it away, then type: initctl restart identity gossip node-agent"
+        )))
+    }
+
+    /// Problems of this node that it can detect itself: so far, a copied disk.
+    fn trouble(&self) -> Vec<String> {
+        let copy = self.reconciler.roster().original().map(|Original { name, addr }| {
+            let identity = self.paths.resolve(&self.node.config.identity.path);
+            let identity = identity.display();
+            format!(
+                "this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one; type here: \
+                 mv {identity} {identity}.copied && initctl restart identity wg0 gossip node-agent"
+            )
+        });
+        copy.into_iter().collect()
+    }
+
+    /// Reports the status to the supervisor, if it has changed.
+    fn report_status(&mut self, status: String) {
+        if status != self.outputs.status {
+            notify::status(&status);
+            self.outputs.status = status;
+        }
+    }
+
+    /// Logs a message, unless it is the same as the last one.
+    pub(super) fn log_once(&mut self, level: Level, text: String) {
+        if text != self.outputs.last_message {
+            log!(level, "{text}");
+            self.outputs.last_message = text;
+        }
+    }
+}

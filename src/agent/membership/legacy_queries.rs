@@ -1,0 +1,96 @@
+//! The queries through which nodes of version 7fafa6c expel a node, and compare their lists of expelled identities.
+
+use std::time::Duration;
+
+use log::warn;
+use tokio::time::sleep;
+
+use super::Mailbox;
+use super::direct::RECONNECT_DELAY;
+use crate::agent::expelled::Reader;
+use crate::agent::gossip::Own;
+use crate::agent::paths::Paths;
+use crate::agent::rpc::{Client, Error};
+use crate::cluster::membership::{Action, Event};
+use crate::mesh::{Expelled, expelled};
+use crate::text::printable;
+
+/// Name of the query that carries a sealed order for one node.
+const ORDER_QUERY: &str = "clusteros-expel";
+/// Name of the query for the identities that a node refuses. Its payload is the last id of the previous page.
+const LIST_QUERY: &str = "clusteros-expelled";
+/// The answer of a node that has obeyed an order.
+const DONE: &str = "done";
+
+/// Size limit of an answer in bytes: Serf allows 1,024, including its own fields.
+const MAX_ANSWER_BYTES: usize = 800;
+/// Timeout for the answer to a query.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Sends a sealed order to the node `name`. The error is the cause; `None` if no answer came.
+pub(super) async fn order(own: &Own, name: &str, sealed: &[u8]) -> Result<(), Option<String>> {
+    let asked =
+        async { Client::connect(&own.rpc, &own.password).await?.query(ORDER_QUERY, sealed, name, QUERY_TIMEOUT).await };
+    match asked.await.map_err(|error| Some(error.to_string()))? {
+        Some(answer) if answer == DONE.as_bytes() => Ok(()),
+        answer => Err(answer.map(|cause| printable(&String::from_utf8_lossy(&cause)))),
+    }
+}
+
+/// Fetches the identities that the node `name` refuses, page by page; `None` if it does not answer.
+pub(super) async fn list(own: &Own, name: &str) -> Option<Expelled> {
+    let (mut all, mut last) = (Expelled::default(), String::new());
+    for _ in 0..expelled::MAX_ENTRIES {
+        let mut client = Client::connect(&own.rpc, &own.password).await.ok()?;
+        let page = client.query(LIST_QUERY, last.as_bytes(), name, QUERY_TIMEOUT).await.ok()??;
+        let page = Expelled::parse(&String::from_utf8_lossy(&page)).0.into_vec();
+        let Some(end) = page.last() else { break };
+        last = end.node_id.to_string();
+        for one in page {
+            all.add(one);
+        }
+    }
+    Some(all)
+}
+
+/// Answers the queries of older nodes. Reconnects whenever gossip restarts, and returns when the reconciler is gone.
+pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
+    while !mailbox.is_closed() {
+        if let Ok(client) = Client::connect(&own.rpc, &own.password).await {
+            drop(listen(client, &paths, &own, &mailbox).await);
+        }
+        sleep(RECONNECT_DELAY * 4).await;
+    }
+}
+
+async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox) -> Result<(), Error> {
+    client.offer(&[ORDER_QUERY, LIST_QUERY]).await?;
+    loop {
+        let question = tokio::select! {
+            question = client.question() => question?,
+            () = mailbox.closed() => return Ok(()),
+        };
+        let answer = if question.name == LIST_QUERY {
+            Reader::new(paths)
+                .read()
+                .unwrap_or_default()
+                .page(&String::from_utf8_lossy(&question.payload), MAX_ANSWER_BYTES)
+        } else {
+            let refusal = obey(own, mailbox, question.payload).await.err();
+            let refusal =
+                refusal.inspect(|cause| warn!("unable to take an order to expel a node: {cause}; nothing was changed"));
+            refusal.map_or_else(|| DONE.to_owned(), |cause| cause.chars().take(MAX_ANSWER_BYTES / 4).collect())
+        };
+        client.respond(question.id, answer.as_bytes()).await?;
+    }
+}
+
+async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> Result<(), String> {
+    let Some(Action::Obey(_, step)) = mailbox.ask(|ticket| Event::Order(ticket, sealed)).await else {
+        return Err("node-agent is ending".to_owned());
+    };
+    let Some((step, key)) = step? else { return Ok(()) };
+    // A serf agent closes the connection at this request, and the answer must still be sent on the first one.
+    let done = async { Client::connect(&own.rpc, &own.password).await?.own_key(step.word(), &key.text()).await };
+    done.await.map_err(|error| format!("its gossip does not take the key: {error}"))
+}

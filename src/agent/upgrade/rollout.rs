@@ -1,0 +1,303 @@
+//! `node-agent upgrade --all`: a rolling upgrade of all nodes, one at a time, which this node coordinates.
+//! [`crate::upgrade::rollout`] decides the order, and what aborts the rollout.
+
+use std::ffi::OsStr;
+use std::fs::{File, TryLockError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Runtime;
+
+use super::super::files::{self, Location};
+use super::super::leave::Gossip;
+use super::super::node::{self, Node};
+use super::super::paths::Paths;
+use super::super::rpc::Client;
+use super::super::{k3s, runtime};
+use super::rollout_requests::{reboot, report};
+use super::{CurrentImage, Failure, UpgradeFile, VerifiedUpgrade, http_server, is_url, print_text, refused};
+use crate::cluster::{Member, Status};
+use crate::gossip::node::UPGRADE_QUERY;
+use crate::logging::reason;
+use crate::mesh::Record;
+use crate::upgrade::manifest::claimed_version;
+use crate::upgrade::rollout::{MemberState, Phase, Plan, Progress, RemoteAction, Report, Request};
+
+/// How long a transient obstacle may last before the rollout is refused.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a query to a node, which may have to ask k3s first.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a node to download, verify and install the image.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Timeout for draining a node.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Timeout for a node to reboot and become healthy.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Interval between polls of a node.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Upgrades all nodes except those in `without` to the image in `source`, a file or a URL. This node is the last one,
+/// because its reboot ends the command.
+pub fn all(paths: &Paths, source: &OsStr, without: &[String]) -> Result<(), Failure> {
+    let _lock = lock(paths)?;
+    let upgrade = Upgrade::open(paths, source)?;
+    let run = Rollout::open(paths, upgrade.version()?)?;
+    let can_drain = k3s::is_server(paths)?;
+    let plan = run.plan(can_drain, without)?;
+    for (name, why) in &plan.left_out {
+        print_line(&format!("{name}: left out: {why}"))?;
+    }
+    for name in &plan.done {
+        print_line(&format!("{name}: has {} already", run.version))?;
+    }
+    if can_drain {
+        // An interrupted rollout may have left a node cordoned.
+        k3s::uncordon_drained(paths).map_err(|cause| {
+            failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"))
+        })?;
+    }
+    let url = if plan.others.is_empty() { String::new() } else { run.url(upgrade.source())? };
+    let mut behind: Vec<&str> = plan.others.iter().map(|(name, _)| name.as_str()).collect();
+    behind.extend(plan.own.then_some(run.own.name.as_str()));
+    for (at, (name, kubernetes_name)) in plan.others.iter().enumerate() {
+        run.upgrade(name, kubernetes_name.as_deref(), &url).map_err(|cause| {
+            let stay = match behind.get(at + 1..) {
+                None | Some([]) => String::new(),
+                Some(behind) => format!("; not begun: {}", behind.join(", ")),
+            };
+            failed(&format!("{name}: {cause}{stay}; correct that, and run the same command again to go on"))
+        })?;
+    }
+    match &upgrade {
+        Upgrade::Verified(verified) if plan.own => run.upgrade_own(verified),
+        _ => print_line(&format!("done: {} machines have {}", plan.done.len() + plan.others.len(), run.version)),
+    }
+}
+
+fn failed(cause: &str) -> Failure {
+    Failure { code: 1, text: format!("unable to upgrade all nodes: {cause}") }
+}
+
+/// Prints a line.
+fn print_line(text: &str) -> Result<(), Failure> {
+    print_text(&format!("{text}\n"))
+}
+
+/// Takes the rollout lock, which is held until the file is closed. Other nodes see it in this node's report.
+fn lock(paths: &Paths) -> Result<File, Failure> {
+    let path = paths.rollout_lock();
+    let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
+    let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let begun = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            // The agent holds a shared lock for a moment while it answers another node's query.
+            Err(TryLockError::WouldBlock) if begun.elapsed() < Duration::from_secs(1) => {
+                sleep(Duration::from_millis(50));
+            }
+            Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
+            Err(TryLockError::Error(error)) => return Err(failed(&reason(&error))),
+        }
+    }
+}
+
+/// The upgrade file to roll out.
+enum Upgrade {
+    /// This node is a disk appliance, and has verified the file.
+    Verified(VerifiedUpgrade),
+    /// This node is not a disk appliance, and has no key to verify the file. The other nodes verify it.
+    Unverified(UpgradeFile),
+}
+
+impl Upgrade {
+    fn open(paths: &Paths, source: &OsStr) -> Result<Upgrade, Failure> {
+        if CurrentImage::on_disk(paths).is_some() {
+            return VerifiedUpgrade::new(paths, source).map(Upgrade::Verified);
+        }
+        UpgradeFile::open(paths, source).map(Upgrade::Unverified)
+    }
+
+    fn source(&self) -> &UpgradeFile {
+        match self {
+            Upgrade::Verified(verified) => &verified.source,
+            Upgrade::Unverified(source) => source,
+        }
+    }
+
+    fn version(&self) -> Result<String, Failure> {
+        match self {
+            Upgrade::Verified(verified) => Ok(verified.head.version.to_string()),
+            Upgrade::Unverified(source) => {
+                let version = claimed_version(&source.read_header()?);
+                let none = || refused(&source.name, "it is no upgrade; name a file clusteros.upgrade");
+                version.map(|version| version.to_string()).ok_or_else(none)
+            }
+        }
+    }
+}
+
+/// One rollout, as its coordinator sees it.
+struct Rollout<'a> {
+    paths: &'a Paths,
+    own: Node,
+    gossip: Gossip,
+    runtime: Runtime,
+    /// The id that distinguishes the requests of this rollout from those of others.
+    name: String,
+    /// The version of the new image.
+    version: String,
+}
+
+impl Rollout<'_> {
+    fn open(paths: &Paths, version: String) -> Result<Rollout<'_>, Failure> {
+        let gossip = Gossip::read(paths).map_err(|cause| failed(&format!("{cause}; is the unit gossip up?")))?;
+        let own = Node::load(paths)?;
+        let name = format!("{} {}", own.name, node::now());
+        Ok(Rollout { paths, own, gossip, runtime: runtime()?, name, version })
+    }
+
+    /// The members of the cluster, each with its state.
+    fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
+        let Gossip { rpc_addr, rpc_auth } = &self.gossip;
+        let members = self.runtime.block_on(async { Client::connect(rpc_addr, rpc_auth).await?.members().await });
+        let members =
+            members.map_err(|error| failed(&format!("gossip at {rpc_addr}: {error}; is the unit gossip up?")))?;
+        let is_node = |member: &Member| {
+            let record = Record::decode(&member.name, &member.tags, &self.own.keyring);
+            record.is_ok_and(|record| !self.own.expelled.has(&record.node_id, record.key))
+        };
+        let see = |member: Member| {
+            let seen = match member.status {
+                _ if member.name == self.own.name => MemberState::Report(Box::new(report(self.paths))),
+                _ if !is_node(&member) => MemberState::Stranger,
+                Status::Alive => self
+                    .ask(&member.name, RemoteAction::Report)
+                    .map_or(MemberState::Silent, |it| MemberState::Report(Box::new(it))),
+                status => MemberState::Away(status.word()),
+            };
+            (member.name, seen)
+        };
+        Ok(members.into_iter().map(see).collect())
+    }
+
+    /// Makes the plan, once every node is healthy.
+    fn plan(&self, can_drain: bool, without: &[String]) -> Result<Plan, Failure> {
+        let begun = Instant::now();
+        loop {
+            match Plan::new(&self.own.name, &self.members()?, &self.version, can_drain, without) {
+                Ok(plan) => return Ok(plan),
+                Err(obstacle) if !obstacle.is_transient || begun.elapsed() >= OBSTACLE_TIMEOUT => {
+                    return Err(failed(&format!("{} (nothing was changed)", obstacle.text)));
+                }
+                Err(_) => sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Returns the URL from which other nodes download the file. Serves a local file over HTTP.
+    fn url(&self, source: &UpgradeFile) -> Result<String, Failure> {
+        if is_url(&source.name) {
+            return Ok(source.name.clone());
+        }
+        let file = source.file.try_clone();
+        let url =
+            file.and_then(|file| http_server::serve(file, self.own.address, &self.own.config.networking.interface));
+        url.map_err(|error| {
+            failed(&format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+        })
+    }
+
+    /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.
+    fn ask(&self, node: &str, act: RemoteAction) -> Option<Report> {
+        let request = serde_json::to_vec(&Request { run: self.name.clone(), act }).ok()?;
+        let answer = self.runtime.block_on(async {
+            let mut client = Client::connect(&self.gossip.rpc_addr, &self.gossip.rpc_auth).await?;
+            // Check first: a query to a dead node would wait for the whole timeout.
+            let members = client.members().await?;
+            if !members.iter().any(|member| member.name == node && member.status == Status::Alive) {
+                return Ok(None);
+            }
+            client.query(UPGRADE_QUERY, &request, node, QUERY_TIMEOUT).await
+        });
+        serde_json::from_slice(&answer.ok()??).ok()
+    }
+
+    /// Polls the report of `node` until the step is done. Fails with the cause if the step fails, or after `limit`.
+    fn wait(&self, node: &str, limit: Duration, progress: impl Fn(&Report) -> Progress) -> Result<(), String> {
+        let begun = Instant::now();
+        loop {
+            let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&progress) {
+                Some(Progress::Done) => return Ok(()),
+                Some(Progress::Stop(cause)) => return Err(cause),
+                Some(Progress::Wait(cause)) => cause,
+                None => "it does not answer".to_owned(),
+            };
+            if begun.elapsed() >= limit {
+                let minutes = limit.as_secs() / 60;
+                return Err(format!("after {minutes} min {cause} (its screen and 'node-agent status' there say more)"));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Upgrades another node, whose name in Kubernetes is `kubernetes_name`. The error is the cause.
+    fn upgrade(&self, node: &str, kubernetes_name: Option<&str>, url: &str) -> Result<(), String> {
+        let version = &self.version;
+        let print_step = |text: &str, since: Instant| {
+            print_line(&format!("{node}: {text} ({} s)", since.elapsed().as_secs())).map_err(|failure| failure.text)
+        };
+        let begun = Instant::now();
+        let install = || RemoteAction::Install { version: version.clone(), url: url.to_owned() };
+        // Retry, because the answer may have been lost. The request is idempotent.
+        let asked = (0..3).find_map(|_| self.ask(node, install()));
+        asked.ok_or("it does not answer")?;
+        self.wait(node, INSTALL_TIMEOUT, Report::installed)?;
+        print_step(&format!("{version} is installed"), begun)?;
+        if let Some(kubernetes_name) = kubernetes_name {
+            let begun = Instant::now();
+            let moved = k3s::drain_remote(self.paths, kubernetes_name, DRAIN_TIMEOUT)
+                .map_err(|cause| format!("unable to move its pods to other nodes: {cause}; it was not rebooted"))?;
+            let text = if moved { "its pods are on other nodes" } else { "no other node takes its pods" };
+            print_step(text, begun)?;
+        }
+        let begun = Instant::now();
+        // No answer is not an error: the node may already be rebooting.
+        if let Some(Phase::Refused(cause)) = self.ask(node, RemoteAction::Restart).map(|report| report.phase) {
+            return Err(cause);
+        }
+        self.wait(node, REBOOT_TIMEOUT, |report| report.is_back(version))?;
+        if kubernetes_name.is_some() {
+            k3s::uncordon_drained(self.paths).map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
+        }
+        print_step(&format!("it runs {version}, and is healthy"), begun)
+    }
+
+    /// Upgrades this node. Its reboot ends this process.
+    fn upgrade_own(&self, verified: &VerifiedUpgrade) -> Result<(), Failure> {
+        let name = &self.own.name;
+        verified.install(self.paths)?;
+        let begun = Instant::now();
+        while k3s::is_server(self.paths)?
+            && let Err(failure) = k3s::drain(self.paths)
+            && failure.code != k3s::EXIT_PODS_TERMINATING
+        {
+            if begun.elapsed() >= DRAIN_TIMEOUT {
+                k3s::uncordon(self.paths)?;
+                return Err(failure);
+            }
+        }
+        print_line(&format!(
+            "{name}: {} is installed; this machine restarts now, which ends this command. All other nodes are done. To see \
+             the result, type here in some minutes: node-agent status",
+            self.version
+        ))?;
+        reboot().map_err(|cause| failed(&format!("{name}: {cause}; type: initctl reboot")))?;
+        // Hold the rollout lock until the reboot, so that no second rollout begins.
+        sleep(REBOOT_TIMEOUT);
+        Err(failed(&format!(
+            "{name}: it has not rebooted after {} min; type: initctl reboot",
+            REBOOT_TIMEOUT.as_secs() / 60
+        )))
+    }
+}

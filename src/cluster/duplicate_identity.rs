@@ -1,0 +1,213 @@
+//! Two machines with one identity: decides which of them is the copy, and what each does.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Formatter};
+use std::net::IpAddr;
+
+use super::member::{LocalNode, Member, Refusal, Status};
+use super::roster::Roster;
+use crate::mesh::Record;
+
+/// The node whose identity this node has copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Original {
+    /// Its name in gossip.
+    pub name: String,
+    /// The address at which gossip reaches it.
+    pub addr: IpAddr,
+}
+
+impl Display for Original {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Original { name, addr } = self;
+        write!(
+            f,
+            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; move identity.json away \
+             here and restart this node"
+        )
+    }
+}
+
+/// The living member that has this node's identity and takes precedence over this node, which is then the copy; `None`
+/// if there is no such member.
+///
+/// A settled node takes precedence over one that is not. A node is settled under one name, so a copy with another name
+/// is usually not settled, except if it started where it could not reach the original. If both or neither are settled,
+/// the one that had the identity first wins. The copy then stops being settled.
+pub(super) fn original(members: &[Member], refused: &BTreeMap<String, Refusal>, local: &LocalNode) -> Option<Original> {
+    let own = &local.record;
+    let precedes = |other: &Record| {
+        let all = own.first.is_some() && other.first.is_some();
+        let order = |record: &Record| (!record.settled, record.origin(all), record.name.clone());
+        order(other) < order(own)
+    };
+    let named = |name: &str| matches!(refused.get(name), Some(Refusal::Own { .. }));
+    let member = duplicates(members, named, local).find(|(_, record)| precedes(record))?.0;
+    Some(Original { name: member.name.clone(), addr: member.addr.to_canonical() })
+}
+
+/// The living members whose valid record has this node's identity. `named` returns whether a member was refused for
+/// that. A member that only has this node's WireGuard key is left out: that key is public.
+fn duplicates<'a>(
+    members: &'a [Member],
+    named: impl Fn(&str) -> bool,
+    local: &LocalNode,
+) -> impl Iterator<Item = (&'a Member, Record)> {
+    let alive = members.iter().filter(move |member| member.status == Status::Alive && named(&member.name));
+    let records =
+        alive.filter_map(|member| Some((member, Record::decode(&member.name, &member.tags, &local.keyring).ok()?)));
+    records.filter(|(_, record)| record.node_id == local.record.node_id)
+}
+
+/// Tracks the highest generation of the records of this node's copies, while one of them is alive.
+#[derive(Debug, Default)]
+pub struct DuplicateTracker(Option<u64>);
+
+impl DuplicateTracker {
+    /// Updates the state from `members`, which `roster` has already verified. Returns the generation that this node's
+    /// record must exceed, or other nodes would prefer the record of a copy. If this node is settled and no copy is,
+    /// that is returned at once, otherwise when the last copy is gone.
+    pub fn follow(&mut self, members: &[Member], roster: &Roster, local: &LocalNode) -> Option<u64> {
+        let refused: Vec<&str> = roster
+            .refused()
+            .filter(|(_, refusal)| matches!(refusal, Refusal::Own { .. }))
+            .map(|(name, _)| name)
+            .collect();
+        let own = &local.record;
+        let copies: Vec<Record> =
+            duplicates(members, |name| refused.contains(&name), local).map(|(_, record)| record).collect();
+        let newest = copies.iter().map(|record| record.generation).max();
+        if newest.is_none() {
+            return self.0.take();
+        }
+        self.0 = self.0.max(newest);
+        let yields = own.settled && copies.iter().all(|record| !record.settled);
+        newest.filter(|newest| yields && *newest >= own.generation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::member::tests::{identity, local, member, record};
+    use super::*;
+    use crate::mesh::Psk;
+    use crate::mesh::peers::{Observed, ObservedPeer};
+
+    #[test]
+    fn when_the_last_copy_has_gone_its_newest_record_must_be_outdone() {
+        let (own, other) = (identity(1), identity(2));
+        let copy = |name, generation| member(&Record { generation, ..record(&own, name) }, &own);
+        let gone = Member { status: Status::Left, ..copy("b", 9) };
+        let mut with_own_key = record(&other, "c");
+        (with_own_key.key, with_own_key.generation) = (own.wireguard_key(), u64::MAX);
+        let thief = member(&with_own_key, &other);
+
+        let (mut copies, mut roster) = (DuplicateTracker::default(), Roster::new(local()));
+        let mut follow = |members: Vec<Member>| {
+            roster.update(&members, 0);
+            copies.follow(&members, &roster, &local())
+        };
+        assert_eq!(follow(vec![]), None);
+        assert_eq!(follow(vec![copy("a", 7), copy("b", 9)]), None);
+        assert_eq!(follow(vec![copy("a", 8), gone.clone(), thief.clone()]), None);
+        assert_eq!(follow(vec![gone.clone(), thief]), Some(9));
+        assert_eq!(follow(vec![gone]), None);
+    }
+
+    #[test]
+    fn a_settled_node_outdoes_a_newer_copy_at_once_and_only_then() {
+        let own = identity(1);
+        let of = |generation, settled| Record { generation, settled, ..record(&own, "node1") };
+        let copy = |generation, settled| member(&Record { name: "b".to_owned(), ..of(generation, settled) }, &own);
+        for (node, copy, outdone) in [
+            (of(10, true), copy(11, false), Some(11)),
+            (of(10, true), copy(9, false), None),
+            (of(10, true), copy(11, true), None),
+            (of(10, false), copy(11, false), None),
+        ] {
+            let local = LocalNode { record: node, ..local() };
+            let mut roster = Roster::new(local.clone());
+            let members = [copy];
+            roster.update(&members, 0);
+            assert_eq!(DuplicateTracker::default().follow(&members, &roster, &local), outdone, "{local:?}");
+        }
+    }
+
+    #[test]
+    fn the_node_that_had_the_identity_first_is_the_original_whatever_the_age_of_its_record() {
+        let own = identity(1);
+        let of = |name: &str, generation, first| Record { generation, first, settled: true, ..record(&own, name) };
+        // The generation and the first one of this node and of the other, and whether this node is the copy.
+        for (node, twin, is_copy) in [
+            ((30, Some(10)), (20, Some(15)), false),
+            ((20, Some(15)), (30, Some(10)), true),
+            // One of them is of an older version, which compares the present records.
+            ((30, Some(10)), (20, None), true),
+            ((20, None), (30, Some(10)), false),
+        ] {
+            let local = LocalNode { record: of("b", node.0, node.1), ..local() };
+            let twin = of("a", twin.0, twin.1);
+            let mut member = member(&twin, &own);
+            let mut tags = (*member.tags).clone();
+            twin.add_first(&mut tags);
+            member.tags = tags.into();
+            let mut roster = Roster::new(local);
+            roster.update(&[member], 1);
+            assert_eq!(roster.original().is_some(), is_copy, "{node:?} {twin:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_whose_agent_starts_anew_keeps_no_peer_of_the_device() {
+        let own = identity(1);
+        let of = |name: &str, generation, settled| Record { generation, settled, ..record(&own, name) };
+        let other = record(&identity(2), "node2");
+        let peer = ObservedPeer {
+            key: other.key,
+            endpoint: None,
+            allowed: vec![(other.address.into(), 32)],
+            keepalive: 25,
+            psk: Psk::none(),
+            handshake: None,
+            rx: 0,
+            tx: 0,
+        };
+        let mut roster = Roster::new(LocalNode { record: of("b", 20, false), ..local() });
+        roster.inherit(&Observed { peers: vec![peer], ..Observed::default() });
+        assert!(roster.awaits(&other.key));
+        roster.update(&[member(&of("a", 10, true), &own)], 1);
+        assert!(roster.original().is_some() && !roster.awaits(&other.key));
+    }
+
+    #[test]
+    fn a_copy_has_no_peers_while_the_original_answers() {
+        let own = identity(1);
+        let of = |name: &str, generation, settled| Record { generation, settled, ..record(&own, name) };
+        let other = member(&record(&identity(2), "node2"), &identity(2));
+        // (this node, the other node with its identity, whether this node is the copy)
+        for (node, twin, is_copy) in [
+            (of("b", 20, false), of("a", 10, true), true),
+            (of("a", 10, true), of("b", 20, false), false),
+            (of("b", 20, false), of("a", 10, false), true),
+            (of("a", 10, false), of("b", 20, false), false),
+            (of("b", 20, true), of("a", 10, true), true),
+            (of("a", 10, true), of("b", 20, true), false),
+        ] {
+            let mut roster = Roster::new(LocalNode { record: node.clone(), ..local() });
+            let mut members = vec![other.clone()];
+            members.push(member(&twin, &own));
+            let told: Vec<String> = roster.update(&members, 1).iter().map(ToString::to_string).collect();
+            assert_eq!(roster.original().map(|original| &*original.name), is_copy.then_some(&*twin.name), "{node:?}");
+            assert_eq!(roster.desired(25).len(), usize::from(!is_copy), "{node:?}");
+            assert_eq!(
+                told.iter().any(|line| line.starts_with("unable to have tunnels: this node has the identity of a")),
+                is_copy
+            );
+            assert_eq!(roster.update(&members, 2), []);
+            // The original has left, or has another name.
+            members[1].status = Status::Left;
+            roster.update(&members, 3);
+            assert_eq!((roster.original(), roster.desired(25).len()), (None, 1));
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Delivers a new key to legacy nodes, which do not exchange statements: those of versions 4729dd7 and 7fafa6c, and
+//! those with a `serf agent`. Also imports the expulsions that such nodes have made.
+//!
+//! While no expelled node knows the key in use, they get the new one by Serf's three steps (install, use, remove),
+//! which every member of gossip can read. Otherwise each gets it in a sealed order, which only 7fafa6c understands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use log::Level;
+
+use super::event::KeyUse;
+use super::order::{Order, OrderStep};
+use super::secret::{KeyId, Secret};
+use super::sighting::Sighting;
+use super::statement::{Reason, is_name};
+use super::status::Wait;
+use super::{Action, Membership, RETRY_MS};
+use crate::cluster::KeyStep;
+use crate::mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
+
+/// The node that chose the key delivers it to the legacy nodes. Another node takes over after this time.
+const TAKEOVER_MS: u64 = 10_000;
+/// The first node that has only the new key is cut off from the others. This node switches after this time at the
+/// latest, even if some orders are unanswered.
+const STRAGGLER_MS: u64 = 8_000;
+/// Imported expulsions wait this long for the statements of a member, which may have them already.
+const IMPORT_DELAY_MS: u64 = 8_000;
+
+/// The state of the key delivery to legacy nodes, and of the imports from them.
+#[derive(Debug, Default)]
+pub(super) struct LegacyState {
+    /// The file `expelled` as it was last read, and what was last asked to be written there.
+    pub file: Option<Expelled>,
+    pub written: Option<Expelled>,
+    /// The expulsions by older nodes that no statement has yet.
+    pub imports: Vec<Import>,
+    /// The key that an older node has ordered, and that node.
+    pub ordered: Option<(KeyId, NodeId)>,
+    /// The broadcast in flight, and its key.
+    broadcasting: Option<(KeyStep, KeyId)>,
+    /// The last of Serf's steps that every node has taken for the target.
+    broadcast: Option<KeyStep>,
+    /// Why the last broadcast has failed.
+    failure: Option<String>,
+    /// No further broadcast begins before this time.
+    retry_ms: u64,
+    /// The orders for the target, by the name of their receiver.
+    orders: BTreeMap<String, Delivery>,
+    /// When the first node was ordered to drop the old key.
+    cut_ms: Option<u64>,
+}
+
+/// An expulsion by an older node.
+#[derive(Debug)]
+pub(super) struct Import {
+    pub expulsion: Expulsion,
+    /// The node that has reported it; `None` for this node's own file.
+    source: Option<NodeId>,
+}
+
+/// The orders to one node.
+#[derive(Debug, Default)]
+struct Delivery {
+    /// The order in flight, and its key.
+    sending: Option<(OrderStep, KeyId)>,
+    done: Option<OrderStep>,
+    /// Why the last order has failed; the inner `None` for no answer.
+    failure: Option<Option<String>>,
+    retry_ms: u64,
+}
+
+impl LegacyState {
+    /// Resets the progress after the target key has changed.
+    pub fn restart(&mut self) {
+        (self.broadcast, self.failure, self.retry_ms, self.cut_ms) = (None, None, 0, None);
+        self.orders.retain(|_, delivery| delivery.sending.is_some());
+        self.orders.values_mut().for_each(|delivery| (delivery.done, delivery.failure) = (None, None));
+    }
+}
+
+impl Membership {
+    /// The living members that cannot switch to `key` by themselves, this node included.
+    fn lagging(&self, key: &Secret) -> Vec<(&String, &Sighting)> {
+        let is_direct = |node: &NodeId, sighting: &Sighting| {
+            // An expelled node can remove the tag from what gossip shows. A report is authentic.
+            let contact = self.ledger.join_of(node).and_then(|join| self.contacts.peers.get(&join.wireguard));
+            contact.and_then(|contact| contact.report.as_ref()).map_or(sighting.direct, |report| report.direct)
+        };
+        let others = self.living().filter(|(_, node, sighting)| !is_direct(node, sighting));
+        let own = self.sightings.get_key_value(&self.name).filter(|_| !self.direct);
+        let all = others.map(|(name, _, sighting)| (name, sighting)).chain(own);
+        all.filter(|(_, sighting)| sighting.keys != [key.fingerprint()]).collect()
+    }
+
+    /// The members of gossip without a record that the owner has named for the present rotation.
+    fn serf_agents(&self) -> BTreeSet<&String> {
+        let reasons = self.ledger.superseding(self.stored.key.id()).into_iter().map(|barrier| &barrier.reason);
+        let named = reasons
+            .filter_map(|reason| if let Reason::Rotation { serf_agents } = reason { Some(serf_agents) } else { None });
+        named.flatten().filter(|name| self.sightings.get(*name).is_some_and(Sighting::is_alive)).collect()
+    }
+
+    /// Whether this node keeps the old key for older nodes.
+    pub(super) fn is_holding(&self) -> bool {
+        let generated = self.ledger.target().is_some_and(|(_, new)| !new.adopted);
+        let Some(key) = self.target_key().filter(|_| generated && !self.is_settled()) else { return false };
+        !self.lagging(key).is_empty() || self.exposure().is_empty() && !self.serf_agents().is_empty()
+    }
+
+    /// Takes the next step for the older nodes. Returns whether this node has to keep the old key for them.
+    pub(super) fn serve_older(&mut self, key: &Secret) -> bool {
+        if !self.is_holding() {
+            return false;
+        }
+        let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
+        let leads = is_author || self.is_turn(self.rollout.since_ms + TAKEOVER_MS);
+        if self.exposure().is_empty() {
+            if leads {
+                self.broadcast(key);
+            }
+            return true;
+        }
+        // An older node answers its last order under the new key.
+        if self.rollout.heard.as_ref() != Some(key.id()) {
+            self.set_key(KeyUse::Hear, key);
+            return true;
+        }
+        !leads || self.order(key)
+    }
+
+    /// The living members of gossip that would read a broadcast, and are not known to belong to the cluster.
+    fn eavesdroppers(&self) -> Vec<String> {
+        let named = self.serf_agents();
+        // A member that still uses a key which this node has dropped would forward the broadcast under that key.
+        let stale = self.living().filter(|(.., sighting)| !sighting.uses_any(self.ring())).map(|(name, ..)| name);
+        self.strangers().filter(|name| !named.contains(name)).chain(stale).cloned().collect()
+    }
+
+    /// Takes the next of Serf's steps, once the records of the older nodes show the one before.
+    fn broadcast(&mut self, key: &Secret) {
+        if self.older.broadcasting.is_some() || !self.reached(self.older.retry_ms) {
+            return;
+        }
+        let lagging = self.lagging(key);
+        let all_hold = lagging.iter().all(|(_, sighting)| sighting.keys.contains(&key.fingerprint()));
+        let all_use = self.primary() == key && lagging.iter().all(|(_, sighting)| sighting.uses(key));
+        let next = match self.older.broadcast {
+            None | Some(KeyStep::Install) if !self.eavesdroppers().is_empty() => None,
+            None => Some((KeyStep::Install, key)),
+            Some(KeyStep::Install) => all_hold.then_some((KeyStep::Use, key)),
+            Some(KeyStep::Use | KeyStep::Remove) => {
+                self.ring().iter().find(|old| all_use && *old != key).map(|old| (KeyStep::Remove, old))
+            }
+        };
+        let is_stuck = self.older.broadcast.is_some()
+            && !(all_hold && (all_use || self.older.broadcast == Some(KeyStep::Install)));
+        match next.map(|(step, key)| (step, key.clone())) {
+            Some((step, subject)) => {
+                self.older.broadcasting = Some((step, key.id().clone()));
+                self.actions.push_back(Action::Broadcast(step, subject));
+            }
+            // A node that has missed a step never shows it. The steps do no harm when they are repeated.
+            None if is_stuck && self.reached(self.older.retry_ms + TAKEOVER_MS) => {
+                (self.older.broadcast, self.changed) = (None, true);
+            }
+            None => {}
+        }
+    }
+
+    /// Handles the result of a broadcast.
+    pub(super) fn broadcast_ended(&mut self, result: Result<(), String>) {
+        let Some((step, key)) = self.older.broadcasting.take() else { return };
+        if self.target_key().is_some_and(|target| *target.id() == key) {
+            let pause_ms = if result.is_ok() { 0 } else { RETRY_MS };
+            self.older.broadcast = if result.is_ok() { Some(step) } else { self.older.broadcast };
+            (self.older.failure, self.older.retry_ms) = (result.err(), self.now.boot_ms + pause_ms);
+        }
+    }
+
+    /// Sends the next sealed orders. Returns whether any node still needs one.
+    ///
+    /// In the first step a node only accepts the new key for decryption, which proves that it obeys orders. In the
+    /// second it makes that its only key. It never gets the step `use`: with both keys in its keyring, the expelled
+    /// node could make it list the new one.
+    fn order(&mut self, key: &Secret) -> bool {
+        let wireguard = |sighting: &Sighting| Some(self.ledger.join_of(sighting.node.as_ref()?)?.wireguard);
+        let lagging =
+            self.lagging(key).into_iter().filter_map(|(name, sighting)| Some((name.clone(), wireguard(sighting)?)));
+        let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
+        let done = |name: &String| self.older.orders.get(name).and_then(|delivery| delivery.done);
+        let all_hear = self.older.cut_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
+        let step = if all_hear { OrderStep::Alone } else { OrderStep::Hear };
+        let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
+        if all_hear {
+            let cut_ms = *self.older.cut_ms.get_or_insert(self.now.boot_ms);
+            if open.is_empty() || self.reached(cut_ms + STRAGGLER_MS) {
+                return false;
+            }
+        }
+        let expelled = self.ledger.expelled().iter().last().cloned();
+        let text = Order { step, key: Some(key.clone()), expelled }.text();
+        for (name, to) in open {
+            let delivery = self.older.orders.entry(name.clone()).or_default();
+            let (is_idle, retry_ms) = (delivery.sending.is_none(), delivery.retry_ms);
+            if is_idle
+                && self.reached(retry_ms)
+                && let Some(sealed) = sealed::seal(&self.identity, to, &self.generator.draw(), text.as_bytes())
+            {
+                self.older.orders.entry(name.clone()).or_default().sending = Some((step, key.id().clone()));
+                self.actions.push_back(Action::Order(name, sealed));
+            }
+        }
+        true
+    }
+
+    /// Handles the answer to an order.
+    pub(super) fn order_ended(&mut self, name: String, result: Result<(), Option<String>>) {
+        let target = self.target_key().map(|key| key.id().clone());
+        let delivery = self.older.orders.entry(name).or_default();
+        let Some((step, _)) = delivery.sending.take().filter(|(_, key)| Some(key) == target.as_ref()) else { return };
+        match result {
+            Ok(()) => (delivery.done, delivery.failure) = (Some(step), None),
+            Err(cause) => (delivery.failure, delivery.retry_ms) = (Some(cause), self.now.boot_ms + RETRY_MS / 3),
+        }
+    }
+
+    /// What this node waits for because of legacy nodes; `None` if they delay nothing.
+    pub(super) fn older_wait(&self) -> Option<Wait> {
+        let key = self.target_key().filter(|_| self.is_holding())?;
+        let nodes: Vec<String> = self.lagging(key).into_iter().map(|(name, _)| name.clone()).collect();
+        if self.exposure().is_empty() {
+            let strangers = self.eavesdroppers();
+            return Some(match &self.older.failure {
+                _ if !strangers.is_empty() && self.primary() != key => Wait::Strangers { nodes: strangers },
+                Some(cause) => Wait::Refusal { cause: cause.clone() },
+                None => {
+                    Wait::Older { nodes: nodes.into_iter().chain(self.serf_agents().into_iter().cloned()).collect() }
+                }
+            });
+        }
+        if !self.direct {
+            return Some(Wait::Upgrade { nodes: vec![self.name.clone()], cause: None });
+        }
+        let failure = |name: &String| self.older.orders.get(name)?.failure.as_ref();
+        let failed: Vec<String> = nodes.iter().filter(|name| failure(name).is_some()).cloned().collect();
+        let cause = failed.iter().find_map(|name| failure(name)?.clone());
+        Some(if failed.is_empty() { Wait::Older { nodes } } else { Wait::Upgrade { nodes: failed, cause } })
+    }
+
+    /// Checks an order of an older node, and records its expulsion. Returns the step for this node's gossip.
+    pub(super) fn take_order(&mut self, bytes: &[u8]) -> Result<Option<(OrderStep, Secret)>, String> {
+        let (from, text) = sealed::open(&self.identity, bytes).ok_or("it is not for this node, or was changed")?;
+        let orderer = self.ledger.member_with(from).ok_or("it comes from no node of the cluster")?.node.clone();
+        let Order { step, key, expelled } = Order::parse(&text).ok_or("it cannot be read")?;
+        let is_target = key.is_some() && key.as_ref() == self.target_key();
+        if key.is_some() && !is_target && !self.is_settled() {
+            return Err("another change of the key is under way, and ends by itself".to_owned());
+        }
+        if let Some(expulsion) = expelled.filter(|one| !self.ledger.is_expelled(&one.node_id)) {
+            self.older.imports.push(Import { expulsion, source: Some(orderer.clone()) });
+            self.state_imports();
+        }
+        let Some(key) = key else { return Ok(None) };
+        if !is_target {
+            self.rollout.companions.insert(key.id().clone());
+            (self.older.ordered, self.rollout.leak_ms) = (Some((key.id().clone(), orderer)), None);
+        }
+        Ok(Some((step, key)))
+    }
+
+    /// Imports the lines of the file `expelled` that this node has not written: an older version has.
+    pub(super) fn read_expelled_file(&mut self, listed: Expelled) {
+        (self.older.file, self.older.written) = (Some(listed.clone()), None);
+        self.queue_imports(listed, None);
+    }
+
+    /// Imports the identities that the older member `name` refuses.
+    pub(super) fn read_list(&mut self, name: &str, listed: Expelled) {
+        let source = self.living().find(|(other, ..)| *other == name).map(|(_, node, _)| node.clone());
+        if source.is_some() {
+            self.queue_imports(listed, source);
+        }
+    }
+
+    pub(super) fn queue_imports(&mut self, listed: Expelled, source: Option<NodeId>) {
+        for expulsion in listed.into_vec() {
+            let is_queued = self.older.imports.iter().any(|import| import.expulsion.node_id == expulsion.node_id);
+            if !is_queued && self.is_news(&expulsion, source.is_some()) {
+                self.older.imports.push(Import { expulsion, source: source.clone() });
+            }
+        }
+    }
+
+    /// Whether an entry in the list of a legacy node is valid and in no statement yet. A legacy node also accepts
+    /// entries from an expelled node whose expulsion it has missed. `foreign`: the entry is not from this node's own
+    /// file.
+    fn is_news(&self, line: &Expulsion, foreign: bool) -> bool {
+        let mut barriers = self.ledger.entries().filter_map(|(digest, _)| self.ledger.barrier(digest));
+        let is_stated = barriers.any(|barrier| barrier.expels(&line.node_id));
+        let author = self.ledger.expelled().iter().find(|one| one.name == line.by && one.at <= line.at);
+        // This node has accepted its own lines in their order. So a later line is by another node of that name.
+        let own = self.older.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
+        let is_namesake = self.ledger.members().any(|join| join.name == line.by)
+            || !foreign && own.into_iter().any(|one| one.name == line.by);
+        !is_stated && (author.is_none() || is_namesake) && is_name(&line.name) && is_name(&line.by)
+    }
+
+    /// Turns the imports into statements when their time has come, and keeps the file `expelled` up to date.
+    pub(super) fn import(&mut self) {
+        let since_ms = self.connected_ms.unwrap_or(0);
+        if !self.older.imports.is_empty() && (self.contacts.synced || self.reached(since_ms + IMPORT_DELAY_MS)) {
+            self.state_imports();
+        }
+        let Some(file) = &self.older.file else { return };
+        let expelled = self.expelled();
+        if file.digest() != expelled.digest()
+            && self.older.written.as_ref() != Some(&expelled)
+            && self.storage.failure.is_none()
+        {
+            self.older.written = Some(expelled.clone());
+            self.actions.push_back(Action::StoreExpelled(expelled));
+        }
+    }
+
+    fn state_imports(&mut self) {
+        if !self.is_member() {
+            return;
+        }
+        let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();
+        for Import { expulsion, source } in std::mem::take(&mut self.older.imports) {
+            if self.is_news(&expulsion, source.is_some()) {
+                by_source.entry(source).or_default().push(expulsion);
+            } else if !self.ledger.is_expelled(&expulsion.node_id) {
+                let Expulsion { by, name, .. } = expulsion;
+                self.log(
+                    Level::Warn,
+                    format!("the expulsion of {name} does not count: {by} was shut out itself by then"),
+                );
+            }
+        }
+        for (source, expels) in by_source {
+            self.state_barrier(Reason::Import, expels, source);
+        }
+    }
+}

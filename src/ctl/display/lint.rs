@@ -1,0 +1,167 @@
+//! The warnings of `initctl check`: settings that are valid, but probably not intended.
+
+use crate::unit::diagnostic::{RawDiagnostic, located};
+use crate::unit::draft::Draft;
+use crate::unit::parser::{Parser, parse_table};
+use crate::unit::value::shell_line_to_argv;
+use crate::unit::{Diagnostic, Unit, literal};
+
+/// Programs that expand variables themselves.
+const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
+
+/// Returns warnings for settings in `files` that are valid, but probably not intended; none if the files have mistakes.
+pub fn lint(files: &[(String, String)]) -> Vec<Diagnostic> {
+    if parse_table(files).is_err() {
+        return Vec::new();
+    }
+    let (drafts, mut found) = (Parser::of(files).drafts, Vec::new());
+    for draft in drafts.iter().filter(|draft| draft.unit.enabled) {
+        check_disabled_dependencies(draft, &drafts, &mut found);
+        check_shell_syntax(draft, &mut found);
+        check_unsplit_command(draft, &mut found);
+    }
+    located(files, found)
+}
+
+/// Warns if an enabled unit waits for a disabled one.
+fn check_disabled_dependencies(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnostic>) {
+    let unit = &draft.unit.name;
+    for (key, references) in draft.references() {
+        for reference in references.iter().filter(|reference| key != "wants" && !reference.optional) {
+            let name = &reference.name;
+            if drafts.iter().find(|other| other.unit.name == *name).is_none_or(|other| other.unit.enabled) {
+                continue;
+            }
+            let text =
+                format!("{key} of unit {unit} has {name}, which is switched off: {unit} waits until it is started");
+            let next = match key {
+                "needs" => format!("write \"{name}?\" to start without it, or remove enabled = false from unit {name}"),
+                _ => format!("remove it, or remove enabled = false from unit {name}"),
+            };
+            found.push(RawDiagnostic { position: reference.position, text, suggestion: Some(next) });
+        }
+    }
+}
+
+/// Warns of a `$NAME`, or an operator such as `&&`, in a command that runs without a shell.
+fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
+    let Unit { name, exec, stop, finish, ready, health, env, .. } = &draft.unit;
+    let position = |key: &str| draft.key_positions.get(key).copied().unwrap_or(draft.name_position);
+    let commands = [
+        ("exec", "exec", Some(exec)),
+        ("stop", "stop", stop.as_ref()),
+        ("finish", "finish", finish.as_ref()),
+        ("ready", "probe", ready.probe().map(|probe| &probe.argv)),
+        ("health", "probe", health.as_ref().map(|health| &health.probe.argv)),
+    ];
+    for (key, own, command) in commands {
+        let Some(words) = command.filter(|words| !words.iter().any(|word| is_shell(word))) else { continue };
+        let text = match (words.iter().find_map(|word| variable(word)), operator(words)) {
+            (Some(variable), _) => format!("{own} of unit {name} has {variable} in it, and no shell expands it"),
+            (None, Some(operator)) => {
+                format!("{own} of unit {name} has {operator:?} in it, which is an argument where there is no shell")
+            }
+            (None, None) => continue,
+        };
+        let next = match words.as_slice() {
+            // Suggest the command without `&`: PID 1 does not wait for a service, and loses one that goes into the
+            // background.
+            [words @ .., last]
+                if last == "&" && operator(words).is_none() && words.iter().all(|word| variable(word).is_none()) =>
+            {
+                words.iter().map(|word| literal(word)).collect::<Vec<_>>().join(", ")
+            }
+            _ => ["sh", "-c", &script(words)].map(literal).join(", "),
+        };
+        found.push(RawDiagnostic {
+            position: position(key),
+            text,
+            suggestion: Some(format!("write {own} = [{next}]")),
+        });
+    }
+    for (variable, value) in env.iter().filter_map(|(own, value)| Some((variable(value)?, own))) {
+        let text = format!("env of unit {name} has {variable} in the value of {value}, and nothing expands it");
+        found.push(RawDiagnostic {
+            position: position("env"),
+            text,
+            suggestion: Some("write the whole value".to_owned()),
+        });
+    }
+}
+
+/// Warns if `exec` has a whole command line in one string: no program has such a name.
+fn check_unsplit_command(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
+    let Unit { name, exec, .. } = &draft.unit;
+    let [line] = exec.as_slice() else { return };
+    if let Some(words) = shell_line_to_argv(line).filter(|_| line.trim().contains(' ') && variable(line).is_none()) {
+        let text = format!("exec of unit {name} is one program with blanks in its name, and no shell splits it");
+        let position = draft.key_positions.get("exec").copied().unwrap_or(draft.name_position);
+        found.push(RawDiagnostic { position, text, suggestion: Some(format!("write exec = [{}]", words.join(", "))) });
+    }
+}
+
+fn is_shell(word: &str) -> bool {
+    word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name))
+}
+
+/// The first `$NAME` or `${NAME}` in `text`. Only names in capitals count: `$1` and `$host` are mostly meant for the
+/// program.
+fn variable(text: &str) -> Option<&str> {
+    text.match_indices('$').find_map(|(at, _)| text.get(at..at + variable_length(text.get(at..)?)?))
+}
+
+/// The length of the variable at the start of `text`.
+fn variable_length(text: &str) -> Option<usize> {
+    let rest = text.strip_prefix('$')?;
+    let bare = rest.strip_prefix('{').unwrap_or(rest);
+    let letter = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
+    let name = bare.find(|other| !letter(other)).unwrap_or(bare.len());
+    let named = name > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
+    match (named, bare.len() == rest.len()) {
+        (false, _) => None,
+        (true, true) if bare.get(name..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,
+        (true, true) => Some(1 + name),
+        (true, false) => bare.get(name..)?.starts_with('}').then_some(3 + name),
+    }
+}
+
+/// Words that only a shell interprets: separators of commands, and redirections.
+const SEPARATORS: [&str; 5] = ["&", "&&", ";", "|", "||"];
+const REDIRECTIONS: [&str; 8] = ["&>", "2>", "2>&1", "2>>", "<", ">", ">&2", ">>"];
+
+/// The first of these operators among the arguments of `words`.
+fn operator(words: &[String]) -> Option<&str> {
+    // `find` ends the command of its -exec with `;`.
+    let find =
+        |word: &str| word == ";" && words.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
+    let known = |word: &&str| (SEPARATORS.contains(word) || REDIRECTIONS.contains(word)) && !find(word);
+    words.iter().skip(1).map(String::as_str).find(known)
+}
+
+/// A shell script that runs `words` with their variables expanded. If it is a single command, `exec` replaces the
+/// shell.
+fn script(words: &[String]) -> String {
+    let has_separator = words.iter().any(|word| SEPARATORS.contains(&word.as_str()));
+    let bare = |word: &str| SEPARATORS.contains(&word) || REDIRECTIONS.contains(&word);
+    let words = words.iter().map(|word| if bare(word) { word.clone() } else { quoted(word) });
+    let exec = (!has_separator).then(|| "exec".to_owned());
+    exec.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes `word` for a shell. Variables in it are still expanded.
+fn quoted(word: &str) -> String {
+    let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:,@%+=".contains(letter);
+    if variable(word).is_none() {
+        let bare = !word.is_empty() && word.chars().all(plain);
+        return if bare { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) };
+    }
+    let mut text = "\"".to_owned();
+    for (at, letter) in word.char_indices() {
+        let is_own = letter == '$' && word.get(at..).and_then(variable_length).is_some();
+        if "\"\\`$".contains(letter) && !is_own {
+            text.push('\\');
+        }
+        text.push(letter);
+    }
+    text + "\""
+}

@@ -1,0 +1,49 @@
+//! Joins through an unknown node that pings this one. Either the alive message about that node was lost, or the node
+//! has announced itself without a join.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::Node;
+use crate::gossip::Name;
+use crate::gossip::wire::message::Ping;
+use crate::unit::Time;
+
+/// How long to wait for the alive message about an unknown node before joining through it.
+const UNKNOWN_NODE_DELAY: Duration = Duration::from_secs(2);
+
+/// An unknown node that has pinged this one. Only one is stored at a time, so that pings cause few connections.
+#[derive(Debug)]
+pub struct UnknownNode {
+    until: Time,
+    node: Name,
+    at: SocketAddr,
+}
+
+impl Node {
+    /// Stores the sender of a ping if it is not a known member, and if no other one is stored.
+    pub(super) fn note_unknown_sender(&mut self, now: Time, ping: &Ping) {
+        let Some(source) = ping.source.as_ref().filter(|_| self.unknown_node.is_none() && ping.node == self.name)
+        else {
+            return;
+        };
+        let unknown = !source.node.is_empty() && self.serf.member(&source.node).is_none();
+        if let Some(at) = source.addr.socket(source.port).filter(|at| unknown && at.port() != 0) {
+            self.unknown_node = Some(UnknownNode { until: now + UNKNOWN_NODE_DELAY, node: source.node.clone(), at });
+        }
+    }
+
+    /// The deadline for [`Node::join_unknown_node`]; `None` if no unknown node is stored.
+    pub(super) fn unknown_node_deadline(&self) -> Option<Time> {
+        self.unknown_node.as_ref().map(|unknown_node| unknown_node.until)
+    }
+
+    /// Joins through the stored node after [`UNKNOWN_NODE_DELAY`], if it is still unknown.
+    pub(super) fn join_unknown_node(&mut self, now: Time) {
+        if let Some(UnknownNode { node, at, .. }) = self.unknown_node.take_if(|unknown_node| unknown_node.until <= now)
+            && self.serf.member(&node).is_none()
+        {
+            self.found(now, at);
+        }
+    }
+}

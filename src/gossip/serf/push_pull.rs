@@ -1,0 +1,213 @@
+//! Serf's part of the state that two nodes exchange in a push/pull of memberlist.
+
+use super::machine::Serf;
+use super::member::Status;
+use super::ring::SLOT_COUNT;
+use super::warning::WarningKind;
+use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserEvent, UserState};
+use crate::gossip::{Name, wire};
+use crate::unit::Time;
+
+impl Serf {
+    /// Encodes this node's state.
+    pub(super) fn state(&self) -> Vec<u8> {
+        let slot = |(ltime, events): (u64, &std::collections::BTreeSet<(Name, Vec<u8>)>)| Slot {
+            ltime,
+            events: events
+                .iter()
+                .map(|(name, payload)| PastEvent { name: name.clone(), payload: payload.clone() })
+                .collect(),
+        };
+        // Older events are omitted: the other node would refuse them with a warning at each push/pull.
+        let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
+        let left = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Left);
+        let state = UserState {
+            ltime: self.clock.time(),
+            status_ltimes: self.members.iter().map(|(name, entry)| (name.clone(), entry.status_ltime)).collect(),
+            left: left.map(|(name, _)| name.clone()).collect(),
+            event_ltime: self.event_clock.time(),
+            events: Ring(self.events.slots().flatten().filter(|(time, _)| *time >= oldest).map(slot).collect()),
+            query_ltime: self.query_clock.time(),
+        };
+        SerfMessage::State(state).encode()
+    }
+
+    /// Merges the state of another node. `join` is set if the push/pull is part of a join.
+    pub(super) fn merge(&mut self, now: Time, bytes: &[u8], join: bool) {
+        let state = match SerfMessage::decode(bytes) {
+            Ok(SerfMessage::State(state)) => state,
+            Ok(_) => return self.not_a_state(now, wire::Malformed("another message")),
+            Err(malformed) => return self.not_a_state(now, malformed),
+        };
+        // A clock holds the time of the next event, so the last event was one earlier.
+        let clocks = [&mut self.clock, &mut self.event_clock, &mut self.query_clock];
+        for (clock, time) in clocks.into_iter().zip([state.ltime, state.event_ltime, state.query_ltime]) {
+            match time {
+                0 => {}
+                _ if self.has_merged_state => clock.witness(time - 1),
+                _ => clock.follow(time - 1),
+            }
+        }
+        // A seed can be this node itself. Its own state does not count as that of another node.
+        self.has_merged_state |= state.status_ltimes.keys().any(|name| *name != self.config.name);
+        // A leave gets the Lamport time after the node's last known intent. memberlist's part of the push/pull is
+        // merged first: a member that it reports as alive has returned, even if the join intent is not newer than the
+        // leave. So only failed members are marked as left. A leave of this node itself is handled too, so that the
+        // node refutes it.
+        for node in &state.left {
+            let failed = self.members.get(node).is_some_and(|entry| entry.member.status == Status::Failed);
+            if !failed && *node != self.config.name {
+                continue;
+            }
+            let ltime = state.status_ltimes.get(node).copied().unwrap_or_default().saturating_add(1);
+            self.handle_leave_intent(now, &LeaveIntent { ltime, node: node.clone(), prune: false });
+        }
+        let left: std::collections::BTreeSet<&Name> = state.left.iter().collect();
+        for (node, ltime) in &state.status_ltimes {
+            if !left.contains(node) {
+                self.handle_join_intent(now, &JoinIntent { ltime: *ltime, node: node.clone() });
+            }
+        }
+        if join && self.ignore_old {
+            self.events.ignore_before(state.event_ltime.min(self.event_clock.time()));
+        }
+        // `serf agent` also sends events that are too old to be accepted. They are skipped without a warning.
+        let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
+        for Slot { ltime, events } in state.events.0.into_iter().filter(|slot| slot.ltime >= oldest) {
+            for PastEvent { name, payload } in events {
+                self.handle_user_event(now, UserEvent { ltime, name, payload, coalesce: false });
+            }
+        }
+    }
+
+    /// Logs that the state of another node cannot be decoded.
+    fn not_a_state(&mut self, now: Time, malformed: wire::Malformed) {
+        self.warn(now, WarningKind::Malformed, || {
+            format!("serf: unable to merge the state of another node: {malformed}")
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::gossip::serf::machine::tests::{at, drain, events, known, lines, queued, receive, serf};
+    use crate::gossip::serf::{Serf, Status};
+    use crate::gossip::swim::{Delegate, Notice};
+    use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserState};
+
+    fn slot(ltime: u64, names: &[&str]) -> Slot {
+        let events = names.iter().map(|name| PastEvent { name: (*name).into(), payload: b"x".to_vec() }).collect();
+        Slot { ltime, events }
+    }
+
+    #[test]
+    fn the_state_for_another_node_has_members_clocks_and_events() {
+        let mut serf = serf(&["a", "b"]);
+        receive(&mut serf, at(0), SerfMessage::Join(JoinIntent { ltime: 4, node: "a".into() }));
+        receive(&mut serf, at(0), SerfMessage::Leave(LeaveIntent { ltime: 6, node: "b".into(), prune: false }));
+        serf.notice(at(0), &Notice::Left(known("b", 3)));
+        serf.user_event(at(0), "deploy".into(), b"x".to_vec(), true).expect("an event");
+        let expected = UserState {
+            ltime: 7,
+            status_ltimes: [("me", 0), ("a", 4), ("b", 6)].map(|(name, time)| (name.into(), time)).into(),
+            left: vec!["b".into()],
+            event_ltime: 2,
+            events: Ring(vec![slot(1, &["deploy"])]),
+            query_ltime: 1,
+        };
+        assert_eq!(SerfMessage::decode(&serf.local_state(false)), Ok(SerfMessage::State(expected)));
+    }
+
+    #[test]
+    fn the_state_of_another_node_is_merged() {
+        let mut serf = serf(&["a", "b", "c"]);
+        serf.notice(at(0), &Notice::Left(known("c", 4)));
+        drain(&mut serf);
+        let state = UserState {
+            ltime: 20,
+            status_ltimes: [("a", 9), ("b", 7), ("stranger", 3)].map(|(name, time)| (name.into(), time)).into(),
+            left: vec!["b".into(), "c".into()],
+            event_ltime: 6,
+            events: Ring(vec![slot(2, &["one"]), slot(5, &["two", "three"])]),
+            query_ltime: 30,
+        };
+        serf.merge_state(at(0), &SerfMessage::State(state.clone()).encode(), true);
+        let numbers = serf.stats();
+        assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (20, 6, 30));
+        let of = |name: &str| serf.members.get(&name.into()).map(|entry| (entry.member.status, entry.status_ltime));
+        // `b` is alive, so its leave is ignored. `c` has failed: its leave gets the time after its last known intent.
+        assert_eq!((of("b"), of("c")), (Some((Status::Alive, 0)), Some((Status::Left, 1))));
+        assert_eq!((of("a"), of("stranger"), serf.intents.len()), (Some((Status::Alive, 9)), None, 1));
+        assert_eq!(events(&mut serf), ["member-leave c", "user one 2", "user two 5", "user three 5"]);
+        // State from a push/pull is not forwarded, and a second push/pull does not report it again.
+        assert_eq!(queued(&mut serf), []);
+        serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);
+        assert_eq!(events(&mut serf), [""; 0]);
+    }
+
+    #[test]
+    fn an_old_leave_in_a_merged_state_does_not_remove_a_returned_member() {
+        let mut serf = serf(&["a"]);
+        receive(&mut serf, at(0), SerfMessage::Join(JoinIntent { ltime: 5, node: "a".into() }));
+        let status_ltimes = ["a", "b"].map(|name| (name.into(), 50)).into();
+        let state = UserState { ltime: 51, status_ltimes, left: vec!["a".into(), "b".into()], ..UserState::default() };
+        serf.merge_state(at(0), &SerfMessage::State(state).encode(), false);
+        // A member that joins after the merge is alive, too.
+        serf.notice(at(0), &Notice::Joined(known("b", 3)));
+        let status = |serf: &Serf| ["a", "b"].map(|name| serf.member(&name.into()).map(|member| member.status));
+        assert_eq!(status(&serf), [Some(Status::Alive); 2]);
+        ["a", "b"].iter().for_each(|name| serf.notice(at(1), &Notice::Left(known(name, 3))));
+        assert_eq!(status(&serf), [Some(Status::Failed); 2], "a crash is not a leave");
+    }
+
+    #[test]
+    fn a_joining_node_may_ignore_old_events() {
+        let state = UserState { event_ltime: 6, events: Ring(vec![slot(5, &["old"])]), ..UserState::default() };
+        let state = SerfMessage::State(state).encode();
+        let mut one = serf(&["a"]);
+        one.ignore_old(true);
+        one.merge_state(at(0), &state, true);
+        assert_eq!(events(&mut one), [""; 0]);
+        let late = UserState { event_ltime: 7, events: Ring(vec![slot(6, &["new"])]), ..UserState::default() };
+        one.ignore_old(false);
+        one.merge_state(at(0), &SerfMessage::State(late).encode(), true);
+        assert_eq!(events(&mut one), ["user new 6"]);
+        // A push/pull without a join reports old events.
+        let mut other = serf(&["a"]);
+        other.ignore_old(true);
+        other.merge_state(at(0), &state, false);
+        assert_eq!(events(&mut other), ["user old 5"]);
+    }
+
+    #[test]
+    fn a_new_node_adopts_the_clock_of_the_first_other_node() {
+        let state = |name: &str, ltime| {
+            let status_ltimes = [(name.into(), 0)].into();
+            SerfMessage::State(UserState { ltime, status_ltimes, ..UserState::default() }).encode()
+        };
+        let mut serf = serf(&[]);
+        // A seed can lead to this node itself. The node still adopts the clock of the first other node afterwards.
+        for (name, ltime, expected) in [("me", 1, 1), ("a", 1 << 40, 1 << 40), ("b", 1 << 50, 1 << 40)] {
+            serf.merge_state(at(0), &state(name, ltime), true);
+            assert_eq!(serf.stats().member_time, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn this_node_refutes_its_leave_in_a_received_state() {
+        let mut serf = serf(&["a"]);
+        let state = UserState { ltime: 9, left: vec!["me".into()], ..UserState::default() };
+        serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);
+        assert_eq!(queued(&mut serf), [SerfMessage::Join(JoinIntent { ltime: 9, node: "me".into() })]);
+    }
+
+    #[test]
+    fn an_invalid_state_changes_nothing() {
+        let mut serf = serf(&["a"]);
+        let before = serf.stats();
+        for bytes in [&[][..], &[2], &[2, 0xc1], &[3, 0x80], &[99]] {
+            serf.merge_state(at(0), bytes, true);
+        }
+        assert_eq!((serf.stats(), lines(&mut serf).len()), (before, 1));
+    }
+}

@@ -1,0 +1,226 @@
+//! Dissemination: picks the members to gossip to, and fills datagrams with queued broadcasts.
+
+use std::net::SocketAddr;
+
+use super::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
+use super::event::Action;
+use super::machine::{Context, Swim};
+use super::member::State;
+use crate::gossip::Name;
+use crate::gossip::wire::crypt::ENCRYPTION_OVERHEAD_BYTES;
+use crate::gossip::wire::message::{Message, kind};
+use crate::gossip::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHEAD_BYTES};
+
+/// If more messages than this are queued, those that were sent at least once are dropped for new ones, as in Serf's own
+/// queues. In a cluster of this size all of them are sent once in 10 s, and a suspicion lasts 14 s: a message that
+/// waits longer would be stale.
+const MAX_QUEUE_DEPTH: usize = 4096;
+
+impl Swim {
+    /// Sends the queued broadcasts to some random members.
+    pub(super) fn gossip(&mut self, cx: &mut Context) {
+        if self.queue.is_empty() && !cx.delegate.pending() {
+            return;
+        }
+        let (now, profile) = (cx.now, self.config.profile);
+        let hears = |state, since| match state {
+            State::Alive | State::Suspect => true,
+            State::Dead => now.since(since) <= profile.gossip_to_the_dead,
+            State::Left => false,
+        };
+        for slot in self.table.pick(profile.gossip_nodes, cx.rng, |_, member| hears(member.state, member.since)) {
+            let Some(member) = self.table.get(slot) else { continue };
+            let (to, node_pmax) = (member.socket(), member.protocol_max());
+            let parts = self.fill(cx, Vec::new());
+            if parts.is_empty() {
+                return;
+            }
+            if let Some(to) = to {
+                self.send(to, Some(node_pmax), parts);
+            }
+        }
+    }
+
+    /// Sends a message. If the receiver is a known member at this address, queued broadcasts are piggybacked. Other
+    /// receivers get none: each broadcast is sent only a few times, and one to a wrong address would be wasted.
+    pub(super) fn send_message(&mut self, cx: &mut Context, to: SocketAddr, name: Option<&Name>, message: &Message) {
+        let first = vec![message.encode()];
+        let member = name.and_then(|name| self.member(name));
+        let known = member.is_some_and(|member| member.socket() == Some(to));
+        let parts = if known { self.fill(cx, first) } else { first };
+        self.send(to, None, parts);
+    }
+
+    /// Queues a datagram with these messages, if there are any.
+    pub(super) fn send(&mut self, to: SocketAddr, node_pmax: Option<u8>, parts: Vec<Vec<u8>>) {
+        if !parts.is_empty() {
+            self.act(Action::Send { to, node_pmax, parts });
+        }
+    }
+
+    /// Fills a datagram: after `parts` come memberlist's queued broadcasts, then those of the delegate.
+    pub(super) fn fill(&mut self, cx: &mut Context, mut parts: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        let around = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
+        let used =
+            |parts: &[Vec<u8>]| around + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
+        let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
+        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
+        parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
+        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
+        if max_bytes > PART_OVERHEAD_BYTES + 1 {
+            let queued = cx.delegate.broadcasts(PART_OVERHEAD_BYTES + 1, max_bytes);
+            let messages = queued.into_iter().filter(|message| !message.is_empty());
+            parts.extend(messages.map(|message| [&[kind::USER], message.as_slice()].concat()));
+        }
+        parts
+    }
+
+    /// Whether a broadcast was sent often enough to have reached most members.
+    pub(super) fn was_disseminated(&self, ticket: Ticket) -> bool {
+        let times =
+            memberlist_retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
+        self.queue.was_sent(ticket, times)
+    }
+
+    /// Queues a broadcast about a member. It replaces an older one about the same member.
+    pub(super) fn broadcast(&mut self, about: &Name, message: &Message) -> Ticket {
+        let ticket = self.queue.push(Some(about.clone()), message.encode());
+        // The limit allows one message for each member, and as many for members that were forgotten meanwhile.
+        self.queue.prune(self.config.members.saturating_mul(2));
+        self.queue.prune_sent(MAX_QUEUE_DEPTH);
+        ticket
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::dead_notice::DeadNotices;
+    use super::super::test_support::{Fixture, address_of, alive, dead};
+    use super::super::{Action, Config, Event, LAN};
+    use super::MAX_QUEUE_DEPTH;
+    use crate::gossip::Name;
+    use crate::gossip::wire::message::{Alive, Message};
+
+    fn sizes(actions: &[Action]) -> Vec<usize> {
+        let size = |action: &Action| match action {
+            Action::Send { parts, .. } => Some(2 + parts.iter().map(|part| 2 + part.len()).sum::<usize>()),
+            _ => None,
+        };
+        actions.iter().filter_map(size).collect()
+    }
+
+    fn gossip(fixture: &mut Fixture) -> Vec<Action> {
+        let super::Swim { gossip_at, probe_at, push_pull_at, .. } = &mut fixture.swim;
+        *gossip_at = fixture.now;
+        *probe_at = fixture.now + Duration::from_secs(100);
+        *push_pull_at = *probe_at;
+        fixture.swim.dead_notices = DeadNotices::new(fixture.now);
+        fixture.handle(Event::Tick);
+        fixture.actions()
+    }
+
+    #[test]
+    fn a_broadcast_is_gossiped_up_to_the_retransmit_limit_2_6() {
+        let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
+        fixture.receive(Message::Alive(alive("f", 1)));
+        let mut times = 0;
+        loop {
+            let sent = gossip(&mut fixture);
+            if sent.is_empty() {
+                break;
+            }
+            assert!(sent.len() <= LAN.gossip_nodes);
+            times += sent.len();
+        }
+        assert_eq!(times, 12, "4 x 3");
+        // Afterwards only probes are due.
+        assert!(fixture.deadline().is_some_and(|at| at >= fixture.swim.probe_at));
+    }
+
+    #[test]
+    fn a_full_queue_drops_only_sent_broadcasts() {
+        let mut fixture = Fixture::among(&["b"]);
+        let tell = |fixture: &mut Fixture, number: usize| {
+            fixture.swim.broadcast(&Name::from(number.to_string().as_str()), &dead("x", 1, "y"));
+        };
+        (0..MAX_QUEUE_DEPTH + 50).for_each(|number| tell(&mut fixture, number));
+        assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH + 50, "no member was told any of it");
+        let sent: usize = (0..2).flat_map(|_| sizes(&gossip(&mut fixture))).sum();
+        assert!(sent > 2000, "{sent} bytes, of which each has 31");
+        tell(&mut fixture, MAX_QUEUE_DEPTH + 50);
+        assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH);
+    }
+
+    #[test]
+    fn gossip_knows_the_protocol_of_its_receiver() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(Message::Alive(alive("b", 2)));
+        let sent = gossip(&mut fixture);
+        assert!(matches!(&sent[..], [Action::Send { to, node_pmax: Some(5), .. }] if *to == address_of("b")));
+    }
+
+    #[test]
+    fn dead_members_get_gossip_for_a_while_and_left_ones_none_2_6() {
+        let mut fixture = Fixture::among(&["b", "c"]);
+        fixture.receive(dead("b", 1, "x"));
+        fixture.receive(dead("c", 1, "c"));
+        fixture.now = fixture.now + LAN.gossip_to_the_dead;
+        let sent = gossip(&mut fixture);
+        assert!(matches!(&sent[..], [Action::Send { to, .. }] if *to == address_of("b")), "{sent:?}");
+        fixture.now = fixture.now + Duration::from_nanos(1);
+        assert_eq!(gossip(&mut fixture), []);
+        assert_eq!(fixture.swim.queue.len(), 2);
+    }
+
+    #[test]
+    fn a_datagram_holds_1400_bytes_and_29_less_if_encrypted_1_2() {
+        for (encrypted, max_bytes) in [(false, 1400), (true, 1371)] {
+            let mut fixture = Fixture::with(Config { encrypted, ..Config::default() });
+            for name in 'a'..='y' {
+                let meta = vec![0; 300];
+                fixture.receive(Message::Alive(Alive { meta, ..alive(&name.to_string(), 1) }));
+            }
+            // The delegate gets the remaining bytes.
+            fixture.delegate.broadcasts = vec![vec![7; 30]; 1000];
+            let sizes = sizes(&gossip(&mut fixture));
+            assert!(
+                sizes.len() == 3 && sizes.iter().all(|size| (max_bytes - 33..=max_bytes).contains(size)),
+                "{sizes:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_compound_message_is_empty() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.delegate.broadcasts = vec![vec![], vec![1]];
+        let sent = gossip(&mut fixture);
+        assert!(matches!(&sent[..], [Action::Send { parts, .. }] if *parts == [[8, 1]]), "{sent:?}");
+        fixture.delegate.broadcasts = vec![vec![]];
+        assert_eq!(gossip(&mut fixture), []);
+        fixture.receive(Message::User(Vec::new()));
+        assert!(fixture.delegate.users.is_empty());
+    }
+
+    #[test]
+    fn user_messages_go_to_the_delegate() {
+        let mut fixture = Fixture::among(&[]);
+        fixture.receive(Message::User(vec![1, 2]));
+        assert_eq!(fixture.delegate.users, [[1, 2]]);
+    }
+
+    #[test]
+    fn the_largest_member_fits_in_a_datagram() {
+        let mut fixture = Fixture::with(Config { encrypted: true, ..Config::default() });
+        let node = crate::gossip::Name::from(&[b'x'; 512][..]);
+        let addr = crate::gossip::wire::message::Addr(vec![1; 16]);
+        fixture.receive(Message::Alive(Alive { meta: vec![0; 512], node, addr, ..alive("b", u32::MAX / 2) }));
+        fixture.receive(Message::Alive(alive("c", 1)));
+        for _ in 0..20 {
+            assert!(sizes(&gossip(&mut fixture)).iter().all(|size| *size <= 1371));
+        }
+        assert_eq!(fixture.swim.queue.len(), 0);
+    }
+}

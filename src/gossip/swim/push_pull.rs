@@ -1,0 +1,181 @@
+//! Push/pull: two nodes exchange their whole state, and merge it.
+
+use super::delegate::Delegate;
+use super::event::{Action, Warning};
+use super::machine::{Context, Swim};
+use super::member::State;
+use super::version::{Incompatible, VersionRange, versions};
+use crate::gossip::wire::message::{Alive, Dead, Suspect};
+use crate::gossip::wire::push_pull::{self, NodeState, PushPull};
+use crate::rng::Rng;
+use crate::unit::Time;
+
+impl Swim {
+    /// Returns the state that this node sends in a push/pull. In an answer, `join` repeats that of the request.
+    pub fn local_state(&self, join: bool, delegate: &mut dyn Delegate) -> PushPull {
+        let nodes = self.table.iter().map(|member| member.as_node()).collect();
+        PushPull { join, nodes, user: delegate.local_state(join) }
+    }
+
+    /// Merges the state that the other node has sent in a push/pull, unless the protocol versions are incompatible.
+    pub fn merge(
+        &mut self,
+        now: Time,
+        remote: PushPull,
+        rng: &mut dyn Rng,
+        delegate: &mut dyn Delegate,
+    ) -> Result<(), Incompatible> {
+        if let Err(why) = self.verify(&remote.nodes) {
+            self.warn(Warning::Incompatible(why.clone()));
+            return Err(why);
+        }
+        let cx = &mut Context { now, rng, delegate };
+        remote.nodes.into_iter().for_each(|node| self.merge_node(cx, node));
+        if !remote.user.is_empty() {
+            cx.delegate.merge_state(now, &remote.user, remote.join);
+        }
+        self.advance_leave(now);
+        Ok(())
+    }
+
+    /// Checks that every node of both states uses versions that all live members support. A node without versions is
+    /// skipped: no other node would accept it either.
+    fn verify(&self, nodes: &[NodeState]) -> Result<(), Incompatible> {
+        let mut common = VersionRange::default();
+        let here = self.table.iter();
+        let there = || nodes.iter().filter_map(|node| Some((node, versions(&node.vsn)?)));
+        here.filter(|member| member.state == State::Alive).for_each(|member| common.narrow(&member.vsn));
+        there().filter(|(node, _)| node.state == push_pull::State::Alive).for_each(|(_, vsn)| common.narrow(&vsn));
+        there().try_for_each(|(node, vsn)| common.admit(&node.name, &vsn))?;
+        self.table.iter().try_for_each(|member| common.admit(&member.name, &member.vsn))
+    }
+
+    /// Applies the state of one node as if it had been received as a message.
+    fn merge_node(&mut self, cx: &mut Context, node: NodeState) {
+        let NodeState { name, addr, port, meta, incarnation, state, vsn } = node;
+        match state {
+            push_pull::State::Alive => self.alive(cx, Alive { incarnation, node: name, addr, port, meta, vsn }),
+            push_pull::State::Left => self.handle_dead(cx, Dead { incarnation, node: name.clone(), from: name }),
+            // A member that is dead in the received state only becomes a suspect, so that it can still refute.
+            push_pull::State::Dead | push_pull::State::Suspect => {
+                let from = self.my_name();
+                self.handle_suspect(cx, Suspect { incarnation, node: name, from });
+            }
+            push_pull::State::Other(_) => {}
+        }
+    }
+
+    /// Starts a push/pull with a random member.
+    pub(super) fn push_pull(&mut self, cx: &mut Context) {
+        let picked = self.table.pick_alive(1, cx.rng, None);
+        let chosen = picked.first().and_then(|slot| self.table.get(*slot));
+        if let Some((to, node)) = chosen.and_then(|member| Some((member.socket()?, member.name.clone()))) {
+            self.act(Action::PushPull { to, node });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
+    use super::super::{Action, LAN, Member, State};
+    use crate::gossip::wire::message::{Alive, VSN};
+    use crate::gossip::wire::push_pull::{self, NodeState, PushPull};
+
+    fn node(name: &str, incarnation: u32, state: push_pull::State) -> NodeState {
+        let Alive { node: name, addr, port, meta, vsn, .. } = alive(name, incarnation);
+        NodeState { name, addr, port, meta, incarnation, state, vsn }
+    }
+
+    fn merge(fixture: &mut Fixture, nodes: Vec<NodeState>) -> Result<(), String> {
+        let remote = PushPull { join: true, nodes, user: vec![2, 9] };
+        let merged = fixture.swim.merge(fixture.now, remote, &mut fixture.rng, &mut fixture.delegate);
+        merged.map_err(|why| why.to_string())
+    }
+
+    #[test]
+    fn the_local_state_has_members_of_every_status_1_4() {
+        let mut fixture = Fixture::among(&["b", "c", "d"]);
+        fixture.receive(suspect("b", 1, "x"));
+        fixture.receive(dead("c", 1, "x"));
+        fixture.receive(dead("d", 2, "d"));
+        let mut state = fixture.swim.local_state(true, &mut fixture.delegate);
+        state.nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        let nodes =
+            [("b", 1, push_pull::State::Suspect), ("c", 1, push_pull::State::Dead), ("d", 2, push_pull::State::Left)];
+        assert_eq!(state.nodes[..3], nodes.map(|(name, incarnation, state)| node(name, incarnation, state)));
+        assert_eq!(Some(&state.nodes[3]), fixture.swim.me().map(Member::as_node).as_ref());
+        assert_eq!((state.join, state.user), (true, vec![2, 1]));
+    }
+
+    #[test]
+    fn a_dead_member_of_a_merged_state_is_only_suspected_2_5() {
+        use push_pull::State::{Alive, Dead, Left, Other, Suspect};
+        let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
+        let nodes = [("b", Dead), ("c", Suspect), ("d", Left), ("e", Other(9)), ("f", Alive), ("g", Dead), ("h", Left)];
+        let nodes = nodes.map(|(name, state)| node(name, 1, state));
+        assert_eq!(merge(&mut fixture, nodes.into()), Ok(()));
+        let states = ["b", "c", "d", "e", "f", "g", "h"].map(|name| fixture.state(name).map(|(state, _)| state));
+        let [s, l, a] = [State::Suspect, State::Left, State::Alive].map(Some);
+        assert_eq!(states, [s, s, l, a, a, None, None]);
+        assert!(fixture.queued().contains(&suspect("b", 1, "me")));
+        assert_eq!(fixture.delegate.merged, [(vec![2, 9], true)]);
+    }
+
+    #[test]
+    fn a_wrong_merged_state_of_this_node_is_refuted_2_5() {
+        use push_pull::State::{Alive, Dead, Left, Suspect};
+        for (state, incarnation) in [(Alive, 5), (Dead, 3), (Suspect, 3), (Left, 3)] {
+            let mut fixture = Fixture::among(&["b"]);
+            let addr = fixture.swim.me().map(|me| me.addr.clone()).expect("it knows");
+            let me = NodeState { name: "me".into(), addr, ..node("b", incarnation, state) };
+            assert_eq!(merge(&mut fixture, vec![me]), Ok(()));
+            assert_eq!(fixture.state("me"), Some((State::Alive, incarnation + 1)));
+        }
+    }
+
+    #[test]
+    fn incompatible_versions_block_a_merge_1_5() {
+        let mut fixture = Fixture::among(&["b"]);
+        let with = |name, state, vsn: [u8; 6]| NodeState { vsn: vsn.to_vec(), ..node(name, 1, state) };
+        let future = with("f", push_pull::State::Alive, [3, 7, 5, 2, 5, 5]);
+        let refused = merge(&mut fixture, vec![node("c", 1, push_pull::State::Alive), future]);
+        assert_eq!(refused, Err("Node 'c' protocol version (2) is incompatible: [3, 5]".into()));
+        assert_eq!((fixture.state("c"), fixture.delegate.merged.len(), fixture.warnings().len()), (None, 0, 1));
+        // Dead members do not restrict the versions, but the versions that they use must be supported.
+        let dead = with("f", push_pull::State::Dead, [3, 7, 2, 2, 5, 5]);
+        assert_eq!(merge(&mut fixture, vec![node("c", 1, push_pull::State::Alive), dead]), Ok(()));
+        let dead = with("f", push_pull::State::Dead, [1, 5, 2, 2, 5, 6]);
+        assert!(merge(&mut fixture, vec![dead]).is_err());
+    }
+
+    #[test]
+    fn a_node_without_versions_does_not_block_a_merge() {
+        let mut fixture = Fixture::among(&["b"]);
+        for vsn in [Vec::new(), vec![0; 6]] {
+            let odd = NodeState { vsn, ..node("f", 1, push_pull::State::Alive) };
+            assert_eq!(merge(&mut fixture, vec![odd, node("c", 1, push_pull::State::Alive)]), Ok(()));
+            assert_eq!((fixture.state("f"), fixture.state("c")), (None, Some((State::Alive, 1))));
+        }
+        assert_eq!(node("c", 1, push_pull::State::Alive).vsn, VSN);
+    }
+
+    #[test]
+    fn a_push_pull_starts_every_interval_2_7() {
+        let mut fixture = Fixture::among(&["b", "c"]);
+        fixture.receive(dead("c", 1, "c"));
+        fixture.swim.probe_at = fixture.now + Duration::from_secs(1000);
+        let all = fixture.pass(Duration::from_secs(200));
+        let exchanges: Vec<_> = all
+            .iter()
+            .filter_map(
+                |(at, action)| if let Action::PushPull { to, node } = action { Some((*at, *to, node)) } else { None },
+            )
+            .collect();
+        assert!(exchanges.len() >= 4);
+        assert!(exchanges.iter().all(|(_, to, node)| *to == address_of("b") && **node == "b".into()));
+        assert!(exchanges.windows(2).all(|pair| pair[1].0.since(pair[0].0) == LAN.push_pull_interval));
+    }
+}

@@ -1,0 +1,65 @@
+//! Interprets refused TCP pings: either the member's process has exited, or a firewall rejects only TCP.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::machine::{Context, Swim};
+use super::member_table::Slot;
+use super::profile::Profile;
+
+/// After a refused connection, the probe waits for an ack for the probe timeout divided by this.
+const ACK_GRACE_DIVISOR: u32 = 5;
+
+/// Tracks the members that refuse connections although they are alive.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RefusedConnections {
+    /// The sequence number and target of the last probe that ended with a refused connection.
+    last: Option<(u32, Slot)>,
+    /// Members that refused a connection and still answered a probe.
+    alive: BTreeSet<Slot>,
+}
+
+impl RefusedConnections {
+    /// Whether a refused connection means that this member's process has exited.
+    pub fn is_trusted(&self, slot: Slot) -> bool {
+        !self.alive.contains(&slot)
+    }
+
+    /// Stores the last probe that ended with a refusal, for a late ack.
+    pub fn ended(&mut self, seq: u32, slot: Slot) {
+        self.last = Some((seq, slot));
+    }
+
+    /// Ignores refusals of this member from now on: it has refused a connection, and yet answered the probe.
+    pub fn distrust(&mut self, slot: Slot) {
+        self.alive.insert(slot);
+    }
+
+    /// Handles a late ack. Returns whether it belongs to the last probe that ended with a refusal.
+    pub fn late_ack(&mut self, seq: u32) -> bool {
+        let late = self.last.take_if(|(last, _)| *last == seq);
+        late.inspect(|(_, slot)| self.distrust(*slot)).is_some()
+    }
+
+    /// Trusts refusals of this member again: it accepts TCP connections, or has returned.
+    pub fn forget(&mut self, slot: Slot) {
+        self.alive.remove(&slot);
+    }
+}
+
+/// How long to wait for an ack after a refusal: enough for other members to ping the member and forward its ack.
+pub(super) fn ack_grace_period(profile: &Profile) -> Duration {
+    profile.probe_timeout / ACK_GRACE_DIVISOR
+}
+
+impl Swim {
+    /// Handles ICMP port unreachable for `to`. If that is the address of the probe's target, the indirect pings start
+    /// at once.
+    pub(super) fn port_unreachable(&mut self, cx: &mut Context, to: SocketAddr) {
+        let asked = self.probe.as_ref().filter(|probe| probe.is_direct()).and_then(|probe| self.member(probe.node()));
+        if asked.is_some_and(|member| member.socket() == Some(to)) {
+            self.probe_indirectly(cx);
+        }
+    }
+}

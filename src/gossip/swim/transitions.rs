@@ -1,0 +1,684 @@
+//! The state transitions of members for alive, suspect and dead messages. The higher incarnation wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::broadcast::Ticket;
+use super::event::{Notice, Warning};
+use super::machine::{Context, Swim};
+use super::member::{Member, Record, State};
+use super::member_table::{ME, Retention, Slot};
+use super::suspicion::Suspicion;
+use super::version::versions;
+use crate::gossip::Name;
+use crate::gossip::wire::message::{Alive, Dead, Message, Suspect};
+use crate::unit::Time;
+
+/// Size limit of a name. A longer one would not fit into every datagram.
+const MAX_NAME_BYTES: usize = 512;
+/// Size limit of a member's metadata.
+const MAX_META_BYTES: usize = 512;
+/// Above this, an incarnation is accepted only if it is close to the known one: an accusation with `u32::MAX` could not
+/// be refuted.
+const HIGH_INCARNATION: u32 = u32::MAX / 2;
+/// The largest plausible increase of an incarnation between two received messages.
+const MAX_INCARNATION_STEP: u32 = 1 << 16;
+/// The highest incarnation of an accusation that this node refutes. Other members may remember a high incarnation from
+/// before its restart; then they accept slightly higher ones.
+const MAX_REFUTED_INCARNATION: u32 = HIGH_INCARNATION + MAX_INCARNATION_STEP / 2;
+
+/// The suspected members, and when each suspicion ends.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Suspicions {
+    of: BTreeMap<Slot, Suspicion>,
+    ends: BTreeSet<(Time, Slot)>,
+}
+
+impl Suspicions {
+    pub fn deadline(&self) -> Option<Time> {
+        self.ends.first().map(|(at, _)| *at)
+    }
+
+    /// Starts a suspicion, or replaces the one of this member.
+    fn start(&mut self, slot: Slot, suspicion: Suspicion) {
+        self.drop(slot);
+        self.ends.insert((suspicion.until(), slot));
+        self.of.insert(slot, suspicion);
+    }
+
+    /// Ends the suspicion of this member, if there is one.
+    fn drop(&mut self, slot: Slot) {
+        if let Some(suspicion) = self.of.remove(&slot) {
+            self.ends.remove(&(suspicion.until(), slot));
+        }
+    }
+
+    /// Counts a confirmation by another member. `None` if there is no suspicion; otherwise whether the confirmation is
+    /// new.
+    fn confirm(&mut self, slot: Slot, from: &Name) -> Option<bool> {
+        let suspicion = self.of.get_mut(&slot)?;
+        let before = suspicion.until();
+        let is_new = suspicion.confirm(from);
+        if is_new {
+            self.ends.remove(&(before, slot));
+            self.ends.insert((suspicion.until(), slot));
+        }
+        Some(is_new)
+    }
+
+    /// Removes a suspicion whose time has passed, and returns its member.
+    fn ended(&mut self, now: Time) -> Option<Slot> {
+        let (at, slot) = *self.ends.first()?;
+        if at > now {
+            return None;
+        }
+        self.drop(slot);
+        Some(slot)
+    }
+}
+
+impl Swim {
+    /// Handles an alive message.
+    pub(super) fn alive(&mut self, cx: &mut Context, alive: Alive) {
+        let known = self.table.find(&alive.node);
+        if known == Some(ME) && self.is_leaving() {
+            return;
+        }
+        let known = known.and_then(|slot| Some((slot, self.table.get(slot)?.clone())));
+        let before = known.as_ref().map(|(_, member)| member.incarnation);
+        if let Some(why) = unusable(&alive, before) {
+            return self.warn(Warning::Unusable { node: short(&alive.node), why });
+        }
+        if self.config.validate_names && !alive.node.is_host_name() {
+            return self.warn(Warning::Unusable { node: alive.node, why: "its name is not a host name" });
+        }
+        match known {
+            Some((slot, member)) => self.alive_again(cx, slot, &member, alive),
+            None => self.alive_first(cx, alive),
+        }
+    }
+
+    /// Adds an unknown node as a member.
+    fn alive_first(&mut self, cx: &mut Context, alive: Alive) {
+        let Some(vsn) = versions(&alive.vsn) else {
+            return self
+                .warn(Warning::Unusable { node: alive.node, why: "it does not say which versions it understands" });
+        };
+        // An unknown node counts as having incarnation 0, and only a higher one is accepted.
+        if alive.incarnation == 0 {
+            return;
+        }
+        if !self.table.has_capacity() {
+            let short = self.config.profile.gossip_to_the_dead;
+            self.table.forget(cx.now, Retention { dead: short, left: short });
+        }
+        let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
+        let record = Arc::new(Record { name, addr, port, meta, vsn });
+        let member = Member { record, incarnation, state: State::Alive, since: cx.now };
+        if self.table.insert(member.clone(), cx.rng).is_none() {
+            return self.warn(Warning::Full(member.name.clone()));
+        }
+        self.arrived(cx, member);
+    }
+
+    /// Updates a known member, possibly this node, that is reported alive.
+    fn alive_again(&mut self, cx: &mut Context, slot: Slot, member: &Member, alive: Alive) {
+        // `serf agent` also accepts an alive message without versions for a known member. The known versions stay.
+        let vsn = versions(&alive.vsn).unwrap_or(member.vsn);
+        let same = |record: &Record| record.addr == alive.addr && record.port == alive.port;
+        let moved = !same(member);
+        if moved && slot == ME && self.relocation.was_at(&alive.addr, alive.port) {
+            if alive.incarnation >= member.incarnation {
+                self.refute(alive.incarnation);
+            }
+            return;
+        }
+        if moved && !self.may_move(cx.now, member) {
+            let Alive { incarnation, node: name, addr, port, meta, .. } = alive;
+            let record = Arc::new(Record { name, addr, port, meta, vsn });
+            let other = Member { record, incarnation, state: State::Alive, since: cx.now };
+            return cx.delegate.notice(cx.now, &Notice::Conflict { known: member.clone(), other });
+        }
+        if slot == ME {
+            let equal = alive.incarnation == member.incarnation && alive.meta == member.meta && alive.vsn == member.vsn;
+            if alive.incarnation < member.incarnation || equal {
+                return;
+            }
+            return self.refute(alive.incarnation);
+        }
+        if alive.incarnation <= member.incarnation && !moved {
+            return;
+        }
+        self.suspicions.drop(slot);
+        let Alive { incarnation, addr, port, meta, .. } = alive;
+        let updated = Record { name: member.name.clone(), addr, port, meta, vsn };
+        let record = if updated == *member.record { member.record.clone() } else { Arc::new(updated) };
+        let since = if member.state == State::Alive { member.since } else { cx.now };
+        let now = Member { record, incarnation, state: State::Alive, since };
+        self.table.change(slot, |entry| *entry = now.clone());
+        if member.state.is_gone() {
+            return self.arrived(cx, now);
+        }
+        self.broadcast(&now.name, &Message::Alive(now.alive(incarnation)));
+        if now.meta != member.meta {
+            cx.delegate.notice(cx.now, &Notice::Updated(now));
+        }
+    }
+
+    /// Broadcasts and reports a member that has joined or is alive again.
+    fn arrived(&mut self, cx: &mut Context, member: Member) {
+        if self.table.present_others() == 1 {
+            self.resume(cx.now);
+        }
+        if let Some(slot) = self.table.find(&member.name) {
+            self.refusals.forget(slot);
+        }
+        self.broadcast(&member.name, &Message::Alive(member.alive(member.incarnation)));
+        cx.delegate.notice(cx.now, &Notice::Joined(member));
+    }
+
+    /// Whether another address may take the name of this member.
+    fn may_move(&self, now: Time, member: &Member) -> bool {
+        match member.state {
+            State::Left => true,
+            State::Dead => self.config.profile.reclaim.is_some_and(|reclaim| now.since(member.since) > reclaim),
+            State::Alive | State::Suspect => false,
+        }
+    }
+
+    /// Handles a suspect message of another node.
+    pub(super) fn handle_suspect(&mut self, cx: &mut Context, suspect: Suspect) {
+        if self.validate_accusation(suspect.incarnation, &suspect.node, &suspect.from) {
+            self.suspect(cx, suspect);
+        }
+    }
+
+    /// Suspects a member, or confirms the suspicion.
+    pub(super) fn suspect(&mut self, cx: &mut Context, suspect: Suspect) {
+        let Some(slot) = self.table.find(&suspect.node) else { return };
+        let Some(member) = self.table.get(slot) else { return };
+        if suspect.incarnation < member.incarnation {
+            return;
+        }
+        let name = member.name.clone();
+        if let Some(is_new) = self.suspicions.confirm(slot, &suspect.from) {
+            if is_new {
+                self.broadcast(&name, &Message::Suspect(suspect));
+            }
+            return;
+        }
+        if member.state != State::Alive {
+            return;
+        }
+        if slot == ME {
+            return self.refute(suspect.incarnation);
+        }
+        let (profile, nodes) = (self.config.profile, self.table.len_without_left());
+        let (min, max) = (profile.suspicion_min(nodes), profile.suspicion_max(nodes));
+        let accuser = self.member(&suspect.from).map_or_else(|| suspect.from.clone(), |member| member.name.clone());
+        let suspicion = Suspicion::new(accuser, profile.confirmations(nodes), min, max, cx.now);
+        self.suspicions.start(slot, suspicion);
+        self.table.change(slot, |member| {
+            member.incarnation = suspect.incarnation;
+            member.state = State::Suspect;
+            member.since = cx.now;
+        });
+        self.broadcast(&name, &Message::Suspect(suspect));
+    }
+
+    /// Declares suspects dead that have not refuted in time.
+    pub(super) fn end_suspicions(&mut self, cx: &mut Context) {
+        while let Some(slot) = self.suspicions.ended(cx.now) {
+            let Some(member) = self.table.get(slot).filter(|member| member.state == State::Suspect) else { continue };
+            let (incarnation, node) = (member.incarnation, member.name.clone());
+            let from = self.my_name();
+            self.dead(cx, Dead { incarnation, node, from });
+        }
+    }
+
+    /// Handles a dead message of another node.
+    pub(super) fn handle_dead(&mut self, cx: &mut Context, dead: Dead) {
+        if self.validate_accusation(dead.incarnation, &dead.node, &dead.from) {
+            self.dead(cx, dead);
+        }
+    }
+
+    /// Marks a member as dead or left. Returns the ticket of the broadcast, if this is new.
+    pub(super) fn dead(&mut self, cx: &mut Context, dead: Dead) -> Option<Ticket> {
+        let slot = self.table.find(&dead.node)?;
+        let member = self.table.get(slot)?;
+        if dead.incarnation < member.incarnation {
+            return None;
+        }
+        let (gone, name) = (member.state.is_gone(), member.name.clone());
+        self.suspicions.drop(slot);
+        if gone {
+            return None;
+        }
+        if slot == ME && !self.is_leaving() {
+            self.refute(dead.incarnation);
+            return None;
+        }
+        self.table.change(slot, |member| {
+            member.incarnation = dead.incarnation;
+            member.state = if dead.node == dead.from { State::Left } else { State::Dead };
+            member.since = cx.now;
+        });
+        let ticket = self.broadcast(&name, &Message::Dead(dead));
+        if let Some(member) = self.table.get(slot) {
+            if member.state == State::Dead {
+                self.dead_notices.add(cx.now, slot);
+            }
+            cx.delegate.notice(cx.now, &Notice::Left(member.clone()));
+        }
+        Some(ticket)
+    }
+
+    /// Refutes an accusation against this node by a higher incarnation.
+    fn refute(&mut self, accused: u32) {
+        if self.relocation.is_under_way() {
+            return self.relocation.accused(accused);
+        }
+        self.table.change(ME, |me| me.incarnation = me.incarnation.max(accused).saturating_add(1));
+        self.awareness.worsen(1);
+        self.announce();
+    }
+
+    /// Broadcasts an alive message for this node.
+    pub(super) fn announce(&mut self) {
+        if self.relocation.is_under_way() {
+            return;
+        }
+        if let Some((name, alive)) = self.me().map(|me| (me.name.clone(), me.alive(me.incarnation))) {
+            self.broadcast(&name, &Message::Alive(alive));
+        }
+    }
+
+    /// Replaces this node's metadata.
+    pub(super) fn update(&mut self, cx: &mut Context, meta: Vec<u8>) {
+        if self.is_leaving() {
+            return;
+        }
+        if meta.len() > MAX_META_BYTES {
+            let node = self.my_name();
+            return self.warn(Warning::Unusable { node, why: "it says more of itself than 512 bytes" });
+        }
+        let changed = self.me().is_some_and(|me| me.meta != meta);
+        self.table.change(ME, |me| {
+            me.incarnation = me.incarnation.saturating_add(1);
+            me.record = Arc::new(Record { meta, ..(*me.record).clone() });
+        });
+        self.announce();
+        if let Some(me) = self.me().filter(|_| changed) {
+            cx.delegate.notice(cx.now, &Notice::Updated(me.clone()));
+        }
+    }
+
+    /// Whether an accusation can be refuted: its names are not too long, and its incarnation is not too high.
+    fn validate_accusation(&mut self, incarnation: u32, node: &Name, from: &Name) -> bool {
+        if node.bytes().len() > MAX_NAME_BYTES || from.bytes().len() > MAX_NAME_BYTES {
+            self.warn(Warning::Unusable { node: short(node), why: "its name, or that of its accuser, is too long" });
+            return false;
+        }
+        // A node that could refute an accusation only with an incarnation that others reject would be locked out.
+        let max_incarnation =
+            if self.table.find(node) == Some(ME) { MAX_REFUTED_INCARNATION } else { HIGH_INCARNATION };
+        if incarnation > self.member(node).map_or(0, |member| member.incarnation).max(max_incarnation) {
+            self.warn(Warning::Irrefutable(node.clone()));
+            return false;
+        }
+        true
+    }
+}
+
+/// Whether the incarnation is too high for a node whose last known one was `before`.
+fn is_implausible(incarnation: u32, before: Option<u32>) -> bool {
+    incarnation >= before.unwrap_or(0).max(HIGH_INCARNATION).saturating_add(MAX_INCARNATION_STEP)
+}
+
+/// The name, truncated to [`MAX_NAME_BYTES`].
+fn short(name: &Name) -> Name {
+    Name::from(name.bytes().get(..MAX_NAME_BYTES).unwrap_or(name.bytes()))
+}
+
+/// The reason to ignore an alive message, if there is one; `before` is the node's known incarnation.
+fn unusable(alive: &Alive, before: Option<u32>) -> Option<&'static str> {
+    let nowhere = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
+    };
+    if alive.node.is_empty() {
+        Some("it has no name")
+    } else if alive.node.bytes().len() > MAX_NAME_BYTES {
+        Some("its name is longer than 512 bytes")
+    } else if alive.meta.len() > MAX_META_BYTES {
+        Some("it says more of itself than 512 bytes")
+    } else if alive.port == 0 || alive.addr.ip().is_none_or(nowhere) {
+        Some("it has no address")
+    } else if !alive.vsn.is_empty() && versions(&alive.vsn).is_none() {
+        Some("what it says of its versions cannot be")
+    } else if is_implausible(alive.incarnation, before) {
+        Some("no node comes to its incarnation")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
+    use super::super::{Config, Event, LAN, Profile, State, Warning};
+    use super::{HIGH_INCARNATION, MAX_INCARNATION_STEP, MAX_META_BYTES, MAX_NAME_BYTES, Retention};
+    use crate::gossip::Name;
+    use crate::gossip::wire::message::{Addr, Alive, Message, VSN};
+
+    fn secs(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn mine(incarnation: u32, meta: &[u8]) -> Alive {
+        let addr = Addr(vec![10, 0, 0, 1]);
+        Alive { incarnation, node: "me".into(), addr, port: 7946, meta: meta.to_vec(), vsn: VSN.to_vec() }
+    }
+
+    #[test]
+    fn a_node_begins_with_itself_2_5() {
+        let mut fixture = Fixture::new();
+        assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
+        assert_eq!(fixture.queued(), [Message::Alive(mine(1, b"mine"))]);
+        assert_eq!(fixture.notices(), [("joined", "me".into())]);
+        assert_eq!(fixture.deadline(), None, "alone it waits for nothing");
+    }
+
+    #[test]
+    fn an_unknown_member_joins_and_is_broadcast_2_5() {
+        let mut fixture = Fixture::among(&[]);
+        fixture.receive(Message::Alive(alive("b", 3)));
+        assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
+        assert_eq!(fixture.queued(), [Message::Alive(alive("b", 3))]);
+        assert_eq!(fixture.notices(), [("joined", "b".into())]);
+        fixture.receive(Message::Alive(alive("c", 0)));
+        assert_eq!(fixture.state("c"), None);
+    }
+
+    #[test]
+    fn an_address_is_forwarded_unchanged() {
+        let mut fixture = Fixture::among(&[]);
+        let mapped = Addr([&[0; 10][..], &[0xff, 0xff, 10, 9, 8, 7]].concat());
+        fixture.receive(Message::Alive(Alive { addr: mapped.clone(), ..alive("b", 1) }));
+        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!(told.addr, mapped);
+        // The same address in its IPv4 form counts as a different one.
+        fixture.receive(Message::Alive(Alive { addr: Addr(vec![10, 9, 8, 7]), ..alive("b", 2) }));
+        assert_eq!(fixture.notices(), [("joined", "b".into()), ("conflict", "b".into())]);
+        assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+    }
+
+    #[test]
+    fn only_a_higher_incarnation_updates_a_member_2_5() {
+        let mut fixture = Fixture::among(&["b"]);
+        for (incarnation, meta, notices) in [(1, "new", 0), (2, "tags", 0), (3, "new", 1), (2, "tags", 0)] {
+            let meta = meta.as_bytes().to_vec();
+            fixture.receive(Message::Alive(Alive { meta, ..alive("b", incarnation) }));
+            assert_eq!(fixture.notices().len(), notices, "{incarnation}");
+        }
+        assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
+        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!((told.incarnation, told.meta), (3, b"new".to_vec()));
+    }
+
+    #[test]
+    fn a_name_with_another_address_is_a_conflict_2_5() {
+        let mut fixture = Fixture::among(&["b", "c"]);
+        let elsewhere = |incarnation| Message::Alive(Alive { port: 1, ..alive("b", incarnation) });
+        fixture.receive(elsewhere(9));
+        assert_eq!(fixture.notices(), [("conflict", "b".into())]);
+        // A dead member keeps its name until it is forgotten.
+        fixture.receive(dead("b", 1, "c"));
+        fixture.receive(elsewhere(9));
+        assert_eq!(fixture.notices(), [("failed", "b".into()), ("conflict", "b".into())]);
+        // A member that has left loses its name, even to a lower incarnation.
+        fixture.receive(dead("c", 5, "c"));
+        fixture.receive(Message::Alive(Alive { port: 1, ..alive("c", 1) }));
+        assert_eq!(fixture.notices(), [("left", "c".into()), ("joined", "c".into())]);
+        assert_eq!(fixture.swim.member(&"c".into()).map(|member| member.port), Some(1));
+        // No other node can take this node's name.
+        fixture.receive(Message::Alive(Alive { port: 1, ..mine(9, b"mine") }));
+        assert_eq!(fixture.notices(), [("conflict", "me".into())]);
+        assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
+    }
+
+    #[test]
+    fn the_name_of_the_dead_can_be_reclaimed_after_a_time_2_5() {
+        let profile = Profile { reclaim: Some(secs(5)), ..LAN };
+        let mut fixture = Fixture::with(Config { profile, ..Config::default() });
+        fixture.receive(Message::Alive(alive("b", 4)));
+        fixture.receive(dead("b", 4, "c"));
+        fixture.reset();
+        let elsewhere = Message::Alive(Alive { port: 1, ..alive("b", 1) });
+        fixture.now = fixture.now + secs(5);
+        fixture.receive(elsewhere.clone());
+        fixture.now = fixture.now + secs(1);
+        fixture.receive(elsewhere);
+        assert_eq!(fixture.notices(), [("conflict", "b".into()), ("joined", "b".into())]);
+        assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+    }
+
+    #[test]
+    fn a_member_without_versions_is_refused() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("c", 1) }));
+        assert_eq!(fixture.state("c"), None);
+        assert!(matches!(fixture.warnings()[..], [Warning::Unusable { .. }]));
+        // The versions of a known member stay.
+        fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
+        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!((told.incarnation, told.vsn), (2, VSN.to_vec()));
+        for vsn in [vec![1], vec![0, 5, 2, 2, 5, 5], vec![3, 2, 2, 2, 5, 5]] {
+            fixture.receive(Message::Alive(Alive { vsn, ..alive("b", 3) }));
+        }
+        assert_eq!(fixture.state("b"), Some((State::Alive, 2)));
+    }
+
+    #[test]
+    fn an_invalid_alive_message_is_ignored() {
+        let mut fixture = Fixture::among(&[]);
+        let long = Name::from(&[b'x'; MAX_NAME_BYTES + 1][..]);
+        let zero = Addr(vec![0; 4]);
+        for bad in [
+            Alive { node: Name::default(), ..alive("b", 1) },
+            Alive { node: long.clone(), ..alive("b", 1) },
+            Alive { meta: vec![0; MAX_META_BYTES + 1], ..alive("b", 1) },
+            Alive { port: 0, ..alive("b", 1) },
+            Alive { addr: zero, ..alive("b", 1) },
+            Alive { addr: Addr(vec![1; 5]), ..alive("b", 1) },
+            Alive { addr: Addr(vec![224, 0, 0, 1]), ..alive("b", 1) },
+        ] {
+            fixture.receive(Message::Alive(bad.clone()));
+            assert_eq!(fixture.warnings().len(), 1, "{bad:?}");
+        }
+        assert_eq!((fixture.swim.table.len(), fixture.swim.queue.len()), (1, 0));
+    }
+
+    #[test]
+    fn members_are_bounded() {
+        let mut fixture = Fixture::with(Config { members: 3, ..Config::default() });
+        ["b", "c", "d"].iter().for_each(|name| fixture.receive(Message::Alive(alive(name, 1))));
+        assert_eq!((fixture.swim.table.len(), fixture.warnings()), (3, vec![Warning::Full("d".into())]));
+        fixture.receive(dead("b", 1, "b"));
+        fixture.now = fixture.now + LAN.gossip_to_the_dead + secs(1);
+        fixture.receive(Message::Alive(alive("d", 1)));
+        assert_eq!(fixture.state("d"), Some((State::Alive, 1)));
+        assert_eq!(fixture.state("b"), None);
+    }
+
+    #[test]
+    fn warnings_are_bounded() {
+        let mut fixture = Fixture::new();
+        (0..1000).for_each(|_| fixture.receive(Message::Alive(Alive { port: 0, ..alive("b", 1) })));
+        assert_eq!(fixture.warnings().len(), super::super::machine::MAX_PENDING_WARNINGS);
+        fixture.receive(Message::Alive(Alive { port: 0, ..alive("b", 1) }));
+        assert_eq!(fixture.warnings().len(), 1);
+    }
+
+    #[test]
+    fn wrong_messages_about_this_node_are_refuted_2_5() {
+        for (message, incarnation) in [
+            (Message::Alive(mine(1, b"mine")), None),
+            (Message::Alive(mine(0, b"other")), None),
+            (Message::Alive(mine(1, b"other")), Some(2)),
+            (Message::Alive(Alive { vsn: vec![1, 5, 2, 2, 5, 4], ..mine(1, b"mine") }), Some(2)),
+            (Message::Alive(mine(7, b"mine")), Some(8)),
+            (suspect("me", 1, "b"), Some(2)),
+            (suspect("me", 5, "b"), Some(6)),
+            (suspect("me", 0, "b"), None),
+            (dead("me", 1, "b"), Some(2)),
+            (dead("me", 9, "me"), Some(10)),
+            (dead("me", 0, "b"), None),
+        ] {
+            let mut fixture = Fixture::among(&["b"]);
+            fixture.receive(message.clone());
+            assert_eq!(fixture.state("me"), Some((State::Alive, incarnation.unwrap_or(1))), "{message:?}");
+            let told: Vec<_> =
+                incarnation.map(|incarnation| Message::Alive(mine(incarnation, b"mine"))).into_iter().collect();
+            assert_eq!((fixture.queued(), fixture.swim.health_score()), (told, u32::from(incarnation.is_some())));
+            assert_eq!(fixture.notices(), []);
+        }
+    }
+
+    #[test]
+    fn an_accusation_with_the_highest_incarnation_is_ignored() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(suspect("b", u32::MAX, "c"));
+        fixture.receive(dead("me", u32::MAX, "c"));
+        assert_eq!(fixture.warnings(), [Warning::Irrefutable("b".into()), Warning::Irrefutable("me".into())]);
+        assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+    }
+
+    #[test]
+    fn an_unreachable_incarnation_locks_no_member_out() {
+        for forged in [HIGH_INCARNATION + MAX_INCARNATION_STEP, u32::MAX - 1, u32::MAX] {
+            let mut fixture = Fixture::among(&["b"]);
+            fixture.receive(Message::Alive(alive("b", forged)));
+            fixture.receive(Message::Alive(alive("new", forged)));
+            fixture.receive(Message::Alive(mine(forged, b"forged")));
+            fixture.receive(suspect("b", forged, "c"));
+            fixture.receive(dead("me", forged, "c"));
+            assert_eq!(fixture.state("me"), Some((State::Alive, 1)), "{forged}");
+            fixture.receive(Message::Alive(alive("b", 2)));
+            fixture.receive(Message::Alive(alive("new", 1)));
+            assert_eq!(fixture.state("b"), Some((State::Alive, 2)), "{forged}");
+            assert_eq!(fixture.state("new"), Some((State::Alive, 1)), "{forged}");
+        }
+        // This node cannot refute the accusation: others would not accept the higher incarnation.
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(suspect("me", HIGH_INCARNATION + MAX_INCARNATION_STEP, "b"));
+        assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
+        // A node that was accused like this before its restart does refute it.
+        fixture.receive(dead("me", HIGH_INCARNATION + 1, "b"));
+        assert_eq!(fixture.state("me"), Some((State::Alive, HIGH_INCARNATION + 2)));
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(suspect("b", HIGH_INCARNATION + 1, "c"));
+        assert_eq!(fixture.state("b"), Some((State::Alive, 1)));
+        fixture.receive(Message::Alive(alive("b", HIGH_INCARNATION + MAX_INCARNATION_STEP - 1)));
+        fixture.receive(Message::Alive(alive("b", HIGH_INCARNATION + MAX_INCARNATION_STEP)));
+        assert_eq!(fixture.state("b"), Some((State::Alive, HIGH_INCARNATION + MAX_INCARNATION_STEP)));
+    }
+
+    #[test]
+    fn a_suspect_that_does_not_refute_is_dead_2_4_2_5() {
+        let mut fixture = Fixture::among(&["b", "c", "d"]);
+        fixture.receive(suspect("b", 0, "c"));
+        fixture.receive(suspect("x", 1, "c"));
+        assert_eq!(fixture.queued(), []);
+        fixture.receive(suspect("b", 2, "c"));
+        assert_eq!(fixture.state("b"), Some((State::Suspect, 2)));
+        assert_eq!(fixture.queued(), [suspect("b", 2, "c")]);
+        // Four nodes: two can confirm, so the suspicion lasts 24 s.
+        let before = fixture.now + (secs(24) - Duration::from_millis(1));
+        fixture.now = before;
+        fixture.handle(Event::Tick);
+        assert_eq!(fixture.state("b"), Some((State::Suspect, 2)));
+        fixture.now = before + Duration::from_millis(1);
+        fixture.handle(Event::Tick);
+        assert_eq!(fixture.state("b"), Some((State::Dead, 2)));
+        assert!(fixture.queued().contains(&dead("b", 2, "me")));
+        assert_eq!(fixture.notices(), [("failed", "b".into())]);
+    }
+
+    #[test]
+    fn a_confirmation_shortens_a_suspicion_and_is_forwarded_once_2_4() {
+        let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
+        for (from, told) in [("c", true), ("c", false), ("d", true), ("d", false), ("e", true), ("f", false)] {
+            fixture.swim.queue = Default::default();
+            fixture.receive(suspect("b", 1, from));
+            assert_eq!(fixture.queued().len(), usize::from(told), "{from}");
+        }
+        fixture.now = fixture.now + secs(4);
+        fixture.handle(Event::Tick);
+        assert_eq!(fixture.state("b"), Some((State::Dead, 1)));
+    }
+
+    #[test]
+    fn a_refutation_ends_a_suspicion_2_5() {
+        let mut fixture = Fixture::among(&["b", "c", "d"]);
+        fixture.receive(suspect("b", 1, "c"));
+        fixture.receive(Message::Alive(alive("b", 1)));
+        assert_eq!(fixture.state("b"), Some((State::Suspect, 1)));
+        fixture.receive(Message::Alive(alive("b", 2)));
+        assert_eq!(fixture.state("b"), Some((State::Alive, 2)));
+        assert_eq!(fixture.queued(), [Message::Alive(alive("b", 2))], "it takes the place of the accusation");
+        assert_eq!(fixture.swim.suspicions.deadline(), None);
+        assert_eq!(fixture.notices(), [], "a suspicion is not reported to Serf's layer");
+    }
+
+    #[test]
+    fn the_dead_and_the_left_2_5() {
+        let mut fixture = Fixture::among(&["b", "c"]);
+        fixture.receive(dead("b", 0, "c"));
+        fixture.receive(dead("x", 1, "c"));
+        assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+        fixture.receive(suspect("b", 1, "c"));
+        fixture.receive(dead("b", 1, "c"));
+        assert_eq!(fixture.state("b"), Some((State::Dead, 1)));
+        assert_eq!(fixture.swim.suspicions.deadline(), None);
+        fixture.receive(dead("c", 3, "c"));
+        assert_eq!(fixture.state("c"), Some((State::Left, 3)));
+        assert_eq!(fixture.notices(), [("failed", "b".into()), ("left", "c".into())]);
+        // A dead member does not become a suspect.
+        fixture.reset();
+        fixture.receive(dead("b", 9, "b"));
+        fixture.receive(suspect("c", 9, "b"));
+        assert_eq!((fixture.state("b"), fixture.state("c")), (Some((State::Dead, 1)), Some((State::Left, 3))));
+        assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+        // Both can come back.
+        fixture.receive(Message::Alive(alive("b", 2)));
+        fixture.receive(Message::Alive(alive("c", 3)));
+        fixture.receive(Message::Alive(alive("c", 4)));
+        assert_eq!(fixture.notices(), [("joined", "b".into()), ("joined", "c".into())]);
+    }
+
+    #[test]
+    fn other_tags_are_another_incarnation_2_5() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.handle(Event::UpdateMeta(b"new".to_vec()));
+        assert_eq!(fixture.queued(), [Message::Alive(mine(2, b"new"))]);
+        assert_eq!(fixture.notices(), [("updated", "me".into())]);
+        fixture.handle(Event::UpdateMeta(vec![0; MAX_META_BYTES + 1]));
+        assert_eq!(fixture.state("me"), Some((State::Alive, 2)));
+        assert_eq!(fixture.warnings().len(), 1);
+    }
+
+    #[test]
+    fn a_present_member_is_not_forgotten() {
+        let mut fixture = Fixture::among(&["b"]);
+        fixture.receive(Message::Alive(alive("b", 2)));
+        fixture.now = fixture.now + secs(3600);
+        fixture.swim.table.forget(fixture.now, Retention { dead: secs(1), left: secs(1) });
+        assert_eq!(fixture.state("b"), Some((State::Alive, 2)));
+        assert_eq!(fixture.swim.member(&"b".into()).and_then(|member| member.socket()), Some(address_of("b")));
+    }
+}

@@ -1,0 +1,54 @@
+//! Random numbers from the kernel.
+
+use crate::rng::Rng;
+
+/// Number of random bytes that are read from the kernel at once.
+const BUFFER_BYTES: usize = 256;
+
+/// A source of random numbers that reads them from the kernel in advance.
+#[derive(Debug)]
+pub struct KernelRng {
+    buffer: [u8; BUFFER_BYTES],
+    used: usize,
+}
+
+impl KernelRng {
+    /// Creates a source that has not read any bytes yet.
+    pub const fn new() -> KernelRng {
+        KernelRng { buffer: [0; BUFFER_BYTES], used: BUFFER_BYTES }
+    }
+}
+
+impl Rng for KernelRng {
+    fn next(&mut self) -> u64 {
+        if self.used + 8 > BUFFER_BYTES {
+            // Without random numbers, the nonces of the encryption would repeat. The call cannot fail after the kernel
+            // has seeded its generator at boot.
+            if getrandom::fill(&mut self.buffer).is_err() {
+                std::process::abort();
+            }
+            self.used = 0;
+        }
+        let mut number = [0; 8];
+        if let Some(bytes) = self.buffer.get_mut(self.used..self.used + 8) {
+            number.copy_from_slice(bytes);
+            // Used bytes are zeroed, since they may be nonces.
+            bytes.fill(0);
+        }
+        self.used += 8;
+        u64::from_le_bytes(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::KernelRng;
+    use crate::rng::Rng;
+
+    #[test]
+    fn no_number_comes_twice() {
+        let mut rng = KernelRng::new();
+        let numbers: std::collections::BTreeSet<_> = (0..1000).map(|_| rng.next()).collect();
+        assert_eq!(numbers.len(), 1000);
+    }
+}

@@ -1,0 +1,97 @@
+//! Computes the next run of a schedule. Times are seconds of Unix time.
+
+use super::schedule::{Schedule, Times};
+use crate::logs::line::date;
+
+/// The difference between local time and UTC at a time, in seconds.
+pub type Offset<'a> = &'a dyn Fn(i64) -> i64;
+
+const DAY_SECS: i64 = 86_400;
+/// A 29 February on a given weekday comes again after at most 40 years.
+const MAX_SEARCH_DAYS: i64 = 41 * 366;
+
+impl Schedule {
+    /// The first time after `after`; `None` if there is none within 40 years.
+    pub fn next(&self, after: i64, offset: Offset<'_>) -> Option<i64> {
+        match self {
+            Schedule::Every(seconds) => Some((after.div_euclid(*seconds) + 1) * seconds),
+            Schedule::At(times) => {
+                // A clock that is set back at midnight repeats a part of the day before.
+                let first = (after + offset(after)).div_euclid(DAY_SECS) - 1;
+                let days = (first..first + MAX_SEARCH_DAYS).filter(|day| times.has_day(*day));
+                days.into_iter().find_map(|day| times.first_of(day, after, offset))
+            }
+        }
+    }
+
+    /// Whether the job follows the wall clock when that is stepped.
+    pub fn follows_clock(&self) -> bool {
+        match self {
+            Schedule::Every(_) => true,
+            Schedule::At(times) => times.follows_clock,
+        }
+    }
+}
+
+impl Times {
+    /// Whether the job runs on the day that is `day` days after 1970-01-01.
+    fn has_day(&self, day: i64) -> bool {
+        let Ok(since) = u64::try_from(day) else { return false };
+        let (_, month, of_month) = date(since);
+        // 1970-01-01 was a Thursday.
+        let (of_month, of_week) = (self.days >> of_month & 1 == 1, self.weekdays >> ((since + 4) % 7) & 1 == 1);
+        let is_day = if self.either { of_month || of_week } else { of_month && of_week };
+        is_day && self.months >> month & 1 == 1
+    }
+
+    /// The first time on this day of the local time that is after `after`.
+    fn first_of(&self, day: i64, after: i64, offset: Offset<'_>) -> Option<i64> {
+        let start = day * DAY_SECS;
+        // Whatever the time zone, these times are before and after this day.
+        let (before, later) = (start - DAY_SECS, start + 2 * DAY_SECS);
+        let (old, new) = (offset(before), offset(later));
+        let clock = self.clock().map(|second| start + second);
+        if old == new {
+            return clock.map(|local| local - old).find(|time| *time > after);
+        }
+        let real = |local: i64| {
+            let [first, second] = [old, new].map(|known| Some(local - known).filter(|time| offset(*time) == known));
+            match (first, second) {
+                // This hour is skipped: the job runs right after it.
+                (None, None) if !self.follows_clock => [Some(change(before, later, offset)), None],
+                // This hour is repeated: the job runs only in the first one.
+                (Some(_), Some(_)) if !self.follows_clock => [first.min(second), None],
+                both => both.into(),
+            }
+        };
+        clock.flat_map(real).flatten().filter(|time| *time > after).min()
+    }
+
+    /// The times of a day, as seconds after midnight.
+    fn clock(&self) -> impl Iterator<Item = i64> {
+        let set = |set: u64, count: i64| (0..count).filter(move |value| set >> value & 1 == 1);
+        let minutes = self.minutes;
+        set(self.hours, 24).flat_map(move |hour| set(minutes, 60).map(move |minute| 3600 * hour + 60 * minute))
+    }
+}
+
+/// The time between `before` and `later` at which the offset changes.
+fn change(mut before: i64, mut later: i64, offset: Offset<'_>) -> i64 {
+    let old = offset(before);
+    while later - before > 1 {
+        let middle = before + (later - before) / 2;
+        if offset(middle) == old { before = middle } else { later = middle }
+    }
+    later
+}
+
+/// The difference between local time and UTC at the time `at`, given `local`: the year, month, day, hour, minute and
+/// second of the local time.
+#[cfg(feature = "ctl")]
+pub fn offset(at: i64, local: [i32; 6]) -> i64 {
+    let [year, month, day, hour, minute, second] = local.map(i64::from);
+    let utc = date(u64::try_from(at.div_euclid(DAY_SECS)).unwrap_or(0));
+    let local = [year, month, day].map(|part| u64::try_from(part).unwrap_or(0));
+    let days = local.cmp(&utc.into()) as i64;
+    days * DAY_SECS + 3600 * hour + 60 * minute + second - at.rem_euclid(DAY_SECS)
+}

@@ -1,0 +1,626 @@
+//! The event loop of logd. It polls the pipes, and copies their lines to standard output and to the log files, until
+//! every pipe is at EOF. A turn is one read of one pipe, with the write of its lines.
+
+use std::io::{self, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::unistd::{AccessFlags, access, read};
+
+use super::claim::Claim;
+use super::file::{FileEvent, LogFile, Retention};
+use super::line::{Item, LineSplitter, MAX_LINE_BYTES};
+use super::stage::{Slot, Stage, UnfinishedTurn, newline};
+use super::stdout_writer::{FLUSH_TIMEOUT, HAND_OVER_FLUSH_TIMEOUT, StdoutWriter};
+use super::syslog;
+use crate::logging::reason;
+use crate::logs::line::{self, Line};
+use crate::logs::start_index::Start;
+use crate::sys::{clock, descriptor, memory, safe_directory};
+
+/// If a turn has read fewer bytes than this, logd waits for more. It is a sixteenth of the size of a pipe, so that no
+/// unit has to wait for space in its pipe.
+const MIN_BATCH_BYTES: usize = 4096;
+/// How long logd waits for more lines, in milliseconds, and for how many pipes it waits one millisecond more: the
+/// kernel checks every pipe in each turn.
+const BATCH_DELAY: (u16, usize) = (1, 256);
+/// A partial line is logged as a line after this time without further bytes. The exit of a process causes no EOF,
+/// because the next process of the unit uses the same pipe.
+const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_millis(200);
+/// The maximum number of reads from the socket of `syslog(3)` when logd exits, so that a flood cannot delay the exit.
+const MAX_FINAL_SYSLOG_READS: usize = 16;
+/// After this many milliseconds without a line, logd frees the memory that it needed only at startup.
+const TRIM_DELAY_MILLIS: u16 = 300;
+
+/// The state of logd.
+#[derive(Debug)]
+pub struct Logd {
+    sources: Vec<LogSource>,
+    own: LogFile,
+    claim: Claim,
+    /// Whether the log directory is unwritable, and that was already logged.
+    directory_unwritable: bool,
+    writer: Option<StdoutWriter>,
+    stage: Option<Stage>,
+    /// Becomes readable when another logd takes over the pipes.
+    hand_over: Option<UnixStream>,
+    /// Whether the memory that was needed only at startup is still to be freed.
+    needs_trim: bool,
+}
+
+/// The log pipe of a unit, and the file for its lines.
+#[derive(Debug)]
+struct LogSource {
+    name: String,
+    pipe: Option<OwnedFd>,
+    lines: LineSplitter,
+    /// When the partial line in `lines` counts as a line.
+    due: Option<Instant>,
+    file: LogFile,
+    /// The slot of the pipe in the stage. Without one, bytes that are read but not written are lost if logd is killed.
+    slot: Option<Slot>,
+    /// Whether this is the socket of `syslog(3)`, which never reaches EOF and has no slot in the stage.
+    is_syslog: bool,
+}
+
+/// The lines of one turn, as they are written to the log file.
+struct FormattedLines {
+    stamp: String,
+    /// The text for the file.
+    file_text: Vec<u8>,
+    /// The number of lines in it.
+    lines: u64,
+    /// The offsets in `file_text` at which the lines of a new process begin.
+    starts: Vec<usize>,
+}
+
+impl FormattedLines {
+    fn new(millis: u64) -> FormattedLines {
+        FormattedLines { stamp: line::stamp(millis), file_text: Vec::new(), lines: 0, starts: Vec::new() }
+    }
+
+    /// Adds a line or a start of `source`. Shows a line at once.
+    fn take(&mut self, item: Item<'_>, writer: Option<&StdoutWriter>, source: usize) {
+        match item {
+            Item::Line(line) => {
+                self.lines += 1;
+                line::format_for_file(&self.stamp, line, &mut self.file_text);
+                if let Some(writer) = writer {
+                    writer.show(source, line);
+                }
+            }
+            Item::Start => self.starts.push(self.file_text.len()),
+        }
+    }
+
+    /// The positions in `file` at which the output of new processes begins. To be called after these lines were
+    /// written.
+    fn start_positions(&self, file: &LogFile, millis: u64) -> Vec<Start> {
+        let booted = clock::boottime() / 1_000_000;
+        let position = |start: &usize| Start { booted, millis, ..file.position(self.file_text.len() - start) };
+        self.starts.iter().map(position).collect()
+    }
+}
+
+impl Logd {
+    /// Prepares to read these pipes, each of which has the name of its unit and the limits of its log. Lines go to
+    /// files in `dir` and to `writer`, which knows each pipe by its index, and logd itself by the index after the last.
+    /// If `stage` has a turn of a killed logd, it is completed first.
+    pub fn new(
+        pipes: Vec<(OwnedFd, String, Retention)>,
+        dir: &Path,
+        writer: Option<StdoutWriter>,
+        stage: Option<Stage>,
+    ) -> Logd {
+        let source = |(pipe, name, retention): (OwnedFd, String, Retention)| LogSource {
+            file: LogFile::new(dir, &name, retention),
+            is_syslog: name == syslog::NAME && syslog::is_socket(&pipe),
+            name,
+            pipe: Some(pipe),
+            lines: LineSplitter::default(),
+            due: None,
+            slot: None,
+        };
+        let sources = pipes.into_iter().map(source).collect();
+        let own = LogFile::new(dir, "logd", Retention::default());
+        let mut logd = Logd {
+            sources,
+            own,
+            claim: Claim::new(dir),
+            directory_unwritable: false,
+            writer,
+            stage,
+            hand_over: None,
+            needs_trim: true,
+        };
+        if let Some(stage) = logd.stage.take() {
+            if let Err(error) = logd.resume(&stage) {
+                logd.log(&format!(
+                    "error: unable to write what a killed logd had read: {}; some of it may be lost",
+                    reason(&error)
+                ));
+            }
+            logd.stage = Some(stage);
+        }
+        logd
+    }
+
+    /// Makes [`Logd::run`] return when `hand_over` is readable, even if the pipes are not at EOF.
+    pub fn set_hand_over_socket(&mut self, hand_over: Option<UnixStream>) {
+        self.hand_over = hand_over;
+    }
+
+    /// Completes the turn of a killed logd. Continues the partial lines that it had read, even if the turn cannot be
+    /// completed.
+    fn resume(&mut self, stage: &Stage) -> io::Result<()> {
+        let ended = match stage.unfinished_turn()? {
+            None => Ok(()),
+            Some(left) => match self.sources.iter().position(|source| source.name == left.name) {
+                Some(index) => {
+                    self.check_claim();
+                    self.finish_turn(stage, index, left)
+                }
+                // The unit was removed from the table, so its file is not written any more.
+                None => stage.commit(left.slot, b""),
+            },
+        };
+        let mut slots = stage.slots()?;
+        for source in self.sources.iter_mut().filter(|source| !source.is_syslog) {
+            // During a reload two pipes may have the same name. Only one of them gets the slot.
+            source.slot = slots.take(&source.name)?;
+        }
+        for source in self.sources.iter_mut().filter(|source| !source.is_syslog) {
+            if source.slot.is_none() {
+                source.slot = slots.take_over(&source.name)?;
+            }
+            if let Some(slot) = source.slot {
+                source.lines = LineSplitter::with_partial_line(stage.rest(slot)?);
+                source.due = due(&source.lines);
+            }
+        }
+        ended
+    }
+
+    /// Completes the turn `left` of the source at `index`.
+    fn finish_turn(&mut self, stage: &Stage, index: usize, left: UnfinishedTurn) -> io::Result<()> {
+        let Some(source) = self.sources.get_mut(index) else { return Ok(()) };
+        source.lines = LineSplitter::with_partial_line(left.rest);
+        let mut formatted = FormattedLines::new(left.millis);
+        source.lines.take(&left.bytes, |item| formatted.take(item, self.writer.as_ref(), index));
+        let has = left.mark.map_or(0, |mark| source.file.bytes_written(mark, &formatted.file_text));
+        let (event, written) = match formatted.file_text.get(has..).unwrap_or_default() {
+            [] => (None, Ok(())),
+            rest if has > 0 => (None, source.file.append_rest(rest)),
+            all => (source.file.append(all, formatted.lines, Instant::now(), |mark| drop(stage.mark(mark))), Ok(())),
+        };
+        if !formatted.starts.is_empty() {
+            drop(self.claim.record_starts(&source.name, &formatted.start_positions(&source.file, left.millis), true));
+        }
+        // What cannot be written now is dropped, because later it would follow newer lines.
+        let committed = stage.commit(left.slot, source.lines.rest());
+        self.report(event);
+        written.and(committed)
+    }
+
+    /// Reads the pipes until all are at EOF, or until another logd takes over. Before it returns, it writes all lines
+    /// to their files, and shows as many as standard output accepts.
+    pub fn run(mut self) {
+        // Twice the size of a read: from 128 KiB on, libc maps the memory, and unused pages take none.
+        let mut allocation = vec![0; 2 * MAX_LINE_BYTES];
+        let (buffer, _) = allocation.split_at_mut(MAX_LINE_BYTES);
+        while let Some(ready) = self.wait() {
+            if !ready.is_empty() {
+                self.check_claim();
+            }
+            let taken: usize = ready.into_iter().map(|index| self.read_once(index, buffer)).sum();
+            let now = Instant::now();
+            let late = |(index, source): (usize, &LogSource)| source.due.filter(|due| *due <= now).map(|_| index);
+            let late: Vec<usize> = self.sources.iter().enumerate().filter_map(late).collect();
+            for index in late {
+                // Bytes that arrived while a slow disk delayed logd belong to the line, so they are read first.
+                if self.read_once(index, buffer) == 0 {
+                    self.turn(index, buffer, true);
+                }
+            }
+            if taken < MIN_BATCH_BYTES {
+                self.pause();
+            }
+        }
+        if let Some(index) = self.sources.iter().position(|source| source.is_syslog) {
+            // The last messages of a shutdown, and those that would be lost with this socket.
+            for _ in 0..MAX_FINAL_SYSLOG_READS {
+                if self.read_once(index, buffer) == 0 {
+                    break;
+                }
+            }
+        }
+        let hands_over = self.sources.iter().any(|source| source.pipe.is_some() && !source.is_syslog);
+        if let Some(writer) = &self.writer
+            && !writer.finish(if hands_over { HAND_OVER_FLUSH_TIMEOUT } else { FLUSH_TIMEOUT })
+        {
+            let text = "warning: unable to show the last lines: standard output is stuck; the log files have them";
+            self.write_own_log(text);
+        }
+    }
+
+    /// Makes sure that no other PID 1 writes to our files. If the set of files has changed, uses the names of the
+    /// new one.
+    fn check_claim(&mut self) {
+        let (moved, is_new) = self.claim.hold(Instant::now());
+        if !moved {
+            return;
+        }
+        let suffix = self.claim.suffix();
+        let path = safe_directory::display_path(&self.claim.path().join(format!("UNIT.log{suffix}")));
+        let files = self.sources.iter_mut().map(|source| &mut source.file);
+        files.chain([&mut self.own]).for_each(|file| file.rename(suffix));
+        let why = if suffix.is_empty() { "the others have ended" } else { "another PID 1 writes there, too" };
+        let text = format!("info: lines go to {}: {why}", path.display());
+        if is_new {
+            self.log(&text);
+        }
+    }
+
+    /// Waits for a few more lines, so that a unit that writes many single lines does not wake logd for each. Returns
+    /// early if the first pipe hangs up: that pipe belongs to PID 1, so the node has shut down.
+    fn pause(&self) {
+        if let Some(first) = self.sources.first().and_then(|source| source.pipe.as_ref()) {
+            let (least, pipes) = BATCH_DELAY;
+            let more = u16::try_from(self.sources.len() / pipes).unwrap_or(0);
+            let _ = poll(&mut [PollFd::new(first.as_fd(), PollFlags::empty())], least.saturating_add(more));
+        }
+    }
+
+    /// Logs a message of logd itself.
+    pub fn log(&mut self, text: &str) {
+        let line = Line { text: text.as_bytes(), goes_on: false };
+        match &self.writer {
+            Some(writer) => writer.show(self.sources.len(), line),
+            // Without a writer for standard output, this is the only place to report a problem with the files.
+            None => drop(writeln!(io::stderr(), "logd: {text}")),
+        }
+        self.write_own_log(text);
+    }
+
+    /// Writes a message of logd itself to its log file.
+    fn write_own_log(&mut self, text: &str) {
+        self.check_claim();
+        let mut file_text = Vec::new();
+        line::format_for_file(&line::stamp(now()), Line { text: text.as_bytes(), goes_on: false }, &mut file_text);
+        drop(self.own.append(&file_text, 1, Instant::now(), |_| {}));
+    }
+
+    /// Waits for the pipes. Returns the indexes of those that can be read, or no index if a partial line times out
+    /// first. Returns `None` when every pipe is at EOF, or when another logd takes over.
+    fn wait(&mut self) -> Option<Vec<usize>> {
+        loop {
+            let open: Vec<_> = (0..).zip(&self.sources).filter(|(_, source)| source.pipe.is_some()).collect();
+            let mut polled: Vec<_> = open
+                .iter()
+                .filter_map(|(_, source)| source.pipe.as_ref())
+                .map(|pipe| PollFd::new(pipe.as_fd(), PollFlags::POLLIN))
+                .collect();
+            if open.iter().all(|(_, source)| source.is_syslog) {
+                return None;
+            }
+            polled.extend(self.hand_over.iter().map(|hand_over| PollFd::new(hand_over.as_fd(), PollFlags::POLLIN)));
+            let due = self.sources.iter().filter_map(|source| source.due).min();
+            // Rounded up: poll would return just before the time, and would have to wait again.
+            let left = due.map(|due| due.saturating_duration_since(Instant::now()).as_millis() + 1);
+            let forever = if self.needs_trim { TRIM_DELAY_MILLIS.into() } else { PollTimeout::NONE };
+            let mut polled_count =
+                poll(&mut polled, left.map_or(forever, |left| left.try_into().unwrap_or(PollTimeout::MAX)));
+            if polled_count == Ok(0) && left.is_none() {
+                self.needs_trim = false;
+                memory::trim();
+                // Polls again at once, because another turn would use the freed memory again.
+                polled_count = poll(&mut polled, PollTimeout::NONE);
+            }
+            match polled_count {
+                Ok(_) => {
+                    if polled.get(open.len()).is_some_and(|hand_over| hand_over.any().unwrap_or(true)) {
+                        return None;
+                    }
+                    let (mut ready, mut over) = (Vec::new(), Vec::new());
+                    for ((index, source), polled) in open.iter().zip(&polled) {
+                        match polled.revents() {
+                            Some(events) if events.is_empty() => {}
+                            // No process has the write end any more, so an empty pipe stays empty, and a turn would
+                            // read nothing.
+                            Some(PollFlags::POLLHUP)
+                                if source.lines.rest().is_empty()
+                                    && source.pipe.as_ref().is_some_and(descriptor::is_at_eof) =>
+                            {
+                                over.push(*index);
+                            }
+                            _ => ready.push(*index),
+                        }
+                    }
+                    for index in over {
+                        if let Some(source) = self.sources.get_mut(index) {
+                            source.pipe = None;
+                        }
+                    }
+                    return Some(ready);
+                }
+                Err(Errno::EINTR) => {}
+                Err(errno) => {
+                    // ENOMEM is the only error left, and it is temporary.
+                    let text = format!("error: unable to wait for the pipes: {}; trying again", errno.desc());
+                    self.log(&text);
+                    std::thread::sleep(std::time::Duration::from_secs(1));
+                }
+            }
+        }
+    }
+
+    /// Reads a pipe only once, so that a unit that writes without pause does not delay the others. Returns the number
+    /// of bytes.
+    fn read_once(&mut self, index: usize, buffer: &mut [u8]) -> usize {
+        self.turn(index, buffer, false)
+    }
+
+    /// Does one turn of a pipe: reads it once, shows the lines and writes them to the file. If `over`, does not read,
+    /// but adds a newline, which completes the last line.
+    fn turn(&mut self, index: usize, buffer: &mut [u8], over: bool) -> usize {
+        let Some(source) = self.sources.get_mut(index) else { return 0 };
+        let Some(pipe) = &source.pipe else { return 0 };
+        let millis = now();
+        // With a slot in the stage, the bytes survive a killed logd until they are written.
+        let (mut staged, mut broken) = (None, None);
+        if let Some((stage, slot)) = self.stage.as_ref().zip(source.slot) {
+            match stage.begin(slot, millis) {
+                Ok(()) => staged = Some((stage, slot)),
+                Err(error) => broken = Some(error),
+            }
+        }
+        let outcome = match staged.map(|(stage, _)| if over { stage.end(buffer) } else { stage.fill(pipe, buffer) }) {
+            _ if source.is_syslog => syslog::read(pipe, buffer),
+            None | Some(Err(_)) if over => newline(buffer),
+            // If the stage is out of memory, logd reads the pipe directly: lines that may be lost are better than none.
+            // The turn is still committed, because the partial line may have changed.
+            None | Some(Err(Errno::ENOMEM | Errno::ENOSPC | Errno::EFBIG | Errno::EINVAL)) => read(pipe, buffer),
+            Some(outcome) => outcome,
+        };
+        let mut formatted = FormattedLines::new(millis);
+        let mut each = |item: Item<'_>| formatted.take(item, self.writer.as_ref(), index);
+        let mut problem = None;
+        match outcome {
+            Ok(0) => {
+                source.lines.finish(each);
+                source.pipe = None;
+            }
+            Ok(read) => source.lines.take(buffer.get(..read).unwrap_or_default(), &mut each),
+            Err(Errno::EINTR | Errno::EAGAIN) => return 0,
+            Err(errno) => {
+                source.lines.finish(each);
+                source.pipe = None;
+                problem =
+                    Some(format!("error: unable to read from {}: {}; its lines are lost", source.name, errno.desc()));
+            }
+        }
+        let mark = |mark| {
+            if let Some((stage, _)) = staged {
+                drop(stage.mark(mark));
+            }
+        };
+        let event = match formatted.lines {
+            0 => None,
+            lines => source.file.append(&formatted.file_text, lines, Instant::now(), mark),
+        };
+        if !formatted.starts.is_empty() {
+            // Without these positions, `--previous` shows too many lines, but none is lost.
+            drop(self.claim.record_starts(&source.name, &formatted.start_positions(&source.file, millis), false));
+        }
+        if let Some((stage, slot)) = staged {
+            broken = stage.commit(slot, source.lines.rest()).err();
+        }
+        source.due = due(&source.lines);
+        if let Some(error) = broken {
+            let why = reason(&error);
+            problem = Some(format!(
+                "warning: unable to write the stage memfd: {why}; unwritten lines are lost if logd is killed"
+            ));
+            // With the next line the stage would be out of date. It is emptied, so that the next logd begins
+            // without it.
+            if let Some(stage) = self.stage.take() {
+                drop(stage.clear());
+            }
+        }
+        self.report(event);
+        if let Some(text) = problem {
+            self.log(&text);
+        }
+        outcome.unwrap_or(0)
+    }
+
+    /// Logs that a log file has failed or recovered.
+    fn report(&mut self, event: Option<FileEvent>) {
+        let Some(event) = event else { return };
+        let known = self.directory_unwritable;
+        self.directory_unwritable = match event {
+            FileEvent::Unwritable(..) => {
+                known || access(self.claim.path(), AccessFlags::W_OK | AccessFlags::X_OK).is_err()
+            }
+            FileEvent::Unrotatable(..) => known,
+            FileEvent::Recovered(..) => false,
+        };
+        // If the directory cannot be written to, this is logged once for all files.
+        if !(known && self.directory_unwritable) {
+            let text = self.describe(&event);
+            self.log(&text);
+        }
+    }
+
+    /// The message for `event`.
+    fn describe(&self, event: &FileEvent) -> String {
+        match event {
+            FileEvent::Unwritable(_, error) if self.directory_unwritable => format!(
+                "warning: unable to write into {}: {}; lines {} until that is possible",
+                safe_directory::display_path(self.claim.path()).display(),
+                reason(error),
+                if self.writer.is_some() { "go to standard output alone" } else { "are lost" }
+            ),
+            FileEvent::Unwritable(path, error) if self.writer.is_some() => format!(
+                "warning: unable to write {}: {}; its lines go to standard output alone until it can be written",
+                path.display(),
+                reason(error)
+            ),
+            FileEvent::Unwritable(path, error) => format!(
+                "warning: unable to write {}: {}; its lines are lost until it can be written",
+                path.display(),
+                reason(error)
+            ),
+            FileEvent::Unrotatable(path, error) => format!(
+                "warning: unable to rotate {}: {}; it grows up to twice its size, and that is tried again",
+                path.display(),
+                reason(error)
+            ),
+            FileEvent::Recovered(path, lost) => {
+                let lines = if *lost == 1 { "1 line is" } else { &format!("{lost} lines are") };
+                format!("info: {} is written again; {lines} missing in it", path.display())
+            }
+        }
+    }
+}
+
+/// The time at which the partial line in `lines` counts as a line; `None` if there is none.
+fn due(lines: &LineSplitter) -> Option<Instant> {
+    (!lines.rest().is_empty()).then(|| Instant::now() + PARTIAL_LINE_TIMEOUT)
+}
+
+/// The present time in milliseconds since the Unix epoch.
+fn now() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::io::{Write, pipe};
+    use std::path::Path;
+
+    use super::{Logd, MAX_LINE_BYTES};
+    use crate::logd::file::{FileState, LogFile, Retention};
+    use crate::logd::stage::Stage;
+    use crate::logs::line::stamp;
+    use crate::sys::{descriptor, memory};
+
+    /// The contents of the log file after a logd was killed and the next one has run. The first one had written
+    /// `written` bytes of its turn; `None`: it had not recorded a mark yet.
+    fn ended(dir: &Path, written: Option<usize>) -> String {
+        drop(fs::remove_file(dir.join("a.log")));
+        let mut before = LogFile::new(dir, "a", Retention::default());
+        assert!(before.append(b"earlier\n", 1, super::Instant::now(), |_| {}).is_none());
+        let memory = memory::file(c"test").expect("memory");
+        let stage = Stage::open(memory.try_clone().expect("a copy")).expect("a stage");
+        let slot = stage.slots().and_then(|mut slots| slots.take("a")).expect("read").expect("a slot");
+        let (reader, mut writer) = pipe().expect("a pipe");
+        let mut buffer = vec![0; MAX_LINE_BYTES];
+        for (text, millis) in [("be", 1), ("gun\nsecond\nthi", 2)] {
+            writer.write_all(text.as_bytes()).expect("written");
+            stage.begin(slot, millis).expect("begun");
+            stage.fill(&reader, &mut buffer).expect("filled");
+            if millis == 1 {
+                stage.commit(slot, b"be").expect("ended");
+            }
+        }
+        if let Some(written) = written {
+            let known = fs::metadata(dir.join("a.log")).expect("there");
+            stage
+                .mark(FileState { inode: std::os::unix::fs::MetadataExt::ino(&known), size: known.len() })
+                .expect("marked");
+            let text = lines();
+            before.append_rest(&text.as_bytes()[..written]).expect("written");
+        }
+        writer.write_all(b"rd\n").expect("written");
+        drop(writer);
+        let pipes = vec![(reader.into(), "a".to_owned(), Retention::default())];
+        Logd::new(pipes, dir, None, Some(Stage::open(memory).expect("the same"))).run();
+        fs::read_to_string(dir.join("a.log")).expect("read")
+    }
+
+    /// The lines that this turn writes.
+    fn lines() -> String {
+        format!("{0} begun\n{0} second\n", stamp(2))
+    }
+
+    #[test]
+    fn whenever_a_logd_is_killed_the_next_ends_its_turn() {
+        let dir = std::env::temp_dir().join(format!("logd-turn-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("a directory");
+        let whole = format!("earlier\n{}", lines());
+        for written in (0..=lines().len()).map(Some).chain([None]) {
+            let text = ended(&dir, written);
+            let (first, last) = text.split_at_checked(whole.len()).expect("long enough");
+            assert_eq!(first, whole, "{written:?}");
+            assert!(last.ends_with("Z third\n") && last.lines().count() == 1, "{written:?}: {last}");
+        }
+        drop(fs::remove_dir_all(dir));
+    }
+
+    #[test]
+    fn what_is_read_at_risk_leaves_no_stale_beginning() {
+        let dir = std::env::temp_dir().join(format!("logd-risk-{}", std::process::id()));
+        let memory = memory::file(c"test").expect("memory");
+        let stage = Stage::open(memory.try_clone().expect("a copy")).expect("a stage");
+        let slot = stage.slots().and_then(|mut slots| slots.take("a")).expect("read").expect("a slot");
+        stage.begin(slot, 1).expect("begun");
+        stage.commit(slot, b"be").expect("ended");
+        // The kernel cannot move data from a socket to a file, so the socket is read directly.
+        let (reader, mut writer) = std::os::unix::net::UnixStream::pair().expect("a pair");
+        let pipes = vec![(reader.into(), "a".to_owned(), Retention::default())];
+        let mut logd = Logd::new(pipes, &dir, None, Some(Stage::open(memory).expect("the same")));
+        writer.write_all(b"gun\nthi").expect("written");
+        logd.read_once(0, &mut vec![0; MAX_LINE_BYTES]);
+        assert!(fs::read_to_string(dir.join("a.log")).expect("read").ends_with("Z begun\n"));
+        assert_eq!(stage.rest(slot).expect("read"), b"thi");
+        drop(fs::remove_dir_all(dir));
+    }
+
+    #[test]
+    fn the_last_words_of_a_process_are_a_line() {
+        let dir = std::env::temp_dir().join(format!("logd-words-{}", std::process::id()));
+        let (reader, mut writer) = pipe().expect("a pipe");
+        descriptor::set_nonblocking(&reader).expect("as those that follow it have it");
+        let pipes = vec![(reader.into(), "a".to_owned(), Retention::default())];
+        let logd = Logd::new(pipes, &dir, None, Some(Stage::own().expect("a stage")));
+        let follows = std::thread::spawn(move || logd.run());
+        writer.write_all(b"first\nfatal").expect("written");
+        let file = dir.join("a.log");
+        let text = || fs::read_to_string(&file).unwrap_or_default();
+        let begun = super::Instant::now();
+        while text().lines().count() < 2 {
+            assert!(begun.elapsed().as_secs() < 10, "{}", text());
+            std::thread::yield_now();
+        }
+        writer.write_all(b"anew\n").expect("written");
+        drop(writer);
+        follows.join().expect("it ends with the pipe");
+        let text = text();
+        let words: Vec<_> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+        assert_eq!(words, ["first", "fatal", "anew"]);
+        drop(fs::remove_dir_all(dir));
+    }
+
+    #[test]
+    fn of_two_pipes_of_one_name_one_is_staged() {
+        let dir = std::env::temp_dir().join(format!("logd-two-{}", std::process::id()));
+        let memory = memory::file(c"test").expect("memory");
+        let stage = Stage::open(memory.try_clone().expect("a copy")).expect("a stage");
+        let slot = stage.slots().and_then(|mut slots| slots.take("a")).expect("read").expect("a slot");
+        let [(one, mut first), (two, mut second)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
+        let pipes = [one, two].map(|reader| (reader.into(), "a".to_owned(), Retention::default())).into();
+        let mut logd = Logd::new(pipes, &dir, None, Some(Stage::open(memory).expect("the same")));
+        first.write_all(b"be").expect("written");
+        second.write_all(b"other\n").expect("written");
+        assert_eq!([0, 1].map(|index| logd.read_once(index, &mut vec![0; MAX_LINE_BYTES])), [2, 6]);
+        assert_eq!(stage.rest(slot).expect("read"), b"be");
+        drop(fs::remove_dir_all(dir));
+    }
+}

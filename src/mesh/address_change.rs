@@ -1,0 +1,98 @@
+//! Tracks the address at which other members reach this host, since it may change while the host runs.
+
+use std::net::IpAddr;
+
+/// A new address must stay for this many seconds before it is announced. The renewal of a lease removes the old address
+/// first, and an interface that comes back up may get the same one again.
+pub const STABLE_SECS: u64 = 2;
+
+/// Debounces changes of the host's address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AddressTracker {
+    /// The new address that was found, and since when, in seconds.
+    candidate: Option<(IpAddr, u64)>,
+    /// The last address that was returned.
+    announced: Option<IpAddr>,
+}
+
+impl AddressTracker {
+    /// Checks whether this node has to announce another address. `seen_at` is the address that other members use, `own`
+    /// are the host's addresses, and `found` is the one at which they could reach it now. `now` is in seconds of any
+    /// monotonic clock. Returns a new address once; never while the host still has `seen_at`.
+    pub fn update(&mut self, seen_at: IpAddr, own: &[IpAddr], found: Option<IpAddr>, now: u64) -> Option<IpAddr> {
+        let Some(found) = found.filter(|_| !own.contains(&seen_at)) else {
+            *self = AddressTracker::default();
+            return None;
+        };
+        let (address, since) = *self.candidate.get_or_insert((found, now));
+        if address != found {
+            self.candidate = Some((found, now));
+            return None;
+        }
+        if now.saturating_sub(since) < STABLE_SECS || self.announced == Some(found) {
+            return None;
+        }
+        self.announced = Some(found);
+        Some(found)
+    }
+
+    /// Seconds until the next check is due; `None` if no change is pending.
+    pub fn secs_until_due(&self, now: u64) -> Option<u64> {
+        let (address, since) = self.candidate?;
+        (self.announced != Some(address)).then(|| (since + STABLE_SECS).saturating_sub(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AddressTracker, STABLE_SECS};
+    use std::net::IpAddr;
+
+    fn at(text: &str) -> IpAddr {
+        text.parse().expect("an address")
+    }
+
+    #[test]
+    fn a_host_that_keeps_its_address_stays_whatever_else_it_gets() {
+        let (one, two) = (at("192.0.2.1"), at("192.0.2.2"));
+        let mut tracker = AddressTracker::default();
+        for now in [0, 1, 100] {
+            assert_eq!(tracker.update(one, &[two, one], Some(two), now), None);
+            assert_eq!(tracker.secs_until_due(now), None);
+        }
+    }
+
+    #[test]
+    fn a_new_address_is_told_once_it_stands_and_once() {
+        let (old, new) = (at("192.0.2.1"), at("192.0.2.2"));
+        let mut tracker = AddressTracker::default();
+        // The host has no address for a while: there is nothing to announce.
+        assert_eq!((tracker.update(old, &[], None, 10), tracker.secs_until_due(10)), (None, None));
+        assert_eq!((tracker.update(old, &[new], Some(new), 20), tracker.secs_until_due(20)), (None, Some(STABLE_SECS)));
+        assert_eq!(
+            (tracker.update(old, &[new], Some(new), 21), tracker.secs_until_due(21)),
+            (None, Some(STABLE_SECS - 1))
+        );
+        assert_eq!(tracker.update(old, &[new], Some(new), 20 + STABLE_SECS), Some(new));
+        assert_eq!((tracker.update(old, &[new], Some(new), 30), tracker.secs_until_due(30)), (None, None));
+        // The other members now use the new address; then the host gets the old one again.
+        assert_eq!(tracker.update(new, &[new], Some(new), 31), None);
+        assert_eq!(tracker.update(new, &[old], Some(old), 40), None);
+        assert_eq!(tracker.update(new, &[old], Some(old), 40 + STABLE_SECS), Some(old));
+    }
+
+    #[test]
+    fn one_that_does_not_stand_is_not_told() {
+        let (old, new, third) = (at("192.0.2.1"), at("192.0.2.2"), at("192.0.2.3"));
+        let mut tracker = AddressTracker::default();
+        for (now, host) in [(0, new), (1, third), (2, new), (3, third)] {
+            assert_eq!(tracker.update(old, &[host], Some(host), now), None);
+        }
+        assert_eq!(tracker.update(old, &[third], Some(third), 3 + STABLE_SECS), Some(third));
+        // The old address returns before another one was announced.
+        let mut tracker = AddressTracker::default();
+        assert_eq!(tracker.update(old, &[new], Some(new), 0), None);
+        assert_eq!(tracker.update(old, &[old], Some(old), 1), None);
+        assert_eq!(tracker.update(old, &[new], Some(new), 9), None);
+    }
+}

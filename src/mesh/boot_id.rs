@@ -1,0 +1,215 @@
+//! Detects by the boot id that a peer's host has rebooted since its last session. Such a host has lost its session
+//! keys, and its clock may be behind: WireGuard then refuses its handshakes until the peer is replaced (removed and
+//! added again).
+
+use super::endpoints::has_live_session;
+use super::peers::ObservedPeer;
+
+/// A peer is replaced at most once in this many seconds, however often its host reports a reboot.
+pub const MIN_REPLACE_INTERVAL_SECS: u64 = 60;
+
+/// A rebooted host can make its first handshake at most this many seconds before gossip reports the new boot id.
+pub const HANDSHAKE_LEAD_SECS: u64 = 2;
+
+/// What is known of the boots of a peer's host.
+#[derive(Clone, Debug, Default)]
+pub(super) struct BootTracker {
+    last: Option<u32>,
+    /// A new boot id. It is pending until the peer has a session of that boot or has been replaced.
+    new_boot: Option<NewBoot>,
+    /// When the peer was last replaced, in seconds since 1970.
+    replaced_at: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct NewBoot {
+    /// When gossip reported it, in seconds since 1970.
+    at: u64,
+    /// Whether another boot id was known before, so that the host has certainly rebooted.
+    is_reboot: bool,
+}
+
+impl BootTracker {
+    /// Records the boot id from the peer's signed record; `now` is in seconds since 1970.
+    pub(super) fn observe(&mut self, boot_id: u32, now: u64) {
+        if self.last != Some(boot_id) {
+            self.new_boot = Some(NewBoot { at: now, is_reboot: self.last.is_some() });
+            self.last = Some(boot_id);
+        }
+    }
+
+    /// Records that the peer is being added to the device, so it has no earlier session.
+    pub(super) fn peer_added(&mut self) {
+        self.new_boot = None;
+    }
+
+    /// Whether the session of `peer` belongs to an earlier boot, so that the peer must be replaced. True once for each
+    /// boot id.
+    ///
+    /// If no earlier boot id is known, a live session counts as one of the current boot.
+    pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: u64) -> bool {
+        let Some(new_boot) = self.new_boot else { return false };
+        let since = new_boot.at.saturating_sub(HANDSHAKE_LEAD_SECS)..=now.saturating_add(HANDSHAKE_LEAD_SECS);
+        if peer.handshake.is_some_and(|at| since.contains(&at)) {
+            self.new_boot = None;
+            return false;
+        }
+        let too_soon = self.replaced_at.is_some_and(|at| now.abs_diff(at) < MIN_REPLACE_INTERVAL_SECS);
+        if too_soon || !new_boot.is_reboot && has_live_session(peer, now) {
+            return false;
+        }
+        (self.new_boot, self.replaced_at) = (None, Some(now));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BootTracker, HANDSHAKE_LEAD_SECS, MIN_REPLACE_INTERVAL_SECS};
+    use crate::mesh::endpoints::SESSION_TIMEOUT_SECS;
+    use crate::mesh::keyring::Psk;
+    use crate::mesh::peers::{ObservedPeer, WgKey};
+    use proptest::prelude::{Strategy, any, prop_assert, prop_oneof, proptest};
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn peer(handshake: Option<u64>) -> ObservedPeer {
+        ObservedPeer {
+            key: WgKey([1; 32]),
+            endpoint: None,
+            allowed: Vec::new(),
+            keepalive: 0,
+            psk: Psk::none(),
+            handshake,
+            rx: 0,
+            tx: 0,
+        }
+    }
+
+    /// A peer whose first boot id has been known for long.
+    fn known() -> BootTracker {
+        let mut boots = BootTracker::default();
+        boots.observe(1, NOW - 10_000);
+        boots.peer_added();
+        boots
+    }
+
+    #[test]
+    fn a_session_of_a_run_that_ended_is_made_anew_once() {
+        for before in
+            [None, Some(NOW - HANDSHAKE_LEAD_SECS - 1), Some(NOW - SESSION_TIMEOUT_SECS - 1), Some(NOW + 86_400)]
+        {
+            let mut boots = known();
+            boots.observe(1, NOW);
+            assert!(!boots.needs_replacing(&peer(before), NOW), "the same run: {before:?}");
+            boots.observe(2, NOW);
+            assert!(boots.needs_replacing(&peer(before), NOW), "{before:?}");
+            for later in [NOW, NOW + 1, NOW + MIN_REPLACE_INTERVAL_SECS, NOW + 10_000] {
+                boots.observe(2, later);
+                assert!(!boots.needs_replacing(&peer(None), later), "twice: {before:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_session_that_the_new_run_began_stays() {
+        for made in [NOW - HANDSHAKE_LEAD_SECS, NOW, NOW + 3] {
+            let mut boots = known();
+            boots.observe(2, NOW);
+            assert!(!boots.needs_replacing(&peer(Some(made)), NOW + 3), "{made}");
+            // The peer is not replaced when that session ends, either.
+            assert!(!boots.needs_replacing(&peer(Some(made)), NOW + 1000), "{made}");
+        }
+    }
+
+    #[test]
+    fn a_run_that_was_never_told_is_no_change() {
+        let mut boots = BootTracker::default();
+        for now in [NOW, NOW + 1000] {
+            assert!(!boots.needs_replacing(&peer(Some(NOW)), now));
+        }
+    }
+
+    #[test]
+    fn without_a_run_before_only_a_dead_session_is_made_anew() {
+        // A restarted agent finds the peer as the earlier agent left it.
+        let first = || {
+            let mut boots = BootTracker::default();
+            boots.observe(2, NOW);
+            boots
+        };
+        let mut boots = first();
+        for now in [NOW, NOW + SESSION_TIMEOUT_SECS - 100] {
+            assert!(!boots.needs_replacing(&peer(Some(NOW - 100)), now));
+        }
+        assert!(boots.needs_replacing(&peer(Some(NOW - 100)), NOW + SESSION_TIMEOUT_SECS - 99));
+        assert!(!boots.needs_replacing(&peer(None), NOW + 1000));
+        assert!(first().needs_replacing(&peer(None), NOW));
+        // A peer that this agent has added has no earlier session.
+        let mut boots = first();
+        boots.peer_added();
+        assert!(!boots.needs_replacing(&peer(None), NOW));
+        boots.observe(3, NOW + 1);
+        assert!(boots.needs_replacing(&peer(None), NOW + 1));
+    }
+
+    #[test]
+    fn a_peer_with_ever_new_runs_is_renewed_once_a_minute() {
+        let mut boots = known();
+        let replaced_at = (NOW..NOW + 600).filter(|now| {
+            boots.observe(if now % 2 == 0 { 8 } else { 9 }, *now);
+            boots.needs_replacing(&peer(None), *now)
+        });
+        let replaced_at: Vec<u64> = replaced_at.map(|now| now - NOW).collect();
+        assert_eq!(replaced_at, (0..10).map(|minute| minute * MIN_REPLACE_INTERVAL_SECS).collect::<Vec<_>>());
+    }
+
+    /// The next event of a peer.
+    #[derive(Clone, Copy, Debug)]
+    enum Step {
+        Boot(u32),
+        Handshake,
+        Check,
+        Pass(u64),
+    }
+
+    proptest! {
+        #[test]
+        fn a_session_made_after_the_news_is_never_touched(
+            steps in proptest::collection::vec(
+                prop_oneof![
+                    (0..3_u32).prop_map(Step::Boot),
+                    proptest::strategy::Just(Step::Handshake),
+                    proptest::strategy::Just(Step::Check),
+                    (0..400_u64).prop_map(Step::Pass),
+                ],
+                0..60,
+            ),
+            known in any::<bool>(),
+        ) {
+            let (mut boots, mut now, mut held) = (BootTracker::default(), NOW, peer(known.then_some(NOW - 1)));
+            let (mut last, mut heard) = (None, NOW);
+            let mut replaced_at: Vec<u64> = Vec::new();
+            for step in steps {
+                now += 1;
+                match step {
+                    Step::Boot(boot_id) => {
+                        heard = if last == Some(boot_id) { heard } else { now };
+                        last = Some(boot_id);
+                        boots.observe(boot_id, now);
+                    }
+                    Step::Handshake => held.handshake = Some(now),
+                    Step::Pass(seconds) => now += seconds,
+                    Step::Check if boots.needs_replacing(&held, now) => {
+                        prop_assert!(held.handshake.is_none_or(|at| at < heard), "{held:?}, the news at {heard}");
+                        prop_assert!(replaced_at.last().is_none_or(|last| *last < heard && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
+                        replaced_at.push(now);
+                        held.handshake = None;
+                    }
+                    Step::Check => {}
+                }
+            }
+            prop_assert!(replaced_at.is_empty() || last.is_some());
+        }
+    }
+}

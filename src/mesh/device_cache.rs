@@ -1,0 +1,247 @@
+//! Caches the state of a WireGuard device: the last state that was read, plus the operations since.
+//!
+//! The cost of reading a device grows with its number of peers, but an event usually changes few of them. So the device
+//! is only read now and then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::endpoints::has_live_session;
+use super::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
+
+/// Applies `operations` to the state of a device.
+pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
+    let mut moved: BTreeMap<(IpAddr, u8), WgKey> = BTreeMap::new();
+    let mut gone = BTreeSet::new();
+    let mut new: BTreeMap<WgKey, &PeerSpec> = BTreeMap::new();
+    let mut updates: BTreeMap<WgKey, Vec<&Operation>> = BTreeMap::new();
+    for operation in operations {
+        let allowed = match operation {
+            Operation::Remove(key) => {
+                gone.insert(*key);
+                continue;
+            }
+            Operation::Add(spec) => {
+                new.insert(spec.key, spec);
+                Some(&spec.allowed)
+            }
+            Operation::Update { key, allowed, .. } => {
+                updates.entry(*key).or_default().push(operation);
+                allowed.as_ref()
+            }
+        };
+        moved.extend(allowed.into_iter().flatten().map(|network| (*network, *operation.key())));
+    }
+    observed.peers.retain(|peer| !gone.contains(&peer.key));
+    for peer in &mut observed.peers {
+        // Each network belongs to one peer: the last one that gets it.
+        peer.allowed.retain(|network| moved.get(network).is_none_or(|key| *key == peer.key));
+        for operation in updates.get(&peer.key).into_iter().flatten() {
+            let Operation::Update { endpoint, allowed, keepalive, psk, .. } = operation else { continue };
+            peer.endpoint = endpoint.or(peer.endpoint);
+            peer.keepalive = keepalive.unwrap_or(peer.keepalive);
+            if let Some(allowed) = allowed {
+                peer.allowed.clone_from(allowed);
+            }
+            if let Some(psk) = psk {
+                peer.psk = psk.clone();
+            }
+        }
+    }
+    observed.peers.extend(new.into_values().map(new_peer));
+}
+
+/// The state of a peer that was just added.
+fn new_peer(spec: &PeerSpec) -> ObservedPeer {
+    let PeerSpec { key, endpoint, allowed, keepalive, psk } = spec.clone();
+    ObservedPeer { key, endpoint, allowed, keepalive, psk, handshake: None, rx: 0, tx: 0 }
+}
+
+/// Whether the device must be read again before these operations, because one of them depends on a session being dead.
+/// The cached state is older than `now` (in seconds since 1970), and the session may have been renewed since. A session
+/// that was alive then needs no new read.
+pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: u64) -> bool {
+    let moved: BTreeSet<&WgKey> = operations
+        .iter()
+        .filter_map(|operation| match operation {
+            Operation::Update { key, endpoint: Some(_), .. } => Some(key),
+            _ => None,
+        })
+        .collect();
+    let silent = |peer: &ObservedPeer| moved.contains(&peer.key) && !has_live_session(peer, now);
+    if !moved.is_empty() && observed.peers.iter().any(silent) {
+        return true;
+    }
+    let removed: BTreeSet<&WgKey> = operations
+        .iter()
+        .filter_map(|operation| match operation {
+            Operation::Remove(key) => Some(key),
+            _ => None,
+        })
+        .collect();
+    operations.iter().any(|operation| match operation {
+        Operation::Add(spec) => removed.contains(&spec.key),
+        Operation::Update { .. } | Operation::Remove(_) => false,
+    })
+}
+
+/// Operations that make the device send a packet now to each selected peer: its keepalive is turned off and
+/// on again. Peers without a keepalive are left out.
+pub fn force_keepalives(observed: &Observed, wanted: impl Fn(&ObservedPeer) -> bool) -> Vec<Operation> {
+    let peers = || observed.peers.iter().filter(|peer| peer.keepalive != 0 && wanted(peer));
+    let set = |peer: &ObservedPeer, keepalive: u16| {
+        let (key, keepalive) = (peer.key, Some(keepalive));
+        Operation::Update { key, endpoint: None, allowed: None, keepalive, psk: None }
+    };
+    peers().map(|peer| set(peer, 0)).chain(peers().map(|peer| set(peer, peer.keepalive))).collect()
+}
+
+/// Keeps the last handshake of peers whose session has ended: a device in user space forgets it with the session.
+pub fn carry_over_handshakes(before: &Observed, observed: &mut Observed) {
+    let known: BTreeMap<WgKey, u64> =
+        before.peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
+    for peer in observed.peers.iter_mut().filter(|peer| peer.handshake.is_none()) {
+        peer.handshake = known.get(&peer.key).copied();
+    }
+}
+
+/// Operations that restore endpoints which changed between two reads although no packet from the peer arrived. Only
+/// another program on this host can have changed them. If a packet did arrive, the peer has moved, and the endpoint
+/// stays.
+///
+/// This is exact for the kernel, which counts every received packet. Implementations in user space do not count packets
+/// without data.
+pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> {
+    let known: BTreeMap<WgKey, &ObservedPeer> = before.peers.iter().map(|peer| (peer.key, peer)).collect();
+    let back = |peer: &ObservedPeer| {
+        let old = known.get(&peer.key)?;
+        let unheard = (old.rx, old.handshake) == (peer.rx, peer.handshake);
+        let endpoint = old.endpoint.filter(|endpoint| unheard && peer.endpoint != Some(*endpoint))?;
+        let (key, endpoint) = (peer.key, Some(endpoint));
+        Some(Operation::Update { key, endpoint, allowed: None, keepalive: None, psk: None })
+    };
+    after.peers.iter().filter_map(back).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{apply_operations, carry_over_handshakes, force_keepalives, needs_fresh_read, restore_endpoints};
+    use crate::mesh::endpoints::EndpointSelector;
+    use crate::mesh::keyring::Psk;
+    use crate::mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey, diff};
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn spec(n: u8, endpoint: &str, allowed: &[&str]) -> PeerSpec {
+        PeerSpec {
+            key: WgKey([n; 32]),
+            endpoint: Some(endpoint.parse().expect("an endpoint")),
+            allowed: allowed.iter().map(|one| (one.parse().expect("an address"), 32)).collect(),
+            keepalive: 0,
+            psk: Psk::none(),
+        }
+    }
+
+    fn seen(spec: &PeerSpec, handshake: Option<u64>, rx: u64) -> ObservedPeer {
+        ObservedPeer { handshake, rx, ..super::new_peer(spec) }
+    }
+
+    fn device(peers: Vec<ObservedPeer>) -> Observed {
+        Observed { public_key: Some(WgKey([99; 32])), port: 51820, peers }
+    }
+
+    fn to(n: u8, endpoint: &str) -> Operation {
+        let endpoint = Some(endpoint.parse().expect("an endpoint"));
+        Operation::Update { key: WgKey([n; 32]), endpoint, allowed: None, keepalive: None, psk: None }
+    }
+
+    #[test]
+    fn what_was_done_is_known() {
+        let (one, two) = (spec(1, "192.0.2.1:1", &["10.42.0.1"]), spec(2, "192.0.2.2:1", &["10.42.0.2"]));
+        let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&two, None, 0)]);
+        let mut wish = vec![
+            PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.9:1", &["10.42.0.2", "10.42.0.9"]) },
+            spec(3, "192.0.2.3:1", &["10.42.0.1"]),
+        ];
+        for _ in 0..2 {
+            let operations = diff(&held, &wish, &mut EndpointSelector::default(), NOW);
+            assert_ne!(operations, []);
+            apply_operations(&mut held, &operations);
+            assert_eq!(diff(&held, &wish, &mut EndpointSelector::default(), NOW), [], "{held:?}");
+            wish = vec![spec(2, "192.0.2.2:1", &["10.42.0.1"]), spec(1, "192.0.2.9:1", &["10.42.0.9"])];
+        }
+        let kept = held.peers.iter().find(|peer| peer.key == WgKey([1; 32])).expect("it stayed");
+        assert_eq!((kept.handshake, kept.rx), (Some(NOW), 7));
+    }
+
+    #[test]
+    fn a_keepalive_to_all_peers_leaves_the_device_as_before() {
+        let one = PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1"]) };
+        let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&spec(2, "192.0.2.2:1", &["10.42.0.2"]), None, 0)]);
+        assert_eq!(force_keepalives(&held, |peer| peer.key != one.key), []);
+        let (before, operations) = (held.clone(), force_keepalives(&held, |_| true));
+        let words = |keepalive| Operation::Update {
+            key: one.key,
+            endpoint: None,
+            allowed: None,
+            keepalive: Some(keepalive),
+            psk: None,
+        };
+        assert_eq!(operations, [words(0), words(25)]);
+        apply_operations(&mut held, &operations);
+        assert_eq!(held, before);
+    }
+
+    #[test]
+    fn a_peer_that_is_made_anew_is_made_anew() {
+        let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
+        let mut held = device(vec![seen(&one, Some(NOW - 3600), 7)]);
+        apply_operations(&mut held, &[Operation::Remove(one.key), Operation::Add(one.clone())]);
+        assert_eq!(held, device(vec![seen(&one, None, 0)]));
+    }
+
+    #[test]
+    fn only_what_leans_on_a_dead_session_is_in_doubt() {
+        let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
+        let held = |handshake| device(vec![seen(&one, handshake, 7)]);
+        let moved = [to(1, "192.0.2.9:1")];
+        assert!(!needs_fresh_read(&held(Some(NOW - 100)), &moved, NOW));
+        assert!(needs_fresh_read(&held(None), &moved, NOW));
+        assert!(needs_fresh_read(&held(Some(NOW - 181)), &moved, NOW));
+        let anew = [Operation::Remove(one.key), Operation::Add(one.clone())];
+        assert!(needs_fresh_read(&held(Some(NOW - 181)), &anew, NOW));
+        assert!(!needs_fresh_read(&held(Some(NOW - 181)), &[Operation::Remove(one.key)], NOW));
+        assert!(!needs_fresh_read(&held(None), &[Operation::Add(spec(2, "192.0.2.2:1", &[]))], NOW));
+    }
+
+    #[test]
+    fn an_endpoint_that_moved_by_itself_stays_and_one_that_was_moved_goes_back() {
+        let (here, there) = (spec(1, "192.0.2.1:1", &["10.42.0.1"]), spec(1, "198.51.100.7:40000", &["10.42.0.1"]));
+        let back = |before: (Option<u64>, u64), after: (Option<u64>, u64)| {
+            restore_endpoints(
+                &device(vec![seen(&here, before.0, before.1)]),
+                &device(vec![seen(&there, after.0, after.1)]),
+            )
+        };
+        assert_eq!(back((Some(NOW), 7), (Some(NOW), 7)), [to(1, "192.0.2.1:1")]);
+        assert_eq!(back((Some(NOW), 7), (Some(NOW), 8)), []);
+        assert_eq!(back((Some(NOW), 7), (Some(NOW + 120), 7)), []);
+        assert_eq!(back((None, 0), (None, 0)), [to(1, "192.0.2.1:1")]);
+        assert_eq!(restore_endpoints(&device(vec![]), &device(vec![seen(&there, None, 0)])), []);
+        let same = device(vec![seen(&here, None, 0)]);
+        assert_eq!(restore_endpoints(&same, &same), []);
+    }
+
+    #[test]
+    fn the_last_handshake_outlives_its_session() {
+        let (one, other) = (spec(1, "10.0.0.1:1", &[]), spec(2, "10.0.0.2:1", &[]));
+        let before = device(vec![seen(&one, Some(NOW), 0), seen(&other, Some(NOW), 0)]);
+        let mut after = device(vec![
+            seen(&other, Some(NOW + 9), 0),
+            seen(&one, None, 0),
+            seen(&spec(3, "10.0.0.3:1", &[]), None, 0),
+        ]);
+        carry_over_handshakes(&before, &mut after);
+        assert_eq!(after.peers.iter().map(|peer| peer.handshake).collect::<Vec<_>>(), [Some(NOW + 9), Some(NOW), None]);
+    }
+}

@@ -1,0 +1,399 @@
+//! The event loop of PID 1: waits in one place, passes events to the state machine, and performs its actions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use crate::control::{Mode, Reload, WrapOptions, status};
+use crate::sys::poll::Wait;
+use crate::sys::signal::Signals;
+use crate::sys::spawn::Spawned;
+use crate::sys::{self, Errno, clock, memory};
+use crate::text;
+use crate::unit::{
+    self, Action, Event, Goal, Level, Machine, Options, Pid, Signal, SignalScope, Table, Target, Time, UnitId, Verdict,
+};
+
+use super::cgroup::Cgroups;
+use super::detect_container::Platform;
+use super::log_pipes::LogPipes;
+use super::log_throttle::LogThrottle;
+use super::manager_notify::{Announced, Manager};
+use super::notify_sockets::NotifySockets;
+use super::process_table::{Process, Processes};
+use super::reaping::{self, Reaping};
+use super::reexec::Reexec;
+use super::runtime_directory::RuntimeDirectory;
+use super::spawn::SpawnContext;
+use super::status::StatusWriter;
+use super::sweep::Sweep;
+use super::table_files::TableFiles;
+use super::table_reader::Reader;
+use super::unit_members::Orphans;
+use super::{fd_limit, sweep, unit_members};
+
+/// PID 1: the state machine of the units, and the resources with which its actions are performed.
+pub struct Node {
+    pub(super) machine: Machine,
+    pub(super) source: TableFiles,
+    pub(super) platform: Platform,
+    pub(super) mode: Mode,
+    pub(super) wrap: WrapOptions,
+    pub(super) context: SpawnContext,
+    pub(super) cgroups: Cgroups,
+    pub(super) signals: Signals,
+    pub(super) notify_sockets: NotifySockets,
+    /// The manager that started this node.
+    pub(super) manager: Manager,
+    pub(super) logs: LogPipes,
+    pub(super) status_writer: StatusWriter,
+    pub(super) runtime: RuntimeDirectory,
+    pub(super) sweep: Sweep,
+    /// Set if a sweep with this signal did not list the children again. They are listed after the dead children of this
+    /// turn are reaped.
+    pub(super) sweep_again: Option<Signal>,
+    /// The units' processes that are not reaped yet.
+    pub(super) processes: Processes,
+    pub(super) reaping: Reaping,
+    /// Processes that PID 1 has not created and that got the stop signal of their unit: pid and start time.
+    pub(super) stop_signalled: BTreeSet<(i32, u64)>,
+    pub(super) log_throttle: LogThrottle,
+    pub(super) reexec: Reexec,
+    pub(super) state: LoopState,
+}
+
+/// State that is in no snapshot. Another program that continues this node starts without it.
+#[derive(Default)]
+pub struct LoopState {
+    pub(super) wait: Wait,
+    /// The child that reads the unit table during a reload.
+    pub(super) reader: Option<Reader>,
+    /// Another reload was requested while the reader runs.
+    pub(super) read_again: bool,
+    /// A child whose exit is being handled, and that is not reaped yet.
+    pub(super) dying: Option<i32>,
+    /// Main processes that have exited. The processes that they have left behind are searched for after the dead
+    /// children of this turn are reaped.
+    pub(super) pending_searches: Vec<(UnitId, Pid, SignalScope)>,
+    /// Whether the memory that was needed only at startup was returned to the kernel.
+    pub(super) trimmed: bool,
+    /// There may be more work than one turn does.
+    pub(super) more: bool,
+    /// The number of processes created in this turn, and of earlier ones that still share our descriptors.
+    pub(super) spawns: usize,
+    /// The logged warnings about limits that were not granted. Each is logged once.
+    pub(super) limit_warnings: BTreeSet<String>,
+    /// The command of the command line, if it was started before libc (`sys::early_start`).
+    pub(super) early: Option<Spawned>,
+    pub(super) verdict: Option<Verdict>,
+}
+
+impl Node {
+    /// Creates the node, without starting a process. `skips`: by unit, why its `when` does not hold. `wrap`: how the
+    /// command is wrapped, if there is no unit table.
+    ///
+    /// # Errors
+    /// The descriptor for signals cannot be created. Without it PID 1 receives none.
+    pub fn new(
+        (table, mut skips): (Table, BTreeMap<String, String>),
+        source: TableFiles,
+        context: SpawnContext,
+        platform: Platform,
+        wrap: Option<WrapOptions>,
+        cgroups: Cgroups,
+        reexec: Reexec,
+    ) -> Result<Node, Errno> {
+        let signals = Signals::open()?;
+        let now = time();
+        let mode = mode(platform, wrap.as_ref());
+        let (budget, goal) = match platform {
+            Platform::Container => (wrap.as_ref().map_or(Duration::from_secs(9), WrapOptions::budget), Goal::Exit),
+            Platform::Appliance => (Duration::from_secs(60), Goal::PowerOff),
+        };
+        let runtime = if wrap.is_some() { RuntimeDirectory::default() } else { RuntimeDirectory::begin(now) };
+        fd_limit::raise(table.units.len(), platform);
+        let notify_sockets = NotifySockets::open(&table, runtime.notify().as_deref());
+        let logs = if table.units.iter().any(|unit| unit.last) {
+            LogPipes::open(&table).unwrap_or_else(|errno| {
+                log::warn!("unable to make the log pipes: {}; units write to our output", errno.desc());
+                LogPipes::default()
+            })
+        } else {
+            LogPipes::default()
+        };
+        let file = source.chosen.as_ref().map(|file| file.display().to_string());
+        let first = Reload { generation: 1, file, ..Reload::default() };
+        let known = status::Node { started: now, table: first, ..status::Node::default() };
+        let status_writer = StatusWriter::new(runtime.directory(), known);
+        let skips = table.units.iter().map(|unit| skips.remove(&unit.name)).collect();
+        let options = Options { seed: seed(), budget, goal };
+        let manager = context.variable(MANAGER_SOCKET_VARIABLE).filter(|_| wrap.is_none());
+        let manager = Manager::new(manager, Announced::default());
+        let wrap = wrap.unwrap_or_default();
+        let early = sys::early_start::take();
+        let pids = early.iter().map(|early| early.pid);
+        let reaping = Reaping::begin(wants_kernel_reaping(&context, &wrap), Vec::new(), pids);
+        Ok(Node {
+            machine: Machine::new(table, skips, options, now),
+            source,
+            platform,
+            mode,
+            wrap,
+            context,
+            cgroups,
+            signals,
+            notify_sockets,
+            manager,
+            logs,
+            status_writer,
+            runtime,
+            sweep: Sweep::new(BTreeSet::new(), reexec.call.foreign.clone()),
+            sweep_again: None,
+            processes: Processes::default(),
+            reaping,
+            stop_signalled: BTreeSet::new(),
+            log_throttle: LogThrottle::default(),
+            reexec,
+            state: LoopState { early, ..LoopState::default() },
+        })
+    }
+
+    /// Runs the node until it has shut down. With `injects_faults`, certain signals crash PID 1 to test its recovery.
+    pub fn run(&mut self, injects_faults: bool) -> Verdict {
+        loop {
+            self.dispatch(Event::Tick);
+            self.announce();
+            if let Some(verdict) = self.state.verdict {
+                return verdict;
+            }
+            self.repair_runtime_directory();
+            self.status_writer.node.locks = self.runtime.lock().is_some();
+            self.status_writer.refresh(time(), &self.machine, &self.cgroups);
+            self.advance_reexec();
+            self.sleep();
+            self.handle_signals(injects_faults);
+            self.handle_exec_outcomes();
+            self.poll_ready_fds();
+            self.handle_notify_sockets();
+            self.handle_exits();
+        }
+    }
+
+    /// Waits for a descriptor or for the next deadline. This is the only place where the event loop waits.
+    fn sleep(&mut self) {
+        self.state.wait.clear();
+        self.state.wait.add(self.signals.as_raw_fd());
+        let sharing = self.processes.drop_started();
+        for (_, process) in self.processes.starting() {
+            if let Some(exec) = &process.exec {
+                self.state.wait.add(exec.as_raw_fd());
+            }
+            if let Some(ready_fd) = &process.ready_fd {
+                self.state.wait.add(ready_fd.descriptor());
+            }
+        }
+        for fd in self.notify_sockets.descriptors().chain(self.reexec.descriptor()).chain(self.reaping.descriptor()) {
+            self.state.wait.add(fd);
+        }
+        let again = self.notify_sockets.are_stuck().then(|| time() + SHORTAGE_RETRY_DELAY);
+        let others = [
+            self.status_writer.deadline(),
+            self.reexec.deadline(),
+            self.runtime.deadline(),
+            self.manager.deadline(),
+            self.reaping.deadline(),
+            again,
+        ];
+        let deadline = self.machine.deadline().into_iter().chain(others.into_iter().flatten()).min();
+        let trims = !self.state.trimmed && deadline.is_none() && !self.state.more && self.machine.is_settled();
+        let limit = match deadline {
+            _ if self.state.more && sharing >= MAX_SPAWNS_PER_TURN => Some(SPAWN_BACKOFF),
+            _ if self.state.more => Some(Duration::ZERO),
+            Some(deadline) => Some(deadline.since(time())),
+            None => trims.then_some(TRIM_DELAY),
+        };
+        let began = time();
+        let mut woke = self.wait(limit);
+        self.machine.extend_deadlines_after_suspend(began, time());
+        if trims && !woke {
+            self.state.trimmed = true;
+            memory::trim();
+            // The second wait follows at once: a turn would allocate all of the memory again.
+            woke = self.wait(None);
+        }
+        // Timed out: children that still share our descriptors no longer count against [`MAX_SPAWNS_PER_TURN`].
+        self.state.spawns = if woke { sharing } else { 0 };
+    }
+
+    /// Waits for a descriptor. Returns whether one was ready within `limit`.
+    fn wait(&mut self, limit: Option<Duration>) -> bool {
+        self.state.wait.sleep(limit).unwrap_or_else(|errno| {
+            log::warn!("unable to wait: {}; trying again", errno.desc());
+            // ENOMEM: sleep without descriptors, which takes no memory, then treat all as ready.
+            let _ = Wait::default().sleep(Some(SHORTAGE_RETRY_DELAY));
+            false
+        })
+    }
+
+    /// Passes `event` to the state machine, and performs all actions that follow. Each step is saved before the next:
+    /// after a crash no event is handled twice, and no action is performed twice.
+    pub(super) fn dispatch(&mut self, event: Event) {
+        if self.dispatch_unsaved(event) {
+            self.save_snapshot();
+        }
+    }
+
+    /// Like [`Node::dispatch`], but returns whether the last step is still to be saved.
+    pub(super) fn dispatch_unsaved(&mut self, event: Event) -> bool {
+        // These events change nothing, or are reported again after a crash: an exit as long as the child is not reaped,
+        // an exec as long as its pipe is open, the leftovers of a group at the next search.
+        let again = matches!(
+            event,
+            Event::Tick
+                | Event::Forwarded(_)
+                | Event::Exited { .. }
+                | Event::Execed { .. }
+                | Event::LeftoversFound { .. }
+        );
+        let counts = !matches!(event, Event::Forwarded(_) | Event::Execed { .. });
+        let dead = match &event {
+            Event::Exited { pid, .. } if self.processes.contains_key(&pid.0) => Some(pid.0),
+            _ => None,
+        };
+        let ended = dead.is_some();
+        // The actions that follow from these events come before log lines, because a process waits for them.
+        let logs_last = ended || matches!(event, Event::Request(_));
+        let mut due = ended;
+        self.machine.handle(time(), event);
+        dead.into_iter().for_each(|pid| self.processes.mark_handled(pid));
+        if !again {
+            self.save_snapshot();
+        }
+        while self.state.verdict.is_none() {
+            // All actions that follow from an exit are performed before the child is reaped.
+            if self.state.spawns >= MAX_SPAWNS_PER_TURN && !ended {
+                self.state.more = true;
+                break;
+            }
+            let urgent = if logs_last { self.machine.next_non_log_action(time()) } else { None };
+            let Some(action) = urgent.or_else(|| self.machine.next(time())) else { break };
+            self.state.spawns += usize::from(matches!(action, Action::Spawn { .. }));
+            due |= counts || !matches!(action, Action::Signal { .. });
+            self.perform(action);
+        }
+        due
+    }
+
+    /// Performs one action of the state machine, and reports its result to the state machine.
+    pub(super) fn perform(&mut self, action: Action) {
+        match action {
+            Action::Spawn { unit, role } => {
+                self.save_snapshot();
+                let outcome = self.spawn(unit, role).map(Pid).map_err(|errno| unit::Errno(errno as i32));
+                self.machine.handle(time(), Event::Spawned { unit, role, outcome });
+            }
+            // ESRCH is not an error: the target is gone.
+            Action::Signal { target: Target::Process(pid), signal } => {
+                let _ = self.reaping.signal(pid.0, signal.0);
+            }
+            Action::Signal { target: Target::Group(pid), signal } => {
+                let _ = self.reaping.signal_group(pid.0, signal.0, self.state.dying == Some(pid.0));
+            }
+            Action::Signal { target: Target::Joined { pid, group }, signal } => {
+                self.signal_joined(pid, group, signal.0);
+            }
+            // The dead child counts as a process of its group until it is reaped, so the search is delayed.
+            Action::FindLeftovers { unit, group, scope } if self.state.dying.is_some() => {
+                self.state.pending_searches.push((unit, group, scope))
+            }
+            Action::FindLeftovers { unit, group, scope } => {
+                let looked = self.search_leftovers(unit, group, scope, &mut Orphans::default());
+                let new_main = unit_members::new_main(&looked);
+                self.machine.handle(time(), looked);
+                new_main.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
+            }
+            Action::KillLeftovers { unit, group } => self.kill_leftover_group(unit, group),
+            Action::Sweep { signal } => {
+                let left = if self.state.dying.is_some() && self.sweep.last_count() > 0 {
+                    // Listing all children for each of thousands of dead ones would take minutes.
+                    self.sweep_again = Some(signal);
+                    self.sweep.last_count()
+                } else {
+                    self.sweep(signal)
+                };
+                self.machine.handle(time(), Event::Swept { left });
+            }
+            Action::KillCgroup { unit } => self.kill_all(unit),
+            Action::Forget { unit } => self.forget(unit),
+            Action::CloseLogs => self.logs.close(),
+            Action::Log(Level::Error, text) => log::error!("{text}"),
+            Action::Log(Level::Warning, text) => log::warn!("{text}"),
+            Action::Log(Level::Info, text) => log::info!("{text}"),
+            Action::Halt(verdict) => self.state.verdict = Some(verdict),
+        }
+    }
+
+    /// Signals all remaining children. Returns how many are left.
+    pub(super) fn sweep(&mut self, signal: Signal) -> usize {
+        if self.leaves_orphans() {
+            return 0;
+        }
+        // From now on PID 1 reaps all children itself, because it has to know the exit of each.
+        self.reaping.disable_kernel_reaping();
+        let (machine, processes, dying) = (&self.machine, &self.processes, self.state.dying);
+        let last = |process: &Process| machine.unit(process.unit).is_some_and(|unit| unit.last);
+        let left = self.sweep.signal(signal.0, |pid| dying == Some(pid) || processes.get(&pid).is_some_and(last));
+        match left {
+            Some(left) => left,
+            // The children cannot be listed, so `logd`, which is still running, cannot be distinguished from the
+            // others. The node shuts down without a grace period.
+            None if processes.values().any(last) => 0,
+            None if dying.is_some() => {
+                // The dead child would be counted, so the check is repeated after it is reaped.
+                self.sweep_again = Some(signal);
+                1
+            }
+            None => usize::from(sweep::any_process_left()),
+        }
+    }
+}
+
+/// The variable with the socket of the manager that started PID 1. Units have their own sockets.
+pub(super) const MANAGER_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+/// The pause before the next attempt after a shortage, for example of memory for a wait.
+const SHORTAGE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// If nothing happens for this long after startup, the memory that was needed only at startup is returned to the
+/// kernel. Short commands have exited by then.
+const TRIM_DELAY: Duration = Duration::from_millis(200);
+/// The maximum number of processes created in one turn, before signals and exits are handled again. Earlier processes
+/// that still share our descriptors count, too: each new process gets a copy of their descriptors, and has to close it.
+const MAX_SPAWNS_PER_TURN: usize = 32;
+/// The pause before more processes are created, if [`MAX_SPAWNS_PER_TURN`] processes still share our descriptors.
+const SPAWN_BACKOFF: Duration = Duration::from_millis(1);
+
+/// The mode of PID 1, which decides the meaning of signals.
+pub(super) fn mode(platform: Platform, wrap: Option<&WrapOptions>) -> Mode {
+    match (platform, wrap) {
+        (Platform::Container, Some(WrapOptions { pause: true, .. })) => Mode::Pause,
+        (Platform::Container, Some(_)) => Mode::Command,
+        (Platform::Container, None) => Mode::Container,
+        (Platform::Appliance, _) => Mode::Appliance,
+    }
+}
+
+/// Whether the kernel may reap our children. It does not report the exits of orphans, so PID 1 reaps if these are
+/// logged.
+pub(super) fn wants_kernel_reaping(context: &SpawnContext, wrap: &WrapOptions) -> bool {
+    let logs_exits = wrap.reports_exits() || log::log_enabled!(log::Level::Debug);
+    !logs_exits && context.variable(reaping::VARIABLE).is_none_or(|value| value != "loop")
+}
+
+/// The time since boot, suspend included.
+pub(super) fn time() -> Time {
+    Time::from_nanos(clock::boottime())
+}
+
+/// The seed for the jitter of backoffs, which differs between nodes.
+fn seed() -> u64 {
+    text::hash(nix::unistd::gethostname().unwrap_or_default().into_encoded_bytes())
+}

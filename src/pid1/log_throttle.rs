@@ -1,0 +1,25 @@
+//! Limits log lines about signals that were ignored, refused or obeyed: a sender that repeats one without pause does
+//! not fill the log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::unit::Time;
+
+/// A signal is not logged again within this time.
+const MIN_LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// When each signal was last logged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogThrottle(pub BTreeMap<i32, Time>);
+
+impl LogThrottle {
+    /// Whether signal `number` was logged a moment ago. If not, the caller logs it now.
+    pub fn is_throttled(&mut self, now: Time, number: i32) -> bool {
+        let recent = self.0.get(&number).is_some_and(|last| now.since(*last) < MIN_LOG_INTERVAL);
+        if !recent {
+            self.0.insert(number, now);
+        }
+        recent
+    }
+}

@@ -1,0 +1,197 @@
+//! The signed manifest of an upgrade file. The file begins with six lines of text, of which the last is the signature
+//! of the other five. The image follows: one EFI file.
+//!
+//! ```text
+//! clusteros upgrade 1
+//! product cluster-os x86_64
+//! version 0.1.0-20261223.034700
+//! size 27123456
+//! sha256 5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03
+//! signature ...
+//! ```
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ed25519_dalek::{Signature, VerifyingKey};
+
+use super::Version;
+use crate::text::printable;
+
+/// The first line, which also makes the signature invalid for any other purpose.
+const FORMAT_LINE: &str = "clusteros upgrade 1";
+
+/// Maximum length of a manifest.
+pub const MAX_MANIFEST_BYTES: usize = 1024;
+
+/// The prefix of every Ed25519 public key in DER.
+const ED25519_DER_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+
+/// The public keys whose signatures are accepted.
+#[derive(Debug, Default)]
+pub struct TrustedKeys(Vec<VerifyingKey>);
+
+impl TrustedKeys {
+    /// Parses keys as `openssl pkey -pubout` writes them, one after another.
+    ///
+    /// # Errors
+    /// The message names the first line that is not a key.
+    pub fn parse(text: &str) -> Result<TrustedKeys, String> {
+        let lines = text.lines().map(str::trim).zip(1..);
+        let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with("-----"));
+        let key = |line: &str| {
+            let bytes = STANDARD.decode(line).ok()?;
+            VerifyingKey::from_bytes(bytes.strip_prefix(&ED25519_DER_PREFIX)?.try_into().ok()?).ok()
+        };
+        let keys = lines.map(|(line, number)| key(line).ok_or(format!("line {number} is no public Ed25519 key")));
+        Ok(TrustedKeys(keys.collect::<Result<_, _>>()?))
+    }
+
+    /// These keys and those of `other`.
+    pub fn and(mut self, other: TrustedKeys) -> TrustedKeys {
+        self.0.extend(other.0);
+        self
+    }
+
+    /// Whether there is no key.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The content of a manifest with a valid signature.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Manifest {
+    /// The version of the image.
+    pub version: Version,
+    /// The length of the EFI file.
+    pub size: u64,
+    /// The SHA-256 of the EFI file.
+    pub sha256: [u8; 32],
+    /// The length of the manifest in bytes, and so the offset of the EFI file.
+    pub length: usize,
+}
+
+impl Manifest {
+    /// Parses and verifies the manifest at the `start` of an upgrade file. `product` is that of this machine, such as
+    /// `cluster-os x86_64`.
+    ///
+    /// # Errors
+    /// Why the file is refused, and what to do.
+    pub fn parse(start: &[u8], product: &str, trusted: &TrustedKeys) -> Result<Manifest, String> {
+        let is_ours = |format: &str| start.starts_with(format.as_bytes());
+        if !is_ours(FORMAT_LINE) {
+            return Err(if is_ours("clusteros upgrade ") {
+                "it has a later format; install a version in between first".to_owned()
+            } else if is_ours("MZ") {
+                "it is an image without a signature; name the file clusteros.upgrade, which is made with APPLIANCE_KEY"
+                    .to_owned()
+            } else {
+                "it is no upgrade; name a file clusteros.upgrade of images/appliance/build".to_owned()
+            });
+        }
+        let damaged = || "its manifest is damaged; copy the file again".to_owned();
+        let mut rest = start;
+        let mut value = |name| take_field(&mut rest, name).ok_or_else(damaged);
+        value("clusteros")?;
+        let [for_product, version, size, sum] =
+            [value("product")?, value("version")?, value("size")?, value("sha256")?];
+        let signed = start.get(..start.len() - rest.len()).unwrap_or_default();
+        let signature = take_field(&mut rest, "signature").ok_or("it is not signed; build it with APPLIANCE_KEY")?;
+        let signature = STANDARD.decode(signature).ok().and_then(|bytes| Signature::from_slice(&bytes).ok());
+        let signature = signature.ok_or_else(damaged)?;
+        if !trusted.0.iter().any(|key| key.verify_strict(signed, &signature).is_ok()) {
+            return Err("its signature is not of this system's key, or its manifest was changed; build it with the \
+                        APPLIANCE_KEY of this system"
+                .to_owned());
+        }
+        if for_product != product {
+            return Err(format!("it is for {}, and this is {product}; build it for this one", printable(for_product)));
+        }
+        let byte = |at: usize| u8::from_str_radix(sum.get(at..at + 2)?, 16).ok();
+        let sha256: Option<Vec<u8>> = (0..sum.len()).step_by(2).map(byte).collect();
+        Ok(Manifest {
+            version: version.parse().map_err(str::to_owned)?,
+            size: size.parse().map_err(|_| damaged())?,
+            sha256: sha256.and_then(|bytes| bytes.try_into().ok()).ok_or_else(damaged)?,
+            length: start.len() - rest.len(),
+        })
+    }
+}
+
+/// The version that a manifest names, unverified: for a node that has no key to check the signature.
+pub fn claimed_version(start: &[u8]) -> Option<Version> {
+    let mut rest = start.starts_with(FORMAT_LINE.as_bytes()).then_some(start)?;
+    take_field(&mut rest, "clusteros")?;
+    take_field(&mut rest, "product")?;
+    take_field(&mut rest, "version")?.parse().ok()
+}
+
+/// Takes the line `NAME VALUE` from the start of `rest`, and returns its value.
+fn take_field<'a>(rest: &mut &'a [u8], name: &str) -> Option<&'a str> {
+    let end = rest.iter().position(|byte| *byte == b'\n')?;
+    let value = std::str::from_utf8(rest.get(..end)?).ok()?.strip_prefix(name)?.strip_prefix(' ')?;
+    *rest = rest.get(end + 1..)?;
+    Some(value)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::{ED25519_DER_PREFIX, FORMAT_LINE, Manifest, TrustedKeys, claimed_version};
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use ed25519_dalek::{Signer, SigningKey};
+    use sha2::{Digest, Sha256};
+
+    const PRODUCT: &str = "cluster-os x86_64";
+
+    /// The public half of the key with this seed, as openssl writes it.
+    pub(crate) fn public(seed: u8) -> String {
+        let der = [&ED25519_DER_PREFIX[..], SigningKey::from_bytes(&[seed; 32]).verifying_key().as_bytes()].concat();
+        format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", STANDARD.encode(der))
+    }
+
+    /// An upgrade to `version` with this `image`.
+    pub(crate) fn upgrade(seed: u8, product: &str, version: &str, image: &[u8]) -> Vec<u8> {
+        let sum: String = Sha256::digest(image).iter().map(|byte| format!("{byte:02x}")).collect();
+        let manifest =
+            format!("{FORMAT_LINE}\nproduct {product}\nversion {version}\nsize {}\nsha256 {sum}\n", image.len());
+        let signature = SigningKey::from_bytes(&[seed; 32]).sign(manifest.as_bytes()).to_bytes();
+        [format!("{manifest}signature {}\n", STANDARD.encode(signature)).as_bytes(), image].concat()
+    }
+
+    #[test]
+    fn what_is_not_signed_for_this_product_is_refused() {
+        let trusted = TrustedKeys::parse(&(public(1) + &public(2))).unwrap();
+        let read = |bytes: &[u8]| Manifest::parse(bytes, PRODUCT, &trusted);
+        let good = upgrade(2, PRODUCT, "0.1.0-2.3", b"MZ system");
+        let manifest = read(&good).unwrap();
+        assert_eq!((manifest.version.to_string().as_str(), manifest.size), ("0.1.0-2.3", 9));
+        assert_eq!(&good[manifest.length..], b"MZ system");
+        assert_eq!([claimed_version(&good), claimed_version(b"MZ system")], [Some(manifest.version), None]);
+        let text = String::from_utf8(good.clone()).unwrap();
+        let unsigned = text.split_once("signature").unwrap().0;
+        for (bytes, cause) in [
+            (upgrade(3, PRODUCT, "0.1.0-2.3", b""), "its signature is not of this system's key"),
+            (text.replace("0.1.0-2.3", "0.1.0-2.4").into(), "its signature is not of this system's key"),
+            (upgrade(1, "other x86_64", "1", b""), "it is for other x86_64, and this is cluster-os x86_64"),
+            (upgrade(1, PRODUCT, "new", b""), "a version has numbers"),
+            (format!("{unsigned}MZ").into(), "it is not signed"),
+            (unsigned.into(), "it is not signed"),
+            (text.replace("upgrade 1", "upgrade 2").into(), "it has a later format"),
+            (b"MZ system".into(), "it is an image without a signature"),
+            (b"hello".into(), "it is no upgrade"),
+            (Vec::new(), "it is no upgrade"),
+        ] {
+            let said = read(&bytes).unwrap_err();
+            assert!(said.starts_with(cause), "{said}, not {cause}");
+        }
+        // Every truncated manifest is refused.
+        assert!((0..manifest.length).all(|end| read(&good[..end]).is_err()));
+    }
+
+    #[test]
+    fn a_wrong_key_is_named_by_its_line() {
+        assert!(TrustedKeys::parse("").unwrap().is_empty());
+        assert_eq!(TrustedKeys::parse(&(public(1) + "abc\n")).unwrap_err(), "line 4 is no public Ed25519 key");
+    }
+}

@@ -1,0 +1,79 @@
+# Runs the steps of a group of tests, and counts their results. tests/run.sh sources it, and sets $steps to the
+# directory for the group's output.
+# shellcheck shell=bash disable=SC2154
+
+# COUNTER NAME COMMAND...: runs COMMAND, with its output in NAME.out. The function COUNTER reads that output. NAME.count
+# then has the numbers of passed, failed and skipped tests, and the seconds of the clock and of the processors.
+step() {
+    local counter=$1 name=$steps/$2 status ok=0 bad=0 skipped=0 real user system TIMEFORMAT='%0R %0U %0S'
+    shift 2
+    while [ -e "$name.out" ]; do name+=-again; done
+    echo "--- $*" >"$name.out"
+    # A pipe would stay open if a process outlives the tests. Without the subshell, other steps' time would count.
+    (time "$@" >>"$name.out" 2>&1) 2>"$name.time"
+    status=$?
+    "$counter" "$name.out" "$status"
+    # A step also fails if it has failed without saying so, or has found no test.
+    if [ "$bad" = 0 ] && [[ $status != 0 || $((ok + skipped)) = 0 ]]; then
+        bad=1
+        echo "not ok: exit status $status after $ok tests" >>"$name.out"
+    fi
+    read -r real user system < <(tail -n 1 "$name.time")
+    rm "$name.time"
+    echo "$ok $bad $skipped $real $((user + system))" >"$name.count"
+    [ "$bad" = 0 ]
+}
+
+# NAME COMMAND...: one check, whose result is its exit status.
+one() { step count_status "$@"; }
+count_status() { [ "$2" != 0 ] || ok=1; }
+
+# NAME COMMAND...: Rust tests. A test that cannot run passes for the harness, and prints `skipped: NAME: REASON`.
+libtest() { step count_libtest "$@"; }
+count_libtest() {
+    local line
+    while read -r line; do
+        if [[ $line =~ ([0-9]+)\ passed\;\ ([0-9]+)\ failed ]]; then
+            ok=$((ok + BASH_REMATCH[1])) bad=$((bad + BASH_REMATCH[2]))
+        fi
+    done < <(grep -a '^test result:' "$1")
+    skipped=$(grep -ac '^skipped: ' "$1")
+    ok=$((ok > skipped ? ok - skipped : 0))
+    # An entry point of a child process is ignored with the reason `not a test`.
+    skipped=$((skipped + $(grep -a '^test .* \.\.\. ignored' "$1" | grep -vc 'not a test')))
+}
+
+# NAME COMMAND...: a script that ends with the line `N passed, N failed, N skipped`.
+script() { step count_script "$@"; }
+count_script() {
+    local sum='^([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped$'
+    if [[ $(grep -aE "$sum" "$1" | tail -n 1) =~ $sum ]]; then
+        ok=${BASH_REMATCH[1]} bad=${BASH_REMATCH[2]} skipped=${BASH_REMATCH[3]}
+    fi
+}
+
+# FILE: prints the failures in the output of a step, and its last lines.
+show_failures() {
+    # The reason of a panic follows its position.
+    awk '/panicked at/ { more = 4 } /^not ok|\.\.\. FAILED|^error/ && more < 1 { more = 1 }
+        more > 0 { print "    " NR ":" substr($0, 1, 400); more-- }' "$1" | head -n 40
+    tail -n 30 "$1" | cut -c 1-400 | sed 's/^/    | /'
+    echo "    the whole output is in $1"
+}
+
+# Prints the long, skipped and failed steps in $steps, and adds the results of all to $ok, $bad and $skipped.
+report_steps() {
+    local out name counts
+    for out in "$steps"/*.out; do
+        [ -e "$out" ] || continue
+        name=$(basename "$out" .out)
+        if ! read -r -a counts 2>/dev/null <"$steps/$name.count"; then
+            counts=(0 1 0 0 0)
+            echo "    $name did not end"
+        fi
+        ok=$((ok + counts[0])) bad=$((bad + counts[1])) skipped=$((skipped + counts[2]))
+        [ "${counts[3]}" -lt 20 ] || echo "    $name took ${counts[3]} s (processors ${counts[4]} s)"
+        grep -aE '^size |^sample: |^skipped:? ' "$out" | head -n 20 | sed 's/^/    /'
+        [ "${counts[1]}" = 0 ] || show_failures "$out"
+    done
+}

@@ -1,0 +1,62 @@
+//! Tests that a running unit is stopped and cleaned up by the table with which it was started.
+
+use clusteros_init::unit::{Event, Kind, Operation, Request, Restart, Signal, Unit, UnitId};
+
+use crate::scenario::Scenario;
+use crate::unit;
+
+fn asked(unit: u16, wish: Operation) -> Event {
+    Event::Request(Request { unit: UnitId(unit), wish })
+}
+
+/// Puts `word` into everything that stops and cleans up `unit`: the commands and their environment.
+fn with_cleanup_word(word: &str, unit: Unit) -> Unit {
+    let command = |name: &str| Some(vec![name.to_owned(), word.to_owned()]);
+    let mut unit = Unit { stop: command("undo"), finish: command("clean"), ..unit };
+    unit.env.insert("AT".to_owned(), word.to_owned());
+    unit
+}
+
+#[test]
+fn a_reload_undoes_the_old() {
+    let units = |word: &str| {
+        let mount = Unit { kind: Kind::Oneshot, restart: Restart::OnFailure, ..unit("mount") };
+        vec![with_cleanup_word(word, mount), with_cleanup_word(word, unit("web"))]
+    };
+    let mut scenario = Scenario::new(units("old"));
+    scenario.exec("mount").exec("web").exit("mount", 0).exit_finish("mount", 0).at(10).reload(units("new"), &[]);
+    scenario.stop_settings("mount").stop_settings("web");
+    // The table changes again while the old stop command runs.
+    scenario.at(20).reload(units("newer"), &[]).stop_settings("mount").stop_settings("web");
+    scenario.exit_stop("mount", 0).exec("mount").stop_settings("mount").exit("mount", 0).exit_finish("mount", 0);
+    scenario
+        .exit_stop("web", 0)
+        .killed("web", 15)
+        .stop_settings("web")
+        .exit_finish("web", 0)
+        .exec("web")
+        .stop_settings("web");
+    scenario.matches("reload-undoes-the-old");
+}
+
+#[test]
+fn another_stop_counts_from_the_next_start() {
+    let web = |signal, stop: Option<&str>| {
+        vec![Unit { stop_signal: Signal(signal), stop: stop.map(|word| vec![word.to_owned()]), ..unit("web") }]
+    };
+    let mut scenario = Scenario::new(web(3, None));
+    scenario.exec("web").at(10).reload(web(2, Some("new")), &[]).stop_settings("web");
+    scenario.at(20).handle(asked(0, Operation::Restart)).killed("web", 3).exec("web").stop_settings("web");
+    // A change that is reverted has no effect.
+    scenario.at(30).reload(web(3, None), &[]).reload(web(2, Some("new")), &[]).stop_settings("web");
+    // The unit is removed, and added again before it has stopped.
+    scenario.at(40).reload(vec![unit("other")], &[]).exec("other").at(50);
+    let both = |web: Vec<Unit>| web.into_iter().chain([unit("other")]).collect::<Vec<Unit>>();
+    scenario
+        .reload(both(web(15, Some("newest"))), &[])
+        .stop_settings("web")
+        .exit_stop("web", 0)
+        .killed("web", 2)
+        .exec("web");
+    scenario.stop_settings("web").matches("stop-changes");
+}

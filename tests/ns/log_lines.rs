@@ -1,0 +1,321 @@
+//! Tests the log lines of units on a real node: where they are written, and that none is lost.
+
+use crate::kit::{self, Plan, SOON, wait_until};
+use crate::need;
+
+#[test]
+fn lines_go_where_the_table_says() {
+    need!("lines_go_where_the_table_says", kit::no_namespaces());
+    let says = |what: &str| format!("exec = [\"sh\", \"-c\", \"echo {what}; exec sleep 1000\"]\n");
+    let table = format!(
+        "[unit.kept]\n{}[unit.straight]\nlog = \"inherit\"\n{}[unit.silent]\nlog = \"none\"\n\
+         exec = [\"sh\", \"-c\", \"echo not shown; touch @/spoken; exec sleep 1000\"]\n\
+         [unit.much]\nexec = [\"seq\", \"1\", \"50000\"]\ntype = \"oneshot\"\nlog = {{ size = \"64K\", keep = 2 }}\n\
+         [unit.json]\nexec = [\"sh\", \"-c\", \"echo '{{\\\"a\\\":1}}'; exec sleep 1000\"]\nlog = {{ prefix = false }}\n",
+        says("hear me"),
+        says("as it is")
+    );
+    let node = Plan::new("where").table(&table).start();
+    node.wait_for("out", "kept | hear me\n");
+    node.wait_for("log/cluster-os/kept.log", "Z hear me\n");
+    wait_until("the inherited line", SOON, || node.read("out").lines().any(|line| line == "as it is"));
+    wait_until("the line without a name", SOON, || node.read("out").lines().any(|line| line == "{\"a\":1}"));
+    node.wait_for("log/cluster-os/json.log", "Z {\"a\":1}\n");
+    wait_until("the silent one spoke", SOON, || node.dir.join("spoken").exists());
+    node.wait_for("log/cluster-os/much.log", " 50000\n");
+    let much = |end: &str| node.dir.join(format!("log/cluster-os/much.log{end}"));
+    assert!(much(".1").exists() && much(".2").exists() && !much(".3").exists());
+    for end in ["", ".1", ".2"] {
+        // logd reads up to 64 KiB at a time. Together with a time for each short line, that exceeds
+        // the size limit of the file.
+        assert!(much(end).metadata().is_ok_and(|known| known.len() < 512 << 10), "{end}");
+    }
+    assert!(!node.read("out").contains("not shown"), "{}", node.read("out"));
+    for name in ["straight", "silent"] {
+        assert!(!node.dir.join(format!("log/cluster-os/{name}.log")).exists(), "{name}");
+    }
+}
+
+/// Starts the program with a `/dev` of its own, as a container has it, after the command `more`.
+fn with_own_dev(more: &str) -> String {
+    format!(
+        "sh -c 'mkdir @/dev && mount -t tmpfs none @/dev && for name in null zero urandom; do touch @/dev/$name && \
+         mount --bind /dev/$name @/dev/$name; done; mount --move @/dev /dev && {more} exec \"$@\"' sh {{}}"
+    )
+}
+
+#[test]
+fn messages_of_syslog_are_lines() {
+    need!("messages_of_syslog", kit::no_namespaces());
+    // Without the socket `logger` drops the message, and exits with 0.
+    let table = "[unit.greets]\ntype = \"oneshot\"\nuser = \"nobody\"\n\
+                 exec = [\"sh\", \"-c\", \"until [ -S /dev/log ]; do sleep 0.05; done; logger -t greeter hello\"]\n\
+                 [unit.floods]\ntype = \"oneshot\"\nneeds = [\"greets\"]\n\
+                 exec = [\"sh\", \"-c\", \"head -c 9999 /dev/urandom | logger -t noise; seq 1 3000 | logger -t flood\"]\n";
+    let mut node = Plan::new("syslog").table(table).started_as(&with_own_dev("")).start();
+    node.wait_for("out", "syslog | greeter: hello\n");
+    node.wait_for("log/cluster-os/syslog.log", "Z flood: 3000\n");
+    assert_eq!(node.read("log/cluster-os/syslog.log").matches("Z flood: ").count(), 3000);
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+}
+
+#[test]
+fn a_socket_of_another_log_service_is_left_alone() {
+    need!("a_socket_of_another", kit::no_namespaces());
+    let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo hello; exec sleep 1000\"]\n";
+    let link = with_own_dev("ln -s /run/journal /dev/log &&");
+    let node = Plan::new("other-syslog").table(table).started_as(&link).start();
+    node.wait_for("out", "web  | hello\n");
+    let known = std::fs::read_link(format!("/proc/{}/root/dev/log", node.pid));
+    assert_eq!(known.expect("the link"), std::path::Path::new("/run/journal"));
+}
+
+#[test]
+fn a_partial_line_before_a_crash_is_a_separate_line() {
+    need!("a_partial_line_before_a_crash_is_a_separate_line", kit::no_namespaces());
+    let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo listening; [ -e @/again ] && exec sleep 1000; touch @/again; printf fatal; exit 1\"]\n";
+    let node = Plan::new("words").table(table).start();
+    wait_until("it speaks again", SOON, || node.read("out").matches("web  | listening").count() == 2);
+    let kept = node.read("log/cluster-os/web.log");
+    let lines: Vec<&str> = kept.lines().filter_map(|line| line.split_once(' ').map(|(_, text)| text)).collect();
+    assert_eq!(lines, ["listening", "fatal", "listening"], "{kept}");
+}
+
+#[test]
+fn a_killed_logd_costs_no_line() {
+    need!("a_killed_logd_costs_no_line", kit::no_namespaces());
+    let table = "[unit.count]\nexec = [\"seq\", \"1\", \"100000000\"]\nlog = { size = \"1M\", keep = 99 }\n";
+    // Four kills are enough, since each one increases the delay before logd is restarted.
+    let mut node = Plan::new("costless").table(table).output(std::process::Stdio::null()).start();
+    let size = |node: &kit::Node| {
+        let known = node.dir.join("log/cluster-os/count.log").metadata();
+        known.map_or(0, |known| known.len())
+    };
+    for _ in 0..4 {
+        node.wait_state("logd", "up");
+        let before = size(&node);
+        wait_until("lines are kept", SOON, || size(&node) != before);
+        let logd = node.running("logd");
+        kit::kill(logd, 9);
+        wait_until("it is another process", SOON, || node.unit_pid("logd").is_some_and(|now| now != logd));
+    }
+    node.wait_state("logd", "up");
+    node.signal(15);
+    node.end();
+    let files = (1..100).rev().map(|number| node.read(&format!("log/cluster-os/count.log.{number}")));
+    let text: String = files.chain([node.read("log/cluster-os/count.log")]).collect();
+    let mut lines: Vec<&str> = text.lines().collect();
+    // The unit was stopped in the middle of its last line.
+    lines.pop();
+    for (line, expected) in lines.iter().zip(1..) {
+        let number = line.split_once(' ').and_then(|(_, number)| number.parse::<usize>().ok());
+        assert_eq!(number, Some(expected), "{line}");
+    }
+    eprintln!("4 kills of logd on a node: {} lines, each there once", lines.len());
+    assert!(lines.len() > 1000, "{}", lines.len());
+}
+
+#[test]
+fn every_user_may_open_its_output_by_name() {
+    need!("every_user_may_open", kit::no_namespaces());
+    let node = Plan::new("named")
+        .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo out >/dev/stdout; echo error >/dev/stderr; exec sleep 1000\"]\nuser = 3333\ngroup = 55\n")
+        .start();
+    node.wait_for("log/cluster-os/web.log", "Z error\n");
+    assert!(node.read("log/cluster-os/web.log").contains("Z out\n"));
+}
+
+#[test]
+fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
+    need!("o_nonblock_of_another_process", kit::no_namespaces());
+    // dd sets O_NONBLOCK on an open file that it shares with other processes, and does not reset it.
+    let dd = ["dd", "if=/dev/null", "oflag=nonblock", "status=none"];
+    let look = "flags=$(grep flags /proc/$$/fdinfo/1); echo $flags >> @";
+    let table = format!(
+        "[unit.again]\nexec = [\"sh\", \"-c\", \"{look}/again; [ -e @/once ] && exec sleep 1000; touch @/once; {}; kill -9 $$\"]\n\
+         [unit.probed]\nready = {{ probe = {dd:?} }}\nexec = [\"sh\", \"-c\", \"until [ -e @/up ]; do sleep 0.01; done; {look}/probed; exec sleep 1000\"]\n",
+        dd.join(" ")
+    );
+    let node = Plan::new("flags").table(&table).start();
+    node.wait_state("probed", "up");
+    std::fs::write(node.dir.join("up"), "").expect("a file");
+    for (name, count) in [("again", 2), ("probed", 1)] {
+        wait_until("they have looked", SOON, || node.read(name).lines().count() == count);
+        assert_eq!(node.read(name), "flags: 01\n".repeat(count), "{name}");
+    }
+}
+
+#[test]
+fn among_many_units_each_command_writes_into_its_own_log() {
+    need!("among_many_units", kit::no_namespaces());
+    // From 128 units on, new processes start with a copy of PID 1's descriptors.
+    const COUNT: usize = 130;
+    let unit = |number: usize| {
+        let tell = |what: &str| format!("v=$(readlink /proc/$$/fd/1); echo $v > @/{what}.{number}");
+        format!(
+            "[unit.s{number}]\nexec = [\"sh\", \"-c\", \"{}; exec sleep 1000\"]\nfinish = [\"sh\", \"-c\", \"{}\"]\n\
+             ready = {{ probe = [\"sh\", \"-c\", \"{}\"] }}\n",
+            tell("main"),
+            tell("finish"),
+            tell("probe")
+        )
+    };
+    let table: String = (0..COUNT).map(unit).collect();
+    let mut node = Plan::new("own").table(&table).start();
+    let all_up = || (0..COUNT).all(|number| node.unit(&format!("s{number}")).contains("\"state\":\"up\""));
+    wait_until("all are up", 4 * SOON, all_up);
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+    for number in 0..COUNT {
+        let told = ["main", "probe", "finish"].map(|what| node.read(&format!("{what}.{number}")));
+        assert!(told[0].starts_with("pipe:") && told.iter().all(|one| *one == told[0]), "s{number}: {told:?}");
+    }
+}
+
+#[test]
+fn a_failed_exec_of_logd_is_logged_on_the_console() {
+    need!("a_failed_exec_of_logd_is_logged_on_the_console", kit::no_namespaces());
+    let directory = kit::directory("mute");
+    let program = directory.join("clusteros-init");
+    std::fs::copy(env!("CARGO_BIN_EXE_clusteros-init"), &program).expect("a copy");
+    std::fs::write(directory.join("logd"), "").expect("a file that is no program");
+    let node = Plan::new("mute").program(&program).table("[unit.web]\nexec = [\"sleep\", \"1000\"]\n").start();
+    node.wait_for("out", "/logd could not be executed: permission denied");
+}
+
+/// The output of `initctl logs web` for this node, without the times; its error while no lines are kept yet.
+fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"));
+    let output = command.args(["logs", "web", "--pid", &node.pid.to_string()]).args(options).output().expect("initctl");
+    if !output.status.success() {
+        return vec![String::from_utf8_lossy(&output.stderr).into_owned()];
+    }
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())).collect()
+}
+
+#[test]
+fn previous_shows_only_the_lines_of_the_previous_process() {
+    need!("previous_shows_only_the_lines_of_the_previous_process", kit::no_namespaces());
+    // The third process writes nothing. Each process exits at once, so that the next one may write
+    // in the same millisecond.
+    let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 3 ] || { echo $n begins; printf \\\"$n ends\\\"; }; [ $n -lt 5 ] && exit 3; exec sleep 1000";
+    let table = format!("[unit.web]\nbackoff = \"1ms\"\nexec = [\"sh\", \"-c\", \"{script}\"]\n");
+    let node = Plan::new("before").table(&table).start();
+    node.wait_for("log/cluster-os/web.log", "5 ends");
+    assert_eq!(logged_lines(&node, &["--previous"]), ["4 begins", "4 ends"]);
+    let pid = node.running("web");
+    kit::kill(pid, 9);
+    node.wait_for("log/cluster-os/web.log", "6 ends");
+    assert_eq!(logged_lines(&node, &["--previous"]), ["5 begins", "5 ends"]);
+    std::fs::write(node.dir.join("n"), "x\nx\n").expect("written");
+    kit::kill(node.running("web"), 9);
+    // The process without output, followed by the fourth and the fifth.
+    wait_until("the fifth", SOON, || node.read("log/cluster-os/web.log").matches("5 ends").count() == 2);
+    assert_eq!(logged_lines(&node, &["--previous", "-n", "1"]), ["4 ends"]);
+}
+
+#[test]
+fn a_silent_process_has_no_lines() {
+    need!("a_silent_process", kit::no_namespaces());
+    let script = "echo x >> @/n; n=$(wc -l < @/n); [ $n = 2 ] || echo $n; [ $n -lt 3 ] && exit 3; exec sleep 1000";
+    let node = Plan::new("silent").table(&format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{script}\"]\n")).start();
+    node.wait_for("log/cluster-os/web.log", "Z 3\n");
+    assert_eq!(logged_lines(&node, &["--previous"]), [""; 0]);
+    assert_eq!(logged_lines(&node, &[]), ["1", "3"]);
+}
+
+#[test]
+fn where_the_pipe_is_full_the_next_process_begins_a_line() {
+    need!("where_the_pipe_is_full", kit::no_namespaces());
+    let long = "7".repeat(500);
+    let table = format!(
+        "[unit.web]\nexec = [\"sh\", \"-c\", \"echo START; exec yes {long}\"]\nbackoff = \"1ms\"\nlog = {{ size = \"1G\", keep = 0 }}\n"
+    );
+    let node = Plan::new("full").table(&table).output(std::process::Stdio::null()).start();
+    let log = node.dir.join("log/cluster-os/web.log");
+    let size = || log.metadata().map_or(0, |known| known.len());
+    let mut killed = 0;
+    for _ in 0..12 {
+        wait_until("another one writes", SOON, || {
+            let busy = node.unit_pid("web").filter(|pid| *pid != killed && kit::fact(*pid, "Name") == "yes");
+            busy.is_some_and(|busy| std::mem::replace(&mut killed, busy) != busy)
+        });
+        // The unit has written more than the pipe holds, so the pipe is full.
+        let before = size();
+        wait_until("it is ahead of logd", SOON, || size() > before + (1 << 18));
+        kit::kill(killed, 9);
+    }
+    let text = std::fs::read(&log).expect("the log");
+    let starts = text.split(|byte| *byte == b'\n').filter(|line| line.windows(5).any(|part| part == b"START"));
+    let glued: Vec<_> =
+        starts.clone().filter(|line| line.strip_suffix(b"Z START").is_none_or(|time| time.len() != 23)).collect();
+    assert!(glued.is_empty() && starts.count() >= 12, "{} lines", glued.len());
+}
+
+#[test]
+fn nodes_that_share_a_log_directory_keep_their_own_lines() {
+    need!("nodes_that_share_a_log_directory_keep_their_own_lines", kit::no_namespaces());
+    let shared = kit::directory("shared");
+    let start = |name: &str| {
+        let script = format!("for i in $(seq 20000); do echo {name} $i; done; exec sleep 1000");
+        let table =
+            format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{script}\"]\nlog = {{ size = \"64K\", keep = 90 }}\n");
+        let mount = format!("sh -c 'mount --bind {} /var/log && exec \"$@\"' sh {{}}", shared.display());
+        Plan::new(name).table(&table).started_as(&mount).start()
+    };
+    let whole = |name: &str| (1..=20000).map(|number| format!("{name} {number}")).collect::<Vec<_>>();
+    let mut nodes = ["one", "two", "three"].map(|name| (name, start(name)));
+    for (name, node) in &nodes {
+        wait_until("all its lines", 4 * SOON, || logged_lines(node, &["-n", "1"]) == [format!("{name} 20000")]);
+        assert_eq!(logged_lines(node, &["-n", "all"]), whole(name));
+    }
+    // A restarted logd continues with its own files. Files that no node uses any more go to the next node.
+    let logd = nodes[1].1.running("logd");
+    kit::kill(logd, 9);
+    wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
+    kit::kill(nodes[1].1.running("web"), 9);
+    wait_until("it begins again", SOON, || logged_lines(&nodes[1].1, &["-n", "all"]).len() == 40000);
+    assert_eq!(logged_lines(&nodes[1].1, &["--previous", "-n", "all"]), whole("two"));
+    nodes[0].1.signal(15);
+    nodes[0].1.end();
+    let next = start("four");
+    wait_until("all its lines", 4 * SOON, || logged_lines(&next, &["-n", "1"]) == ["four 20000"]);
+    assert_eq!(logged_lines(&next, &["-n", "all"]), [whole("one"), whole("four")].concat());
+    assert_eq!(logged_lines(&next, &["--previous", "-n", "all"]), whole("one"));
+    drop((nodes, next));
+    drop(std::fs::remove_dir_all(shared));
+}
+
+#[test]
+fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
+    need!("a_process_that_holds", kit::no_namespaces());
+    let table =
+        "[unit.web]\nexec = [\"sleep\", \"1000\"]\nfinish = [\"true\"]\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";
+    let node = Plan::new("held").table(table).start();
+    node.wait_state("web", "up");
+    let pid = node.running("web");
+    let pipe = std::fs::File::options().write(true).open(format!("/proc/{pid}/fd/1")).expect("its log pipe");
+    let (idle, end) = std::os::unix::net::UnixStream::pair().expect("a pair");
+    // The kernel holds the lock of the pipe until data arrives on the socket.
+    let splice = format!("syscall({}, 0, 0, 1, 0, 4096, 0)", libc::SYS_splice);
+    let mut command = std::process::Command::new("perl");
+    let idle: std::os::fd::OwnedFd = idle.into();
+    let mut holder = command.args(["-e", &splice]).stdin(idle).stdout(pipe).spawn().expect("perl");
+    drop(command);
+    let call = || std::fs::read_to_string(format!("/proc/{}/syscall", holder.id())).unwrap_or_default();
+    wait_until("it is held", SOON, || call().starts_with(&format!("{} ", libc::SYS_splice)));
+    kit::kill(pid, 9);
+    wait_until("web has ended", SOON, || !kit::lives(pid));
+    let restart = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"))
+        .args(["restart", "other", "--wait", "--pid", &node.pid.to_string()])
+        .output()
+        .expect("initctl");
+    assert!(restart.status.success(), "{}", String::from_utf8_lossy(&restart.stderr));
+    drop(end);
+    assert!(holder.wait().is_ok_and(|status| status.success()));
+    wait_until("web runs again", SOON, || {
+        node.unit_pid("web").is_some_and(|now| now != pid && kit::fact(now, "Name") == "sleep")
+    });
+}

@@ -1,0 +1,270 @@
+//! Tests several instances of clusteros-init: with a shared `/run`, started by a unit or a script, and started by a
+//! shell that already has children.
+
+use std::fs;
+
+use crate::initctl_status::initctl;
+use crate::kit::{self, INIT, Plan, SOON, wait_until};
+use crate::reexec::{RTMAX, USR2, no_fault_injection, reexec_counts};
+use crate::{need, notify_service};
+
+const WEB: &str = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
+
+/// A unit called `name` that reports readiness on its notify socket.
+fn speaking(name: &str) -> String {
+    format!("[unit.{name}]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n", notify_service::exec())
+}
+
+#[test]
+fn two_instances_share_a_runtime_directory() {
+    need!("two_instances_share_a_runtime_directory", kit::no_namespaces());
+    // The second instance is like another container on the same volume: it has its own pid namespace and the same /run.
+    let other = format!(
+        "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", {INIT:?}, \"--units\", \"@/other.toml\"]\n"
+    );
+    let other_table = format!("{WEB}{}", speaking("voice"));
+    let write = format!("sh -c 'cat >@/other.toml <<END\n{other_table}\nEND\nexec \"$@\"' sh {{}}");
+    let mut node = Plan::new("shared").table(&format!("{}{WEB}{other}", speaking("gossip"))).started_as(&write).start();
+    node.wait_state("gossip", "up");
+    let document = "run/cluster-os/2/status.json";
+    let of_other = |unit: &str, state: &str| {
+        let start = format!("{{\"name\":\"{unit}\"");
+        let line = node.read(document).lines().find(|line| line.starts_with(&start)).unwrap_or_default().to_owned();
+        line.contains(&format!("\"state\":\"{state}\",\"why\""))
+    };
+    for unit in ["web", "voice"] {
+        wait_until("the other one is up", SOON, || of_other(unit, "up"));
+    }
+    fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
+    let unshare = node.running("other");
+    let inner = kit::children(unshare)[0];
+    let (pid, inner) = (node.pid.to_string(), inner.to_string());
+    let units = |pid: &str| {
+        let (code, out, err) = initctl(&["status", "--json", "--pid", pid]);
+        assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+        ["gossip", "web", "voice"].map(|unit| out.contains(&format!("{{\"name\":\"{unit}\"")))
+    };
+    assert_eq!((units(&pid), units(&inner)), ([true, true, false], [false, true, true]));
+    assert_eq!(initctl(&["stop", "web", "--wait", "--pid", &inner]).0, Some(0));
+    wait_until("it is off there", SOON, || of_other("web", "off"));
+    node.wait_state("web", "up");
+    assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
+    // A restarted instance uses its old directory again, and leaves all other files.
+    assert_eq!(initctl(&["restart", "other", "--wait", "--pid", &pid]).0, Some(0));
+    wait_until("it is another one", SOON, || of_other("web", "up"));
+    assert!(!node.dir.join("run/cluster-os/3").exists());
+    assert_eq!(node.read("run/cluster-os/serf.json"), "{}");
+    assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
+    assert_eq!(initctl(&["stop", "other", "--wait", "--pid", &pid]).0, Some(0));
+    assert!(!node.dir.join("run/cluster-os/2").exists(), "it goes with its PID 1");
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+}
+
+#[test]
+fn another_users_pid_1_has_a_status_of_its_own() {
+    need!("another_users_pid_1", kit::no_namespaces());
+    let other = format!(
+        "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", \"setpriv\", \"--reuid=65534\", \
+         \"--regid=65534\", \"--clear-groups\", {INIT:?}, \"--units\", \"@/other.toml\"]\n"
+    );
+    let shared = format!(
+        "sh -c 'chmod 1777 /run; cat >@/other.toml <<END\n{}\nEND\nexec \"$@\"' sh {{}}",
+        WEB.replace("web", "theirs")
+    );
+    let node = Plan::new("users").table(&format!("{WEB}{other}")).started_as(&shared).start();
+    let document = node.dir.join("run/cluster-os-65534/status.json");
+    wait_until("it has a document", SOON, || fs::read_to_string(&document).is_ok_and(|text| text.contains("theirs")));
+    node.wait_state("web", "up");
+    let inner = kit::children(node.running("other"))[0];
+    for (pid, own, foreign) in [(inner, "theirs", "web"), (node.pid, "web", "theirs")] {
+        let (code, out, err) = initctl(&["status", "--json", "--pid", &pid.to_string()]);
+        assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+        assert!(out.contains(&format!("{{\"name\":\"{own}\"")) && !out.contains(&format!("\"{foreign}\"")), "{out}");
+    }
+    assert_eq!(initctl(&["restart", "theirs", "--wait", "--pid", &inner.to_string()]).0, Some(0));
+    // After a re-exec, PID 1 still uses the same directory.
+    kit::kill(inner, USR2);
+    wait_until("it went on", SOON, || {
+        let text = fs::read_to_string(&document).unwrap_or_default();
+        text.contains("\"renewals\":{\"done\":1")
+    });
+    assert_eq!(initctl(&["restart", "theirs", "--wait", "--pid", &inner.to_string()]).0, Some(0));
+}
+
+#[test]
+fn a_missing_runtime_directory_is_logged_with_a_remedy() {
+    need!("a_missing_runtime_directory_is_logged_with_a_remedy", kit::no_namespaces());
+    // As in an image in which root has run a node before.
+    let left = "sh -c 'mkdir /run/cluster-os; exec setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"' sh {}";
+    let mut node = Plan::new("unwritable").table(WEB).started_as(left).start();
+    node.wait_for("out", "web is up");
+    assert!(
+        node.read("out").contains("unable to make /run/cluster-os-65534 anew: permission denied; status is in the log")
+    );
+    assert!(node.read("out").contains("RUN install -d -o 65534 /run/cluster-os-65534"), "{}", node.read("out"));
+    let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
+    assert_eq!((code, out.as_str()), (Some(111), ""), "{err}");
+    assert!(err.contains("if it may not write to /run, SIGUSR1 prints the status to its own output"), "{err}");
+    // The change of the user clears the parent-death signal, so the node is shut down here.
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+}
+
+#[test]
+fn a_removed_runtime_directory_is_created_again() {
+    need!("a_removed_runtime_directory_is_created_again", kit::no_namespaces());
+    let node = Plan::new("cleaned").table(&speaking("gossip")).start();
+    node.wait_state("gossip", "up");
+    let before = node.unit_pid("gossip");
+    let directory = node.dir.join("run/cluster-os");
+    let is_whole =
+        || ["status.json", "notify/gossip.sock", "table/1/000.toml"].iter().all(|name| directory.join(name).exists());
+    for cleaned in ["", "notify", "notify/gossip.sock"] {
+        let path = directory.join(cleaned);
+        // PID 1 is stopped meanwhile. Otherwise it would create files again before all of them are removed.
+        kit::kill(node.pid, 19);
+        if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.expect("removed");
+        kit::kill(node.pid, 18);
+        wait_until("all of it is there again", SOON, is_whole);
+    }
+    let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
+    assert_eq!((code, err.as_str(), node.unit_pid("gossip")), (Some(0), "", before), "{out}");
+    // The same if the directory is missing when PID 1 re-execs.
+    kit::kill(node.pid, 19);
+    fs::remove_dir_all(&directory).expect("removed");
+    node.signal(USR2);
+    kit::kill(node.pid, 18);
+    wait_until("it went on", SOON, || is_whole() && reexec_counts(&node) == (1, 0, 0));
+    let (code, out, err) = initctl(&["restart", "gossip", "--wait", "--pid", &node.pid.to_string()]);
+    assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+}
+
+#[test]
+fn a_unit_can_notify_without_an_inode_for_its_socket() {
+    need!("a_unit_can_notify_without_an_inode_for_its_socket", kit::no_namespaces());
+    // The limit of four inodes suffices for the root, the directory of PID 1, the directory of the sockets, and the
+    // lock.
+    let full = "sh -c 'mount -t tmpfs -o nr_inodes=4 none /run && exec \"$@\"' sh {}";
+    let run = |node: &kit::Node| format!("/proc/{}/root/run", node.pid);
+    let node = Plan::new("inodes").table(&speaking("gossip")).started_as(full).start();
+    node.wait_for("log/cluster-os/init.log", "gossip is up");
+    let remount = |node: &kit::Node| {
+        let pid = node.pid.to_string();
+        let words = ["-t", &pid, "-m", "mount", "-o", "remount,nr_inodes=100", "/run"];
+        assert!(std::process::Command::new("nsenter").args(words).status().expect("nsenter").success());
+    };
+    remount(&node);
+    let there = |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run(node))).unwrap_or(false);
+    wait_until("there is room for the document", SOON, || there(&node));
+
+    let none = "sh -c 'mount -t tmpfs -o nr_inodes=1 none /run && exec \"$@\"' sh {}";
+    let node = Plan::new("none").table(&speaking("gossip")).started_as(none).start();
+    node.wait_for("log/cluster-os/init.log", "gossip is up");
+    assert!(
+        node.read("out").contains("unable to make /run/cluster-os anew: no space left on device"),
+        "{}",
+        node.read("out")
+    );
+    remount(&node);
+    wait_until("there is room for the folder", SOON, || there(&node));
+}
+
+/// Starts the node with an `/etc` that contains this table.
+fn default_table(table: &str) -> String {
+    format!(
+        "sh -c 'mkdir -p @/etc/cluster-os && cp /etc/passwd /etc/group @/etc && cat >@/etc/cluster-os/units.toml <<END\n{}\nEND\n\
+         mount --bind @/etc /etc && exec \"$@\"' sh {{}}",
+        table.replace('\'', "'\\''")
+    )
+}
+
+#[test]
+fn only_pid_1_reads_the_table_by_itself() {
+    need!("only_pid_1_reads", kit::no_namespaces());
+    let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {INIT} -- sleep 1000\"]\n");
+    let script =
+        format!("until [ -s @/started ]; do sleep 0.01; done; {INIT} -- true; echo wrapped $?; {INIT}; echo bare $?");
+    let mut node = Plan::new("again").started_as(&default_table(&table)).arguments(&["sh", "-c", &script]).start();
+    assert_eq!(node.end(), 0);
+    let out = node.read("out");
+    assert!(out.contains("wrapped 0\n") && out.contains("bare 78\n"), "{out}");
+    assert!(out.contains("only PID 1 reads /etc/cluster-os/units.toml by itself"), "{out}");
+    assert_eq!(node.read("started").lines().count(), 1);
+}
+
+#[test]
+fn a_table_does_not_start_itself() {
+    need!("a_table_does_not_start_itself", kit::no_namespaces());
+    let again = format!("[unit.again]\nexec = [\"{INIT}\", \"--units\", \"@/units.toml\"]\nrestart = \"never\"\n");
+    let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
+    let mut node = Plan::new("itself").table(&(again + once)).start();
+    node.wait_state("again", "failed");
+    node.wait_state("once", "up");
+    node.wait_for("out", "units.toml: process 1, below which this one runs, has started that unit table");
+    node.signal(15);
+    assert_eq!(node.end(), 0);
+    assert_eq!(node.read("started").lines().count(), 1);
+}
+
+#[test]
+fn the_default_table_does_not_start_itself_without_a_writable_run() {
+    need!("the_default_table_does_not_start_itself", kit::no_namespaces());
+    let again = format!(
+        "[unit.again]\nexec = [\"{INIT}\", \"--units\", \"/etc/cluster-os/units.toml\"]\nrestart = \"never\"\n"
+    );
+    let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
+    let etc = default_table(&(again + once));
+    let mut node = Plan::new("unwritable")
+        .started_as(&etc.replace("&& exec \"$@\"", "&& mount -o remount,ro,bind /run && exec \"$@\""))
+        .start();
+    node.wait_for("out", "units.toml: process 1, below which this one runs, has started that unit table");
+    node.wait_for("started", "\n");
+    node.signal(15);
+    node.end();
+    assert_eq!(node.read("started").lines().count(), 1);
+}
+
+#[test]
+fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
+    need!("an_entrypoint_runs_the_table", kit::no_namespaces());
+    let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
+    let run =
+        format!("{INIT} --units /etc/cluster-os/units.toml -- sh -c 'until [ -s @/started ]; do sleep 0.01; done'");
+    let etc = "sh -c 'mkdir -p @/etc/cluster-os && cp /etc/passwd /etc/group @/etc && mount --bind @/etc /etc && exec \"$@\"' sh {}";
+    let script = format!("cat >/etc/cluster-os/units.toml <<'END'\n{once}END\n{run}; echo ended $?");
+    let mut node = Plan::new("written").started_as(etc).arguments(&["sh", "-c", &script]).start();
+    assert_eq!(node.end(), 0);
+    assert!(node.read("out").contains("ended 0\n"), "{}", node.read("out"));
+
+    let script = format!("{run}; echo ended $?");
+    let mut node = Plan::new("twice").started_as(&default_table(once)).arguments(&["sh", "-c", &script]).start();
+    assert_eq!(node.end(), 0);
+    assert!(node.read("out").contains("ended 78\n"), "{}", node.read("out"));
+    assert_eq!(node.read("started").lines().count(), 1);
+}
+
+#[test]
+fn children_from_before_are_left_alone() {
+    need!("children_from_before", no_fault_injection());
+    let shell = "sh -c 'sleep 1000 & echo $! >@/before; exec \"$@\"' sh {}";
+    for (signal, times, status) in [(USR2, 1, 0), (RTMAX, 1, 0), (RTMAX, 4, 70)] {
+        let mut node = Plan::new("before").not_pid_1().table(WEB).started_as(shell).arguments(&["--drill"]).start();
+        let before: i32 = node.read("before").trim().parse().expect("a pid");
+        node.wait_state("web", "up");
+        for time in 1..=times {
+            node.signal(signal);
+            if time < 4 {
+                let expected = if signal == USR2 { (1, 0, 0) } else { (0, 0, time) };
+                wait_until("it went on", SOON, || reexec_counts(&node) == expected);
+            } else {
+                node.wait_for("out", "broken too often");
+            }
+        }
+        let web = node.running("web");
+        node.signal(15);
+        assert_eq!(node.end(), status);
+        assert!(kit::lives(before) && !kit::lives(web), "{signal} {times}: {}", node.read("out"));
+        kit::kill(before, 9);
+    }
+}

@@ -1,0 +1,45 @@
+//! Starts a node whose system calls are partly refused: clone3, as by the seccomp rules of Docker before 20.10.10, or
+//! chmod, as on a file system such as CIFS. This test program installs the filter and then becomes the init.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use clusteros_init::sys::{Errno, seccomp};
+use nix::libc;
+
+/// The system calls that fail with `EPERM`, by the name of their group.
+const CALLS: [(&str, &[libc::c_long]); 2] = [
+    ("clone3", &[libc::SYS_clone3]),
+    (
+        "chmod",
+        &[
+            libc::SYS_fchmod,
+            libc::SYS_fchmodat,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_chmod,
+        ],
+    ),
+];
+
+/// A command that starts `{}` without these system calls. `copy` is a copy of this program.
+pub fn refusing(calls: &str, copy: &Path) -> String {
+    format!(
+        "sh -c 'REFUSED={calls} BEHIND=\"$*\" exec {} --exact seccomp_filter::refuse --ignored --nocapture' sh {{}}",
+        copy.display()
+    )
+}
+
+/// Not a test: installs the filter and executes the program in `BEHIND`. Does nothing without that variable.
+#[test]
+#[ignore = "not a test: the entry point of a wrapper that installs a seccomp filter"]
+fn refuse() {
+    let (Ok(words), Ok(refused)) = (std::env::var("BEHIND"), std::env::var("REFUSED")) else { return };
+    let (_, calls) = CALLS.iter().find(|(name, _)| *name == refused).expect("a name");
+    for call in *calls {
+        seccomp::refuse(*call, Errno::EPERM).expect("the kernel has filters");
+    }
+    let mut words = words.split(' ');
+    let error = Command::new(words.next().expect("a program")).args(words).env_remove("BEHIND").exec();
+    panic!("{error}");
+}

@@ -1,0 +1,61 @@
+//! Caches the membership as an agent receives it, from one request to the next.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use clusteros_init::cluster::{Member, Status};
+use clusteros_init::gossip::{serf, swim};
+use clusteros_init::mesh::record::Tags;
+
+#[derive(Default)]
+pub struct MemberCache {
+    /// The members, in gossip's order.
+    pub members: Vec<Member>,
+    /// The record from which each member was made.
+    read: Vec<Arc<swim::Record>>,
+}
+
+impl MemberCache {
+    /// Copies the current members from gossip. A member with an unchanged record is not parsed again, and members with
+    /// the same tags share them.
+    pub fn follow<'a>(
+        &mut self,
+        members: impl Iterator<Item = &'a serf::Member>,
+        tags: &mut HashMap<Vec<u8>, Arc<Tags>>,
+    ) {
+        let mut count = 0;
+        for (at, member) in members.enumerate() {
+            if !self.read.get(at).is_some_and(|record| Arc::ptr_eq(record, &member.record)) {
+                if self.read.get(at).is_some_and(|record| record.name == member.name) {
+                    (self.members[at], self.read[at]) = (shown(tags, member), Arc::clone(&member.record));
+                } else {
+                    self.members.insert(at, shown(tags, member));
+                    self.read.insert(at, Arc::clone(&member.record));
+                }
+            }
+            self.members[at].status = Status::parse(member.status.word());
+            count = at + 1;
+        }
+        self.members.truncate(count);
+        self.read.truncate(count);
+    }
+}
+
+/// Converts a member of gossip into one of the agent.
+fn shown(read: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Member {
+    let tags = match read.get(&member.meta) {
+        Some(tags) => Arc::clone(tags),
+        None => {
+            let tags = member.tags().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+            Arc::clone(read.entry(member.meta.clone()).or_insert_with(|| Arc::new(tags)))
+        }
+    };
+    Member {
+        name: member.name.to_string(),
+        addr: member.socket().map_or(Ipv4Addr::UNSPECIFIED.into(), |socket| socket.ip()),
+        port: member.port,
+        tags,
+        status: Status::parse(member.status.word()),
+    }
+}
