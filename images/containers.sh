@@ -1,29 +1,29 @@
 #!/usr/bin/env bash
-# A cluster on this machine, each node a container of Docker: what images/compose.yaml describes. Needs a running engine
-# (DOCKER_HOST counts), and docker compose or docker-compose.
+# Runs a local cluster with one Docker container per node, as defined in images/compose.yaml. Needs a running Docker
+# daemon (DOCKER_HOST is honoured), and docker compose or docker-compose.
 #
 #   images/lab.sh --docker up [N]        build the image, start nodes 1..N (default 5), wait for the mesh; exit 0 only if
 #                                        every node reaches every other over wg0
-#   images/lab.sh --docker status        the table: addresses, peers, pings, units
+#   images/lab.sh --docker status        print each node's address, peers, pings and units
 #   images/lab.sh --docker exec NODE CMD...
 #   images/lab.sh --docker logs NODE [-f]
-#   images/lab.sh --docker stop NODE     and start NODE
+#   images/lab.sh --docker stop NODE     stop the container of NODE; `start NODE` starts it again
 #   images/lab.sh --docker down [--purge]   stop and remove the containers; --purge removes the nodes' volumes and key too
-#   images/lab.sh --docker --k3s PATH up [N]   on the image for k3s, privileged, with the k3s binary PATH
+#   images/lab.sh --docker --k3s PATH up [N]   run privileged containers of the image `k3s`, with the k3s binary PATH
 #
-# From the environment:
+# Environment variables and their defaults:
 #   LAB_STATE       /var/lib/clusteros-lab/docker   where the cluster's key is kept
 #   LAB_BIN         built by cargo                  directory with clusteros-init, logd, initctl, gossipd and node-agent
-#   LAB_WAIT        90                              seconds to wait for any one thing
-#   CLUSTEROS_IMAGE cluster-os-node:latest          taken as it is, and nothing is built
+#   LAB_WAIT        90                              the timeout of each wait, in seconds
+#   CLUSTEROS_IMAGE cluster-os-node:latest          if set, this image is used and none is built
 set -euo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
 repo=$(dirname "$(dirname "$self")")
 state=${LAB_STATE:-/var/lib/clusteros-lab/docker}
-# shellcheck disable=SC2034 # nodes.sh waits so long
+# shellcheck disable=SC2034 # timeout in seconds, read by nodes.sh
 wait_limit=${LAB_WAIT:-90}
-# shellcheck disable=SC2034 # nodes.sh says it
+# shellcheck disable=SC2034 # command name for the error messages of nodes.sh
 lab='images/lab.sh --docker'
 # shellcheck source=images/nodes.sh
 . "$repo/images/nodes.sh"
@@ -52,13 +52,13 @@ running() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Name
 
 # --- compose -------------------------------------------------------------------------------------------------------
 
-# ARGUMENT...: runs `docker compose` or `docker-compose`, whichever is installed.
+# `compose ARGUMENT...` runs `docker compose` or `docker-compose`, whichever is installed.
 compose() {
     if docker compose version >/dev/null 2>&1; then
         docker compose --project-name cluster-os --file "$repo/images/compose.yaml" "$@"
     else
-        # docker-compose 1.29 knows neither key. The name is set above, and Docker's default on cgroup v2 is a private
-        # cgroup namespace.
+        # docker-compose 1.29 rejects the keys `name` and `cgroup`, so they are removed. --project-name sets the name,
+        # and on cgroup v2 Docker defaults to a private cgroup namespace.
         sed '/^name:/d; /^  cgroup: private$/d' "$repo/images/compose.yaml" >"$state/compose.yaml"
         docker-compose --project-name cluster-os --file "$state/compose.yaml" "$@"
     fi
@@ -106,7 +106,7 @@ k3s=
 if [ "${1:-}" = --k3s ]; then
     k3s=$(readlink -f "${2:-}") || usage
     export CLUSTEROS_PRIVILEGED=${CLUSTEROS_PRIVILEGED:-true}
-    # k3s unpacks itself first, and makes the cluster's certificates.
+    # The first start of k3s is slow: it unpacks its binaries and generates the cluster's certificates.
     export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-300s}
     shift 2
 fi
@@ -123,13 +123,14 @@ up | down)
     CLUSTER_AUTH_KEY=${CLUSTER_AUTH_KEY:-$(<"$state/cluster.key")}
     export CLUSTER_AUTH_KEY
     ;;
-# `compose` may write its file there.
+# With docker-compose, `compose` writes $state/compose.yaml.
 status | exec | logs | start | stop) mkdir -p "$state" 2>/dev/null || true ;;
 *) usage ;;
 esac
 [ "$command" = up ] || command -v docker >/dev/null || fail "unable to reach Docker: there is none here; images/lab.sh --docker up installs it"
 if ! command -v docker >/dev/null || ! { docker compose version || command -v docker-compose; } >/dev/null 2>&1; then
-    # Not every release has docker-cli, without which docker.io is an engine alone, or docker-compose-v2.
+    # The package names vary by release: some ship the client separately as docker-cli, and only some have
+    # docker-compose-v2.
     install_packages 'docker:^docker(\.io|-cli)$' 'docker-compose:^docker-compose(-v2)?$'
 fi
 install_packages jq:jq

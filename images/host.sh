@@ -4,14 +4,14 @@
 # Root's login shell has these directories in PATH, but sudo and su may not.
 PATH=$PATH:/usr/sbin:/sbin
 
-# Under sudo, the scripts use the caller's Rust, which rustup has put into the caller's home. Another cargo in PATH
-# wins, except Debian's, which may be too old.
+# Under sudo, the scripts use the Rust toolchain that rustup has installed in the invoking user's home. A cargo that is
+# already in PATH takes precedence, except Debian's, which may be too old.
 export HOME=${HOME:-/root}
 caller=$HOME
 if [ -n "${SUDO_USER:-}" ]; then
-    # The user is unknown in a chroot that sudo has entered.
+    # The lookup fails in a chroot that was entered with sudo, where that user does not exist.
     caller=$(getent passwd "$SUDO_USER" | cut -d: -f6) || caller=$HOME
-    # After `sudo -E`, HOME is still the caller's, and cargo would leave root's files in ~/.cargo.
+    # After `sudo -E`, HOME is still the invoking user's, and cargo would leave root-owned files in that ~/.cargo.
     [ "$(id -u)" != 0 ] || HOME=/root
 fi
 case $(command -v cargo || true) in
@@ -26,16 +26,17 @@ found=$(command -v cargo || true)
 if [ -d "$caller/.rustup" ]; then export RUSTUP_HOME=${RUSTUP_HOME:-$caller/.rustup}; fi
 unset found caller
 
-# REPOSITORY: gives what sudo made in its target/ to the owner of the repository, so that the owner can build there
-# again.
+# `give_back REPOSITORY` changes the owner of the files in target/ to the repository's owner after a build under sudo,
+# so that this user can build there again.
 give_back() {
     [ -n "${SUDO_USER:-}" ] && [ -z "${CARGO_TARGET_DIR:-}" ] && [ -d "$1/target" ] || return 0
-    # images/build keeps a root of Debian there, whose files are root's.
-    # A file that another build removes meanwhile is no failure.
+    # target/images/debian is skipped: it is a Debian root file system, whose files must keep their owners. Errors are
+    # ignored, because a concurrent build may remove files.
     find "$1/target" -path "$1/target/images/debian" -prune -o -exec chown -h "$(stat -c %u:%g "$1")" {} + || true
 }
 
-# DIR: waits until no other build uses it. The caller closes descriptor 8 for programs that stay.
+# `alone DIR` waits for the build lock of DIR, and holds it on descriptor 8. The caller must close that descriptor for
+# programs that outlive the build.
 alone() {
     exec 8>"$1/build.lock"
     flock --nonblock 8 || {
@@ -44,13 +45,13 @@ alone() {
     }
 }
 
-# What cargo needs of Debian: rustup brings no linker, and a static program needs libc.a.
-# shellcheck disable=SC2034 # for the callers
+# cargo needs these Debian packages: rustup installs no linker, and static linking needs libc.a.
+# shellcheck disable=SC2034 # read by the scripts that source this file
 linker_packages=(cc:build-essential)
 [ ! -e /etc/debian_version ] || linker_packages+=(/usr/include/stdio.h:libc6-dev)
 
-# COMMAND:PACKAGE...: prints the packages whose commands are missing, one a line. A COMMAND that begins with a slash is
-# a file. A PACKAGE may be a pattern for apt-get.
+# `missing_packages COMMAND:PACKAGE...` prints the packages whose commands are missing, one per line. A COMMAND that
+# begins with a slash is a file that must exist. A PACKAGE may be a pattern for apt-get.
 missing_packages() {
     local pair
     for pair; do
@@ -58,8 +59,8 @@ missing_packages() {
     done | sort -u
 }
 
-# COMMAND:PACKAGE...: installs the missing packages of Debian, or calls the caller's `fail`. It waits up to five minutes
-# for the lock of another installation, since a machine that has just booted updates itself.
+# `install_packages COMMAND:PACKAGE...` installs each Debian package whose command is missing, and calls `fail` if it
+# cannot. It waits up to five minutes for apt's lock, which automatic updates may hold just after a boot.
 install_packages() {
     local missing log end=$((SECONDS + 300))
     mapfile -t missing < <(missing_packages "$@")

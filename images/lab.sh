@@ -1,33 +1,33 @@
 #!/usr/bin/env bash
-# A cluster on this machine: N nodes, each with clusteros-init as the PID 1 of its own pid, mount, uts, ipc and network
-# namespaces, on a bridge of their own. Needs root, a Debian or Ubuntu machine, and Rust (or LAB_BIN).
+# Runs a local cluster, the lab. Each node is clusteros-init as PID 1 of new pid, mount, uts, ipc and network
+# namespaces, and a private bridge connects the nodes. Needs root, Debian or Ubuntu, and Rust (or LAB_BIN).
 #
 #   images/lab.sh up [N]             build, start nodes 1..N (default: as last time, else 5), wait for the mesh; exit 0
 #                                    only if every node reaches every other over wg0
-#   images/lab.sh up [N] --k3s PATH  the same with the k3s program PATH: node1 is its server, the others are agents; exit 0
-#                                    only if Kubernetes also has all of them Ready
-#   images/lab.sh status             the table: addresses, peers, pings, units, the state in Kubernetes
+#   images/lab.sh up [N] --k3s PATH  also run the k3s binary PATH: node1 is its server, the others are agents; exit 0
+#                                    only if Kubernetes also reports all nodes as Ready
+#   images/lab.sh status             print each node's address, peers, pings, units and state in Kubernetes
 #   images/lab.sh exec NODE CMD...   run CMD inside NODE (node2, or just 2)
-#   images/lab.sh logs NODE [-f]     what NODE's PID 1 printed
-#   images/lab.sh stop NODE          TERM to NODE's PID 1; KILL after LAB_WAIT seconds
+#   images/lab.sh logs NODE [-f]     print the output of NODE's PID 1
+#   images/lab.sh stop NODE          send SIGTERM to NODE's PID 1, and SIGKILL after LAB_WAIT seconds
 #   images/lab.sh start NODE
 #   images/lab.sh down [--purge]     stop all; leaves no process, link or mount; --purge removes the nodes' state too
-#   images/lab.sh --docker ...       the same with containers of Docker (see images/containers.sh)
+#   images/lab.sh --docker ...       run the nodes as Docker containers (see images/containers.sh)
 #
-# From the environment:
-#   LAB_STATE    /var/lib/clusteros-lab   where everything is kept
+# Environment variables and their defaults:
+#   LAB_STATE    /var/lib/clusteros-lab   the state directory, called STATE below
 #   LAB_BRIDGE   clos0                    name of the bridge, at most 10 characters
-#   LAB_NET      198.18.86.0/24           the nodes' network, a /24 free of the machine's own routes
+#   LAB_NET      198.18.86.0/24           the nodes' network: a /24 that overlaps no route of the host
 #   LAB_BIN      built by cargo           directory with clusteros-init, logd, initctl, gossipd and node-agent
-#   LAB_WITH     none                     programs of this machine that every node shall have, too: "serf strace"
-#   LAB_WAIT     90, with k3s 300         seconds to wait for any one thing
-# The bridge, the network and k3s are kept with the state: later calls need only LAB_STATE, and k3s stays until
-# `down --purge`.
+#   LAB_WITH     none                     host programs to copy into every node, such as "serf strace"
+#   LAB_WAIT     90, with k3s 300         the timeout of each wait, in seconds
+# The bridge name, the network and the k3s binary are stored in STATE, so later calls need only LAB_STATE. The nodes
+# keep running k3s until `down --purge`.
 #
 # STATE/nodeK/ holds etc/ (/etc/cluster-os), hosts, lib/ (/var/lib/cluster-os), log/ (/var/log/cluster-os), rancher/
-# (/etc/rancher and /var/lib/rancher) and console.log. With k3s, over/ has what the node changed of its root.
-# STATE/nodeK/knobs, when there, makes a node unlike the others, one word a line: NAME=VALUE and -NAME change its
-# environment, no-tun takes /dev/net/tun away, no-net-admin the capability.
+# (/etc/rancher and /var/lib/rancher) and console.log. With k3s, over/ holds the writable layer of the node's root.
+# The optional file STATE/nodeK/knobs customises one node, with one setting per line: NAME=VALUE sets an environment
+# variable, -NAME unsets one, no-tun removes /dev/net/tun, and no-net-admin drops CAP_NET_ADMIN.
 set -euo pipefail
 # A node has users other than root, and its units inherit the umask from PID 1.
 umask 022
@@ -35,7 +35,8 @@ umask 022
 self=$(readlink -f "${BASH_SOURCE[0]}")
 repo=$(dirname "$(dirname "$self")")
 state=${LAB_STATE:-/var/lib/clusteros-lab}
-# Only `up` takes a new bridge or network. Other commands use the stored ones, so that they never touch another lab.
+# Only `up` and `start` accept a new bridge or network. Other commands use the stored ones, so that they never touch
+# another lab.
 kept_bridge='' kept_net=''
 { read -r kept_bridge kept_net <"$state/net"; } 2>/dev/null || true
 bridge=${LAB_BRIDGE:-${kept_bridge:-clos0}}
@@ -46,7 +47,7 @@ up | start) ;;
 esac
 wait_limit=${LAB_WAIT:-90}
 node_path=/usr/sbin:/usr/bin:/sbin:/bin
-# shellcheck disable=SC2034 # nodes.sh says it
+# shellcheck disable=SC2034 # command name for the error messages of nodes.sh
 lab=images/lab.sh
 # shellcheck source=images/nodes.sh
 . "$repo/images/nodes.sh"
@@ -61,7 +62,8 @@ usage() {
 address() { printf '%s.%s\n' "${net%.*}" "$((10 + $1))"; }
 link() { printf '%sn%s\n' "$bridge" "$1"; }
 
-# K: whether node K runs. A node whose start was interrupted would wait for its veth for ever, so this kills it.
+# `runs K` succeeds if node K is running. A node whose start was interrupted would wait for its veth for ever, so it is
+# killed and counts as not running.
 runs() {
     local pid
     pid=$(pid_of "$1") || return 1
@@ -73,7 +75,7 @@ runs() {
 }
 unlinked() { [ ! -e "/sys/class/net/$(link "$1")" ]; }
 
-# Numbers of all nodes that run.
+# Prints the numbers of the running nodes.
 running() {
     local dir k
     for dir in "$state"/node*/; do
@@ -83,7 +85,7 @@ running() {
     done | sort -n
 }
 
-# K CMD...: run CMD in all of node K's namespaces, on its root.
+# `inside K CMD...` runs CMD in node K's namespaces and root directory.
 inside() {
     local pid
     pid=$(pid_of "$1") || fail "unable to enter node$1: it does not run; images/lab.sh start node$1"
@@ -92,7 +94,7 @@ inside() {
         /usr/bin/busybox env -i PATH="$node_path" HOME=/root TERM="${TERM:-dumb}" "$@"
 }
 
-# K: node K's environment, a NAME=VALUE a line.
+# `environment K` prints the environment of node K's PID 1, one NAME=VALUE per line.
 environment() {
     local k=$1 knob
     {
@@ -107,12 +109,13 @@ environment() {
     done
 }
 
-# Whether the nodes that start now run k3s.
+# Succeeds if the lab has a k3s binary, which every node runs from its next start on.
 has_k3s() { [ -e "$state/k3s" ]; }
 
 has_knob() { grep -qsx -- "$2" "$state/node$1/knobs"; }
 
-# K: copies the shipped unit tables into node K's /etc/cluster-os, except those that were edited there.
+# `lay_tables ROOT K` copies the unit tables from ROOT to node K's /etc/cluster-os, but keeps those that were edited on
+# the node.
 lay_tables() {
     local source=$1/etc/cluster-os etc=$state/node$2/etc file
     mkdir -p "$etc/units.d" "$etc/.shipped"
@@ -124,7 +127,7 @@ lay_tables() {
     done
 }
 
-# K: start node K and give it its link; returns when its PID 1 has been executed.
+# `start_node K` starts node K and connects it to the bridge. It returns once the node has executed clusteros-init.
 start_node() {
     local k=$1 dir=$state/node$1 image pid
     image=$(readlink -f "$state/image") || fail "unable to start node$k: nothing was built yet; run images/lab.sh up"
@@ -148,7 +151,8 @@ start_node() {
     say "node$k starts: $(address "$k"), PID 1 is process $pid here"
 }
 
-# K PID: connects node K to the bridge, sets its address, and lets its start continue.
+# `connect K PID` connects node K to the bridge and sets its address. It then writes to the FIFO `gate`, on which
+# `become_node` waits.
 connect() {
     local name
     name=$(link "$1")
@@ -162,28 +166,30 @@ connect() {
         nsenter --target "$2" --net -- ip address add "$(address "$1")/24" dev eth0 &&
         nsenter --target "$2" --net -- ip link set eth0 up &&
         nsenter --target "$2" --net -- ip link set lo up &&
-        # The addresses of Services have no route of their own.
+        # Kubernetes Service addresses match no specific route, so k3s needs a default route.
         { ! has_k3s || nsenter --target "$2" --net -- ip route add default dev eth0; } &&
         timeout 10 bash -c 'echo >"$0"' "$state/node$1/gate"
 }
 
 is_init() { [ "$(cat "/proc/$1/comm" 2>/dev/null)" = clusteros-init ] || ! started "$1" >/dev/null; }
 
-# __hold K: creates node K's namespaces and stores the exit status of its PID 1. This process outlives the terminal.
+# `hold K` creates node K's namespaces, and stores the exit status of its PID 1. It runs as `lab.sh __hold K` in its own
+# session, so it outlives the terminal.
 hold() {
     local k=$1 ended=0 wrap=()
     if has_knob "$k" no-net-admin; then wrap=(setpriv --bounding-set=-net_admin); fi
-    # With CAP_MKNOD, PID 1 would create the device itself.
+    # With CAP_MKNOD, PID 1 would create /dev/net/tun itself.
     if has_knob "$k" no-tun; then wrap=(setpriv --bounding-set=-mknod); fi
     if has_k3s; then wrap+=("$self" __cgroup "$k"); fi
     unshare --fork --pid --mount --uts --ipc --net --propagation private -- "${wrap[@]}" "$self" __node "$k" || ended=$?
     printf '%s\n' "$ended" >"$state/node$k/exit"
 }
 
-# The cgroup hierarchies of this machine: type, mount point and options, a line each.
+# Prints the type, mount point and options of each cgroup hierarchy of the host, one per line.
 hierarchies() { awk '$3 ~ /^cgroup2?$/ && $2 ~ "^/sys/fs/cgroup(/|$)" { print $3, $2, $4 }' /proc/self/mounts; }
 
-# __cgroup K CMD...: become CMD with cgroups of its own. kubelet puts pods below the root that it sees.
+# `enter_cgroups K CMD...` moves this process into new cgroups for node K, and executes CMD in a new cgroup namespace.
+# kubelet creates the cgroups of pods below the root cgroup that it sees, so each node needs its own.
 enter_cgroups() {
     local name at controller
     name=$(link "$1")
@@ -203,7 +209,7 @@ enter_cgroups() {
     exec unshare --cgroup -- "$@"
 }
 
-# ROOT: mount the cgroups of this process below ROOT, where this machine has them.
+# `mount_cgroups ROOT` mounts each cgroup hierarchy below ROOT, at the same path as on the host.
 mount_cgroups() {
     local type at options
     hierarchies | grep -q ' /sys/fs/cgroup ' || mount -t tmpfs -o nosuid,nodev,noexec,mode=755 tmpfs "$1/sys/fs/cgroup"
@@ -213,7 +219,7 @@ mount_cgroups() {
     done < <(hierarchies)
 }
 
-# K: remove the cgroups of a node that has ended.
+# `remove_cgroups K` removes the cgroups of node K after it has exited.
 remove_cgroups() {
     local at
     while read -r _ at _; do
@@ -221,7 +227,7 @@ remove_cgroups() {
     done < <(hierarchies)
 }
 
-# k3s needs these sysctls, which are not namespaced.
+# A node with k3s changes these sysctls, which are not namespaced. So the lab saves them, and `down` restores them.
 shared_values=(
     vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys
     kernel/keys/root_maxbytes fs/inotify/max_user_watches fs/inotify/max_user_instances
@@ -238,19 +244,19 @@ restore_values() {
     rm "$state/values"
 }
 
-# __node K: runs as PID 1 of the new namespaces, sets up their mounts, and executes clusteros-init.
+# `become_node K` runs as PID 1 of the new namespaces, sets up their mounts, and executes clusteros-init.
 become_node() {
     local k=$1 dir=$state/node$1 root=$state/node$1/root pid environment device options=()
-    # A server first drains its node, and pods have a grace period.
+    # The shutdown needs more time with k3s: a server first drains its node, and pods have a grace period.
     if has_k3s; then options=(--budget 65s); fi
-    read -r pid _ </proc/self/stat # the host's /proc still: the host's pid
+    read -r pid _ </proc/self/stat # /proc is still the host's, so this is the pid on the host
     printf '%s %s %s\n' "$pid" "$(started "$pid")" "$(</proc/sys/kernel/random/boot_id)" >"$dir/pid.new"
     mv "$dir/pid.new" "$dir/pid"
     read -r _ <"$dir/gate"
 
     echo "node$k" >/proc/sys/kernel/hostname
     if has_k3s; then
-        # kubelet and CNI write all over the root, so the node gets an overlay.
+        # kubelet and the CNI plugins write to many directories, so the node's root is a writable overlay.
         mkdir -p "$dir"/over/{upper,work}
         mount -t overlay -o "lowerdir=$(readlink -f "$dir/image"),upperdir=$dir/over/upper,workdir=$dir/over/work" overlay "$root"
     else
@@ -278,12 +284,12 @@ become_node() {
         fi
     fi
     mount --bind "$dir/etc" "$root/etc/cluster-os"
-    # k3s writes there. The root of an older lab lacks these directories.
+    # k3s writes to these directories. A root file system built by an older version of this script lacks them.
     if [ -d "$root/etc/rancher" ]; then
         mount --bind "$dir/rancher/etc" "$root/etc/rancher"
         mount --bind "$dir/rancher/lib" "$root/var/lib/rancher"
     fi
-    # As in containers, each node has its own hosts file on the shared root.
+    # The nodes share one root file system, so each gets its own /etc/hosts by a bind mount, as containers do.
     cp "$root/etc/hosts" "$dir/hosts" && mount --bind "$dir/hosts" "$root/etc/hosts"
     mount --bind "$dir/lib" "$root/var/lib/cluster-os"
     mount --bind "$dir/log" "$root/var/log/cluster-os"
@@ -297,14 +303,14 @@ become_node() {
 
 # --- the bridge ----------------------------------------------------------------------------------------------------
 
-# A.B.C.D: the same as a number.
+# `to_number A.B.C.D` prints an IPv4 address as an integer.
 to_number() {
     local IFS=. part
     read -ra part <<<"$1"
     printf '%s\n' $(((part[0] << 24) + (${part[1]:-0} << 16) + (${part[2]:-0} << 8) + ${part[3]:-0}))
 }
 
-# Fails, with the route's text, when a route of this machine overlaps the lab's network.
+# Exits with an error that names the route if a route of the host overlaps the lab's network.
 check_routes() {
     local ours route first bits shift
     ours=$(to_number "${net%/*}")
@@ -313,7 +319,7 @@ check_routes() {
         [[ $first =~ ^[0-9] ]] || continue
         bits=${first#*/}
         [ "$bits" != "$first" ] || bits=32
-        # A VPN routes 0.0.0.0/1 and 128.0.0.0/1, which count as a default route.
+        # VPNs add the routes 0.0.0.0/1 and 128.0.0.0/1. They are ignored, like a default route.
         [ "$bits" -gt 1 ] || continue
         shift=$((32 - (bits < 24 ? bits : 24)))
         if [ $(($(to_number "${first%/*}") >> shift)) = $((ours >> shift)) ]; then
@@ -322,7 +328,7 @@ check_routes() {
     done < <(ip -4 route show table main | grep -v " dev $bridge ")
 }
 
-# Whether the bridge belongs to this lab, as its alias says. A foreign bridge, or that of a lab with another LAB_STATE,
+# Succeeds if the bridge's alias marks it as this lab's. An unrelated bridge, or that of a lab with another LAB_STATE,
 # may have the same name.
 ours() { [ "$(cat "/sys/class/net/$bridge/ifalias" 2>/dev/null)" = "lab of $(readlink -f "$state")" ]; }
 
@@ -372,14 +378,15 @@ open_firewall() {
 
 # --- building ------------------------------------------------------------------------------------------------------
 
-# BIN: lays out the nodes' root as STATE/image-HASH and points STATE/image at it. Nodes that run keep the one they have.
+# `lay_image BIN` builds the nodes' root file system as STATE/image-HASH, with the programs in BIN, and points the
+# symlink STATE/image at it. Running nodes keep their old root.
 lay_image() {
     local bin=$1 hash new=$state/image.new with=()
     rm -rf "$new"
     # k3s bundles most of these, but prefers those of its host. kubelet measures disk usage with `nice`, `du` and
     # `find`.
     if has_k3s; then with=(nice du find conntrack ipset ip{,6}tables{,-save,-restore}); fi
-    # shellcheck disable=SC2086 # one word a program
+    # shellcheck disable=SC2086 # the list is split into program names
     "$repo/images/root.sh" "$new" "$bin" wg ip ping "${with[@]}" ${LAB_WITH:-}
     if has_k3s; then ln "$state/k3s" "$new/usr/bin/k3s"; fi
     mkdir -p "$new"/{etc,var/lib}/rancher
@@ -389,7 +396,7 @@ lay_image() {
     sweep_images
 }
 
-# Removes the roots that neither a running node nor the next start uses.
+# Removes the root file systems that no running node uses, except the current one.
 sweep_images() {
     local used image k
     used=$(readlink -f "$state/image")
@@ -400,34 +407,35 @@ sweep_images() {
     done
 }
 
-# --- what the nodes say --------------------------------------------------------------------------------------------
+# --- querying the nodes --------------------------------------------------------------------------------------------
 
-# K PATH FILTER: jq's answer about a file in node K, or "-".
+# `ask K PATH FILTER` applies a jq filter to the file PATH of node K, and prints the result, or "-" on failure.
 ask() {
     local pid
     pid=$(pid_of "$1") && jq -er "$3" "/proc/$pid/root$2" 2>/dev/null || printf -- '-\n'
 }
 
-# K: node K's address on wg0, or "-".
+# `mesh_address K` prints node K's address on wg0, or "-" if it has none.
 mesh_address() {
     local pid
     pid=$(pid_of "$1") && nsenter --target "$pid" --net -- ip -j -4 address show dev wg0 2>/dev/null |
         jq -er '.[0].addr_info[0].local // empty' 2>/dev/null || printf -- '-\n'
 }
 
-# K: kernel, userspace, or "-": what kind of link wg0 is.
+# `mode K` prints which WireGuard implementation node K's wg0 uses: kernel or userspace, or "-" if there is no wg0.
 mode() {
     local pid kind
     pid=$(pid_of "$1") && kind=$(nsenter --target "$pid" --net -- ip -j -d link show dev wg0 2>/dev/null | jq -er '.[0].linkinfo.info_kind' 2>/dev/null) || kind=-
     case $kind in wireguard) echo kernel ;; tun) echo userspace ;; *) echo "$kind" ;; esac
 }
 
-# K: the end of node K's log, indented.
+# `tail_of K` prints the last lines of node K's console log to standard error.
 tail_of() { tail -n 15 "$state/node$1/console.log" | sed "s/^/    node$1: /" >&2; }
 
 # --- commands ------------------------------------------------------------------------------------------------------
 
-# [N] [--k3s PATH]
+# `up [N] [--k3s PATH]` builds the programs, starts those of the nodes 1 to N that are not running, and waits for the
+# mesh.
 up() {
     local n='' k3s='' k bin started_at=$SECONDS new=() kept=()
     while [ $# -gt 0 ]; do
@@ -458,7 +466,7 @@ up() {
     fi
     if has_k3s; then
         install_packages iptables:iptables conntrack:conntrack ipset:ipset
-        # k3s unpacks itself first, and makes the cluster's certificates.
+        # The first start of k3s is slow: it unpacks its binaries and generates the cluster's certificates.
         [ -n "${LAB_WAIT:-}" ] || wait_limit=300
     fi
     bin=$(build lab)
@@ -477,7 +485,7 @@ up() {
     say "up after $((SECONDS - started_at)) s; try: images/lab.sh exec node1 wg show"
 }
 
-# Numbers of the nodes that were started and not stopped, whether they run or not.
+# Prints the numbers of the nodes that were started and not stopped, including those that have died.
 wanted() {
     local dir
     for dir in "$state"/node*/; do
@@ -489,7 +497,7 @@ status() {
     local nodes k well=0
     [ -n "$(running)" ] || fail "unable to show a lab: no node runs; images/lab.sh up"
     mapfile -t nodes < <(wanted)
-    # Docker may have been installed since `up`.
+    # Docker may have been installed since `up`, and its firewall rules would drop the lab's packets.
     open_firewall
     ping_all 3 "${nodes[@]}"
     table "${nodes[@]}" || well=1
@@ -499,10 +507,10 @@ status() {
     return "$well"
 }
 
-# K PID: whether node K's PID 1 has exited, and its veth is gone.
+# `gone K PID` succeeds if node K's PID 1 has exited and its veth is gone.
 gone() { ! started "$2" >/dev/null && [ ! -e "/sys/class/net/$(link "$1")" ]; }
 
-# K PID: waits for the exit of a node that was told to stop, and kills it after the timeout.
+# `finish_node K PID` waits for node K to exit after SIGTERM, kills it after the timeout, and cleans up after it.
 finish_node() {
     local k=$1 pid=$2 since=$SECONDS
     while started "$pid" >/dev/null && [ $((SECONDS - since)) -lt "$wait_limit" ]; do sleep 0.05; done

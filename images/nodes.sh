@@ -1,7 +1,7 @@
-# The functions that images/lab.sh, images/containers.sh and images/appliance/run share: the table of the nodes, and the
-# pings between them. Sourced, not run. The caller defines `ask K PATH FILTER` (jq's result for a file in node K, or
-# "-"), `inside K CMD...`, `mesh_address K`, `mode K`, and the variables that this file reads. `$lab` is the caller's
-# command, for messages.
+# Functions that print the status table of the nodes and run pings between them. images/lab.sh, images/containers.sh and
+# images/appliance/run source this file. The caller defines `ask K PATH FILTER` (prints jq's result for a file of node
+# K, or "-"), `inside K CMD...`, `mesh_address K`, `mode K`, `tail_of K`, and the variables $repo, $state, $wait_limit
+# and $lab. $lab is the caller's command name, for messages.
 # shellcheck shell=bash disable=SC2154
 
 # shellcheck source=images/host.sh
@@ -14,14 +14,15 @@ fail() {
     exit 1
 }
 
-# NODE: its number, from "node3" or "3".
+# `number NODE` prints the number of a node that is given as "node3" or "3".
 number() {
     local k=${1#node}
     [[ $k =~ ^[1-9][0-9]?$ ]] || fail "unable to find node '$1': nodes are called node1, node2, ...; see $lab status"
     printf '%s\n' "$k"
 }
 
-# PID: when it started, in ticks since boot; fails when there is no such process.
+# `started PID` prints the start time of a process, in clock ticks since boot. It fails if the process does not exist or
+# is a zombie.
 started() {
     local stat fields
     { read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 1
@@ -30,8 +31,8 @@ started() {
     printf '%s\n' "${fields[19]}"
 }
 
-# K: prints the pid in node K's pid file, and fails if that process does not run. The pid may have been reused, so the
-# start time is compared, too.
+# `pid_of K` prints the pid in node K's pid file, and fails if that process does not run. The pid may have been reused,
+# so the start time is compared, too.
 pid_of() {
     local pid since boot
     { read -r pid since boot <"$state/node$1/pid"; } 2>/dev/null || return 1
@@ -39,7 +40,8 @@ pid_of() {
     printf '%s\n' "$pid"
 }
 
-# DESCRIPTION SECONDS COMMAND...: wait until COMMAND succeeds; fails after SECONDS. Tries it every $pause seconds.
+# `await DESCRIPTION SECONDS COMMAND...` retries COMMAND every $pause seconds until it succeeds. After SECONDS it fails,
+# with a warning unless DESCRIPTION is empty.
 pause=0.1
 await() {
     local description=$1 end=$((SECONDS + $2))
@@ -54,7 +56,8 @@ await() {
 }
 
 verified() { ask "$1" /run/cluster-os/peers.json '[.peers[] | select(.verified)] | length'; }
-# K: counts the peers with a handshake in the 180 s that a session lasts. It asks the device, since peers.json lags.
+# `connected K` prints how many peers of node K had a handshake in the last 180 s, the lifetime of a WireGuard session.
+# It queries wg0, since peers.json lags behind.
 connected() {
     # The node's own clock is used, because that of an emulated machine may be slow.
     inside "$1" sh -c 'date +%s && wg show wg0 latest-handshakes' 2>/dev/null |
@@ -65,8 +68,8 @@ units() {
         "\([.[] | select(.state == "up" or .state == "done")] | length)/\(length)"'
 }
 
-# SECONDS K...: every node pings every other over wg0, all at once, until it answers; leaves the addresses that node K
-# reached in PINGS/K.
+# `ping_all SECONDS K...` makes each of these nodes ping all the others over wg0, in parallel, retrying for up to
+# SECONDS. It writes the addresses that node K reached to $pings/K.
 pings=
 ping_all() {
     local limit=$1 from to targets
@@ -87,17 +90,17 @@ ping_all() {
     wait
 }
 
-# K: the state of node K's unit k3s, "-" where it has none to run.
+# `k3s_unit K` prints the state of the unit k3s on node K, or "-" if that unit is missing, off or skipped.
 k3s_unit() { ask "$1" /run/cluster-os/status.json '.units[] | select(.name == "k3s" and .state != "off" and .state != "skipped") | .state'; }
 k3s_up() { [ "$(k3s_unit "$1")" = up ]; }
 k3s_up_or_failed() { [[ $(k3s_unit "$1") =~ ^(up|failed)$ ]]; }
-# K...: those that run k3s, a number a line.
+# `k3s_nodes K...` prints the numbers of those of these nodes that run k3s, one per line.
 k3s_nodes() {
     local k
     for k; do [ "$(k3s_unit "$k")" = - ] || echo "$k"; done
 }
 
-# ARGUMENT... -- K...: kubectl on the first of these nodes that is a server of k3s.
+# `kubectl ARGUMENT... -- K...` runs kubectl on the first of these nodes that is a k3s server.
 kubectl() {
     local k words=()
     while [ "$1" != -- ]; do words+=("$1") && shift; done
@@ -108,7 +111,8 @@ kubectl() {
     inside "$k" k3s kubectl "${words[@]}"
 }
 
-# K...: the table, and the sums below it; fails unless every node reached every other, and where k3s runs is Ready.
+# `table K...` prints the status table of these nodes and the totals, using the results of `ping_all`. It fails unless
+# every node reached every other, and every node with k3s is Ready.
 table() {
     local k reached last found states='' all=0 wanted=$(($# * ($# - 1))) ready=0 members
     local form='%-8s %-16s %-10s %-20s %-12s %s\n' with_k3s='%-9s %s'
@@ -118,7 +122,7 @@ table() {
         states=$(kubectl get nodes --no-headers --request-timeout=10s -- "$@" 2>&1) || warn "unable to ask Kubernetes: $(tail -n 1 <<<"$states")"
         last='units up  Kubernetes'
     fi
-    # shellcheck disable=SC2059 # one form for all lines
+    # shellcheck disable=SC2059 # all rows share one format string
     printf "$form" node 'mesh address' WireGuard 'verified/connected' 'ping (wg0)' "$last"
     for k; do
         reached=$(wc -l <"$pings/$k")
@@ -133,10 +137,10 @@ table() {
             *) found="k3s: $found" ;;
             esac
             case $found in Ready | Ready,*) ready=$((ready + 1)) ;; esac
-            # shellcheck disable=SC2059 # one form for all lines
+            # shellcheck disable=SC2059 # all rows share one format string
             last=$(printf "$with_k3s" "$last" "${found:--}")
         fi
-        # shellcheck disable=SC2059 # one form for all lines
+        # shellcheck disable=SC2059 # all rows share one format string
         printf "$form" "node$k" "$(mesh_address "$k")" "$(mode "$k")" "$(verified "$k") / $(connected "$k")" "$reached/$(($# - 1))" "$last"
     done
     rm -rf "$pings"
@@ -145,7 +149,7 @@ table() {
     [ "$all" = "$wanted" ] && [ "$ready" = "$members" ]
 }
 
-# K...: waits until those that run k3s are Ready in Kubernetes.
+# `join_kubernetes K...` waits until those of these nodes that run k3s are Ready in Kubernetes.
 join_kubernetes() {
     # Each poll takes CPU time from k3s, so the pause is long.
     local k members names=() said end=$((SECONDS + wait_limit)) pause=2
@@ -159,7 +163,7 @@ join_kubernetes() {
         else
             warn "k3s on node$k is $(k3s_unit "$k"); the end of its log:"
             inside "$k" initctl logs k3s 2>/dev/null | tail -n 10 | sed "s/^/    node$k: /" >&2
-            # PID 1 does not start a failed k3s again, and the others may wait for it for ever.
+            # The wait ends here: PID 1 does not restart a failed k3s, and the other nodes may wait for it for ever.
             end=$SECONDS
         fi
     done
@@ -168,14 +172,16 @@ join_kubernetes() {
         warn "waited in vain for Kubernetes: $said"
 }
 
-# N K: whether node K has an address and has verified at least N - 1 others. Nodes of an earlier `up` may still run.
+# `ready N K` succeeds if node K has a mesh address and has verified at least N - 1 peers. It may have more peers, since
+# nodes of an earlier `up` may still run.
 ready() {
     local others
     others=$(verified "$2")
     [ "$(mesh_address "$2")" != - ] && [[ $others =~ ^[0-9]+$ ]] && [ "$others" -ge $(($1 - 1)) ]
 }
 
-# N: waits until nodes 1 to N have met, and shows the table; fails unless every node reaches every other over wg0.
+# `meet N` waits until nodes 1 to N have verified each other, and prints the status table. It fails unless every node
+# reaches every other over wg0.
 meet() {
     local n=$1 k late=()
     say "waiting until every node has wg0 and has verified the $((n - 1)) others (at most $wait_limit s)"
@@ -192,7 +198,7 @@ meet() {
         tail_of "$k"
     done
     say "pinging from every node to every other over wg0"
-    # shellcheck disable=SC2046 # one word a number
+    # shellcheck disable=SC2046 # each node number is one argument
     ping_all "$([ "${#late[@]}" = 0 ] && echo "$((wait_limit / 3))" || echo 2)" $(seq "$n")
     for ((k = 1; k <= n; k++)); do
         if [ "$(wc -l <"$pings/$k")" -lt $((n - 1)) ] && [ "${#late[@]}" = 0 ]; then
@@ -202,7 +208,7 @@ meet() {
     done
     # shellcheck disable=SC2046
     join_kubernetes $(seq "$n")
-    # A single node has no ping that could fail.
+    # The address is checked too, because in a cluster of one node there is no ping that could fail.
     # shellcheck disable=SC2046
     if ! table $(seq "$n") || [ "$(mesh_address 1)" = - ]; then
         fail "unable to bring every node up: see above; $lab logs NODE shows more"
@@ -211,7 +217,8 @@ meet() {
 
 # --- building ------------------------------------------------------------------------------------------------------
 
-# PROFILE: prints the directory of the programs. Cargo builds them with that profile, unless LAB_BIN names a directory.
+# `build PROFILE` builds the programs with that cargo profile, and prints their directory. If LAB_BIN is set, it only
+# prints that directory.
 build() {
     if [ -n "${LAB_BIN:-}" ]; then
         readlink -f "$LAB_BIN"

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Lays out a node's root file system: rootfs/, our binaries, busybox, and the programs named, each with the libraries
-# that ldd finds for it.
+# Creates a node's root file system in OUT from rootfs/, our binaries, busybox, and each named host PROGRAM with the
+# libraries that ldd finds for it.
 #
 #   images/root.sh OUT BIN PROGRAM...
 #
 # OUT must not exist yet. BIN holds clusteros-init, logd, initctl, gossipd and node-agent. Nothing outside OUT is
 # touched.
 set -euo pipefail
-# The builder's umask may be stricter, and a node has other users than root.
+# The caller's umask may be stricter, but users other than root must be able to read the node's files.
 umask 022
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -27,8 +27,8 @@ for link in bin:usr/bin sbin:usr/bin lib:usr/lib lib64:usr/lib64 usr/sbin:bin us
     ln -s "${link#*:}" "$out/${link%%:*}"
 done
 cp -R "$here/rootfs/." "$out/"
-# The clone may have been made under umask 077. The tables keep their modes: PID 1 reads them as root, and they may have
-# secrets.
+# The repository may have been cloned under umask 077. The unit tables keep their modes: PID 1 reads them as root, and
+# they may contain secrets.
 chmod go+r "$out"/etc/{group,hosts,os-release,passwd}
 
 for program in clusteros-init logd initctl gossipd node-agent; do
@@ -41,7 +41,7 @@ done
 ln -s clusteros-init "$out/usr/bin/init"
 ln -s usr/bin/clusteros-init "$out/init"
 
-# FILE: copies its libraries to the paths where its loader looks for them.
+# `install_libraries FILE` copies the shared libraries of FILE into $out, at the same paths as on the host.
 install_libraries() {
     local library
     { ldd "$1" 2>/dev/null || true; } | sed -n 's,^[^/]*\(/[^ ]*\).*,\1,p' | while read -r library; do
@@ -57,7 +57,7 @@ install_program() {
 for program in busybox "$@"; do
     install_program "$program"
 done
-# iptables loads its extensions by name.
+# iptables loads its extensions with dlopen, so ldd does not list them.
 if [ -e "$out/usr/bin/iptables" ]; then
     for extension in /usr/lib/*/xtables/*.so; do
         [ -e "$extension" ] || continue
@@ -66,7 +66,7 @@ if [ -e "$out/usr/bin/iptables" ]; then
     done
 fi
 
-# busybox's init applets are left out: its poweroff would send PID 1 signals that mean something else here.
+# busybox's init applets are left out: they send signals to PID 1 that clusteros-init interprets differently.
 "$out/usr/bin/busybox" --list | while read -r applet; do
     case $applet in init | linuxrc | halt | poweroff | reboot) continue ;; esac
     [ -e "$out/usr/bin/$applet" ] || ln -s busybox "$out/usr/bin/$applet"

@@ -62,8 +62,8 @@ fn commit(out: &mut impl Write) -> io::Result<Option<String>> {
 }
 
 /// The output of a git command in the directory of the sources; `None` if it fails.
-fn git(words: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(words).output().ok().filter(|output| output.status.success())?;
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }
 

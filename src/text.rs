@@ -214,11 +214,11 @@ mod tests {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
             let (mut own, mut more) = ([bytes, &[0]].concat(), Vec::new());
             let allocate = &mut more;
-            let placed = in_place(&mut own, move |size| {
+            let decoded = in_place(&mut own, move |size| {
                 allocate.resize(size, 0);
                 Ok::<_, ()>(&mut allocate[..])
             });
-            assert_eq!(placed.as_deref(), Ok([text.as_bytes(), &[0]].concat().as_slice()), "{bytes:?}");
+            assert_eq!(decoded.as_deref(), Ok([text.as_bytes(), &[0]].concat().as_slice()), "{bytes:?}");
         }
         for (bytes, text) in [
             (&b""[..], ""),

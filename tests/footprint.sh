@@ -2,13 +2,13 @@
 # Checks the sizes of the static programs, the resident memory of an idle PID 1 with ten units, and that of gossipd in a
 # cluster of five. It needs root.
 #
-#   tests/footprint.sh DIR      with the built programs of DIR
+#   tests/footprint.sh DIR      DIR holds the built programs
 set -uo pipefail
 dir=$(cd "$1" && pwd) || exit 64
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "$0")/kit/check.sh"
 
-# FIGURE LIMIT UNIT
+# `at_most VALUE LIMIT UNIT` prints a measured value, and fails if it exceeds LIMIT.
 at_most() {
     echo "size $1 $3, of $2" >&2
     [ "$1" -le "$2" ] || because "$1 $3 of $2"
@@ -23,7 +23,8 @@ for number in 0 1 2 3 4 5 6 7 8 9; do
     printf '[unit.s%d]\nexec = ["sleep", "1000"]\n' "$number"
 done >"$scratch/units.toml"
 
-# Prints the resident memory of PID 1 in kB. PID 1 frees what only the start needed once all units have settled.
+# Prints the resident memory of PID 1 in kB. The value drops once all units have settled, when PID 1 frees the memory
+# that it needed only for starting.
 memory() {
     local pid
     pid=$(cat "/proc/$outer/task/$outer/children") && sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
@@ -36,14 +37,14 @@ small_at_rest() {
         mount -t tmpfs none /run && mount -t tmpfs none /var/log && mount --bind /tmp /tmp &&
         exec "$1/clusteros-init" --units "$1/units.toml"' sh "$scratch" >"$scratch/out" 2>&1 &
     outer=$!
-    # The sum must be the last line, so the shell must not report that this job was killed.
+    # The totals must be the last line of the output, so the shell must not report that this job was killed.
     disown "$outer"
     within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
     within 5 rests
     at_most "$(memory)" 1400 "kB with ten units"
 }
 
-# Five gossipd run on one loopback address each, with a key.
+# Five gossipd processes form an encrypted cluster, each on its own loopback address.
 gossip_port=27946
 gossip_key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 met() {

@@ -56,7 +56,9 @@ when_idle() {
 group_style() {
     { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
     one format cargo fmt --check
-    one clippy cargo clippy --locked --all-targets --test '*' -- -D warnings
+    one clippy cargo clippy --locked --all-targets -- -D warnings
+    # --all-targets leaves out the suites with `test = false`, even if they are named beside it.
+    one clippy-suites cargo clippy --locked --test '*' -- -D warnings
     if command -v shellcheck >/dev/null; then
         one shellcheck shellcheck_all
     else
@@ -182,13 +184,16 @@ group_lossy() { release_programs && one initramfs images/appliance/build --initr
 # `run GROUP` is that of tests/run.sh. Groups that mostly wait run beside groups that compute.
 
 run_quick() {
-    local group
+    # Any suite makes cargo build the programs. The lab needs nothing else, and takes longest.
+    compile --test logd || return
+    LAB_BIN=${LAB_BIN:-${release%/*}/debug} run lab &
     run style
-    compile --lib --bins --tests --test node --test sim --test swim --test together \
-        --test ns --test chaos --test faults --test cgroup --test peers --test steady || return
-    for group in ns lab; do run "$group" & done
-    run unit
-    run sample
+    if compile && compile --test node --test sim --test swim --test together \
+        --test ns --test chaos --test faults --test cgroup --test peers --test steady; then
+        run ns &
+        run unit
+        run sample
+    fi
     wait
 }
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the examples of the README as they stand. Each `sh` block below a comment `prints:` must print those lines in
-# that order; further words and lines may come between. It needs root.
+# Runs the examples of the README verbatim. Each `sh` block below a comment `prints:` must print that comment's lines in
+# order. Other lines may come between them, and a line may have more text at its end. It needs root.
 #
-#   tests/readme.sh DIR      with the built programs of DIR
+#   tests/readme.sh DIR      DIR holds the built programs
 set -uo pipefail
 readme=$(dirname "$(readlink -f "$0")")/../README.md
 PATH=$(cd "$1" && pwd):$PATH
@@ -16,7 +16,7 @@ mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
 scratch=$(mktemp -d) && cd "$scratch" || exit 70
 trap 'rm -rf "$scratch"' EXIT
 
-# NUMBER: writes the expected lines of that example to the file `want`, and its commands to `text`.
+# `example NUMBER` writes the expected lines of that example to the file `want`, and its commands to `text`.
 example() {
     awk -v wanted="$1" '
         /^<!-- prints: / { number++; sub(/^<!-- prints: /, ""); listing = armed = 1 }

@@ -1,25 +1,29 @@
 #!/usr/bin/env bash
 # Checks how the release programs are linked.
 #
-#   tests/release.sh DIR      with the built programs of DIR
+#   tests/release.sh DIR      DIR holds the built programs
 set -uo pipefail
 dir=$(cd "$1" && pwd) || exit 64
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "$0")/kit/check.sh"
 
-# PROGRAM OPTION...: leaves the output of readelf in $elf. A pipe into `! grep` would also pass if readelf fails.
+# `read_elf PROGRAM OPTION...` stores the output of readelf in $elf. A pipe into `! grep` is avoided, because it would
+# also pass if readelf failed.
 elf=
 read_elf() { elf=$(readelf --wide "${@:2}" "$dir/$1"); }
 
-# A program that names no interpreter and no library runs in an empty image.
+# `is_static PROGRAM` succeeds if PROGRAM needs no ELF interpreter and no shared library, so that it runs in an empty
+# image.
 is_static() { read_elf "$1" --program-headers --dynamic && [[ $elf != *INTERP* && $elf != *NEEDED* ]]; }
 
 is_stripped() { read_elf "$1" --sections && [[ $elf != *.symtab* && $elf != *.debug_info* ]]; }
 
-# If RUST_BACKTRACE is set, an error of WireGuard in user space takes a backtrace, which aborts without these tables.
+# `has_unwind_tables PROGRAM` succeeds if PROGRAM has .eh_frame. If RUST_BACKTRACE is set, an error in userspace
+# WireGuard captures a backtrace, which aborts the process without that section.
 has_unwind_tables() { read_elf "$1" --sections && [[ $elf == *' .eh_frame '* ]]; }
 
-# The linker only warns when it does not find the entry point that it was given, and then PID 1 loses early signals.
+# Checks that clusteros-init starts at our own entry point. The linker only warns if it cannot find that symbol, and PID
+# 1 would then lose early signals.
 has_own_entry_point() {
     local address
     read_elf clusteros-init --file-header || return

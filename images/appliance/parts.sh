@@ -1,8 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2034
-# The functions that the builders of images/appliance share. The caller defines $repo, $out, `fail` and `say`.
+# Functions shared by the build scripts in images/appliance. The caller defines $repo, $out, `fail` and `say`.
 
-# COMMAND:PACKAGE...: installs these packages, and those of cargo if it will build. Then waits until no other build uses
-# $out.
+# `prepare_build COMMAND:PACKAGE...` installs each package whose command is missing, and a linker if cargo has to build.
+# It then locks $out against other builds.
 prepare_build() {
     [ -n "${LAB_BIN:-}" ] || set -- "$@" "${linker_packages[@]}"
     install_packages "$@"
@@ -10,25 +10,27 @@ prepare_build() {
     alone "$out"
 }
 
-# Sets $bin to the directory of our programs: LAB_BIN, or what cargo builds.
+# Sets $bin to the directory of our programs. That is LAB_BIN if it is set; otherwise cargo builds them first.
 build_programs() {
     if [ -n "${LAB_BIN:-}" ]; then
         bin=$(readlink -f "$LAB_BIN")
         return
     fi
     say "building release binaries (some minutes the first time)"
-    # cargo may start a compiler cache, which stays.
+    # Descriptor 8 holds the build lock. It is closed because cargo may start a compiler cache daemon, which would keep
+    # the lock.
     (cd "$repo" && cargo build --release --bins 8>&-) || fail "unable to build: cargo failed; its messages are above"
     bin=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/release
 }
 
-# DIR PACKAGE: unpacks that package of Debian into DIR. Installs nothing.
+# `unpack DIR PACKAGE` downloads a Debian package and unpacks it into DIR, without installing it.
 unpack() {
     local directory=$1 package=$2 fetch=$out/fetch
     say "fetching $package"
     rm -rf "$directory.new" "$fetch"
     mkdir -p "$fetch"
-    # As root, apt warns that it could not drop privileges for this directory, which is no failure.
+    # As root, apt warns that it cannot drop privileges for this directory. The warning is harmless, so it goes to a
+    # log.
     (cd "$fetch" && apt-get download "$package" 2>"$out/fetch.log") ||
         fail "unable to fetch $package: $(tail -n 1 "$out/fetch.log"); is there a network?"
     dpkg -x "$fetch"/*.deb "$directory.new"
@@ -36,13 +38,14 @@ unpack() {
     mv "$directory.new" "$directory"
 }
 
-# META: the package that Debian's META stands for at present, such as linux-image-6.1.0-59-amd64; nothing when the
-# lists have none, or are empty yet.
+# `kernel_package META` prints the package that the metapackage META depends on, such as linux-image-6.1.0-59-amd64. It
+# prints nothing if apt's package lists lack META.
 kernel_package() {
     { LC_ALL=C apt-cache depends "$1" 2>/dev/null || true; } | sed -n 's/.*Depends: \(linux-image-[^ ]*\).*/\1/p' | head -n 1
 }
 
-# DIR META: unpacks the kernel into DIR, unless there is one, and sets $release to its name.
+# `kernel DIR META` unpacks the kernel of the metapackage META into DIR, unless DIR already has a kernel. It sets
+# $release to the kernel release.
 kernel() {
     local directory=$1 meta=$2 package
     if ! compgen -G "$directory/boot/vmlinuz-*" >/dev/null; then

@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_their_place_and_no_values() {
+    fn errors_have_their_position_and_no_values() {
         for (text, expected) in [
             (
                 "discovery:\n  bind_prot: 7946\n",
@@ -616,8 +616,8 @@ mod tests {
     fn typographic_quotes_are_named() {
         let config = Config::parse("discovery:\n  node_name: “node2”\ncluster:\n  auth_key: “c2VjcmV0”\n").unwrap();
         let advice = "it has typographic quotes: write \" in their place";
-        let told = error_message("/n".as_ref(), &config.mistakes()[..1]);
-        assert!(told.contains(&format!("'-' or '.'; {advice}; correct it")), "{told}");
+        let rendered = error_message("/n".as_ref(), &config.mistakes()[..1]);
+        assert!(rendered.contains(&format!("'-' or '.'; {advice}; correct it")), "{rendered}");
         assert_eq!(config.mistakes()[1], format!("cluster.auth_key: not base64; {advice}"));
     }
 

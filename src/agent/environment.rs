@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_said_and_no_key_is_shown() {
+    fn every_error_is_reported_and_no_key_is_shown() {
         let pairs = [
             ("NODE_NAME", "my_node"),
             ("NODE_BOOTSTRAP", "maybe"),

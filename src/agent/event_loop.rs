@@ -214,7 +214,7 @@ impl<'a> Agent<'a> {
             Action::Move(moved) => return ControlFlow::Break(End::Move(moved)),
             Action::SubnetFull => return ControlFlow::Break(End::SubnetFull),
             Action::Join(targets) => drop(tokio::spawn(gossip::join(self.own(), targets, self.events.clone()))),
-            Action::Seek(target) => drop(tokio::spawn(gossip::seek(self.own(), target, self.events.clone()))),
+            Action::Seek(target) => drop(tokio::spawn(gossip::probe_and_join(self.own(), target, self.events.clone()))),
             Action::FetchExpelled(name) => self.membership.fetch_expelled(name),
             Action::ReviveLink => {
                 Interface::revive(&Settings::of(self.node), self.changes.as_ref().and_then(Changes::alias)).await;
@@ -280,7 +280,7 @@ impl<'a> Agent<'a> {
     async fn check_device(&mut self) -> Result<Event, wg::Error> {
         self.settings = Settings::of(self.node);
         if let (Some(changes), Some(below)) = (&mut self.changes, &self.settings.underlay) {
-            changes.also(below);
+            changes.watch_underlay(below);
         }
         let (key, known) = (self.reconciler.local().record.key, self.reconciler.last_observed());
         let observed = self.link.check(&self.settings, key, known).await?;

@@ -50,7 +50,7 @@ pub struct Own {
 /// Sends the whole membership to `out` at the start, after each change and every minute. Also reports when gossip
 /// begins and stops answering. Returns when `out` is closed.
 pub async fn follow(own: Own, out: Sender<Event>) {
-    let (mut delay, mut logged, mut stuck) = (MIN_RECONNECT_DELAY, false, None);
+    let (mut delay, mut logged, mut restarted_for) = (MIN_RECONNECT_DELAY, false, None);
     while !out.is_closed() {
         let error = match Client::connect(&own.rpc, &own.password).await {
             Ok(client) => {
@@ -58,7 +58,7 @@ pub async fn follow(own: Own, out: Sender<Event>) {
                     info!("gossip at {} answers", own.rpc);
                 }
                 delay = MIN_RECONNECT_DELAY;
-                let Err(error) = listen(client, &own, &out, &mut stuck).await else { return };
+                let Err(error) = listen(client, &own, &out, &mut restarted_for).await else { return };
                 error
             }
             Err(error) => error,
@@ -73,16 +73,21 @@ pub async fn follow(own: Own, out: Sender<Event>) {
 }
 
 /// Follows gossip over one connection until that breaks. Returns `Ok` when `out` is closed.
-async fn listen(mut client: Client, own: &Own, out: &Sender<Event>, stuck: &mut Option<IpAddr>) -> Result<(), Error> {
+async fn listen(
+    mut client: Client,
+    own: &Own,
+    out: &Sender<Event>,
+    restarted_for: &mut Option<IpAddr>,
+) -> Result<(), Error> {
     client.subscribe().await?;
     if out.send(Event::GossipConnected).await.is_err() {
         return Ok(());
     }
     let mut tags = own.tags.clone();
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         let members = client.members().await?;
-        let burst = MIN_DEBOUNCE.max(begun.elapsed() * 4);
+        let burst = MIN_DEBOUNCE.max(started.elapsed() * 4);
         // `out` is closed when this node has changed its address and the agent has restarted its loop. Another task
         // then watches gossip, and the tags here are stale.
         if out.is_closed() {
@@ -90,7 +95,7 @@ async fn listen(mut client: Client, own: &Own, out: &Sender<Event>, stuck: &mut 
         }
         tags.mark_unchanged();
         announce_tags(&mut client, own, &members).await?;
-        announce_address(&mut client, own, &members, stuck).await?;
+        announce_address(&mut client, own, &members, restarted_for).await?;
         if out.send(Event::Members(members)).await.is_err() {
             return Ok(());
         }
@@ -108,7 +113,7 @@ async fn listen(mut client: Client, own: &Own, out: &Sender<Event>, stuck: &mut 
     }
 }
 
-/// Sets this node's tags in gossip, if gossip shows others.
+/// Updates this node's tags in gossip if they differ from `own.tags`, and deletes obsolete ones.
 async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Result<(), Error> {
     let Some(me) = members.iter().find(|member| member.name == own.name) else { return Ok(()) };
     let tags = own.tags.borrow().clone();
@@ -131,23 +136,23 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
 }
 
 /// Updates the address that gossip advertises for this node. If gossip cannot change it at run time, restarts the unit
-/// gossip, once for each address. `stuck` is the last address for which that was done.
+/// gossip, once for each address. `restarted_for` is the last address for which that was done.
 async fn announce_address(
     client: &mut Client,
     own: &Own,
     members: &[Member],
-    stuck: &mut Option<IpAddr>,
+    restarted_for: &mut Option<IpAddr>,
 ) -> Result<(), Error> {
     let me = members.iter().find(|member| member.name == own.name).map(|me| me.addr.to_canonical());
     let Some(address) = own.advertise.borrow().filter(|address| me.is_some_and(|me| me != *address)) else {
         return Ok(());
     };
-    if *stuck == Some(address) {
+    if *restarted_for == Some(address) {
         return Ok(());
     }
     match client.advertise(address).await {
         Err(Error::Rejected(cause)) => {
-            *stuck = Some(address);
+            *restarted_for = Some(address);
             match supervisor::try_restart("gossip") {
                 Ok(()) => {
                     info!("gossip cannot move to {address} while it runs ({cause}): the unit gossip starts again")
@@ -173,7 +178,7 @@ async fn request_refresh(client: &mut Client) -> Result<(), Error> {
 
 /// Joins through a lost node if it accepts TCP connections again. Without this probe gossip would log an error for each
 /// attempt.
-pub async fn seek(own: Own, target: String, out: Sender<Event>) {
+pub async fn probe_and_join(own: Own, target: String, out: Sender<Event>) {
     let Some(at) = socket(&target, own.port) else { return };
     if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await {
         join(own, vec![target], out).await;
@@ -214,7 +219,7 @@ mod tests {
     use super::refusing_hosts;
 
     #[test]
-    fn a_host_that_takes_a_connection_and_no_join_is_told_from_one_that_is_not_there() {
+    fn a_refused_join_is_distinguished_from_an_unreachable_host() {
         let errors = "4 errors occurred:\n\t* Failed to join 10.0.0.1: EOF\n\t* Failed to join 10.0.0.2: dial tcp \
                       10.0.0.2:7946: connect: connection refused\n\t* Failed to join 10.0.0.3:7946: read tcp \
                       10.0.0.9:40522->10.0.0.3:7946: read: connection reset by peer\n\t* Failed to resolve nowhere: \

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_stands_for_as_long_as_it_is_said() {
+    fn a_reason_stands_for_as_long_as_it_is_reported() {
         let mut reasons = Reasons::default();
         let refused = "memberlist: Stream refused: no key here opens it from=10.0.0.3:1";
         assert!(reasons.add_log_line(refused, 1000) && !reasons.add_log_line(refused, 1060));

@@ -58,7 +58,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
     let gossip = Gossip::read(paths).map_err(|cause| failed(cause, running))?;
     let asked = async {
         let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
-        let begun = Instant::now();
+        let started = Instant::now();
         let (joined, outcome) = loop {
             let joined = match client.join(&others).await {
                 Err(Error::Rejected(_)) if fetches_key(paths, &others).await => client.join(&others).await?,
@@ -73,13 +73,13 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
             if members.len() < 2 || others.iter().all(leads_here) {
                 break (joined, Err((own, OWN_ADDRESS_ADVICE)));
             }
-            if begun.elapsed() > RETRY_TIMEOUT {
+            if started.elapsed() > RETRY_TIMEOUT {
                 break (
                     joined,
                     Err(("it answers, but gossip does not accept its new address yet", "run the same again")),
                 );
             }
-            if begun.elapsed() < RETRY_INTERVAL {
+            if started.elapsed() < RETRY_INTERVAL {
                 info!("the other nodes have new addresses: gossip accepts these 10 s after it has lost the nodes");
             }
             sleep(RETRY_INTERVAL).await;
@@ -109,8 +109,8 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
 async fn fetches_key(paths: &Paths, targets: &[String]) -> bool {
     let key = |command: &Command| control::ask(paths, command).ok()?.progress.status.key;
     let Some(before) = key(&Command::Probe { targets: targets.to_vec() }) else { return false };
-    let begun = Instant::now();
-    while begun.elapsed() < FETCH_TIMEOUT {
+    let started = Instant::now();
+    while started.elapsed() < FETCH_TIMEOUT {
         sleep(FETCH_TIMEOUT / 20).await;
         if key(&Command::Progress).is_some_and(|now| now != before) {
             return true;

@@ -50,15 +50,15 @@ pub(super) struct KeyChange {
 
 /// Sends a command, and repeats it while the agent is not ready for it. The error has the cause and the next step.
 pub(super) fn record(paths: &Paths, command: &Command) -> Result<(Recorded, Progress), String> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match control::ask(paths, command) {
             Ok(Reply { outcome: Ok(recorded), progress }) => return Ok((recorded, progress)),
-            Ok(Reply { outcome: Err(Refused::NotYet), .. }) if begun.elapsed() < AGENT_TIMEOUT => {}
+            Ok(Reply { outcome: Err(Refused::NotYet), .. }) if started.elapsed() < AGENT_TIMEOUT => {}
             Ok(Reply { outcome: Err(refused), .. }) => {
                 return Err(printable(&format!("{refused} (nothing was changed)")));
             }
-            Err(error) if is_absent(&error) && begun.elapsed() < START_TIMEOUT => {}
+            Err(error) if is_absent(&error) && started.elapsed() < START_TIMEOUT => {}
             Err(error) if is_absent(&error) => {
                 return Err("node-agent does not run; start the unit node-agent (nothing was changed)".to_owned());
             }
@@ -81,7 +81,7 @@ fn is_absent(error: &io::Error) -> bool {
 /// Waits until every node that is up uses the cluster's key, and logs lasting obstacles. The error has the cause and
 /// the next step.
 pub(super) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange, String> {
-    let (begun, mut answered) = (Instant::now(), Instant::now());
+    let (started, mut answered) = (Instant::now(), Instant::now());
     let (mut last, mut since, mut logged) = (None, Instant::now(), BTreeSet::new());
     let strangers = progress.strangers.clone();
     while let Some(obstacle) = Obstacle::of(&progress) {
@@ -89,7 +89,7 @@ pub(super) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange,
             since = Instant::now();
         }
         let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
-        if obstacle.kind == ObstacleKind::Fatal || since.elapsed() >= timeout || begun.elapsed() >= CHANGE_TIMEOUT {
+        if obstacle.kind == ObstacleKind::Fatal || since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT {
             match obstacle.kind {
                 ObstacleKind::Cosmetic => break,
                 ObstacleKind::Fatal => return Err(obstacle.text),

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_said_without_a_key() {
+    fn damage_is_reported_without_a_key() {
         let key = STANDARD.encode([1; 32]);
         for (text, message) in [
             ("", "the file is empty"),

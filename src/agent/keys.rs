@@ -174,14 +174,14 @@ impl Session {
 
     /// Waits until `ready` accepts the state of the cluster. The error is the reason why it did not in time.
     fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> Result<(), String> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let (cause, timeout) = match self.census().map(|(census, _)| ready(&census)) {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(obstacle)) => (obstacle.to_string(), obstacle.timeout()),
                 Err(failure) => (failure.text, GOSSIP_TIMEOUT),
             };
-            if begun.elapsed() >= timeout {
+            if started.elapsed() >= timeout {
                 return Err(cause);
             }
             self.runtime.block_on(async { tokio::time::sleep(POLL_INTERVAL).await });
@@ -204,12 +204,12 @@ pub(super) fn all_done(answer: &KeyAnswer) -> Result<u64, String> {
 /// Waits until a key change in progress has finished, and gossip has noticed the nodes that it excluded. Returns the
 /// last state; `None` if `node-agent start` does not answer.
 fn await_settled(paths: &Paths) -> Option<Progress> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let progress = control::ask(paths, &Command::Progress).ok()?.progress;
         let is_passing = progress.status.waiting.as_ref().is_some_and(|wait| !wait.needs_owner());
         let is_noticed = progress.outsiders.is_empty() || progress.status.waiting.is_some();
-        if !is_passing && is_noticed || begun.elapsed() >= SETTLE_TIMEOUT {
+        if !is_passing && is_noticed || started.elapsed() >= SETTLE_TIMEOUT {
             return Some(progress);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_done_everywhere_is_said() {
+    fn what_is_not_done_everywhere_is_reported() {
         let messages = BTreeMap::from([("node3".to_owned(), "the keyring is full".to_owned())]);
         let answer = KeyAnswer { nodes: 4, answered: 3, failed: 1, messages, keys: Vec::new() };
         assert_eq!(

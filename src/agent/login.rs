@@ -113,10 +113,10 @@ fn public_key(line: &str) -> Result<String, String> {
     if line.contains("PRIVATE KEY") {
         return Err("this is a private key; write the line in the file that ends with .pub".to_owned());
     }
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let kind = words.first().copied().unwrap_or_default();
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let kind = fields.first().copied().unwrap_or_default();
     if !SSH_KEY_TYPES.contains(&kind) {
-        return Err(match SSH_KEY_TYPES.iter().find(|kind| words.contains(kind)) {
+        return Err(match SSH_KEY_TYPES.iter().find(|kind| fields.contains(kind)) {
             Some(kind) => format!("options in front of the key are not supported; begin with {kind}"),
             None => format!(
                 "not a public key such as 'ssh-ed25519 AAAA... name'; its type must be one of {}",
@@ -124,9 +124,9 @@ fn public_key(line: &str) -> Result<String, String> {
             ),
         });
     }
-    let blob = words.get(1).and_then(|text| STANDARD.decode(text).ok());
+    let blob = fields.get(1).and_then(|text| STANDARD.decode(text).ok());
     if blob.is_some_and(|blob| is_valid_blob(&blob, kind)) {
-        Ok(words.join(" "))
+        Ok(fields.join(" "))
     } else {
         Err("the key is damaged or not complete; copy the whole line".to_owned())
     }

@@ -172,11 +172,11 @@ fn run(line: Invocation) -> Result<(), Failure> {
 /// Performs `node-agent keys`.
 fn of_keys(paths: &Paths, args: &Args) -> Result<(), Failure> {
     let (json, serf_agents) = (args.has("--json"), args.values("--serf-agent").collect::<Vec<_>>());
-    let words = args.operand_strings();
+    let operands = args.operand_strings();
     match (args.first_operand().as_str(), Step::parse(&args.first_operand())) {
         ("list", _) => keys::list(paths, json),
         (_, Some(step)) => {
-            let key = words.get(1).map_or("-", String::as_str);
+            let key = operands.get(1).map_or("-", String::as_str);
             let origin = args.value("--file").map_or(Origin::Typed(key), |file| Origin::File(Path::new(file)));
             keys::change(paths, step, origin, &serf_agents, json)
         }
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn an_option_is_its_commands_and_stands_alone() {
-        let said = |line: &str| match PROGRAM.parse(line.split(' ').map(Into::into))? {
+        let validate = |line: &str| match PROGRAM.parse(line.split(' ').map(Into::into))? {
             Invocation::Command(name, args) => call::fits(&name, &args),
             Invocation::Help(_) | Invocation::Version => Ok(()),
         };
@@ -279,7 +279,7 @@ mod tests {
             "--json peers",
             "--root /r keys list",
         ] {
-            assert_eq!(said(line), Ok(()), "{line}");
+            assert_eq!(validate(line), Ok(()), "{line}");
         }
         for (line, mistake) in [
             ("k3s --check --down", "--check and --down do not go together"),
@@ -317,7 +317,7 @@ mod tests {
             ("pers", "there is no command \"pers\" (did you mean \"peers\"?)"),
             ("status --check --json", "--check and --json do not go together"),
         ] {
-            assert_eq!(said(line), Err(mistake.to_owned()));
+            assert_eq!(validate(line), Err(mistake.to_owned()));
         }
     }
 }

@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_told_as_json() {
+    fn the_same_is_reported_as_json() {
         let all = every();
         let json = serde_json::to_value(Mesh::new(&all, 1012)).unwrap();
         assert_eq!(json["nodes"][0]["own"], true);

@@ -183,7 +183,7 @@ impl Document {
         }
         let alive = |member: &Member| member.name != record.name && member.status == Status::Alive;
         let tags: BTreeMap<&str, &Tags> = members.iter().map(|member| (member.name.as_str(), &*member.tags)).collect();
-        let says = |name: &str| tags.get(name)?.get(k3s::TAG).cloned();
+        let k3s_tag = |name: &str| tags.get(name)?.get(k3s::TAG).cloned();
         let mut peers: Vec<Peer> = roster
             .verified()
             .map(|peer| Peer {
@@ -193,7 +193,7 @@ impl Document {
                 endpoint: peer.endpoint(),
                 key: Some(peer.record().key.to_string()),
                 verified: true,
-                k3s: says(&peer.record().name),
+                k3s: k3s_tag(&peer.record().name),
                 ..Peer::new(&peer.record().name, peer.status())
             })
             .collect();
@@ -252,9 +252,9 @@ impl Document {
             peer.handshake = seen.and_then(|seen| seen.handshake).or(peer.handshake);
             // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
             // alive.
-            let heard = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
+            let has_traffic = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
-            peer.connected = seen.is_some_and(|seen| has_live_session(seen, now) && (!failed || heard(seen)));
+            peer.connected = seen.is_some_and(|seen| has_live_session(seen, now) && (!failed || has_traffic(seen)));
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
         }
         for peer in &mut self.peers {

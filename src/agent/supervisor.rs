@@ -17,9 +17,9 @@ pub fn is_inactive(unit: &str) -> bool {
 }
 
 /// Calls `program`, which is initctl, as `systemctl`: only systemctl's syntax has `try-restart`.
-fn systemctl(program: &str, words: &[&str], unit: &str) -> Result<Output, String> {
+fn systemctl(program: &str, arguments: &[&str], unit: &str) -> Result<Output, String> {
     let mut command = Command::new(program);
-    command.arg0("systemctl").args(words).arg(format!("{unit}.service")).stdin(Stdio::null());
+    command.arg0("systemctl").args(arguments).arg(format!("{unit}.service")).stdin(Stdio::null());
     command.output().map_err(|error| format!("{program}: {error}"))
 }
 
@@ -38,7 +38,7 @@ mod tests {
     use super::restart_with;
 
     #[test]
-    fn what_keeps_it_from_starting_again_is_told() {
+    fn what_keeps_it_from_starting_again_is_reported() {
         assert_eq!(restart_with("true", "k3s"), Ok(()));
         assert_eq!(restart_with("false", "k3s"), Err("exit status: 1".to_owned()));
         assert_eq!(restart_with("no-such", "k3s"), Err("no-such: No such file or directory (os error 2)".to_owned()));

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_is_said_in_the_order_in_which_it_counts() {
+    fn each_reason_is_reported_in_the_order_in_which_it_counts() {
         let outcome = |change: fn(&mut Peer, &mut Own)| {
             let (state, why) = outcome(change);
             (state, why.unwrap_or_default())

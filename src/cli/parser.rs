@@ -22,20 +22,20 @@ pub enum Invocation {
 #[derive(Debug, Default)]
 pub struct Args {
     options: Vec<(&'static str, Option<OsString>)>,
-    /// The words that are not options, in order.
+    /// The arguments that are not options, in order.
     pub operands: Vec<OsString>,
-    /// `--help` was typed; the words after it are not parsed.
+    /// `--help` was typed; the arguments after it are not parsed.
     pub help: bool,
 }
 
 impl Program {
-    /// Parses `words`, the arguments of the program. The error says what is wrong with them.
-    pub fn parse(&self, words: impl Iterator<Item = OsString>) -> Result<Invocation, String> {
-        let (mut args, mut words) = (Args::default(), words.peekable());
+    /// Parses the arguments of the program. The error says what is wrong with them.
+    pub fn parse(&self, arguments: impl Iterator<Item = OsString>) -> Result<Invocation, String> {
+        let (mut args, mut arguments) = (Args::default(), arguments.peekable());
         let options = |command| -> Vec<&'static Flag> { self.options(command).into_iter().chain([&VERSION]).collect() };
         // Parses up to the command, which defines the remaining options and operands.
-        args.parse_words(&options(None), self.name, &mut words, 1)?;
-        let name = if args.operands.is_empty() { words.next() } else { Some(args.operands.remove(0)) };
+        args.parse_arguments(&options(None), self.name, &mut arguments, 1)?;
+        let name = if args.operands.is_empty() { arguments.next() } else { Some(args.operands.remove(0)) };
         let name = name.map_or_else(|| self.default_command.to_owned(), |name| name.to_string_lossy().into_owned());
         match args {
             Args { help: true, .. } if name.is_empty() => return Ok(Invocation::Help(None)),
@@ -51,7 +51,7 @@ impl Program {
             if let Some((option, _)) = unsupported {
                 return Err(unknown_option(&options, &name, OsStr::new(option)));
             }
-            args.parse_words(&options, &name, &mut words, usize::MAX)?;
+            args.parse_arguments(&options, &name, &mut arguments, usize::MAX)?;
         }
         match args {
             Args { help: true, .. } => Ok(Invocation::Help(Some(name))),
@@ -100,30 +100,34 @@ fn unknown_command(name: &str, names: impl IntoIterator<Item = &'static str>) ->
 
 impl Args {
     /// Parses the arguments of `name`, a program without commands. The error says what is wrong with them.
-    pub fn parse(options: &'static [Flag], name: &str, words: impl Iterator<Item = OsString>) -> Result<Args, String> {
-        let (mut args, mut words) = (Args::default(), words.peekable());
-        args.parse_words(&options.iter().collect::<Vec<_>>(), name, &mut words, usize::MAX)?;
+    pub fn parse(
+        options: &'static [Flag],
+        name: &str,
+        arguments: impl Iterator<Item = OsString>,
+    ) -> Result<Args, String> {
+        let (mut args, mut arguments) = (Args::default(), arguments.peekable());
+        args.parse_arguments(&options.iter().collect::<Vec<_>>(), name, &mut arguments, usize::MAX)?;
         Ok(args)
     }
 
-    /// Parses `words` by these `options` and adds them, until there are `max` operands. `name` is the command or
+    /// Parses `arguments` by these `options` and adds them, until there are `max` operands. `name` is the command or
     /// program for error messages.
-    fn parse_words(
+    fn parse_arguments(
         &mut self,
         options: &[&'static Flag],
         name: &str,
-        words: &mut Peekable<impl Iterator<Item = OsString>>,
+        arguments: &mut Peekable<impl Iterator<Item = OsString>>,
         max: usize,
     ) -> Result<(), String> {
         while self.operands.len() < max
-            && let Some(word) = words.next()
+            && let Some(word) = arguments.next()
         {
             match word.as_bytes() {
                 b"--help" | b"-h" => {
                     self.help = true;
                     return Ok(());
                 }
-                b"--" => self.operands.extend(words.by_ref()),
+                b"--" => self.operands.extend(arguments.by_ref()),
                 [b'-', _, ..] => {
                     let mut word = word;
                     while let Some((letter, rest)) = split_bundle(options, &word) {
@@ -136,10 +140,10 @@ impl Args {
                         Value::None if attached.is_some() => return Err(format!("{name} takes no {word:?}")),
                         Value::None | Value::Optional(_) => attached,
                         Value::OptionalNextWord(_, is_value) => {
-                            attached.or_else(|| words.next_if(|next| next.to_str().is_some_and(is_value)))
+                            attached.or_else(|| arguments.next_if(|next| next.to_str().is_some_and(is_value)))
                         }
                         Value::Required(label, kind) => {
-                            let value = attached.or_else(|| words.next());
+                            let value = attached.or_else(|| arguments.next());
                             let value = value.filter(|value| kind == ValueKind::Text || !value.is_empty());
                             Some(value.ok_or_else(|| format!("{} needs {label}", flag.names[0]))?)
                         }

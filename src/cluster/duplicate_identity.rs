@@ -196,11 +196,11 @@ mod tests {
             let mut roster = Roster::new(LocalNode { record: node.clone(), ..local() });
             let mut members = vec![other.clone()];
             members.push(member(&twin, &own));
-            let told: Vec<String> = roster.update(&members, 1).iter().map(ToString::to_string).collect();
+            let messages: Vec<String> = roster.update(&members, 1).iter().map(ToString::to_string).collect();
             assert_eq!(roster.original().map(|original| &*original.name), is_copy.then_some(&*twin.name), "{node:?}");
             assert_eq!(roster.desired(25).len(), usize::from(!is_copy), "{node:?}");
             assert_eq!(
-                told.iter().any(|line| line.starts_with("unable to have tunnels: this node has the identity of a")),
+                messages.iter().any(|line| line.starts_with("unable to have tunnels: this node has the identity of a")),
                 is_copy
             );
             assert_eq!(roster.update(&members, 2), []);

@@ -285,22 +285,22 @@ mod tests {
 
     #[test]
     fn every_step_waits_for_the_last_node() {
-        let said = |distribution: &KeyDistribution| {
+        let describe = |distribution: &KeyDistribution| {
             [distribution.announced(key(2)), distribution.removable(key(1))].map(Result::err)
         };
         let held = |held| Some(Obstacle::Held(held, 2));
         let lacking = |nodes: &[&str]| Some(Obstacle::Lacking(names(nodes)));
         let used = |nodes: &[&str]| Some(Obstacle::Used(names(nodes)));
         let old = distribution(&[&[1], &[1]]);
-        assert_eq!(said(&old), [held(0), used(&["node1", "node2"])]);
+        assert_eq!(describe(&old), [held(0), used(&["node1", "node2"])]);
         let half = distribution(&[&[1, 2], &[1]]);
-        assert_eq!(said(&half), [lacking(&["node2"]), used(&["node1", "node2"])]);
+        assert_eq!(describe(&half), [lacking(&["node2"]), used(&["node1", "node2"])]);
         let both = distribution(&[&[1, 2], &[1, 2]]);
-        assert_eq!(said(&both), [None, used(&["node1", "node2"])]);
+        assert_eq!(describe(&both), [None, used(&["node1", "node2"])]);
         let one = distribution(&[&[2, 1], &[1, 2]]);
-        assert_eq!(said(&one), [None, used(&["node2"])]);
+        assert_eq!(describe(&one), [None, used(&["node2"])]);
         let all = distribution(&[&[2, 1], &[2, 1]]);
-        assert_eq!(said(&all), [None, None]);
+        assert_eq!(describe(&all), [None, None]);
         assert_eq!((all.held(key(1)), all.used(key(1)), all.used(key(2))), (2, 0, 2));
         assert_eq!((all.keys(), all.primary()), (vec![key(2), key(1)], Some(key(2))));
     }
@@ -358,23 +358,23 @@ mod tests {
     }
 
     #[test]
-    fn obstacles_are_said() {
-        let said = |obstacle: Obstacle| obstacle.to_string();
-        assert_eq!(said(Obstacle::Failed(names(&["node3"]))), "node3 does not answer gossip");
-        assert_eq!(said(Obstacle::Failed(names(&["node3", "node4"]))), "node3, node4 do not answer gossip");
-        assert_eq!(said(Obstacle::Left(names(&["node3"]))), "node3 has left");
-        assert_eq!(said(Obstacle::Left(names(&["node3", "node4"]))), "node3, node4 have left");
+    fn obstacles_are_reported() {
+        let describe = |obstacle: Obstacle| obstacle.to_string();
+        assert_eq!(describe(Obstacle::Failed(names(&["node3"]))), "node3 does not answer gossip");
+        assert_eq!(describe(Obstacle::Failed(names(&["node3", "node4"]))), "node3, node4 do not answer gossip");
+        assert_eq!(describe(Obstacle::Left(names(&["node3"]))), "node3 has left");
+        assert_eq!(describe(Obstacle::Left(names(&["node3", "node4"]))), "node3, node4 have left");
         assert_eq!(
-            said(Obstacle::Unrecorded(names(&["node3"]))),
+            describe(Obstacle::Unrecorded(names(&["node3"]))),
             "node3 has no valid record, and would be told the key"
         );
-        assert_eq!(said(Obstacle::Silent(2, 3)), "2 of 3 nodes answered");
-        assert_eq!(said(Obstacle::Lacking(names(&["node3"]))), "node3 does not hold it");
-        assert_eq!(said(Obstacle::Held(2, 3)), "2 of 3 nodes hold it");
+        assert_eq!(describe(Obstacle::Silent(2, 3)), "2 of 3 nodes answered");
+        assert_eq!(describe(Obstacle::Lacking(names(&["node3"]))), "node3 does not hold it");
+        assert_eq!(describe(Obstacle::Held(2, 3)), "2 of 3 nodes hold it");
         assert_eq!(
-            said(Obstacle::Unnamed(names(&["node3"]))),
+            describe(Obstacle::Unnamed(names(&["node3"]))),
             "node3 does not say that it is there (is its disk full, or node-agent not up?)"
         );
-        assert_eq!(said(Obstacle::Used(names(&["node1", "node2"]))), "node1, node2 use it");
+        assert_eq!(describe(Obstacle::Used(names(&["node1", "node2"]))), "node1, node2 use it");
     }
 }

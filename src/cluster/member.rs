@@ -259,7 +259,7 @@ impl Refusal {
 impl Display for Refusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::Record(flaw) => Display::fmt(flaw, f),
+            Refusal::Record(error) => Display::fmt(error, f),
             Refusal::Copied { signed_for } => {
                 write!(
                     f,
@@ -550,12 +550,12 @@ pub(crate) mod tests {
         many.endpoints = ["192.0.2.1:51820", "[::ffff:10.42.0.1]:51820"].map(|at| at.parse().unwrap()).to_vec();
         assert_eq!(verify(&member(&many, &other), &local()), Err(Refusal::Loop("10.42.0.1".parse().unwrap())));
         // The address from gossip is unverified, so it does not exclude a node that has signed its endpoints.
-        let mut told = record(&other, "node2");
-        told.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
-        let mut told = member(&told, &other);
+        let mut with_endpoint = record(&other, "node2");
+        with_endpoint.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
+        let mut with_endpoint = member(&with_endpoint, &other);
         for shown in ["10.42.0.1", "0.0.0.0", "::ffff:10.42.0.1"] {
-            told.addr = shown.parse().unwrap();
-            let announced = verify(&told, &local()).unwrap().announced().clone();
+            with_endpoint.addr = shown.parse().unwrap();
+            let announced = verify(&with_endpoint, &local()).unwrap().announced().clone();
             assert_eq!((announced.signed.len(), announced.gossip), (1, None), "{shown}");
         }
         many.endpoints = vec!["[ff02::1]:51820".parse().unwrap()];
@@ -601,7 +601,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_member_without_a_record_is_said_to_have_none() {
+    fn a_missing_record_is_reported() {
         let other = identity(2);
         let mut bare = member(&record(&other, "node2"), &other);
         bare.tags = Arc::default();

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_gossip_that_has_just_begun_holds_back_is_done_later() {
+    fn what_a_gossip_that_has_just_started_holds_back_is_done_later() {
         let (mut roster, mut peering, mut device) = (Roster::new(local()), Peering::default(), Observed::default());
         roster.update(&[joined(2), joined(3)], 0);
         follow(&mut peering, &mut device, &mut roster, false);

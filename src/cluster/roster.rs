@@ -21,7 +21,7 @@ const MAX_GENERATIONS: usize = 4096;
 pub const GRACE_SECS: u64 = 600;
 
 /// A node is settled after this many seconds with other members if none of them disputes its address. By then it has
-/// heard of every node with a better claim.
+/// learned of every node with a better claim.
 pub const SETTLE_SECS: u64 = 10;
 
 /// The peers and the refused members, and the history that decides conflicts between members.
@@ -464,8 +464,8 @@ impl Roster {
             if self.refused.get(name) == Some(refusal) && was_kept == is_kept {
                 continue;
             }
-            let said = if is_kept { Delta::InvalidRecord } else { Delta::Refused };
-            deltas.push(said(name.clone(), refusal.clone()));
+            let variant = if is_kept { Delta::InvalidRecord } else { Delta::Refused };
+            deltas.push(variant(name.clone(), refusal.clone()));
         }
         deltas
     }
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_comes_in_once_and_is_said_once() {
+    fn a_member_comes_in_once_and_is_reported_once() {
         let mut roster = Roster::new(local());
         let members = [joined(1, "node1"), joined(2, "node2")];
         let deltas = roster.update(&members, 0);
@@ -683,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impostor_is_told_from_the_original() {
+    fn an_impostor_is_distinguished_from_the_original() {
         let mut roster = Roster::new(local());
         let mut impostor = joined(2, "node2");
         impostor.name = "node9".to_owned();
@@ -924,7 +924,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_change_is_said_and_followed() {
+    fn an_announced_change_is_reported_and_followed() {
         let mut roster = Roster::new(local());
         let mut members = [joined(2, "node2")];
         roster.update(&members, 0);
@@ -938,9 +938,9 @@ mod tests {
     fn a_signed_endpoint_outweighs_an_address_of_gossip_inside_the_mesh() {
         let mut roster = Roster::new(local());
         let other = identity(2);
-        let mut told = record(&other, "node2");
-        told.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
-        let mut members = [member(&told, &other)];
+        let mut announced = record(&other, "node2");
+        announced.endpoints = vec!["192.0.2.1:51820".parse().unwrap()];
+        let mut members = [member(&announced, &other)];
         roster.update(&members, 0);
         members[0].addr = "10.42.0.9".parse().unwrap();
         let deltas = roster.update(&members, 0);
@@ -951,14 +951,14 @@ mod tests {
                 "node node2 announces a change: node id {}, {}, endpoint 192.0.2.1:51820; its address in \
                  gossip is not used: its endpoint 10.42.0.9 is inside the mesh, which cannot carry itself",
                 other.node_id(),
-                told.address
+                announced.address
             )
         );
         assert_eq!(roster.update(&members, 0), []);
     }
 
     #[test]
-    fn another_node_under_a_known_name_is_said_with_both_ids() {
+    fn another_node_under_a_known_name_is_reported_with_both_ids() {
         let mut roster = Roster::new(local());
         roster.update(&[joined(2, "node2")], 0);
         let deltas = roster.update(&[joined(3, "node2")], 0);

@@ -312,7 +312,7 @@ mod tests {
     fn they_say_what_scripts_look_for() {
         let (ended, killed) = (ExitReason::Code(3), ExitReason::Signal { signal: Signal(15), core: false });
         let made = LogEvent::Spawned { command: "sh", pid: 7 };
-        for (peer, verbosity, event, said) in [
+        for (peer, verbosity, event, expected) in [
             (CompatInit::Tini, 1, made, ""),
             (CompatInit::Tini, 2, made, "[INFO  tini (1)] Spawned child process 'sh' with pid '7'\n"),
             (CompatInit::Tini, 1, LogEvent::Reaped(9), "[WARN  tini (1)] Reaped zombie process with pid=9\n"),
@@ -352,7 +352,7 @@ mod tests {
             ),
             (CompatInit::Catatonit, 3, made, ""),
         ] {
-            assert_eq!(peer.message(1, verbosity, event), said, "{peer:?} {verbosity} {event:?}");
+            assert_eq!(peer.message(1, verbosity, event), expected, "{peer:?} {verbosity} {event:?}");
         }
     }
 }

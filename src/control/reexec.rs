@@ -89,9 +89,9 @@ impl TrialRun {
 const YES: &str = "yes";
 const NO: &str = "no";
 
-/// The output of a trial run: `told` is the version of the program, or the reason why it cannot continue.
-pub fn answer(told: Result<&str, &str>) -> String {
-    match told {
+/// The output of a trial run: `result` is the version of the program, or the reason why it cannot continue.
+pub fn answer(result: Result<&str, &str>) -> String {
+    match result {
         Ok(version) => format!("{YES} {version}"),
         Err(why) => format!("{NO} {why}"),
     }
@@ -119,7 +119,7 @@ mod tests {
     fn only_a_yes_is_a_yes() {
         let trial = TrialRun::new(7, at(1));
         let kill = ExitReason::Signal { signal: crate::unit::Signal(9), core: false };
-        for (how, said, expected) in [
+        for (how, output, expected) in [
             (ExitReason::Code(0), answer(Ok("clusteros-init 2.0")), Ok(())),
             (ExitReason::Code(1), answer(Err("it is of version 2")), Err("it is of version 2")),
             (ExitReason::Code(0), answer(Err("no")), Err("no")),
@@ -127,7 +127,7 @@ mod tests {
             (ExitReason::Code(64), "yes".into(), Err("it does not know what it was asked: it exited with status 64")),
             (kill, answer(Ok("x")), Err("it does not know what it was asked: it was killed by SIGKILL")),
         ] {
-            assert_eq!(trial.ended(how, &said), expected.map_err(str::to_owned), "{said}");
+            assert_eq!(trial.ended(how, &output), expected.map_err(str::to_owned), "{output}");
         }
     }
 
@@ -141,8 +141,8 @@ mod tests {
         let yes = answer(Ok("x"));
         assert_eq!(trial.ended(ExitReason::Code(0), &yes), Err("it did not answer within 10 s".to_owned()));
         trial.not_run(&SpawnError::exec(Errno(2)));
-        let said = trial.ended(ExitReason::Code(127), &yes);
-        assert_eq!(said, Err("it could not be run: no such file or directory".to_owned()));
+        let message = trial.ended(ExitReason::Code(127), &yes);
+        assert_eq!(message, Err("it could not be run: no such file or directory".to_owned()));
     }
 
     #[test]

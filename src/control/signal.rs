@@ -20,7 +20,7 @@ pub enum Mode {
 /// What PID 1 does about a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalAction {
-    /// Begins an orderly shutdown; if one has begun, hurries it.
+    /// Starts an orderly shutdown; if one is in progress, hurries it.
     Shutdown(Goal),
     /// Writes the status document and prints the status table. If [`QUIET_STATUS`] is queued with the signal, prints
     /// nothing.

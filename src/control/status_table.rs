@@ -92,8 +92,8 @@ impl Status {
         if let Some(why) = &unit.why {
             parts.push(plain(why));
         }
-        if let Some(said) = &unit.status {
-            parts.push(plain(said));
+        if let Some(status_text) = &unit.status {
+            parts.push(plain(status_text));
         }
         // The reason for a backoff already contains the remaining time.
         if let Some(until) = unit.until.filter(|until| *until > self.written && unit.state != UnitState::Backoff) {

@@ -143,9 +143,9 @@ pub fn ends(signal: Signal) -> bool {
 mod tests {
     use super::*;
 
-    fn rewritten(words: &[&str]) -> Result<WrapOptions, String> {
+    fn rewritten(arguments: &[&str]) -> Result<WrapOptions, String> {
         let mut wrap = WrapOptions::default();
-        words.iter().try_for_each(|text| wrap.rewrite(text)).map(|()| wrap)
+        arguments.iter().try_for_each(|text| wrap.rewrite(text)).map(|()| wrap)
     }
 
     #[test]
@@ -199,8 +199,8 @@ mod tests {
         assert_eq!(wrap.budget(), Duration::from_secs(35));
         wrap.rewrite("TERM:0").unwrap();
         assert!(!wrap.shuts_down(15));
-        let said = wrap.kill_after("30").unwrap_err();
-        assert_eq!(said, "30 is not a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"");
+        let error = wrap.kill_after("30").unwrap_err();
+        assert_eq!(error, "30 is not a whole number and ms, s, m or h, such as \"10s\" or \"1m30s\"");
     }
 
     #[test]

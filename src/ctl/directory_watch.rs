@@ -28,7 +28,7 @@ impl Watch {
     /// Begins to watch `directory`.
     ///
     /// # Errors
-    /// The folder does not exist, or cannot be read.
+    /// The directory does not exist, or cannot be read.
     pub fn new(directory: &Path, flags: AddWatchFlags) -> Result<Watch, Errno> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)
             .and_then(|inotify| inotify.add_watch(directory, flags).map(|_| inotify));

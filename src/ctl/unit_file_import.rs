@@ -174,7 +174,7 @@ impl TableBuilder {
         let all: Vec<Command> = before.iter().chain(&main).map(|text| Command::parse(text)).collect();
         let value = match all.as_slice() {
             [] => list(["true"]),
-            [one] if !one.expands() => list(one.words.iter().map(String::as_str)),
+            [one] if !one.expands() => list(one.argv.iter().map(String::as_str)),
             [first @ .., last] => {
                 let and =
                     |command: &Command| format!("{}{} ", command.shell(), if command.may_fail { ";" } else { " &&" });
@@ -198,8 +198,8 @@ impl TableBuilder {
                 self.set("pid-file", &literal(unit_file.last("PIDFile").unwrap_or_default()));
             }
             "forking" => {
-                let words = Command::parse(unit_file.last("ExecStart").unwrap_or_default()).words;
-                let next = advice(&Unit::new("", words));
+                let argv = Command::parse(unit_file.last("ExecStart").unwrap_or_default()).argv;
+                let next = advice(&Unit::new("", argv));
                 self.notes.push(format!("Type=forking: keep the program in the foreground: {next}"));
             }
             _ => {}
@@ -240,13 +240,13 @@ impl TableBuilder {
             let Some(command) = unit_file.last(systemd_key).map(Command::parse) else { continue };
             match command.signal() {
                 Some(signal) if !by_signal.is_empty() => self.set(by_signal, &literal(&signal)),
-                _ if table_key.is_empty() || command.words.iter().any(|word| word.contains("$MAINPID")) => {
+                _ if table_key.is_empty() || command.argv.iter().any(|word| word.contains("$MAINPID")) => {
                     self.left_out.push(systemd_key.to_owned());
                 }
                 _ if command.expands() => {
                     self.set(table_key, &list(["sh", "-c", &format!("exec {}", command.shell())]))
                 }
-                _ => self.set(table_key, &list(command.words.iter().map(String::as_str))),
+                _ => self.set(table_key, &list(command.argv.iter().map(String::as_str))),
             }
         }
         if unit_file.last("ExecStartPost").is_some() {
@@ -256,8 +256,9 @@ impl TableBuilder {
 
     /// Adds `env`, and a note if several files with variables are named.
     fn environment(&mut self, unit_file: &UnitFile) {
-        let words: Vec<String> = unit_file.values("Service", "Environment").into_iter().flat_map(words).collect();
-        let pairs: Vec<String> = words
+        let assignments: Vec<String> =
+            unit_file.values("Service", "Environment").into_iter().flat_map(split_words).collect();
+        let pairs: Vec<String> = assignments
             .iter()
             .filter_map(|word| word.split_once('='))
             .map(|(name, value)| format!("{} = {}", literal(name), literal(value)))
@@ -325,7 +326,7 @@ impl TableBuilder {
 
 /// A command line in a unit file.
 struct Command {
-    words: Vec<String>,
+    argv: Vec<String>,
     /// Its failure is ignored.
     may_fail: bool,
 }
@@ -335,18 +336,18 @@ impl Command {
     fn parse(text: &str) -> Command {
         let program = text.trim_start_matches(['@', '-', ':', '+', '!']);
         let prefix = text.get(..text.len().saturating_sub(program.len())).unwrap_or_default();
-        Command { words: words(program), may_fail: prefix.contains('-') }
+        Command { argv: split_words(program), may_fail: prefix.contains('-') }
     }
 
     /// Whether it contains variables, which only a shell expands.
     fn expands(&self) -> bool {
-        self.words.iter().any(|word| word.contains('$'))
+        self.argv.iter().any(|word| word.contains('$'))
     }
 
     /// The signal that the command sends to the main process, if it is `kill` and has no other target.
     fn signal(&self) -> Option<String> {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let [program, options @ .., "$MAINPID"] = words.as_slice() else { return None };
+        let argv: Vec<&str> = self.argv.iter().map(String::as_str).collect();
+        let [program, options @ .., "$MAINPID"] = argv.as_slice() else { return None };
         let name = match options {
             _ if program.rsplit('/').next() != Some("kill") => return None,
             [] => "TERM",
@@ -368,12 +369,12 @@ impl Command {
             _ if word.contains('$') => format!("\"{}\"", word.replace('\\', "\\\\").replace('"', "\\\"")),
             _ => format!("'{}'", word.replace('\'', "'\\''")),
         };
-        self.words.iter().map(word).collect::<Vec<_>>().join(" ")
+        self.argv.iter().map(word).collect::<Vec<_>>().join(" ")
     }
 }
 
 /// Splits `text` at blanks outside of quotes, and resolves escapes.
-fn words(text: &str) -> Vec<String> {
+fn split_words(text: &str) -> Vec<String> {
     let (mut all, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {

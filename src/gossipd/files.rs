@@ -164,8 +164,8 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(keys(&read(&path).unwrap().unwrap()).unwrap(), ring);
         assert_eq!(read(&directory.join("none")).unwrap(), None);
-        let said = keys(b"\"AAAA\"").unwrap_err();
-        assert_eq!(said, "line 1, column 6: not a list of keys in base64");
+        let error = keys(b"\"AAAA\"").unwrap_err();
+        assert_eq!(error, "line 1, column 6: not a list of keys in base64");
         fs::remove_dir_all(directory).unwrap();
     }
 

@@ -239,7 +239,7 @@ fn without_mdns(to: &mut Settings, text: &str) -> Result<(), String> {
 
 /// Adds a warning about a setting without an effect, unless it is there already.
 fn warn_without_effect(to: &mut Settings, what: &str) -> Result<(), String> {
-    if !to.warnings.iter().any(|said| said == what) {
+    if !to.warnings.iter().any(|warning| warning == what) {
         to.warnings.push(what.to_owned());
     }
     Ok(())

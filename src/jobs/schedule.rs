@@ -90,9 +90,9 @@ impl Schedule {
             return Err(("@reboot is not a time".to_owned(), "remove it: a oneshot runs at each start".to_owned()));
         }
         let text = NICKNAMES.iter().find(|(name, _)| *name == text).map_or(text.as_str(), |(_, fields)| fields);
-        let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        let [minute, hour, day, month, weekday] = words.as_slice() else {
-            let cause = match words.len() {
+        let tokens: Vec<&str> = text.split_ascii_whitespace().collect();
+        let [minute, hour, day, month, weekday] = tokens.as_slice() else {
+            let cause = match tokens.len() {
                 0 | 1 => format!("{text:?} is not a time"),
                 count => format!("it has {count} fields, not five"),
             };

@@ -46,7 +46,7 @@ pub struct Job {
 pub struct Jobs {
     jobs: BTreeMap<String, Job>,
     /// `follow` has been called at least once.
-    begun: bool,
+    has_followed: bool,
 }
 
 impl Jobs {
@@ -59,7 +59,7 @@ impl Jobs {
             let Ok(schedule) = Schedule::parse(&text) else { continue };
             let (handled, before) = match before.remove(&name) {
                 Some(job) if job.text == text => (job.handled, job.before),
-                None if !self.begun => {
+                None if !self.has_followed => {
                     let recent = up_since.max(now - MAX_DELAY_SECS).max(since).min(now);
                     let kept = kept.get(&name).copied().filter(|_| catch_up);
                     (kept.unwrap_or(recent).max(started.unwrap_or(0).min(now)), 0)
@@ -69,7 +69,7 @@ impl Jobs {
             let handled = if catch_up { handled } else { handled.max(up_since.min(now)) };
             self.jobs.insert(name, Job { text, schedule, catch_up, handled, before });
         }
-        self.begun = true;
+        self.has_followed = true;
     }
 
     /// The names of the jobs that are to start now.

@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_words_of_a_process_are_a_line() {
+    fn the_unterminated_output_of_a_process_is_a_line() {
         let dir = std::env::temp_dir().join(format!("logd-words-{}", std::process::id()));
         let (reader, mut writer) = pipe().expect("a pipe");
         descriptor::set_nonblocking(&reader).expect("as those that follow it have it");
@@ -594,17 +594,17 @@ mod tests {
         writer.write_all(b"first\nfatal").expect("written");
         let file = dir.join("a.log");
         let text = || fs::read_to_string(&file).unwrap_or_default();
-        let begun = super::Instant::now();
+        let started = super::Instant::now();
         while text().lines().count() < 2 {
-            assert!(begun.elapsed().as_secs() < 10, "{}", text());
+            assert!(started.elapsed().as_secs() < 10, "{}", text());
             std::thread::yield_now();
         }
         writer.write_all(b"anew\n").expect("written");
         drop(writer);
         follows.join().expect("it ends with the pipe");
         let text = text();
-        let words: Vec<_> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
-        assert_eq!(words, ["first", "fatal", "anew"]);
+        let messages: Vec<_> = text.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+        assert_eq!(messages, ["first", "fatal", "anew"]);
         drop(fs::remove_dir_all(dir));
     }
 

@@ -116,7 +116,7 @@ mod tests {
     }
 
     /// Each line by its text, and each start of a process as `START`.
-    fn said(chunks: &[&[u8]]) -> Vec<String> {
+    fn items(chunks: &[&[u8]]) -> Vec<String> {
         let (mut out, mut lines) = (Vec::new(), LineSplitter::default());
         let mut each = |item: Item<'_>| {
             out.push(match item {
@@ -136,27 +136,30 @@ mod tests {
         let seam = std::str::from_utf8(PROCESS_MARKER).unwrap();
         let text = format!("{seam}one\n{seam}two{seam}{seam}\nthree");
         let expected = ["START", "one", "START", "two", "START", "START", "", "three"];
-        assert_eq!(said(&[text.as_bytes()]), expected);
+        assert_eq!(items(&[text.as_bytes()]), expected);
         for size in 1..8 {
-            assert_eq!(said(&text.as_bytes().chunks(size).collect::<Vec<_>>()), expected, "chunks of {size}");
+            assert_eq!(items(&text.as_bytes().chunks(size).collect::<Vec<_>>()), expected, "chunks of {size}");
         }
     }
 
     #[test]
-    fn last_words_as_long_as_a_piece_do_not_go_on_in_the_next_process() {
+    fn a_last_line_of_maximum_length_does_not_continue_in_the_next_process() {
         for pieces in 1..3 {
-            let words = vec![b'x'; pieces * MAX_LINE_BYTES];
-            let text = [&words, PROCESS_MARKER, b"next\n"].concat();
+            let last_line = vec![b'x'; pieces * MAX_LINE_BYTES];
+            let text = [&last_line, PROCESS_MARKER, b"next\n"].concat();
             // Read at once, and with the separator split between two reads.
-            for cut in (words.len() - 1..=words.len() + PROCESS_MARKER.len()).chain([0]) {
+            for cut in (last_line.len() - 1..=last_line.len() + PROCESS_MARKER.len()).chain([0]) {
                 let (first, second) = text.split_at(cut);
-                let said = said(&[first, second]);
-                let [.., last, start, next] = said.as_slice() else { panic!("{cut}: {} items", said.len()) };
+                let all_items = items(&[first, second]);
+                let [.., last, start, next] = all_items.as_slice() else { panic!("{cut}: {} items", all_items.len()) };
                 assert!(!last.ends_with('\\'), "cut at {cut}: it goes on");
                 assert_eq!([start, next], ["START", "next"], "cut at {cut}");
-                let whole: String =
-                    said.iter().filter(|item| item.starts_with('x')).map(|item| item.trim_end_matches('\\')).collect();
-                assert_eq!(whole.len(), words.len(), "cut at {cut}");
+                let whole: String = all_items
+                    .iter()
+                    .filter(|item| item.starts_with('x'))
+                    .map(|item| item.trim_end_matches('\\'))
+                    .collect();
+                assert_eq!(whole.len(), last_line.len(), "cut at {cut}");
             }
         }
     }

@@ -242,14 +242,14 @@ mod tests {
 
     use super::{Options, Pipe, Retention, parse};
 
-    fn words(text: &str) -> Result<Options, String> {
+    fn parse_line(text: &str) -> Result<Options, String> {
         parse(text.split_whitespace().map(OsString::from))
     }
 
     #[test]
     fn a_call_is_taken() {
         let options =
-            words("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
+            parse_line("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
                 .expect("fine");
         let pipe =
             |number, name: &str, retention| Pipe { number, name: name.to_owned(), retention, bare: name == "web" };
@@ -259,7 +259,7 @@ mod tests {
             [pipe(5, "init", Retention::default()), pipe(7, "node-agent", retention), pipe(8, "web", retention)]
         );
         assert!(options.stdout && options.stage == Some(9));
-        assert!(!words("--dir /x 5=init").expect("fine").stdout);
+        assert!(!parse_line("--dir /x 5=init").expect("fine").stdout);
     }
 
     #[test]
@@ -280,7 +280,7 @@ mod tests {
             ("--dir /x +5=a", "+5=a is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=", "5= is not FD=NAME or FD=NAME:SIZE:KEEP"),
         ] {
-            assert_eq!(words(text), Err(error.to_owned()), "{text}");
+            assert_eq!(parse_line(text), Err(error.to_owned()), "{text}");
         }
     }
 }

@@ -32,11 +32,11 @@ pub fn open() -> Option<OwnedFd> {
     let new = format!("{PATH}.new");
     let _ = fs::remove_file(&new);
     let socket = UnixDatagram::bind(&new).ok()?;
-    let placed = fs::set_permissions(&new, Permissions::from_mode(0o666)).and_then(|()| fs::rename(&new, PATH));
-    if placed.is_err() {
+    let installed = fs::set_permissions(&new, Permissions::from_mode(0o666)).and_then(|()| fs::rename(&new, PATH));
+    if installed.is_err() {
         let _ = fs::remove_file(&new);
     }
-    placed.ok().map(|()| socket.into())
+    installed.ok().map(|()| socket.into())
 }
 
 /// Whether `source` is the socket, and not the pipe of a unit with its name.

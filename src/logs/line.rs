@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_unit_said_keeps_its_shape() {
+    fn the_output_of_a_unit_keeps_its_shape() {
         let time = b"2026-01-01T00:00:00.000Z";
         for (line, text) in [
             ("2026-01-01T00:00:00.000Z     at main.rs:1", "    at main.rs:1"),

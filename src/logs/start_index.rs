@@ -73,9 +73,9 @@ pub fn unit_line(name: &str, starts: &[Start]) -> Vec<u8> {
 /// Parses the units of an index: the number of the line, the name, and the starts, the oldest first.
 pub fn units(index: &[u8]) -> impl Iterator<Item = (usize, &str, Vec<Start>)> {
     (1..index.len().div_ceil(LINE_BYTES)).filter_map(|number| {
-        let mut words = line(index, number)?.split(' ');
-        let name = words.next().filter(|name| !name.is_empty())?;
-        Some((number, name, words.map(Start::read).collect::<Option<_>>()?))
+        let mut fields = line(index, number)?.split(' ');
+        let name = fields.next().filter(|name| !name.is_empty())?;
+        Some((number, name, fields.map(Start::read).collect::<Option<_>>()?))
     })
 }
 

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_address_is_told_once_it_stands_and_once() {
+    fn a_new_address_is_reported_once_it_stands_and_once() {
         let (old, new) = (at("192.0.2.1"), at("192.0.2.2"));
         let mut tracker = AddressTracker::default();
         // The host has no address for a while: there is nothing to announce.
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_stand_is_not_told() {
+    fn one_that_does_not_stand_is_not_reported() {
         let (old, new, third) = (at("192.0.2.1"), at("192.0.2.2"), at("192.0.2.3"));
         let mut tracker = AddressTracker::default();
         for (now, host) in [(0, new), (1, third), (2, new), (3, third)] {

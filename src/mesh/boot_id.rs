@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_never_told_is_no_change() {
+    fn a_boot_that_was_never_announced_is_no_change() {
         let mut boots = BootTracker::default();
         for now in [NOW, NOW + 1000] {
             assert!(!boots.needs_replacing(&peer(Some(NOW)), now));
@@ -188,21 +188,21 @@ mod tests {
             known in any::<bool>(),
         ) {
             let (mut boots, mut now, mut held) = (BootTracker::default(), NOW, peer(known.then_some(NOW - 1)));
-            let (mut last, mut heard) = (None, NOW);
+            let (mut last, mut observed_at) = (None, NOW);
             let mut replaced_at: Vec<u64> = Vec::new();
             for step in steps {
                 now += 1;
                 match step {
                     Step::Boot(boot_id) => {
-                        heard = if last == Some(boot_id) { heard } else { now };
+                        observed_at = if last == Some(boot_id) { observed_at } else { now };
                         last = Some(boot_id);
                         boots.observe(boot_id, now);
                     }
                     Step::Handshake => held.handshake = Some(now),
                     Step::Pass(seconds) => now += seconds,
                     Step::Check if boots.needs_replacing(&held, now) => {
-                        prop_assert!(held.handshake.is_none_or(|at| at < heard), "{held:?}, the news at {heard}");
-                        prop_assert!(replaced_at.last().is_none_or(|last| *last < heard && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
+                        prop_assert!(held.handshake.is_none_or(|at| at < observed_at), "{held:?}, the news at {observed_at}");
+                        prop_assert!(replaced_at.last().is_none_or(|last| *last < observed_at && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
                         replaced_at.push(now);
                         held.handshake = None;
                     }

@@ -115,8 +115,8 @@ pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> 
     let known: BTreeMap<WgKey, &ObservedPeer> = before.peers.iter().map(|peer| (peer.key, peer)).collect();
     let back = |peer: &ObservedPeer| {
         let old = known.get(&peer.key)?;
-        let unheard = (old.rx, old.handshake) == (peer.rx, peer.handshake);
-        let endpoint = old.endpoint.filter(|endpoint| unheard && peer.endpoint != Some(*endpoint))?;
+        let silent = (old.rx, old.handshake) == (peer.rx, peer.handshake);
+        let endpoint = old.endpoint.filter(|endpoint| silent && peer.endpoint != Some(*endpoint))?;
         let (key, endpoint) = (peer.key, Some(endpoint));
         Some(Operation::Update { key, endpoint, allowed: None, keepalive: None, psk: None })
     };
@@ -180,14 +180,14 @@ mod tests {
         let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&spec(2, "192.0.2.2:1", &["10.42.0.2"]), None, 0)]);
         assert_eq!(force_keepalives(&held, |peer| peer.key != one.key), []);
         let (before, operations) = (held.clone(), force_keepalives(&held, |_| true));
-        let words = |keepalive| Operation::Update {
+        let set_keepalive = |keepalive| Operation::Update {
             key: one.key,
             endpoint: None,
             allowed: None,
             keepalive: Some(keepalive),
             psk: None,
         };
-        assert_eq!(operations, [words(0), words(25)]);
+        assert_eq!(operations, [set_keepalive(0), set_keepalive(25)]);
         apply_operations(&mut held, &operations);
         assert_eq!(held, before);
     }

@@ -67,7 +67,7 @@ struct PeerState {
     /// When the current attempt began, in seconds since 1970; `None` during a live session.
     since: Option<u64>,
     attempts: u32,
-    /// Whether a new attempt has begun, so that all endpoints are to be probed.
+    /// Whether a new attempt has started, so that all endpoints are to be probed.
     probe_due: bool,
     /// The endpoint that answered a probe.
     answered: Option<SocketAddr>,
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn all_places_are_asked_once_a_turn() {
+    fn all_endpoints_are_probed_once_a_turn() {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let all = vec![(KEY, ["192.0.2.1:1", "192.0.2.2:2", "203.0.113.66:1"].map(at).to_vec())];
         let silent = peer("192.0.2.1:1", None);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn with_one_place_there_is_nothing_to_do() {
+    fn with_one_endpoint_there_is_nothing_to_do() {
         let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
         assert_eq!(changes(&mut selector, peer("192.0.2.1:1", None), 1000), []);
         assert_eq!(selector.take_due_probes(), []);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_new_is_tried_at_once_where_the_old_one_is_gone() {
+    fn a_new_endpoint_is_tried_at_once_if_the_old_one_is_gone() {
         let mut selector = selector(announced(&["192.0.2.1:1"], "192.0.2.1:1"));
         let silent = peer("192.0.2.1:1", Some(NOW - 1000));
         assert_eq!(selector.choose(&silent, None, NOW), None);

@@ -46,8 +46,8 @@ impl FromStr for Expulsion {
     type Err = &'static str;
 
     fn from_str(line: &str) -> Result<Expulsion, &'static str> {
-        let mut words = line.split_ascii_whitespace();
-        let mut word = |missing| words.next().ok_or(missing);
+        let mut fields = line.split_ascii_whitespace();
+        let mut word = |missing| fields.next().ok_or(missing);
         Ok(Expulsion {
             node_id: word("no node id")?.parse().map_err(|_| "not a node id")?,
             key: word("no WireGuard key")?.parse().map_err(|_| "not a WireGuard key")?,

@@ -153,7 +153,7 @@ mod tests {
     /// `tests/mesh/endpoints.rs` checks that real devices answer, and with which preshared key.
     #[test]
     fn a_handshake_has_its_size_and_rejects_forged_answers() {
-        let (first, begun) = Handshake::begin(
+        let (first, initiator) = Handshake::begin(
             &[1; 32],
             &WgKey([9; 32]),
             &Psk::none(),
@@ -166,7 +166,7 @@ mod tests {
         response[..4].copy_from_slice(b"\x02\0\0\0");
         response[8..12].copy_from_slice(b"abcd");
         for length in 0..RESPONSE_BYTES + 1 {
-            assert!(!begun.is_answered_by(&response.repeat(2)[..length]), "{length}");
+            assert!(!initiator.is_answered_by(&response.repeat(2)[..length]), "{length}");
         }
     }
 }

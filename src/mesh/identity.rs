@@ -310,23 +310,26 @@ mod tests {
         let other = Identity::from_seed(&[2; 32]);
         let public = STANDARD.encode(other.signing.verifying_key().as_bytes());
         let own = STANDARD.encode(Identity::from_seed(&[1; 32]).signing.verifying_key().as_bytes());
-        let said = |text: &str| Identity::parse(text).unwrap_err().to_string();
-        assert_eq!(said(""), "the file is empty");
-        assert_eq!(said(&good[..40]), "line 2, column 38: EOF while parsing a string");
-        assert_eq!(said("{\"private_key\": \"\", \"public_key\": \"\"}"), "line 1, column 37: missing field `node_id`");
-        assert_eq!(said(&good.replacen("A", "!", 1)), "private_key: not base64");
-        assert_eq!(said(&good.replace(&own, "AAAA")), "public_key: 3 bytes, not 32");
-        assert_eq!(said(&good.replace(&own, &public)), "public_key: it is not the public half of private_key");
+        let parse_error = |text: &str| Identity::parse(text).unwrap_err().to_string();
+        assert_eq!(parse_error(""), "the file is empty");
+        assert_eq!(parse_error(&good[..40]), "line 2, column 38: EOF while parsing a string");
+        assert_eq!(
+            parse_error("{\"private_key\": \"\", \"public_key\": \"\"}"),
+            "line 1, column 37: missing field `node_id`"
+        );
+        assert_eq!(parse_error(&good.replacen("A", "!", 1)), "private_key: not base64");
+        assert_eq!(parse_error(&good.replace(&own, "AAAA")), "public_key: 3 bytes, not 32");
+        assert_eq!(parse_error(&good.replace(&own, &public)), "public_key: it is not the public half of private_key");
         let id = Identity::from_seed(&[1; 32]).node_id().to_string();
         assert_eq!(
-            said(&good.replace(&id, other.node_id().as_str())),
+            parse_error(&good.replace(&id, other.node_id().as_str())),
             "node_id: it is not the base58 text of public_key"
         );
         let mut pair = [1u8; 64];
         pair[32..].copy_from_slice(other.signing.verifying_key().as_bytes());
         let start = good.find(": \"").unwrap() + 3;
         let wrong = format!("{}{}{}", &good[..start], STANDARD.encode(pair), &good[start + 88..]);
-        assert_eq!(said(&wrong), "private_key: its second half is not the public key of its first half");
+        assert_eq!(parse_error(&wrong), "private_key: its second half is not the public key of its first half");
         assert_eq!(
             Identity::parse("{").unwrap_err(),
             IdentityError::Json(1, 1, "EOF while parsing an object".to_owned())

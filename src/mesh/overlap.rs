@@ -133,12 +133,12 @@ mod tests {
 
     #[test]
     fn a_route_as_specific_as_the_meshs_or_more_is_in_the_way() {
-        let said = |text: &str| overlap(Subnet::DEFAULT, &[route(text, Some("cni0"))]);
+        let overlap_of = |text: &str| overlap(Subnet::DEFAULT, &[route(text, Some("cni0"))]);
         for apart in ["0.0.0.0/0", "0.0.0.0/1", "10.0.0.0/8", "10.42.0.0/15", "10.43.0.0/16", "10.41.255.0/24"] {
-            assert_eq!(said(apart), None, "{apart}");
+            assert_eq!(overlap_of(apart), None, "{apart}");
         }
         for inside in ["10.42.0.0/16", "10.42.0.0/24", "10.42.128.0/17", "10.42.255.255/32"] {
-            assert_eq!(said(inside), Some(format!("{inside} is routed over cni0")));
+            assert_eq!(overlap_of(inside), Some(format!("{inside} is routed over cni0")));
         }
         assert_eq!(
             overlap(Subnet::DEFAULT, &[route("10.42.3.0/26", None)]).as_deref(),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hides_a_node_is_told_from_what_could() {
+    fn what_hides_a_node_is_distinguished_from_what_could() {
         let nodes = || [("node2", "10.42.126.7"), ("node3", "10.42.5.9")].map(|(name, at)| (name, at.parse().unwrap()));
         let found = |host_network: HostNetwork| Overlap::find(Subnet::DEFAULT, &[host_network], nodes().into_iter());
         let hides = |host_network: HostNetwork| found(host_network).map(|found| found.hides);
@@ -183,8 +183,8 @@ mod tests {
         assert_eq!(hides(route("10.42.0.0/16", Some("eth0"))), Some(vec![]));
         assert_eq!(hides(route("10.42.99.0/24", None)), Some(vec![]));
         assert_eq!(hides(route("10.43.0.0/16", Some("eth0"))), None);
-        let said = found(route("10.42.0.0/17", Some("eth0"))).unwrap().to_string();
-        assert_eq!(said, "10.42.0.0/17 is routed over eth0, which hides node2, node3: take that away");
+        let message = found(route("10.42.0.0/17", Some("eth0"))).unwrap().to_string();
+        assert_eq!(message, "10.42.0.0/17 is routed over eth0, which hides node2, node3: take that away");
     }
 
     #[test]

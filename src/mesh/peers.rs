@@ -510,7 +510,7 @@ mod tests {
         assert_eq!(made, [step(Some(at(new)), 0), step(None, 25)]);
         observed.peers[0].endpoint = Some(at(new));
         assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 30), selector.take_due_probes()), (vec![], vec![]));
-        // A peer that was heard at its new endpoint is not probed.
+        // A peer that sent traffic from its new endpoint is not probed.
         selector.announce(announced(old));
         observed.peers[0].endpoint = Some(at(old));
         assert_eq!((diff(&observed, &wanted, &mut selector, NOW + 40), selector.take_due_probes()), (vec![], vec![]));
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_begins_anew_where_it_answered_and_one_that_lives_hears_from_us() {
+    fn a_silent_peer_begins_anew_where_it_answered_and_one_that_lives_gets_our_traffic() {
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
         let announced = Announced { signed: vec![at("192.0.2.1:1"), at("192.0.2.2:2")], gossip: None };
         for (handshake, lives) in [(None, false), (Some(NOW - 181), false), (Some(NOW), true)] {

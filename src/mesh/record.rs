@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_generation_is_announced_where_there_is_room() {
+    fn the_first_generation_is_announced_if_it_fits() {
         let identity = Identity::from_seed(&[1; 32]);
         let own = Record { first: Some(7), ..record(&identity, "node1") };
         let mut tags = own.tags(&identity, &keyring(1));

@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn modules_that_cannot_be_had() {
-        let said = in_an_empty_root("modules", || {
+        let output = in_an_empty_root("modules", || {
             let wanted = |name: &str| ModuleSpec { name: name.into(), parameters: String::new() };
             let load = |name: &str| Modules::default().load(&wanted(name)).expect_err("there is none");
             let no_proc = load("wireguard");
@@ -329,9 +329,9 @@ mod tests {
             assert_eq!(Modules::default().load(&wanted("ext4")), Ok(()));
             [no_proc, no_index, load("wireguard"), load("a"), load("/lib/x.ko")]
         });
-        let Some(said) = said else { return };
+        let Some(output) = output else { return };
         assert_eq!(
-            said,
+            output,
             [
                 "unable to load the module wireguard: /proc/sys/kernel/osrelease: No such file or directory (os error 2)",
                 "unable to load the module wireguard: /lib/modules/6.1.0/modules.dep: No such file or directory (os error 2)",

@@ -80,8 +80,8 @@ fn unmount_or_remount_read_only(mount_point: &str) {
 
 /// The mount point in this line of the mount table, if the source is a device.
 fn disk_mount_point(line: &str) -> Option<String> {
-    let mut words = line.split(' ');
-    let (source, mount_point) = (words.next()?, words.next()?);
+    let mut fields = line.split(' ');
+    let (source, mount_point) = (fields.next()?, fields.next()?);
     source.starts_with("/dev/").then(|| unescape(mount_point))
 }
 

@@ -93,12 +93,12 @@ pub fn run() -> u8 {
     if let Err(errno) = sys::reexec::open_own_program(own.as_deref()) {
         log::warn!("unable to keep our own program open: {}; a broken init reaps in place", errno.desc());
     }
-    let words_given = arguments.len();
+    let argument_count = arguments.len();
     let (mut options, understood) = match options::parse(arguments) {
         Ok(options) => {
-            let words =
+            let ignored_count =
                 if options.platform.unwrap_or(platform) == Platform::Appliance { options.command.len() } else { 0 };
-            (options, words_given.saturating_sub(words))
+            (options, argument_count.saturating_sub(ignored_count))
         }
         // The kernel passes the words of its command line that it does not know to PID 1.
         Err(text) if platform == Platform::Appliance => {
@@ -393,8 +393,8 @@ fn assemble(table: Table, logd: Option<&str>, command: &[OsString], wrap: Option
         Some(path) => table.with_logd([path, "--dir", LOG_DIRECTORY, "--stdout"].map(str::to_owned).to_vec()),
         None => table,
     };
-    let words_given = command.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let mut table = table.with_main(words_given);
+    let argv = command.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    let mut table = table.with_main(argv);
     if let (Some(wrap), Some(main)) = (wrap, table.units.last_mut()) {
         wrap.apply_to(main);
     }

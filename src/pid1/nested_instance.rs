@@ -30,9 +30,9 @@ fn is_same(pid: i32, file: &Path) -> bool {
 
 /// The path of the unit table that `pid`, an instance of this program, was started with.
 fn table_of(pid: i32) -> Option<PathBuf> {
-    let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let words = words.strip_suffix(b"\0")?.split(|byte| *byte == 0).skip(1);
-    let options = options::parse(words.map(|word| OsString::from_vec(word.to_vec()))).ok()?;
+    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let cmdline = cmdline.strip_suffix(b"\0")?.split(|byte| *byte == 0).skip(1);
+    let options = options::parse(cmdline.map(|argument| OsString::from_vec(argument.to_vec()))).ok()?;
     match options.units {
         Some(file) => Some(fs::read_link(format!("/proc/{pid}/cwd")).ok()?.join(file)),
         // Only PID 1 reads the default table. If it has a command, it may have found no table at startup: the command

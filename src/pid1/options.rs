@@ -165,8 +165,8 @@ impl Options {
         }
         let debug = is("DUMB_INIT_DEBUG", "1") || variable("CATATONIT_DEBUG").is_some();
         let tini = variable("TINI_VERBOSITY").and_then(|text| text.to_str()?.parse().ok());
-        let said = if debug { 3 } else { tini.unwrap_or(1) };
-        self.wrap.verbosity = self.verbose.saturating_add(said);
+        let from_environment = if debug { 3 } else { tini.unwrap_or(1) };
+        self.wrap.verbosity = self.verbose.saturating_add(from_environment);
     }
 
     /// Whether this process adopts orphans if it is not PID 1.
@@ -315,12 +315,12 @@ fn unknown(option: &str) -> String {
 mod tests {
     use super::*;
 
-    fn typed(words: &[&str]) -> Result<Options, String> {
-        typed_as(None, words)
+    fn typed(arguments: &[&str]) -> Result<Options, String> {
+        typed_as(None, arguments)
     }
 
-    fn typed_as(peer: Option<CompatInit>, words: &[&str]) -> Result<Options, String> {
-        parse_as(peer, words.iter().map(OsString::from))
+    fn typed_as(peer: Option<CompatInit>, arguments: &[&str]) -> Result<Options, String> {
+        parse_as(peer, arguments.iter().map(OsString::from))
     }
 
     #[test]
@@ -339,9 +339,9 @@ mod tests {
 
     #[test]
     fn a_table_is_checked_with_and_without_its_option() {
-        for words in [&["--check", "my.toml"][..], &["--check", "--units", "my.toml"]] {
-            let options = typed(words).unwrap();
-            assert_eq!((options.units, options.command.len()), (Some("my.toml".into()), 0), "{words:?}");
+        for arguments in [&["--check", "my.toml"][..], &["--check", "--units", "my.toml"]] {
+            let options = typed(arguments).unwrap();
+            assert_eq!((options.units, options.command.len()), (Some("my.toml".into()), 0), "{arguments:?}");
         }
         assert_eq!(typed(&["--check", "my-service"]).unwrap().command, ["my-service"]);
         assert_eq!(typed(&["my.toml"]).unwrap().units, None);
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn a_mistake_in_a_value_is_named() {
-        for (words, said) in [
+        for (arguments, expected) in [
             (&["-r", "15"][..], "unable to read the option -r: 15 is not FROM:TO"),
             (&["--rewrite", "TREM:0"], "unable to read the option --rewrite: there is no signal TREM"),
             (
@@ -373,23 +373,23 @@ mod tests {
             (&["--verbose=2"], "unable to read the option --verbose=2: there is no such option"),
             (&["-P", "sh"], "unable to read the option -P: it takes no command"),
         ] {
-            assert_eq!(typed(words).unwrap_err(), said);
+            assert_eq!(typed(arguments).unwrap_err(), expected);
         }
     }
 
     #[test]
     fn values_are_attached_or_follow() {
-        for words in [
+        for arguments in [
             &["-e143", "-pSIGTERM", "-r15:3", "sh"][..],
             &["-e", "143", "-p", "15", "-r", "TERM:QUIT", "sh"],
             &["-e", "143", "-pTERM", "--rewrite=TERM:SIGQUIT", "sh"],
             &["-se143", "-sp15", "--rewrite", "15:QUIT", "--", "sh"],
         ] {
-            let options = typed(words).unwrap();
-            assert_eq!((options.wrap.status(143), options.wrap.status(3)), (0, 3), "{words:?}");
-            assert_eq!(options.wrap.passes(15), Some(Signal(3)), "{words:?}");
-            assert_eq!(options.parent_death, Some(Signal(15)), "{words:?}");
-            assert_eq!(options.command, ["sh"], "{words:?}");
+            let options = typed(arguments).unwrap();
+            assert_eq!((options.wrap.status(143), options.wrap.status(3)), (0, 3), "{arguments:?}");
+            assert_eq!(options.wrap.passes(15), Some(Signal(3)), "{arguments:?}");
+            assert_eq!(options.parent_death, Some(Signal(15)), "{arguments:?}");
+            assert_eq!(options.command, ["sh"], "{arguments:?}");
         }
         assert_eq!(typed(&["--units=/a=b"]).unwrap().units, Some("/a=b".into()));
     }
@@ -410,15 +410,16 @@ mod tests {
 
     #[test]
     fn the_environment_switches_what_was_not_typed() {
-        let switched_as = |own: &str, words: &[&str], variables: &[(&str, &str)]| {
-            let mut options = typed_as(CompatInit::called(own.as_bytes()), words).unwrap();
+        let switched_as = |own: &str, arguments: &[&str], variables: &[(&str, &str)]| {
+            let mut options = typed_as(CompatInit::called(own.as_bytes()), arguments).unwrap();
             let find = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
             options.apply_environment(find);
             (options.wrap.to, options.level())
         };
-        let switched = |words: &[&str], variables: &[(&str, &str)]| switched_as("/clusteros-init", words, variables);
+        let switched =
+            |arguments: &[&str], variables: &[(&str, &str)]| switched_as("/clusteros-init", arguments, variables);
         let (group, child) = (Some(Recipient::Group), Some(Recipient::Child));
-        for (words, variables, expected) in [
+        for (arguments, variables, expected) in [
             (&[][..], &[][..], (None, LevelFilter::Warn)),
             (&["-vv"], &[("TINI_SUBREAPER", "")], (None, LevelFilter::Debug)),
             (&[], &[("DUMB_INIT_SETSID", "0"), ("TINI_VERBOSITY", "2")], (child, LevelFilter::Info)),
@@ -427,15 +428,15 @@ mod tests {
             (&["-c"], &[("TINI_KILL_PROCESS_GROUP", ""), ("DUMB_INIT_DEBUG", "1")], (child, LevelFilter::Debug)),
             (&[], &[("TINI_KILL_PROCESS_GROUP", ""), ("CATATONIT_DEBUG", "")], (None, LevelFilter::Debug)),
         ] {
-            assert_eq!(switched(words, variables), expected, "{words:?} {variables:?}");
+            assert_eq!(switched(arguments, variables), expected, "{arguments:?} {variables:?}");
         }
-        for (own, words, variables, expected) in [
+        for (own, arguments, variables, expected) in [
             ("/sbin/docker-init", &["--"][..], &[][..], child),
             ("tini", &["-g"], &[], group),
             ("catatonit", &[], &[("TINI_KILL_PROCESS_GROUP", "1")], None),
             ("/usr/bin/dumb-init", &[], &[], None),
         ] {
-            assert_eq!(switched_as(own, words, variables).0, expected, "{own} {words:?} {variables:?}");
+            assert_eq!(switched_as(own, arguments, variables).0, expected, "{own} {arguments:?} {variables:?}");
         }
     }
 
@@ -463,7 +464,7 @@ mod tests {
 
     #[test]
     fn orphans_are_adopted_as_the_peer_does_it() {
-        for (peer, words, variable, adopts) in [
+        for (peer, arguments, variable, adopts) in [
             (None, &[][..], "", true),
             (Some(CompatInit::Catatonit), &[], "", true),
             (Some(CompatInit::Tini), &[], "", false),
@@ -472,7 +473,7 @@ mod tests {
             (Some(CompatInit::DumbInit), &["-v"], "", false),
         ] {
             let found = |name: &str| (name == variable).then(OsString::new);
-            assert_eq!(typed_as(peer, words).unwrap().adopts(found), adopts, "{peer:?} {words:?} {variable}");
+            assert_eq!(typed_as(peer, arguments).unwrap().adopts(found), adopts, "{peer:?} {arguments:?} {variable}");
         }
     }
 }

@@ -40,14 +40,14 @@ impl Invocation {
     /// Parses the whole command line. A re-exec executes the path in `argv[0]`, if our program is there now. If a link
     /// or a rename puts another program there later, that is the new program.
     pub fn new(arguments: impl Iterator<Item = OsString>, foreign: Vec<ForeignChild>) -> Invocation {
-        let mut words = arguments.filter_map(|word| CString::new(word.into_vec()).ok());
-        let own = words.next().unwrap_or_default();
-        let internal = |word: &CString| {
+        let mut argv = arguments.filter_map(|argument| CString::new(argument.into_vec()).ok());
+        let own = argv.next().unwrap_or_default();
+        let internal = |argument: &CString| {
             [RESUME_OPTION, CHECK_OPTION, SPARE_OPTION]
                 .iter()
-                .any(|option| word.as_bytes().starts_with(option.as_bytes()))
+                .any(|option| argument.as_bytes().starts_with(option.as_bytes()))
         };
-        let rest = words.skip_while(internal).collect();
+        let rest = argv.skip_while(internal).collect();
         let named = own.as_bytes().first() == Some(&b'/') && reexec::is_own_program(&own);
         let path = if named {
             Some(own.clone())

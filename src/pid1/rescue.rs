@@ -57,9 +57,9 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
 
 /// The arguments that start our program as the reaper.
 fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
-    let words = [super::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
-    let words = words.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE_OPTION}{one}")));
-    words.filter_map(|word| CString::new(word).ok()).collect()
+    let fixed = [super::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
+    let fixed = fixed.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE_OPTION}{one}")));
+    fixed.filter_map(|word| CString::new(word).ok()).collect()
 }
 
 /// Reaps until a shutdown signal arrives. Then terminates every child except `foreign`, and returns the exit status, or

@@ -249,8 +249,8 @@ impl Node {
         }
     }
 
-    /// Completes what the previous program had begun. `spawn_record`: a process that it was creating. `held`: pidfds of
-    /// processes that may be reaped already.
+    /// Completes what the previous program had started. `spawn_record`: a process that it was creating. `held`: pidfds
+    /// of processes that may be reaped already.
     fn finish_interrupted_work(&mut self, mut spawn_record: Option<UnfinishedSpawn>, mut held: Pidfds) {
         self.state.verdict = self.machine.verdict();
         self.machine.repeat_lost_queries();

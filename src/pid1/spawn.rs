@@ -90,8 +90,8 @@ fn with_local_programs((name, value): (OsString, OsString)) -> (OsString, OsStri
     if name != "PATH" || std::env::split_paths(&value).any(|directory| directory == all) {
         return (name, value);
     }
-    let folders = [superuser.into(), all.into()].into_iter().chain(std::env::split_paths(&value));
-    let path = std::env::join_paths(folders.filter(|directory: &PathBuf| !directory.as_os_str().is_empty()));
+    let directories = [superuser.into(), all.into()].into_iter().chain(std::env::split_paths(&value));
+    let path = std::env::join_paths(directories.filter(|directory: &PathBuf| !directory.as_os_str().is_empty()));
     (name, path.unwrap_or(value))
 }
 
@@ -236,20 +236,20 @@ impl SpawnContext {
         })
     }
 
-    /// Our own program, at one of the paths `candidates`, with the arguments `words` and our environment. Its stdout is
+    /// Our own program, at one of the paths `candidates`, with the arguments `argv` and our environment. Its stdout is
     /// `output`.
     ///
     /// # Errors
     /// `EINVAL` if an argument contains a zero byte.
-    pub fn own(&self, candidates: Vec<CString>, words: &[OsString], output: RawFd) -> Result<Program, Errno> {
-        let arguments = words.iter().map(|word| c_string(word)).collect::<Result<_, _>>()?;
+    pub fn own(&self, candidates: Vec<CString>, argv: &[OsString], output: RawFd) -> Result<Program, Errno> {
+        let arguments = argv.iter().map(|argument| c_string(argument)).collect::<Result<_, _>>()?;
         let mut program = self.plain(candidates, arguments, Vec::new());
         program.setup.stdio = [self.null, Some(output), None];
         Ok(program)
     }
 
-    /// Builds the program with the arguments `words` for a process of `unit`.
-    fn unit(&self, unit: &Unit, words: &[String], settings: StartSettings<'_>) -> Result<Program, Errno> {
+    /// Builds the program with the arguments `argv` for a process of `unit`.
+    fn unit(&self, unit: &Unit, argv: &[String], settings: StartSettings<'_>) -> Result<Program, Errno> {
         let attributes = &unit.attributes;
         let named = |name: &OsStr| attributes.pass_env.iter().any(|passed| name == passed.as_str());
         let usual = |name: &OsStr| !attributes.clear_env && (attributes.is_root() || name != AUTH_KEY_VARIABLE);
@@ -277,8 +277,9 @@ impl SpawnContext {
         let path = OsStr::new("PATH");
         let given_path = given.iter().find(|given| given.name() == path).map(|given| given.value());
         let path = given_path.unwrap_or_else(|| own.entry(path).or_insert(OsStr::new(DEFAULT_PATH)));
-        let name = words.first().ok_or(Errno::EINVAL)?;
-        let mut arguments = words.iter().map(|word| c_string(OsStr::new(word))).collect::<Result<Vec<_>, _>>()?;
+        let name = argv.first().ok_or(Errno::EINVAL)?;
+        let mut arguments =
+            argv.iter().map(|argument| c_string(OsStr::new(argument))).collect::<Result<Vec<_>, _>>()?;
         arguments.extend(settings.more);
         let output = if unit.log == Log::Null { self.null } else { settings.output };
         let mut attributes = ExecAttributes { cgroup: settings.cgroup, ..exec_attributes(unit)? };

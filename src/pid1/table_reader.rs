@@ -65,14 +65,14 @@ impl Reader {
         reaping: &mut Reaping,
     ) -> Result<Reader, Errno> {
         let found = memory::file(c"table")?;
-        let mut words: Vec<OsString> =
+        let mut argv: Vec<OsString> =
             ["clusteros-init", OPTION, "--mode", platform.word()].map(OsString::from).to_vec();
         if let Some(path) = chosen {
-            words.extend(["--units".into(), path.into()]);
+            argv.extend(["--units".into(), path.into()]);
         }
         let mut programs = vec![c"/proc/self/exe".to_owned()];
         programs.extend(std::env::args_os().next().and_then(|own| CString::new(own.into_vec()).ok()));
-        let made = reaping.spawn(&context.own(programs, &words, found.as_raw_fd())?, &SpawnRecord::default(), None)?;
+        let made = reaping.spawn(&context.own(programs, &argv, found.as_raw_fd())?, &SpawnRecord::default(), None)?;
         Ok(Reader { pid: made.pid, exec: made.exec, found })
     }
 

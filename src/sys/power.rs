@@ -122,11 +122,11 @@ mod tests {
     fn the_kernel_says_it_within_what_is_read() {
         let text = std::fs::read("/proc/meminfo").unwrap();
         let read = text.get(..MEMINFO_BYTES).unwrap_or(&text);
-        let says = |name: &str| {
+        let has_field = |name: &str| {
             read.split_inclusive(|byte| *byte == b'\n')
                 .any(|line| line.starts_with(name.as_bytes()) && line.ends_with(b" kB\n"))
         };
-        assert!(says("Dirty:") && says("Writeback:"));
+        assert!(has_field("Dirty:") && has_field("Writeback:"));
     }
 
     /// Whether work of 300 ms completes with a timeout of 100 ms, which is extended at most `makes_progress` - 1 times.

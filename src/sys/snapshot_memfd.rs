@@ -371,12 +371,12 @@ impl Checksum {
 
     /// Continues the checksum with `bytes`.
     fn update(&mut self, mut bytes: &[u8]) {
-        let begun = (self.length % 8) as usize;
+        let buffered = (self.length % 8) as usize;
         self.length += bytes.len() as u64;
-        if begun > 0 {
-            let (first, more) = bytes.split_at_checked(8 - begun).unwrap_or((bytes, &[]));
-            self.rest.iter_mut().skip(begun).zip(first).for_each(|(to, from)| *to = *from);
-            if begun + first.len() < 8 {
+        if buffered > 0 {
+            let (first, more) = bytes.split_at_checked(8 - buffered).unwrap_or((bytes, &[]));
+            self.rest.iter_mut().skip(buffered).zip(first).for_each(|(to, from)| *to = *from);
+            if buffered + first.len() < 8 {
                 return;
             }
             self.mixed = mix(self.mixed, self.rest);

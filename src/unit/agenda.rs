@@ -194,8 +194,8 @@ impl Machine {
             return Some(format!("{id:?} was to be looked at: {:?}", self.runtime(*id)));
         }
         let deadline = self.dependency_index.order.iter().filter_map(|id| self.deadline_of(*id)).min();
-        let (said, known) = (self.units_deadline(), deadline.filter(|deadline| *deadline < NEVER));
-        (said != known).then(|| format!("the deadline is {known:?} and not {said:?}"))
+        let (cached, known) = (self.units_deadline(), deadline.filter(|deadline| *deadline < NEVER));
+        (cached != known).then(|| format!("the deadline is {known:?} and not {cached:?}"))
     }
 }
 

@@ -79,7 +79,7 @@ pub fn unenforced_limits(table: &Table, knobs: &[Knob]) -> Option<UnenforcedLimi
     let units: Vec<&Unit> = units.collect();
     let keys = units.iter().flat_map(|unit| unit.attributes.cgroup.iter().filter(missing)).map(|setting| setting.knob);
     let keys: BTreeSet<Knob> = keys.collect();
-    let joined = |words: Vec<&str>| words.join(", ");
+    let joined = |names: Vec<&str>| names.join(", ");
     (!units.is_empty()).then(|| UnenforcedLimits {
         units: joined(units.iter().map(|unit| unit.name.as_str()).collect()),
         keys: joined(keys.into_iter().map(Knob::word).collect()),

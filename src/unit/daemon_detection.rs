@@ -141,20 +141,20 @@ fn service_evidence(unit: &Unit, age: Lifetime, left: Leftover<'_>) -> Option<Ev
 /// The evidence in `exec` that `left` is the service.
 fn exec_evidence(unit: &Unit, left: Leftover<'_>) -> Option<Evidence> {
     // The kernel keeps 15 bytes of a program's name.
-    let is_named = !left.name.is_empty() && words(unit).any(|program| program.starts_with(left.name));
-    let starts = || words(unit).any(|word| START_WORDS.contains(&word));
+    let is_named = !left.name.is_empty() && exec_words(unit).any(|program| program.starts_with(left.name));
+    let starts = || exec_words(unit).any(|word| START_WORDS.contains(&word));
     if is_named { Some(Evidence::Named) } else { starts().then_some(Evidence::Started) }
 }
 
 /// The words of `exec`, without directories. A shell script in `exec` is split into words, too.
-fn words(unit: &Unit) -> impl Iterator<Item = &str> {
+fn exec_words(unit: &Unit) -> impl Iterator<Item = &str> {
     let words = unit.exec.iter().flat_map(|word| word.split_ascii_whitespace());
     words.map(|word| word.rsplit('/').next().unwrap_or(word))
 }
 
 /// The advice on how to keep the program of `unit` in the foreground.
 pub fn advice(unit: &Unit) -> &'static str {
-    let mut names = words(unit);
+    let mut names = exec_words(unit);
     // In Debian the name contains the version: php-fpm8.2.
     let plain = |name: &str| name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.').to_owned();
     let known = |name: &str| FOREGROUND_OPTIONS.iter().find(|(known, _)| *known == name || *known == plain(name));
@@ -169,22 +169,22 @@ mod tests {
 
     #[test]
     fn a_service_is_known_by_its_program_or_by_what_starts_it() {
-        let unit = |words: &[&str]| Unit::new("web", words.iter().map(|word| (*word).to_owned()).collect());
+        let unit = |argv: &[&str]| Unit::new("web", argv.iter().map(|word| (*word).to_owned()).collect());
         let apart = |unit: &Unit, name| {
             service_evidence(unit, Lifetime::Waited, Leftover { name, joined: false, execed: false }).is_some()
         };
         let shell = unit(&["sh", "-c", "exec /usr/sbin/some-long-daemon -x"]);
         assert!(apart(&shell, "some-long-daemo") && apart(&shell, "sh"));
         assert!(!apart(&shell, "ssh") && !apart(&shell, ""));
-        for words in [&["service", "ssh", "start"][..], &["sh", "-c", "pg_ctl -D /data start"], &["/srv/startup.sh"]] {
-            assert!(apart(&unit(words), "postgres"), "{words:?}");
+        for argv in [&["service", "ssh", "start"][..], &["sh", "-c", "pg_ctl -D /data start"], &["/srv/startup.sh"]] {
+            assert!(apart(&unit(argv), "postgres"), "{argv:?}");
         }
         assert!(!apart(&unit(&["worker", "--start-at=3", "restart"]), "gpg-agent"));
     }
 
     #[test]
     fn what_a_service_leaves_later_is_no_service() {
-        let unit = |words: &[&str]| Unit::new("web", words.iter().map(|word| (*word).to_owned()).collect());
+        let unit = |argv: &[&str]| Unit::new("web", argv.iter().map(|word| (*word).to_owned()).collect());
         let script = unit(&["/srv/run.sh"]);
         let npm = unit(&["npm", "start"]);
         let sshd = unit(&["/usr/sbin/sshd", "-D"]);
@@ -214,9 +214,9 @@ mod tests {
 
     #[test]
     fn programs_are_known_by_path_in_a_shell_and_with_a_version() {
-        let advice = |words: &[&str]| advice(&Unit::new("web", words.iter().map(|word| (*word).to_owned()).collect()));
-        for words in [&["/usr/sbin/nginx"][..], &["sh", "-c", "exec nginx -c /etc/n"], &["service", "nginx", "start"]] {
-            assert_eq!(advice(words), "\"nginx\", \"-g\", \"daemon off;\"");
+        let advice = |argv: &[&str]| advice(&Unit::new("web", argv.iter().map(|word| (*word).to_owned()).collect()));
+        for argv in [&["/usr/sbin/nginx"][..], &["sh", "-c", "exec nginx -c /etc/n"], &["service", "nginx", "start"]] {
+            assert_eq!(advice(argv), "\"nginx\", \"-g\", \"daemon off;\"");
         }
         assert_eq!(advice(&["php-fpm8.2"]), "\"php-fpm\", \"-F\"");
         assert_eq!(advice(&["apache2"]), "\"apache2ctl\", \"-D\", \"FOREGROUND\"");

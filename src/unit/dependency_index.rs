@@ -58,7 +58,7 @@ impl DependencyIndex {
     /// the table's order.
     fn sort(&mut self, table: &Table) {
         let mut missing: Vec<usize> = table.units.iter().map(|unit| edges(unit).count()).collect();
-        let mut placed = vec![false; table.units.len()];
+        let mut sorted = vec![false; table.units.len()];
         let mut free: Vec<UnitId> =
             numbered(table).filter(|(_, unit)| edges(unit).count() == 0).map(|(id, _)| id).collect();
         free.sort_unstable_by_key(|id| (table.units.get(id.index()).is_some_and(|unit| unit.last), *id));
@@ -66,7 +66,7 @@ impl DependencyIndex {
         while let Some(&id) = free.get(at) {
             at += 1;
             self.order.push(id);
-            if let Some(flag) = placed.get_mut(id.index()) {
+            if let Some(flag) = sorted.get_mut(id.index()) {
                 *flag = true;
             }
             for dependent in self.dependents(id).to_vec() {
@@ -78,8 +78,8 @@ impl DependencyIndex {
                 }
             }
         }
-        for ((id, _), placed) in numbered(table).zip(placed) {
-            if !placed {
+        for ((id, _), sorted) in numbered(table).zip(sorted) {
+            if !sorted {
                 self.order.push(id);
             }
         }

@@ -209,7 +209,7 @@ mod tests {
         parse_table(&[("t".to_owned(), text.to_owned())]).unwrap_or_else(|mistakes| panic!("{mistakes:?}"))
     }
 
-    fn told(old: &str, new: &str) -> String {
+    fn describe(old: &str, new: &str) -> String {
         let lines = difference(&table(old), &table(new)).into_iter().map(|difference| {
             let Difference { unit, fate, keys, stale } = difference;
             format!("{unit} {}{}: {}\n", fate.word(), if stale { " (stale)" } else { "" }, keys.join(" "))
@@ -296,7 +296,7 @@ mod tests {
         let old = "[unit.a]\nexec = [\"a\"]\n[unit.b]\nexec = [\"b\"]\nenabled = false\n[unit.c]\nexec = [\"c\"]\n";
         let new = "[unit.n]\nexec = [\"n\"]\n[unit.b]\nexec = [\"b2\"]\n[unit.a]\nexec = [\"a\"]\nenabled = false\n";
         assert_eq!(
-            told(old, new),
+            describe(old, new),
             "n added: \nb switched on (stale): exec enabled\na switched off: enabled\nc removed: \n"
         );
     }
@@ -305,14 +305,14 @@ mod tests {
     fn another_order_is_no_change() {
         let old = "[unit.a]\nexec = [\"a\"]\n[unit.b]\nexec = [\"b\"]\nneeds = [\"a\"]\n";
         let new = "[unit.b]\nexec = [\"b\"]\nneeds = [\"a\"]\n[unit.a]\nexec = [\"a\"]\n";
-        assert_eq!(told(old, new), "b unchanged: \na unchanged: \n");
+        assert_eq!(describe(old, new), "b unchanged: \na unchanged: \n");
     }
 
     #[test]
     fn the_size_of_a_log_is_no_reason_to_restart() {
         let unit = |log: &str| format!("[unit.a]\nexec = [\"a\"]\nlog = {log}\n");
-        assert_eq!(told(&unit("\"file\""), &unit("{ keep = 9 }")), "a changed in place: log\n");
-        assert_eq!(told(&unit("\"file\""), &unit("\"inherit\"")), "a restarted (stale): log\n");
+        assert_eq!(describe(&unit("\"file\""), &unit("{ keep = 9 }")), "a changed in place: log\n");
+        assert_eq!(describe(&unit("\"file\""), &unit("\"inherit\"")), "a restarted (stale): log\n");
     }
 
     #[test]

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_end_in_systemds_words() {
+    fn every_exit_in_systemds_terms() {
         let mut unit = Unit::new("web", vec!["web".to_owned()]);
         unit.success_exit = Some(vec![super::super::table::ExitRule::Code(3)]);
         let signal = |number, core| ExitReason::Signal { signal: Signal(number), core };
@@ -202,9 +202,9 @@ mod tests {
             (ExitReason::Lost, None, "signal killed "),
         ] {
             let stop = stop.map(|stop: &Stop| (stop, how == signal(15, false)));
-            let [name, told @ ..] = variables(&unit, service_result(&unit, how, stop), how);
+            let [name, values @ ..] = variables(&unit, service_result(&unit, how, stop), how);
             assert_eq!(name, ("UNIT", "web".to_owned()));
-            assert_eq!(told.map(|(_, value)| value).join(" "), expected);
+            assert_eq!(values.map(|(_, value)| value).join(" "), expected);
         }
     }
 }

@@ -16,7 +16,7 @@ pub enum Log {
         size: u64,
         /// The number of rotated files that are kept.
         keep: u16,
-        /// Its lines go to standard output without the name of the unit as a prefix.
+        /// Lines go to standard output without the unit's name as a prefix (`prefix = false`).
         bare: bool,
     },
     /// To the standard output and error of PID 1.

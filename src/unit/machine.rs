@@ -167,7 +167,7 @@ impl Machine {
         self.table.units.iter().zip(&*self.runtimes).all(|(unit, runtime)| unit.last || up(runtime))
     }
 
-    /// How the node ends, once a shutdown has begun.
+    /// How the node ends, once a shutdown has started.
     pub fn goal(&self) -> Option<Goal> {
         self.phase.goal()
     }

@@ -366,16 +366,16 @@ fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
         Errno(0) => format!("there is no {what} {} in {file}", shown(id)),
         errno => format!("{what} {}: {}", shown(id), errno_text(errno)),
     };
-    let said = |what: String| format!("{what}: {}", errno_text(error.errno));
+    let with_errno = |what: String| format!("{what}: {}", errno_text(error.errno));
     match error.stage {
         Stage::Exec => {
-            let words = match role {
+            let argv = match role {
                 Role::Main => Some(&unit.exec),
                 Role::Stop => unit.stop.as_ref(),
                 Role::Finish => unit.finish.as_ref(),
                 Role::Probe => unit.ready.probe().map(|probe| &probe.argv),
             };
-            let program = words.and_then(|words| words.first()).map_or("", String::as_str);
+            let program = argv.and_then(|argv| argv.first()).map_or("", String::as_str);
             let cause = format!("{}{}", executed(program), errno_text(error.errno));
             match (error.errno, error.detail) {
                 (Errno(2), 1) => format!("{cause} (the file exists: {})", missing_interpreter(error.runner.as_deref())),
@@ -396,23 +396,23 @@ fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
                 _ => cause,
             }
         }
-        Stage::Cgroup => said("its cgroup could not be entered".to_owned()),
+        Stage::Cgroup => with_errno("its cgroup could not be entered".to_owned()),
         Stage::CgroupSetting => match attributes.cgroup.get(detail) {
-            Some(setting) => said(format!("{} {}", setting.knob.word(), setting.text)),
-            None => said("its cgroup".to_owned()),
+            Some(setting) => with_errno(format!("{} {}", setting.knob.word(), setting.text)),
+            None => with_errno("its cgroup".to_owned()),
         },
-        Stage::Passwd => said(format!("user {}: /etc/passwd could not be read", shown(attributes.user.as_ref()))),
-        Stage::GroupFile => said("group: /etc/group could not be read".to_owned()),
+        Stage::Passwd => with_errno(format!("user {}: /etc/passwd could not be read", shown(attributes.user.as_ref()))),
+        Stage::GroupFile => with_errno("group: /etc/group could not be read".to_owned()),
         Stage::User => there_is_no("user", attributes.user.as_ref(), "/etc/passwd"),
         Stage::Group => match &attributes.group {
             Some(group) => there_is_no("group", Some(group), "/etc/group"),
-            None => said(format!("the group of user {}", shown(attributes.user.as_ref()))),
+            None => with_errno(format!("the group of user {}", shown(attributes.user.as_ref()))),
         },
         Stage::Groups => match (attributes.groups.as_deref().unwrap_or_default(), error.errno) {
             (groups, Errno(0)) => there_is_no("group", groups.get(detail), "/etc/group"),
-            ([], _) => said(format!("user {}", shown(attributes.user.as_ref()))),
+            ([], _) => with_errno(format!("user {}", shown(attributes.user.as_ref()))),
             (groups, _) => {
-                said(format!("groups {}", groups.iter().map(|id| shown(Some(id))).collect::<Vec<_>>().join(", ")))
+                with_errno(format!("groups {}", groups.iter().map(|id| shown(Some(id))).collect::<Vec<_>>().join(", ")))
             }
         },
         Stage::EnvFile => {
@@ -420,7 +420,7 @@ fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
             match error.errno {
                 Errno(0) => format!("env-file {path}: {}", env_file::ParseError::from_number(error.detail)),
                 Errno(27) => format!("env-file {path}: it is larger than 1 MiB"),
-                _ => said(format!("env-file {path}")),
+                _ => with_errno(format!("env-file {path}")),
             }
         }
         Stage::Secret => {
@@ -429,11 +429,14 @@ fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
                 Errno(0) => format!("secret {name}: {path} is empty"),
                 Errno(27) => format!("secret {name}: {path} is larger than 128 KiB"),
                 Errno(84) => format!("secret {name}: {path} has a zero byte in it, which no variable can have"),
-                _ => said(format!("secret {name}: {path}")),
+                _ => with_errno(format!("secret {name}: {path}")),
             }
         }
         Stage::Folder => {
-            let cause = said(format!("folder {}", attributes.folders.get(detail).map_or("", |folder| &folder.path)));
+            let cause = with_errno(format!(
+                "folder {}",
+                attributes.folders.get(detail).map_or("", |directory| &directory.path)
+            ));
             match error.errno {
                 Errno(1) => format!(
                     "{cause} (it may belong to another user, in a folder that others may write to, or PID 1 may lack \
@@ -444,16 +447,16 @@ fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
                 _ => cause,
             }
         }
-        Stage::ReadyFd => said("its readiness descriptor could not be passed to it".to_owned()),
-        Stage::OomScoreAdj => said(format!("oom-score-adj {}", attributes.oom_score_adj.unwrap_or(0))),
-        Stage::Nice => said(format!("nice {}", attributes.nice.unwrap_or(0))),
+        Stage::ReadyFd => with_errno("its readiness descriptor could not be passed to it".to_owned()),
+        Stage::OomScoreAdj => with_errno(format!("oom-score-adj {}", attributes.oom_score_adj.unwrap_or(0))),
+        Stage::Nice => with_errno(format!("nice {}", attributes.nice.unwrap_or(0))),
         Stage::Rlimits => {
             let resource = attributes.rlimits.get(detail).map_or(usize::MAX, |limit| usize::from(limit.resource));
-            said(format!("rlimits {}", RESOURCES.get(resource).copied().unwrap_or_default()))
+            with_errno(format!("rlimits {}", RESOURCES.get(resource).copied().unwrap_or_default()))
         }
-        Stage::Capabilities => said("capabilities".to_owned()),
-        Stage::Cwd => said(format!("cwd {}", attributes.cwd.as_deref().unwrap_or_default())),
-        Stage::NoNewPrivileges => said("no-new-privileges".to_owned()),
+        Stage::Capabilities => with_errno("capabilities".to_owned()),
+        Stage::Cwd => with_errno(format!("cwd {}", attributes.cwd.as_deref().unwrap_or_default())),
+        Stage::NoNewPrivileges => with_errno("no-new-privileges".to_owned()),
     }
 }
 
@@ -651,15 +654,15 @@ impl Machine {
             .iter()
             .copied()
             .filter(|bound| !self.runtime(*bound).is_none_or(UnitRuntime::down));
-        let mut said: Vec<String> = Vec::new();
+        let mut entries: Vec<String> = Vec::new();
         for other in needs.chain(binds).chain(wants).chain(bound) {
             if let (Some(unit), Some(runtime)) = (self.unit(other), self.runtime(other)) {
                 let text = format!("{} ({})", unit.name, runtime.state());
-                if !said.contains(&text) {
-                    said.push(text);
+                if !entries.contains(&text) {
+                    entries.push(text);
                 }
             }
         }
-        said
+        entries
     }
 }

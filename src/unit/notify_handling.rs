@@ -116,7 +116,7 @@ impl Machine {
     fn extend(&mut self, now: Time, id: UnitId, span: Duration) {
         let hurried = matches!(self.phase, NodePhase::Stopping(progress) if progress.hurried);
         let began = match (self.phase, self.runtime(id)) {
-            (NodePhase::Stopping(progress), Some(runtime)) => runtime.since.max(progress.begun),
+            (NodePhase::Stopping(progress), Some(runtime)) => runtime.since.max(progress.started),
             _ => now,
         };
         let until = (now + span).min(began + self.time_limit(began, id, Duration::MAX));
@@ -193,8 +193,8 @@ impl Machine {
     /// Applies a `READY=1` that `main` sent before it became the main process of the unit.
     pub(super) fn count_earlier_ready(&mut self, now: Time, id: UnitId, main: Pid) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let said = runtime.other_ready.take_if(|pid| *pid == main).is_some();
-        if said && unit.readied_by(&Ready::Notify) && matches!(runtime.state, State::Starting { .. }) {
+        let was_ready = runtime.other_ready.take_if(|pid| *pid == main).is_some();
+        if was_ready && unit.readied_by(&Ready::Notify) && matches!(runtime.state, State::Starting { .. }) {
             self.ready(now, id, main);
         }
     }

@@ -19,7 +19,8 @@ const EACCES: Errno = Errno(13);
 const ENOEXEC: Errno = Errno(8);
 
 impl UnitRuntime {
-    /// Removes and returns what follows the stop, if the unit stops because it failed or exited by itself.
+    /// Takes the restart policy and the reason that apply once the stop completes. `None` unless the unit is stopping
+    /// because it failed or exited by itself.
     pub fn take_after_stop(&mut self) -> Option<AfterStop> {
         match &mut self.state {
             State::Stopping(Stop { after_stop, .. }) | State::Stuck { after_stop, .. } => after_stop.take(),
@@ -106,18 +107,18 @@ impl Machine {
         let main = unit.main;
         runtime.last_exit = Some(how);
         let exec_error = runtime.exec_error.take();
-        // Whether it exited with success, and not because of a stop.
         let runs = matches!(runtime.state, State::Starting { .. } | State::Up { .. });
+        // The main process exited with status 0, and no stop was in progress.
         let unrequested = how == ExitReason::Code(0) && runs && runtime.stopping_deadline.is_none() && !forced;
-        // With `kill = "main"` a stop ignores the other processes, but the service may continue as one of them, and is
-        // searched for. A process that never executed its program has left none.
         let background = unrequested && unit.kind == Kind::Service && !unit.last;
-        let leaves = (unit.kill != Kill::Main || background) && !main && exec_error.is_none();
-        let kills = leaves && (forced || matches!(runtime.state, State::Stuck { .. }));
+        // Whether leftover processes must be handled. `kill = "main"` ignores them, unless the service may have
+        // daemonized: then its daemon is searched for among them. A failed exec leaves none.
+        let handles_leftovers = (unit.kill != Kill::Main || background) && !main && exec_error.is_none();
+        let kills = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
         let scope = if runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
         let target = runtime.target(unit, pid);
         let group = runtime.group.take().unwrap_or(pid);
-        let left = (leaves && !kills).then_some((group, scope));
+        let leftovers = (handles_leftovers && !kills).then_some((group, scope));
         if main {
             self.main_status = Some(match exec_error.as_ref().map(|error| error.errno) {
                 Some(EACCES | ENOEXEC) => 126,
@@ -132,16 +133,16 @@ impl Machine {
         match self.runtime(id).map(|runtime| runtime.state.clone()) {
             Some(State::Starting { .. }) => match exec_error {
                 Some(error) => self.enter_next_state(now, id, Policy::Retry, DownReason::Exec(error)),
-                None => self.ended_by_policy(now, id, how, false, left.map(|(group, _)| group)),
+                None => self.ended_by_policy(now, id, how, false, leftovers.map(|(group, _)| group)),
             },
-            Some(State::Up { .. }) => self.ended_by_policy(now, id, how, true, left.map(|(group, _)| group)),
+            Some(State::Up { .. }) => self.ended_by_policy(now, id, how, true, leftovers.map(|(group, _)| group)),
             Some(State::Stuck { after_stop, .. }) => {
                 if !self.begin_finish(now, id, how, after_stop) {
                     self.finish_stop(now, id);
                 }
             }
             Some(State::Stopping(_)) => {
-                self.main_stopped(now, id, exec_error.is_none().then_some(how), left);
+                self.main_stopped(now, id, exec_error.is_none().then_some(how), leftovers);
             }
             // These states have no main process.
             Some(
@@ -160,13 +161,13 @@ impl Machine {
         }
     }
 
-    /// Applies the restart policy to a main process that exited without a stop. `left`: the process group in which
-    /// others may be left.
-    fn ended_by_policy(&mut self, now: Time, id: UnitId, how: ExitReason, was_ready: bool, left: Option<Pid>) {
+    /// Applies the restart policy after the main process exited by itself. `leftovers`: the process group that may
+    /// contain leftover processes.
+    fn ended_by_policy(&mut self, now: Time, id: UnitId, how: ExitReason, was_ready: bool, leftovers: Option<Pid>) {
         let Some(unit) = self.unit(id) else { return };
         let policy = policy(unit, how, was_ready);
         let why = if was_ready { DownReason::Ended(how) } else { DownReason::EarlyEnd(how) };
-        if let Some(group) = left {
+        if let Some(group) = leftovers {
             self.exited_with_leftovers(now, id, group, how, AfterStop { policy, why });
         } else if !self.begin_finish(now, id, how, Some(AfterStop { policy, why: why.clone() })) {
             self.enter_next_state(now, id, policy, why);
@@ -175,12 +176,12 @@ impl Machine {
 
     /// All processes of the unit have exited: enters the next state, by `policy` if the unit is still wanted.
     pub(super) fn enter_next_state(&mut self, now: Time, id: UnitId, policy: Policy, why: DownReason) {
-        let over = self.unit(id).is_some_and(|unit| !self.starts(unit));
+        let start_blocked = self.unit(id).is_some_and(|unit| !self.starts(unit));
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         // A unit with a `stop` command always enters `done` first: the effects of its start must be undone.
         let undo = policy == Policy::Done && runtime.stop_command(unit).is_some();
         // A unit that is to be skipped enters `off`, too.
-        if (!runtime.wanted || over || runtime.skip.is_some()) && !undo {
+        if (!runtime.wanted || start_blocked || runtime.skip.is_some()) && !undo {
             runtime.restart_pending = false;
             runtime.enter(State::Off, now);
         } else if unit.main {
@@ -317,8 +318,8 @@ impl Machine {
         }
     }
 
-    /// Handles the exit of the main process during a stop. `how`: `None` if it never executed its program. `left`: the
-    /// process group in which others may be left, and which of them still have to get the stop signal.
+    /// Handles the exit of the main process during a stop. `how`: `None` if exec failed. `left`: the process group that
+    /// may contain leftover processes, and which of them still need the stop signal.
     fn main_stopped(&mut self, now: Time, id: UnitId, how: Option<ExitReason>, left: Option<(Pid, SignalScope)>) {
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let State::Stopping(stop) = &mut runtime.state else { return };
@@ -342,12 +343,12 @@ impl Machine {
             runtime.state,
             State::Stopping(Stop { step: StopStep::Signalled(Some(_)) | StopStep::GroupLeftovers { .. }, .. })
         );
-        let said = std::mem::take(&mut runtime.command_error_logged) || known;
+        let already_logged = std::mem::take(&mut runtime.command_error_logged) || known;
         if how != ExitReason::Code(0) {
             let cause = format!("it {}", messages::describe_exit(how));
             let text = messages::stop_command_failed(unit, &cause);
             self.stop_failed(id, cause);
-            if !said {
+            if !already_logged {
                 self.log(Level::Warning, text);
             }
         }

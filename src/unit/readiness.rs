@@ -146,10 +146,10 @@ fn command<'a>(field: &mut Field<'a>, value: &'a Value<'a>) -> Option<Vec<String
         );
         return None;
     };
-    let words: Vec<String> = items.iter().filter_map(|item| field.text_at(item)).map(str::to_owned).collect();
-    if words.first().is_none_or(|program| program.trim().is_empty()) {
+    let argv: Vec<String> = items.iter().filter_map(|item| field.text_at(item)).map(str::to_owned).collect();
+    if argv.first().is_none_or(|program| program.trim().is_empty()) {
         field.refuse(value, "probe has no program", "write the program and its arguments");
         return None;
     }
-    (words.len() == items.len()).then_some(words)
+    (argv.len() == items.len()).then_some(argv)
 }

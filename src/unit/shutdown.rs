@@ -44,7 +44,7 @@ pub(super) enum NodePhase {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct ShutdownProgress {
     pub goal: Goal,
-    pub begun: Time,
+    pub started: Time,
     /// The time at which the budget is used up.
     pub until: Time,
     /// A second request came: no timeout is longer than [`HURRIED_TIMEOUT`].
@@ -150,7 +150,7 @@ impl Machine {
         } else if self.phase == NodePhase::Running {
             let until = now + self.options.budget;
             self.phase =
-                NodePhase::Stopping(ShutdownProgress { goal, begun: now, until, hurried: false, forced: false });
+                NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
             self.clear_wanted();
             self.limit_running_stops(now);
             self.log(Level::Info, messages::shutting_down(goal));
@@ -355,7 +355,7 @@ impl Machine {
     /// Closes the log pipes, so that the built-in units exit.
     fn close_logs(&mut self, now: Time) {
         let NodePhase::Sweeping { progress, .. } = self.phase else { return };
-        self.log(Level::Info, messages::down(progress.goal, now.since(progress.begun)));
+        self.log(Level::Info, messages::down(progress.goal, now.since(progress.started)));
         self.phase = NodePhase::Logs { progress, killed: false, until: now + FINAL_KILL_TIMEOUT };
         self.queue.push_back(Action::CloseLogs);
     }

@@ -182,8 +182,8 @@ pub(crate) mod tests {
             (b"hello".into(), "it is no upgrade"),
             (Vec::new(), "it is no upgrade"),
         ] {
-            let said = read(&bytes).unwrap_err();
-            assert!(said.starts_with(cause), "{said}, not {cause}");
+            let error = read(&bytes).unwrap_err();
+            assert!(error.starts_with(cause), "{error}, not {cause}");
         }
         // Every truncated manifest is refused.
         assert!((0..manifest.length).all(|end| read(&good[..end]).is_err()));

@@ -287,8 +287,8 @@ mod tests {
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);
 
-        let said = Plan::new("b", &all, "2", false, &[]).unwrap_err();
-        assert_eq!(said.text, "a runs pods, and only a server of k3s can drain it; run this command on e");
+        let error = Plan::new("b", &all, "2", false, &[]).unwrap_err();
+        assert_eq!(error.text, "a runs pods, and only a server of k3s can drain it; run this command on e");
         // A node that is not a disk appliance can be the coordinator.
         assert!(!Plan::new("box", &all, "2", true, &[]).unwrap().own);
         // All nodes have the new version.

@@ -37,7 +37,7 @@ fn a_node_keeps_its_name_until_the_next_init() {
     }
     let name = || run("info").out.lines().next().and_then(|line| line.split_whitespace().nth(1).map(str::to_owned));
     let host = name().expect("a name");
-    // Replaces the node's name in gossip's configuration: as if the host had that name when the file was written.
+    // Replaces the node's name in gossip's configuration, as if the hostname had changed after the file was written.
     let before = |text: String| text.replace(&format!("\"node_name\": \"{host}\""), "\"node_name\": \"before\"");
     node.write(SERF, &before(node.text(SERF)));
     assert_eq!(name().as_deref(), Some("before"));

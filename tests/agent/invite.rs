@@ -8,7 +8,7 @@ use crate::{KEY, KEYRING, Node, YAML};
 const ROTATED: &str = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
 const SEEDS: &str = "var/lib/cluster-os/seeds";
 
-/// The variables that `invite --env` prints on `node`, and its stderr.
+/// Runs `invite --env` on `node`. Returns the printed variables, and stderr.
 fn invited(node: &Node) -> (String, String) {
     let result = node.run(&["invite", "--env"], &[]);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -20,7 +20,7 @@ fn value(variables: &str, name: &str) -> String {
     found.unwrap_or_else(|| panic!("no {name} in {variables}")).to_owned()
 }
 
-/// A node after a rotation, and its join key.
+/// Creates a node whose cluster key has been rotated. Returns the node and its join key.
 fn rotated(name: &str) -> (Node, String) {
     let node = Node::new(name);
     assert_eq!(node.init(&[]).code, Some(0));

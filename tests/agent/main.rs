@@ -1,8 +1,8 @@
-//! Runs `node-agent` as a user and as PID 1 do, and checks its files, messages and exit codes.
+//! Runs `node-agent` the way a user or PID 1 does, and checks its files, messages and exit codes.
 
 mod host;
 mod invite;
-mod refusals;
+mod refusal_docs;
 mod shells;
 #[path = "../kit/skip.rs"]
 mod skip;
@@ -314,14 +314,15 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     assert_eq!(node.text(KEYRING), format!("[\n  \"{new}\"\n]"));
     assert!(!result.err.contains(new) && !result.err.contains(KEY));
 
-    // A newly configured key also replaces a keyring that was changed through gossip since. This locks out a thief of
-    // the old key.
+    // A newly configured key also replaces a keyring that gossip has changed. This locks out anyone who has stolen the
+    // old key.
     node.write(KEYRING, &format!("[\"{}A=\"]", "C".repeat(42)));
     assert_eq!(node.init(&[]).code, Some(0));
     assert_eq!(node.text(KEYRING), format!("[\n  \"{KEY}\"\n]"));
     assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", new)]).code, Some(0));
 
-    // A keyring with both keys, as during a rotation, stays. The fingerprint of the configured key is updated.
+    // A keyring that contains both keys, as during a rotation, is kept. Only the fingerprint of the configured key is
+    // updated.
     let both = format!("[\n  \"{new}\",\n  \"{KEY}\"\n]");
     node.write(KEYRING, &both);
     for key in [KEY, KEY, new] {
@@ -329,7 +330,7 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
         assert_eq!(node.text(KEYRING), both, "{}", result.err);
     }
 
-    // It also stays if the configured key comes after the maximum number of keys that are used.
+    // The keyring is also kept if the configured key is listed beyond the maximum number of keys in use.
     let others = (1..=4).map(|at| format!("{}A=", char::from(b'A' + at).to_string().repeat(42)));
     let five = others.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
     node.write(KEYRING, &format!("[{five}]"));

@@ -90,6 +90,6 @@ complete -C 'node-agent --root /r keys ro'
 ";
     let result = answer("shells::fish_completes", &["fish", "--no-config", "-c"], &(script("fish") + text));
     let Some(result) = result else { return };
-    let words: Vec<&str> = result.lines().filter_map(|line| line.split('\t').next()).collect();
-    assert_eq!(words, ["start", "status", "rotate", "--json", "zsh", "rotate"]);
+    let candidates: Vec<&str> = result.lines().filter_map(|line| line.split('\t').next()).collect();
+    assert_eq!(candidates, ["start", "status", "rotate", "--json", "zsh", "rotate"]);
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-/// The highest fractions of the CPU time on a quiet machine: of other processes, and of steal time.
+/// The thresholds for a quiet machine, as fractions of the CPU time: for other processes, and for steal time.
 const MAX_QUIET_FRACTIONS: [f64; 2] = [0.1, 0.01];
 
 /// Whether the fraction of other processes or that of steal time is too high.

@@ -1,6 +1,6 @@
 //! Compares the samples of two programs by their medians and spreads. `src/docs/figures.md` states the rule.
 
-/// On a noisy machine, or with fewer than [`RELIABLE_RUNS`], a smaller ratio of the medians is ignored.
+/// On a noisy machine, or with fewer than [`RELIABLE_RUNS`], the medians must differ by at least this ratio.
 const MIN_NOISY_RATIO: f64 = 1.25;
 /// The number of runs below which the spread is unreliable.
 const RELIABLE_RUNS: usize = 5;
@@ -43,8 +43,8 @@ impl Spread {
     }
 }
 
-/// Compares `ours` with `theirs`, where a lower value is better. `counted` is true for counts and sizes, whose medians
-/// decide whatever the noise.
+/// Compares `ours` with `theirs`; lower is better. `counted` is true for counts and sizes, which are compared by their
+/// medians regardless of noise.
 pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Verdict {
     let (low, high) = (ours.median.min(theirs.median), ours.median.max(theirs.median));
     let (runs, near) = (ours.runs.min(theirs.runs), high <= low * MAX_LEVEL_RATIO);

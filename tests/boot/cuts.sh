@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Cuts the power of a machine at random moments: of its first boot, a later boot, its run, the marking of a new image as
-# good, an upgrade, and its shutdown. Each time its data must be intact, and the same node must come back.
+# Cuts the power of a machine at a random moment in each of six phases: its first boot, a later boot, normal operation,
+# marking a new image as good, an upgrade, and shutdown. Each time its data must be intact, and it must come back with
+# the same identity.
 #
-#   tests/boot/cuts.sh [ROUNDS]     a round has a new disk and these six cuts; 9 by default, about 3 minutes each
+#   tests/boot/cuts.sh [ROUNDS]     each round makes these six cuts on a new disk, in about 3 minutes; the default is 9
 #
-# SEED repeats the moments. LAB_BIN names built programs; else cargo builds release ones.
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each cut, and the sum as the last line.
+# SEED reproduces the random delays. LAB_BIN names prebuilt programs; without it, cargo builds release ones.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each cut, and the totals as the last line.
 set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
@@ -14,14 +15,14 @@ seed=${SEED:-$RANDOM}
 RANDOM=$seed
 echo "SEED=$seed"
 
-# SECONDS: pulls the plug at a random moment within that time.
+# `cut_within SECONDS` cuts the power at a random moment within the next SECONDS.
 cut_within() {
     local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
     sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
     power_off
 }
-# This checks a copy, so that the machine finds what the cut has left. For the data, replaying the journal must be
-# enough. The ESP has no journal: it may be marked dirty, and have lost clusters.
+# Runs fsck on a copy of the disk, so that the machine still boots from the unrepaired state. The data partition must be
+# clean after a journal replay. The ESP has no journal, so a dirty bit and lost clusters are tolerated.
 is_whole() {
     local copy=$run/copy
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
@@ -30,7 +31,7 @@ is_whole() {
     grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
-    # A first boot may be cut before it has made the data partition.
+    # During the first boot, the power may be cut before the data partition exists.
     [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
     copy+="?offset=$(data_offset)"
     e2fsck -p -E journal_only "$copy"
@@ -44,7 +45,8 @@ start() {
 }
 comes_back() { is_whole && start && same_node; }
 
-# The cuts alternate: while the machine makes its partition, and while it makes its identity.
+# Cuts the power during a first boot: in even rounds while the machine creates its data partition, in odd rounds while
+# it creates its identity.
 first_start() {
     local made signs=('making the partition' 'dhcp is up')
     appliance stop && rm -rf "$run/disks" && power_on && within 120 shows "${signs[round % 2]}" && cut_within 3 || return
@@ -56,9 +58,9 @@ later_start() { appliance stop && power_on && cut_within "$starting" && comes_ba
 running() {
     inside sh -c 'while :; do cp -a /usr/lib/modules /var/copy; rm -r /var/copy; sync; done &' && cut_within 10 && comes_back
 }
-# VERSION: whether the node runs that image, and has marked it good.
+# `keeps VERSION` waits until the node runs that image and has marked it good.
 keeps() { within 120 status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
-# Cuts while the node marks the new image good, which takes about two seconds on this throttled disk.
+# Cuts the power while the node marks the new image good, which takes about two seconds on this throttled disk.
 keeping() {
     local began=$SECONDS
     offer second && inside node-agent upgrade "$url" || return
@@ -67,7 +69,7 @@ keeping() {
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -qx "[0-9.-]*" /run/cluster-os/system; do sleep 0.05; done'
     cut_within 2 && comes_back && keeps 0.1.0-20270102.000000
 }
-# After the cut the node has the new image, or accepts the upgrade again.
+# Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.
 upgrade() {
     offer third && inside sh -c "node-agent upgrade $url >/dev/null &" && cut_within "$upgrading" && comes_back || return
     status_has 'system     0.1.0-20270103.000000' || inside node-agent upgrade "$url"

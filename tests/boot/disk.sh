@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Three machines boot from copies of one disk, in QEMU with UEFI firmware. They get their addresses by DHCP, find each
-# other, lose power, and are the same nodes again. One gets an image that panics, and rolls back after three boot
-# attempts. It then marks a good image with k3s, which one command installs on all machines. Unsigned, changed and old
-# upgrades are refused. A machine whose data is damaged makes no new identity.
+# Boots three machines from copies of one disk image, in QEMU with UEFI firmware. They get their addresses by DHCP, find
+# each other, and keep their identities across a power cut. One is upgraded to an image that panics, and rolls back
+# after three boot attempts. It is then upgraded to a good image with k3s, which one command also installs on the other
+# machines. Unsigned, modified and old upgrades must be refused. A machine with a corrupt data partition must not create
+# a new identity.
 #
-#   tests/boot/disk.sh              LAB_BIN names built programs; else cargo builds release ones
+#   tests/boot/disk.sh              LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
@@ -35,8 +36,8 @@ cluster() {
 }
 
 install() { inside node-agent upgrade "$url" || because "the node does not take the upgrade"; }
-# The power is cut while all machines write, just after node1 has installed the image that panics. At the next boot
-# node1 has a second disk with the same labels (that of node2), and the DHCP server is late.
+# Cuts the power while all machines write, just after node1 has installed the image that panics. At the next boot, node1
+# has a second disk with the same partition labels (a copy of node2's), and the DHCP server answers late.
 power_cut() {
     local k router
     wait "$builds" && offer bad && install || return
@@ -63,7 +64,7 @@ TOML
     rm "$run/disks/node1.second"
     same
 }
-# The DHCP server answers only after the screen of node2 has reported its absence.
+# Suspends the DHCP server until the screen of node2 reports that it has no address.
 late_router() {
     local pid ended=0
     within 60 test -s "$run/node0/pid" && read -r pid _ <"$run/node0/pid" && kill -STOP "$pid" || return
@@ -88,7 +89,7 @@ stays() {
     same
 }
 
-# FILE CAUSE: the node refuses that upgrade, and names the cause.
+# `refuses FILE CAUSE` checks that the node refuses the upgrade FILE with a message that contains CAUSE.
 refuses() {
     local said
     ! said=$(inside node-agent upgrade "$1") || because "it takes $1: $said" || return
@@ -96,7 +97,8 @@ refuses() {
 }
 refusals() {
     refuses "$url" 'the same as' && inside wget -q -O /var/good "$url" || return
-    # The files have one changed byte in the image, no header, and a changed header.
+    # Three bad upgrade files are made: one with a changed byte in the image, one without a header, and one with a
+    # changed header.
     inside sh -c 'cp /var/good /var/changed && printf x | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
         tail -n +7 /var/good >/var/unsigned &&
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
@@ -105,7 +107,7 @@ refusals() {
     [ "$(inside sh -c 'rm /var/good /var/changed /var/unsigned /var/newer; cat /run/cluster-os/system')" = "$good" ] ||
         because "the status has another system"
 }
-# The file is on node2, which upgrades last: its reboot ends the command.
+# Checks `upgrade --all` from node2. That node upgrades last, because its reboot ends the command.
 all() {
     local said
     appliance exec 2 wget -q -O /var/good "$url" || return
@@ -118,7 +120,7 @@ all() {
 finds_nothing_to_do() {
     said=$(appliance exec 2 node-agent upgrade /var/good --all) && [[ $said == *'done: 3 machines have '* ]]
 }
-# The k3s is a stand-in. This checks that the machine has what the real one needs.
+# Checks that the machine meets the requirements of a real k3s, although the k3s in the image is a stand-in.
 fits_k3s() {
     local said
     said=$(inside node-agent k3s --check) || because "k3s would not start: $said" || return

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# The faults of a machine that boots from a disk, in QEMU with UEFI firmware: its disk is full, fails, loses its
-# partition, is read-only or damaged; its PID 1 hangs; its boot hangs. It never becomes another node, and says what is
-# wrong. This also checks its serial console, IPv6 router advertisements, and a larger disk.
+# Injects faults into a machine that boots from disk, in QEMU with UEFI firmware: a full, failing, read-only or corrupt
+# disk, a deleted partition, a hung PID 1, a hung boot. The node must never change its identity, and must report the
+# fault. Also checks the serial console, IPv6 router advertisements and disk growth.
 #
-#   tests/boot/faults.sh            LAB_BIN names built programs; else cargo builds release ones
+#   tests/boot/faults.sh            LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
@@ -14,9 +14,10 @@ image=$run/disks/node1.img
 
 start() { appliance 1 || because "the node does not start: $(tail -n 5 "$APPLIANCE_RUN/node1/console.log")"; }
 first_start() { start && inside node-agent info >"$run/before"; }
-# FILE: writes standard input to that file on the partition config.
+# `configure FILE` writes standard input to FILE on the partition `config`.
 configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
-# TEXT: the status and the console both report it as a problem.
+# `complains TEXT` checks that `node-agent status` and the console report the problem TEXT, and that the node is
+# unhealthy.
 complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
     ! is_healthy >"$run/said" && grep -q 'unable to use the disk' "$run/said" || because "its check says: $(<"$run/said")" || return
@@ -36,7 +37,7 @@ has_ipv6() {
     [[ $(inside ip -6 -o address show dev eth0) == *' fd99::5054:ff:fe99:1/64 '* ]] &&
         [[ $(inside ip -6 route show default) == *'via fe80::'* ]]
 }
-# Router advertisements must work with forwarding, which k3s switches on.
+# Checks that the machine accepts router advertisements even with IPv6 forwarding, which k3s enables.
 ipv6() {
     inside sh -c 'echo 1 >/proc/sys/net/ipv6/conf/all/forwarding' && (as_router ip address add fd99::1/64 dev lan nodad) || return
     as_router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
@@ -45,8 +46,8 @@ ipv6() {
 }
 
 megabytes() { inside df -m /var | awk 'END { print $2 }'; }
-# The disk grows, and gets a second upgrade key in PowerShell's encoding. An upgrade that is refused for its version has
-# passed the check of its signature.
+# Grows the disk, and installs a second upgrade key as UTF-16 with CRLF, as PowerShell writes it. The signature is
+# verified before the version, so a refusal for the same version proves that the key was accepted.
 larger() {
     local key=$run/other.pem
     appliance stop && truncate -s +1001M "$image" && openssl genpkey -algorithm ed25519 -out "$key" || return
@@ -57,19 +58,21 @@ larger() {
 }
 full() {
     is_healthy || return
-    # shellcheck disable=SC2016 # for the shell there
+    # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 999999)) /var/large
         cat /dev/zero >/var/rest; sync'
     complains '/var is full'
 }
-# The data partition is deleted from the GPT. Its file system is still full.
+# Deletes the data partition from the GPT; the node must restore it. The file system is still full from the previous
+# check.
 missing() {
     appliance stop && sfdisk --quiet --delete "$image" 3 && start && same_node || return
     shows 'the partition for data was missing' || because "the console does not say so" || return
     complains '/var is full' && inside sh -c 'rm /var/large /var/rest && sync' && is_healthy
 }
 failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && complains '/var cannot be written any more'; }
-# PID 1 ignores SIGSTOP, so its cgroup is frozen. The next boot repairs the disk that the check before has damaged.
+# Hangs PID 1 by freezing its cgroup, since PID 1 ignores SIGSTOP. The machine must reboot, which also repairs the file
+# system error of the previous check.
 frozen() {
     inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
     within 300 has_started 2 || because "the machine does not restart" || return
@@ -82,7 +85,7 @@ read_only() {
     [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
     [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
 }
-# The directory of the logs has lost its entries.
+# Corrupts the log directory by overwriting its first block. The node must keep its identity and run from memory.
 damaged() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
@@ -91,7 +94,8 @@ damaged() {
         complains 'this machine runs from memory, without k3s, and stores nothing: the data on /dev/vda3 is damaged'
 }
 
-# `e2fsck -p` deletes a file whose inode is cleared, and reports success. The table disables the unit `watchdog`.
+# Clears the inode of identity.json. `e2fsck -p` then deletes the file and reports success, but the node must not create
+# a new identity. This also disables the unit `watchdog` for the next check.
 repaired() {
     local data
     appliance stop && data="$image?offset=$(data_offset)" || return
@@ -104,21 +108,22 @@ repaired() {
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
 unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing feeds it"; }
 
-# TEXT: the console shows it at the next boot.
+# `explains TEXT` power-cycles the machine, and checks that the console shows TEXT.
 explains() { power_off && power_on && { within 240 shows "$1" || because "it does not say \"$1\""; }; }
 mistake() {
     APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6, column 1: unknown'
 }
 no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
 
-# This runs on a second machine, beside the other checks. /init blocks when it writes the name into a FIFO.
+# Runs on a second machine, in parallel with the other checks. Replaces /var/lib/cluster-os/name with a FIFO, so that
+# /init blocks on writing that file at the next boot.
 hang() {
     export APPLIANCE_RUN=$run/hang
     start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
     within 600 shows 'the start has made no progress' || because "it hangs for ever" || return
     within 120 has_loaded 3 || because "the machine does not restart"
 }
-# NUMBER: the firmware has started the loader so often.
+# `has_loaded NUMBER` succeeds if the firmware has started the boot loader at least NUMBER times.
 has_loaded() { [ "$(grep -ac 'BdsDxe: starting' "$APPLIANCE_RUN/node1/console.log")" -ge "$1" ]; }
 hung() { wait "$hanging" || because "$(tail -n 1 "$run/hung")"; }
 

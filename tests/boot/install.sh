@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# A machine boots from a stick, in QEMU with UEFI firmware. It uses the address and the time server in node.yaml, and
-# allows only the logins there. It is installed on a disk, and is the same node without the stick.
+# Boots a machine from a simulated USB stick, in QEMU with UEFI firmware. It must use the address and the time server in
+# node.yaml, and allow only the logins configured there. It is then installed on a disk, and must keep its identity when
+# the stick is removed.
 #
-#   tests/boot/install.sh           LAB_BIN names built programs; else cargo builds release ones
+#   tests/boot/install.sh           LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 
-# An NTP server on the machines' network, which is an hour ahead. It starts after the machine's first attempt has
-# failed.
+# Runs an NTP server whose clock is an hour ahead. The server starts only after the machine's first query has failed.
 serve_time() {
     within 300 shows 'no time server answers yet: 10.99.0.254' || return
     # shellcheck disable=SC2016 # perl's variables
@@ -26,11 +26,11 @@ serve_time() {
 is_ahead() { [ "$(inside date +%s)" -gt $(($(date +%s) + 3000)) ]; }
 time_of_network() { within 120 is_ahead || because "its clock says $(inside date): $(inside initctl logs -n 5 time)"; }
 
-# The address comes from node.yaml, which names no interface. dnsmasq would give the machine another address.
+# Checks a static address in a node.yaml that names no interface. DHCP would give the machine a different address.
 static() {
     local said
     mkdir -p "$run/disks" && truncate -s 3G "$run/disks/node1.second" || return
-    # The second disk has a foreign file system.
+    # The second disk gets an unrelated file system, which `node-agent install` must not overwrite without --erase.
     mke2fs -q -F -t ext4 "$run/disks/node1.second" 100M || return
     serve_time &
     said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\n'
@@ -50,12 +50,12 @@ static() {
     inside node-agent info >"$run/before"
 }
 
-# KEY COMMAND...: runs COMMAND in the machine by SSH.
+# `by_ssh KEY COMMAND...` runs COMMAND on the machine over SSH, with the private key KEY.
 by_ssh() {
     local pid key=$1
     shift
     read -r pid _ <"$run/node0/pid"
-    # With a terminal, dbclient would ask for a password.
+    # setsid detaches dbclient from the terminal, on which it would ask for a password.
     setsid nsenter -t "$pid" -n dbclient -y -y -i "$key" root@10.99.0.77 "$@" </dev/null
 }
 has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
@@ -69,7 +69,7 @@ login() {
     types root
     within 30 shows 'Password: ' && types 'a password' && within 30 shows '~ # ' ||
         because "the password is not accepted: $(tail -n 3 "$run/node1/console.log")" || return
-    # shellcheck disable=SC2016 # for the shell there
+    # shellcheck disable=SC2016 # the guest's shell expands it
     types 'echo "$(hostname) has $((6 * 7))"'
     within 30 shows 'node1 has 42' || because "no shell on the console: $(tail -n 3 "$run/node1/console.log")"
 }
@@ -90,7 +90,7 @@ install() {
     [[ $(refuses /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
-    # This waits on the console, since the firmware and the loader would read a shell command as key presses.
+    # The console is polled, not the shell: the firmware and the boot loader would read a shell command as key presses.
     within 300 has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
@@ -102,12 +102,14 @@ install() {
     within 60 same_node
 }
 
-# The stick is removed. The address is on a VLAN of the interface with this MAC address.
+# Boots from the installed disk, without the stick. node.yaml now puts the address on a VLAN, and selects the interface
+# by its MAC address.
 alone() {
     local said tagged=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
     appliance stop
     mv "$run/disks/node1.img" "$run/stick" && mv "$run/disks/node1.second" "$run/disks/node1.img" || return
-    # The unit table has Windows line endings, and node.yaml has a newer copy that a browser has renamed.
+    # Two user errors are simulated: a unit table with CRLF line endings, and a newer node.yaml that a browser has saved
+    # as `node (1).yaml`.
     printf '[unit.own]\r\nexec = ["sleep", "1d"]\r\n' |
         LC_ALL=C.UTF-8 mcopy -i "$run/disks/node1.img@@513M" - ::units.d/küche.toml &&
         touch -d tomorrow "$run/node (1).yaml" && mcopy -m -i "$run/disks/node1.img@@513M" "$run/node (1).yaml" :: || return
@@ -119,7 +121,7 @@ alone() {
         because "a unit of the partition config is not up: $said" || return
     said=$(inside ip -4 -o address show scope global)
     [[ $said == *"eth0.20 "*" 10.99.20.7/24 "* && $said != *" eth0 "* ]] || because "its addresses are: $said" || return
-    # node.yaml allows no login any more.
+    # The new node.yaml has no `login` section, so SSH and the password must be gone.
     said=$(inside netstat -ltn) || because "netstat fails: $said" || return
     [[ $said != *:22\ * ]] || because "a port for logins is open: $said" || return
     said=$(inside initctl status ssh)

@@ -4,7 +4,7 @@
 #
 #   tests/boot/lease.sh
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -26,7 +26,8 @@ mount -t proc proc /proc && mount -t sysfs sysfs /sys
 ip netns add router && ip link add eth0 type veth peer name lan netns router && ip link set eth0 up
 ip -n router link set lan up
 
-# NETWORK OPTION...: a router with the address NETWORK.1 and no other.
+# `router NETWORK OPTION...` replaces the DHCP server by one at NETWORK.1 that leases NETWORK.20. The options are passed
+# to dnsmasq.
 server=
 router() {
     local network=$1
@@ -40,7 +41,7 @@ router() {
 }
 has() { [[ $(ip -4 -o address show dev eth0) == *" $1 "* ]]; }
 said() { ip -4 -o address show dev eth0 && ip route && cat /run/said; }
-# `dhcp` sends this signal to the client when the carrier returns.
+# Makes udhcpc renew its lease. The appliance's script `dhcp` sends the same signal when the carrier returns.
 replug() { kill -USR1 "$client"; }
 
 first() {
@@ -51,7 +52,8 @@ first() {
     within 5 grep -qx 'nameserver 10.99.1.1' /etc/resolv.conf || because "no name server: $(cat /etc/resolv.conf)" || return
     [[ $(ip route show default) == 'default via 10.99.1.1 dev eth0 '* ]] || because "no default route: $(said)"
 }
-# A renewal keeps the addresses that others have added, as k3s does. `lease` writes the name servers at each renewal.
+# Checks that a renewal keeps addresses that other programs, such as k3s, have added. `lease` rewrites dns-eth0 at each
+# renewal, which shows that one has happened.
 others_stay() {
     ip address add 10.99.1.200/32 dev eth0 && rm /run/cluster-os/dns-eth0 && replug
     within 30 test -e /run/cluster-os/dns-eth0 || because "no renewal: $(said)" || return

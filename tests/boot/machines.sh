@@ -1,5 +1,5 @@
-# Functions for the tests of machines that boot from a disk. Their image and disks are in $run, which is removed at the
-# exit. Sourced, not run. On a host that cannot run them, it reports a skip and exits.
+# Functions for the tests of machines that boot from a disk. The image and the disks are in $run, which is removed on
+# exit. The tests source this file. On a host that cannot run the machines, it reports a skip and exits.
 # shellcheck shell=bash
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -14,7 +14,7 @@ fi
 run=$(mktemp -d)
 export APPLIANCE_RUN=$run APPLIANCE_IMAGE=$run/image APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-cloud-amd64}
 export APPLIANCE_KEY=$run/key.pem
-# shellcheck disable=SC2034 # for the caller
+# shellcheck disable=SC2034 # read by the scripts that source this file
 url=http://10.99.0.254/clusteros.upgrade
 
 appliance() { "$repo/images/appliance/run" "$@"; }
@@ -29,29 +29,30 @@ clean() {
 }
 trap clean EXIT
 
-# FILE DAY [WORDS [ARGUMENT...]]: builds an image of that day of January 2027 into FILE, with more kernel arguments.
-# tests/kit/guest.sh has the reason for norandmaps.
+# `build FILE DAY [KERNEL_ARGS [ARGUMENT...]]` builds the image $run/FILE, with a version dated DAY days after 1 January
+# 2027. The other arguments go to images/appliance/disk/build. tests/kit/guest.sh explains norandmaps.
 build() {
     APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=norandmaps${3:+ $3} \
         "$repo/images/appliance/disk/build" "${@:4}"
 }
-# [ARGUMENT...]: the image that the disks are copies of. Also $run/k3s, a stand-in for --k3s.
+# `first [ARGUMENT...]` creates the signing key, and builds the image from which the disks are copied. It also writes
+# $run/k3s, a stand-in binary for --k3s.
 # shellcheck disable=SC2120
 first() {
     printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
     openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
 }
-# FILE: serves the upgrade file of that build at $url.
+# `offer FILE` serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
 
-# Switches node1 on, and does not wait for a node.
+# Powers node1 on, without waiting for it to boot.
 power_on() {
     rm -rf "$run/node1"
     "$repo/images/appliance/run" 1 >/dev/null 2>&1 &
     powering=$!
     within 60 test -e "$run/node1/pid"
 }
-# Pulls the plugs.
+# Cuts the power of all machines.
 power_off() {
     [ -z "${powering:-}" ] || kill "$powering" 2>/dev/null
     appliance stop
@@ -59,22 +60,22 @@ power_off() {
     powering=
 }
 
-# TEXT: the console of node1 shows it.
+# `shows TEXT` succeeds if the console log of node1 contains TEXT.
 shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
-# TEXT: types it at that console, with Enter.
+# `types TEXT` types TEXT and Enter on the console of node1.
 types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
-# TEXT: the status of node1 has it.
+# `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
-# NUMBER: whether node1 has booted that often since its power came on.
+# `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
-# node1 has the identity that $run/before has.
+# Checks that node1 still has the identity that was saved in $run/before.
 same_node() {
     inside node-agent info >"$run/after"
     cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
 }
 # Prints the offset of the data partition on the disk of node1, in bytes.
 data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiontable.partitions[2].start') * 512)); }
-# COMMAND...: executes it in the network namespace of the machines' router.
+# `as_router COMMAND...` replaces this shell with COMMAND, in the network namespace of the machines' DHCP server.
 as_router() {
     local pid
     read -r pid _ <"$run/node0/pid" && exec nsenter -t "$pid" -n "$@"

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Two machines under Debian's cloud kernel, in QEMU, with clusteros-init as the kernel's own PID 1: kernel wg0, gossip
-# over a virtual wire, ping through the tunnel, power-off by signal.
+# Boots two QEMU machines with Debian's cloud kernel and clusteros-init as PID 1. It checks kernel WireGuard, gossip
+# over the virtual network, pings through the tunnel, and power-off by a signal.
 #
-#   tests/boot/run.sh              LAB_BIN names built programs; else cargo builds release ones
+#   tests/boot/run.sh              LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -37,8 +37,8 @@ clean() {
 }
 trap clean EXIT
 
-# K SECONDS COMMAND: runs COMMAND in the shell of machine K and prints what it printed; its exit status, or 124 when it
-# took longer.
+# `guest K SECONDS COMMAND` runs COMMAND in machine K's serial shell, and prints its output. It returns COMMAND's exit
+# status, or 124 after SECONDS.
 guest() {
     local dir=$run/node$1 mark=done.$RANDOM.$RANDOM line end=$((SECONDS + $2))
     local ours='' part=''
@@ -46,7 +46,7 @@ guest() {
     exec 3<>"$dir/shell.in" 4<>"$dir/shell.out"
     printf 'echo begin.%s""; ( %s\n) 2>&1; echo %s""=$?\n' "$mark" "$3" "$mark" >&3
     while [ "$SECONDS" -lt "$end" ]; do
-        # A line may come in pieces.
+        # A read that times out may return part of a line, which is kept for the next read.
         if ! IFS= read -r -t 1 line <&4; then
             part+=$line
             continue
@@ -56,7 +56,7 @@ guest() {
             exec 3>&- 4>&-
             return "${line##*"$mark"=}"
         fi
-        # Earlier lines are the late output of a command that timed out.
+        # Lines before the begin marker are late output of an earlier command that timed out.
         [ -z "$ours" ] || printf '%s\n' "$line"
         [[ $line != *"begin.$mark" ]] || ours=yes
     done
@@ -64,13 +64,13 @@ guest() {
     return 124
 }
 
-# K: the name and the wg0 address of machine K
+# `address K` prints machine K's address on wg0.
 address() { guest "$1" 10 'ip -4 -o address show dev wg0' | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
 key() { guest "$1" 10 'wg show wg0 public-key'; }
 other() { echo $((3 - $1)); }
 console() { echo "$run/node$1/console.log"; }
 
-# The command returns when the machines, which know only the cluster's key, are a cluster. They keep running.
+# Checks that two machines that are given only the cluster key form a cluster. They keep running for the later checks.
 cluster() {
     local said
     said=$(APPLIANCE_WORDS=-b appliance 2 2>&1) || because "no cluster: $(tail -n 1 <<<"$said")" || return
@@ -80,9 +80,9 @@ cluster() {
     ! appliance 1 2>"$checks/said" || because "it boots machines beside those that are on" || return
     grep -q 'run stop$' "$checks/said" || because "with machines on it says: $(<"$checks/said")"
 }
-# Machines of this run that are on.
+# Prints the pids of this test's QEMU processes.
 machines() { pgrep -f "qemu-system-x86_64 .*$run/initramfs.cpio"; }
-# Ctrl-C while the machines are waited for ends them.
+# Checks that Ctrl-C stops the machines while images/appliance/run waits for them.
 interrupted() {
     local runner ended=0
     # A shell without job control makes background commands ignore SIGINT.
@@ -125,7 +125,7 @@ kernel_wg0() {
     done
 }
 
-# The unit is gossipd, and it sees both; no serf(1) is in the machine.
+# `knows_other K` succeeds if gossip on machine K sees both machines as alive.
 knows_other() { guest "$1" 10 'node-agent status --json' | jq -e '.gossip.alive == 2'; }
 gossip() {
     local k
@@ -153,7 +153,7 @@ tunnel() {
     done
 }
 
-# PID 1 uses the time since boot, so a step of the wall clock does not change its timers.
+# Checks that steps of the wall clock do not disturb PID 1, whose timers use the time since boot.
 clock_jumps() {
     local to
     for to in '1970-01-01 00:01:00' '2100-01-01 00:00:00'; do
@@ -165,16 +165,16 @@ clock_jumps() {
     done
 }
 
-# The kernel has passed an unknown argument to PID 1, which must not break `initctl reexec`.
+# Checks that `initctl reexec` works although the kernel has passed an unknown argument, -b, to PID 1.
 renewal() {
     guest 1 10 'tr "\0" "\n" </proc/1/cmdline' | grep -x -e -b || because "the kernel passed no -b" || return
     guest 1 20 'initctl reexec' || because "PID 1 does not go on: $(guest 1 10 'initctl reexec' | tail -n 1)"
 }
 
 is_off() { [ -e "$run/node$1/exit" ]; }
-# K SIGNAL: machine K powers off at that signal.
+# `power_off K SIGNAL` sends SIGNAL to PID 1 of machine K, and checks that the machine powers off cleanly.
 power_off() {
-    # PID 1 recognises the mount of a disk by the name of its source alone.
+    # This tmpfs stands in for a disk: PID 1 recognises a disk mount only by the name of its source.
     guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' || because "no disk can be mounted" || return
     guest "$1" 1 "kill -$2 1" >/dev/null
     within 30 is_off "$1" || because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return

@@ -134,7 +134,7 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
     let kill = directory.join("cgroup.kill");
     need!("a_unit_starts_in_a_cgroup", (!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
     fs::write(kill, "1").expect("it is killed");
-    // With this process the cgroup cannot be removed and created again.
+    // A foreign process in the cgroup keeps PID 1 from removing and recreating it.
     let mut guest = std::process::Command::new("sleep").arg("1000").spawn().expect("sleep");
     fs::write(directory.join("cgroup.procs"), guest.id().to_string()).expect("it takes a process");
     let node = tree.node("killed", WEB, "");
@@ -155,7 +155,7 @@ fn guest_is(tree: &Tree, pid: u32) -> bool {
 fn a_root_cgroup_is_emptied_during_a_fork_storm() {
     need!("a_root_cgroup_is_emptied", no_cgroup2());
     let tree = Tree::new("storm");
-    // The storm exits by itself, since an emulated processor is slow enough without it.
+    // The fork storm ends by itself, because it would slow an emulated CPU down too much.
     let storm = "for one in 1 2; do (for two in $(seq 100); do sleep 0.1 & sleep 0.02; done) & done";
     let node = tree.node("storm", WEB, storm);
     node.wait_state("web", "up");

@@ -140,8 +140,7 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
     let tree = Tree::new("visitors");
     let (procs, over) = (tree.path.join("cgroup.procs"), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        // Like a process of `docker exec`: it is in the root cgroup for a moment, and has no pid
-        // in the node's namespace.
+        // Simulates `docker exec`: its process is briefly in the root cgroup, and has no pid in the node's namespace.
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 let visitor = Command::new("sh").args(["-c", "read line"]).stdin(Stdio::piped()).spawn();
@@ -173,7 +172,7 @@ fn foreign_processes_in_the_root_cgroup_only_delay_the_start() {
 #[test]
 fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
     need!("a_unit_that_leaves_child_cgroups_behind_starts_again", no_controllers());
-    // Like a container engine whose containers survive it.
+    // Simulates a container engine whose containers outlive it.
     let creates_children = "cd /sys/fs/cgroup$(sed -n s/^0:://p /proc/self/cgroup) && mkdir -p own pod && echo $$ >own/cgroup.procs && \
                    echo +memory +pids >cgroup.subtree_control && echo 77 >pod/pids.max; \
                    sh -c 'echo $$ >pod/cgroup.procs; exec setsid sleep 1000' & exec sleep 1000";
@@ -184,7 +183,7 @@ fn a_unit_that_leaves_child_cgroups_behind_starts_again() {
         node.wait_state("web", "up");
         let mut pods = vec!["web.service/pod".to_owned()];
         for main_cgroup in ["main-1", "main-2"] {
-            // When `sleep` runs, the process has also left the process group.
+            // Once the process has executed `sleep`, it has also left the process group.
             let sleeps =
                 |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
             let one = |pod: &String| matches!(&tree.procs(pod)[..], [pid] if sleeps(pid));

@@ -1,4 +1,4 @@
-//! Tests the cgroups of a machine with a real `clusteros-init`. The test itself runs as one of its units.
+//! Tests cgroups on a machine whose PID 1 is `clusteros-init`. The test itself runs as one of its units.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the tests of cgroups with cgroup v2 only and all its controllers, under Debian's cloud kernel in QEMU.
-# clusteros-init is the machine's PID 1, and the tests are one of its units.
+# Runs the cgroup tests in a QEMU guest with Debian's cloud kernel, where cgroup v2 has all controllers. clusteros-init
+# is the guest's PID 1, and the tests are one of its units.
 #
 #   images/appliance/build && tests/cgroup/machine.sh
 #

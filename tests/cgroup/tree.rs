@@ -12,7 +12,7 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::kit::{self, Node, Plan, SOON, wait_until, within};
 
-/// The mount of the whole cgroup tree of version 2, and the cgroup below which tests may create others.
+/// The mount point of the cgroup v2 hierarchy, and the cgroup below which tests may create their own.
 #[derive(Clone)]
 pub struct CgroupBase {
     pub mount: PathBuf,
@@ -34,13 +34,13 @@ pub fn no_controllers() -> Option<String> {
     })
 }
 
-/// The base for the cgroups of all tests, which is searched only once.
+/// The parent cgroup for all tests. The result is cached.
 pub fn cgroup_base() -> Result<CgroupBase, String> {
     static BASE: OnceLock<Result<CgroupBase, String>> = OnceLock::new();
     BASE.get_or_init(find).clone()
 }
 
-/// Searches the mount, and enables all controllers for the cgroups of the tests.
+/// Finds the cgroup v2 mount, and enables all controllers for the cgroups of the tests.
 fn find() -> Result<CgroupBase, String> {
     let text = |path: &str| fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
     let mountinfo = text("/proc/self/mountinfo")?;
@@ -109,7 +109,7 @@ impl Tree {
         Plan::new(name).table(table).started_as(&self.entry(namespaces, before, "{}")).start()
     }
 
-    /// A shell command that enters the cgroup and the namespaces in this way, and then executes `call`.
+    /// A shell command that enters this cgroup, unshares `namespaces`, runs `before`, and then executes `call`.
     pub fn entry(&self, namespaces: &str, before: &str, call: &str) -> String {
         let directory = kit::directory("enter");
         let [outer, inner] = ["outer", "inner"].map(|script| directory.join(script));
@@ -176,7 +176,7 @@ pub fn ask(node: &Node, unit: u16, wish: Operation) {
 pub fn wait_restarted(node: &Node, unit: &str, before: i32) -> i32 {
     let mut now = None;
     wait_until(&format!("{unit} is up anew"), SOON, || {
-        // One reading: a second one may already have the next process, which is not up yet.
+        // Reads the status only once: a second read could show the next process, which is not up yet.
         let line = node.unit(unit);
         // The first state is the current one. Those after it belong to the history.
         let is_up = line.split("\"state\":").nth(1).is_some_and(|rest| rest.starts_with("\"up\""));

@@ -44,7 +44,7 @@ fn recovery_timeout() -> Duration {
     Duration::from_secs(120) * factor.unwrap_or(1)
 }
 
-/// The unit table. With `dice` it has random changes.
+/// The unit table. If `dice` is given, the table gets random changes.
 fn table(dice: Option<&mut Dice>) -> String {
     let often = "backoff = \"10ms..200ms\"\nstop-timeout = \"10s\"\n";
     let mut units: Vec<String> = Vec::new();
@@ -167,8 +167,8 @@ fn open(node: &Node) -> String {
     found.join(", ")
 }
 
-/// The smallest number of open descriptors of PID 1 within a second. While it reads a table it has two more: the exec
-/// pipe of the reader, and the file for the result.
+/// The minimum number of open descriptors of PID 1 over one second. While a table is being read, PID 1 has two more:
+/// the exec pipe of the reader process, and the result file.
 fn min_descriptors(node: &Node) -> usize {
     let mut least = usize::MAX;
     within(Duration::from_secs(1), || {
@@ -178,8 +178,8 @@ fn min_descriptors(node: &Node) -> usize {
     least
 }
 
-/// The number of descriptors of PID 1 with the first table. It reloads that table until the number is constant, since
-/// later reloads close the pipes of removed units.
+/// The number of descriptors of PID 1 with the initial table. Reloads that table until the number is stable, because
+/// the pipes of removed units are closed only at a later reload.
 fn stable_descriptors(node: &Node) -> usize {
     let mut counts = Vec::new();
     while counts.len() < 4 || counts[counts.len() - 4..].iter().any(|count| *count != counts[counts.len() - 1]) {
@@ -265,7 +265,7 @@ fn disturb(node: &Node, dice: &mut Dice, pids_cgroup: &PidsCgroup, stopped: &mut
                 Operation::Reload,
             ]);
             if !status.units.is_empty() {
-                queue_request(node, &read_status, dice.below(status.units.len() as u64) as usize, wish);
+                queue_request(node, &status, dice.below(status.units.len() as u64) as usize, wish);
             }
             "requests"
         }
@@ -306,10 +306,10 @@ fn lines(node: &Node) -> usize {
         let files = [3, 2, 1].map(|number| format!("log/cluster-os/talk{at}.log.{number}"));
         let text: String = files.iter().map(|file| node.read(file)).collect::<String>()
             + &node.read(&format!("log/cluster-os/talk{at}.log"));
-        // These lines are from the shell itself: about a lack of processes, and about an exited child.
+        // Skips the shell's own messages about failed forks and exited children.
         for line in text.lines().filter(|line| !line.contains(" sh: ") && !line.ends_with("Z Terminated")) {
-            let words: Vec<&str> = line.split(' ').collect();
-            let [_, pid, number] = words[..] else { panic!("talk{at}: a torn line: {line:?}") };
+            let fields: Vec<&str> = line.split(' ').collect();
+            let [_, pid, number] = fields[..] else { panic!("talk{at}: a torn line: {line:?}") };
             let number: u64 = number.parse().unwrap_or_else(|_| panic!("talk{at}: a torn line: {line:?}"));
             let before = last.insert(pid.to_owned(), number).unwrap_or(0);
             assert_eq!(number, before + 1, "talk{at}, pid {pid}: after line {before}");
@@ -368,7 +368,7 @@ fn nothing_is_lost_in_chaos() {
     wait_healthy(&node);
     let pids_cgroup = PidsCgroup::new(&node);
     let resident = |node: &Node| node.fact("VmRSS");
-    // A first change of everything, so that buffers that grow only once have grown.
+    // Warms up, so that buffers that grow only once have reached their final size.
     reload(&node, &table(Some(&mut dice)));
     within(Duration::from_secs(2), || false);
     let before = (stable_descriptors(&node), resident(&node));

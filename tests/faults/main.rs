@@ -1,5 +1,5 @@
-//! Runs every scenario again and again, and each time another system call of PID 1 fails: the n-th one for every n,
-//! with each of seven errors.
+//! Runs every scenario repeatedly, and injects an error into one system call of PID 1 in each run: the n-th call for
+//! every n, with each of seven errors.
 //!
 //! A tracer makes the call of a real PID 1 fail. So no call is left out, whether it comes from `sys`, the standard
 //! library, nix or libc, and the released program needs no code for this. The children are not traced: PID 1 handles
@@ -61,11 +61,11 @@ const ERRORS: [(&str, Errno); 7] = [
 enum Outcome {
     /// The run went as planned.
     Done,
-    /// PID 1 made fewer system calls than the number of the failing one.
+    /// The fault was not injected: PID 1 made too few system calls.
     NotReached,
     /// PID 1 reported the cause, and started nothing.
     Refused,
-    /// There was no memory. PID 1 reported that, and only reaped from then on.
+    /// An allocation failed. PID 1 reported that, and from then on only reaped children.
     Rescued,
 }
 
@@ -196,10 +196,10 @@ fn run_cases(cases: &[Case], end: Option<Instant>) -> (Vec<String>, BTreeMap<(&'
     (wrong.into_inner().expect("wrong"), counts.into_inner().expect("counts"))
 }
 
-/// The case in `SCENARIO:NUMBER:ERROR`.
+/// Parses a case in the form `SCENARIO:NUMBER:ERROR`.
 fn one(asked: &str) -> Option<Case> {
-    let words: Vec<&str> = asked.split(':').collect();
-    let [name, at, error] = words[..] else { return None };
+    let fields: Vec<&str> = asked.split(':').collect();
+    let [name, at, error] = fields[..] else { return None };
     let scenario = scenarios().find(|scenario| scenario.name == name)?;
     let (_, errno) = ERRORS.into_iter().find(|(known, _)| *known == error)?;
     Some(Case { scenario, fault: Fault { at: at.parse().ok()?, errno } })

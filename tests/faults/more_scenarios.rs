@@ -142,8 +142,8 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "wrap",
         plan: || {
             let script = "trap 'echo winch >> @/events' WINCH; echo up >> @/events; while [ ! -e @/go ]; do sleep 0.01; done; exit 9";
-            let words = ["-g", "-s", "-r", "USR1:WINCH", "-e", "9", "-p", "TERM", "--", "sh", "-c", script];
-            Plan::new("wrap").arguments(&words)
+            let arguments = ["-g", "-s", "-r", "USR1:WINCH", "-e", "9", "-p", "TERM", "--", "sh", "-c", script];
+            Plan::new("wrap").arguments(&arguments)
         },
         execute: |run| {
             run.events("up", 1)?;
@@ -162,7 +162,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.settled(1)?;
             // RTMAX - 1 makes PID 1 access an invalid address.
             run.signal(63);
-            // Without a saved snapshot PID 1 cannot continue. It must have logged that it could not save one.
+            // PID 1 cannot recover without a saved snapshot. In that case it must have logged the failure to save one.
             let lacks = |node: &Node| node.read("out").contains("unable to keep a snapshot");
             let reaps = |node: &Node| node.read("out").contains("; keeping the children and reaping");
             run.until("it went on", |node| node.read("out").contains("it had broken") || (lacks(node) && reaps(node)))?;

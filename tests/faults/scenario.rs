@@ -114,7 +114,7 @@ impl Run {
         let _ = queue(self.node.pid, SIGNAL, number(Request { unit: UnitId(0), wish }, 1));
     }
 
-    /// Sends `signal` until `done` holds. It is sent again only if PID 1 has logged `refused`, and at most four times.
+    /// Sends `signal` until `done` holds. Retries only if PID 1 has logged the text `refused`, and at most four times.
     pub fn signal_with_retry(
         &mut self,
         signal: i32,
@@ -447,16 +447,16 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "forward",
         plan: || {
-            let hear = "trap 'echo winch >> @/events' WINCH; trap 'echo hup >> @/events' HUP; echo a >> @/events; while :; do sleep 0.01; done";
+            let trap_script = "trap 'echo winch >> @/events' WINCH; trap 'echo hup >> @/events' HUP; echo a >> @/events; while :; do sleep 0.01; done";
             Plan::new("forward").table(&format!(
-                "[unit.a]\nexec = [\"sh\", \"-c\", \"{hear}\"]\nforward = [\"WINCH\"]\nreload-signal = \"HUP\"\nstop-timeout = \"400ms\"\n"
+                "[unit.a]\nexec = [\"sh\", \"-c\", \"{trap_script}\"]\nforward = [\"WINCH\"]\nreload-signal = \"HUP\"\nstop-timeout = \"400ms\"\n"
             ))
         },
         execute: |run| {
             run.events("a", 1)?;
             run.settled(1)?;
-            // PID 1 forwards signals only to units that are up. It may learn that long after the
-            // unit has written its line.
+            // PID 1 forwards signals only to units that are up, and may mark a unit as up long after it has written its
+            // line.
             let up =
                 |node: &Node| node.unit("a").contains("\"state\":\"up\"") || node.read("out").contains("a is up after");
             run.until("a is up", up)?;

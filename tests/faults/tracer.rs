@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 /// The system call that fails, and its error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The number of the call, from 1. The calls of libc before `main` do not count.
+    /// The position of the call in the trace, counted from 1. The calls of libc before `main` do not count.
     pub at: usize,
     pub errno: Errno,
 }
@@ -20,7 +20,7 @@ pub struct Fault {
 /// The observed system calls of PID 1.
 #[derive(Debug, Default)]
 pub struct Trace {
-    /// The numbers of all calls that can fail, in order.
+    /// The system call numbers of all calls that can fail, in order.
     pub calls: Vec<i64>,
     /// The call that was made to fail; `None` if PID 1 made fewer calls.
     pub failed: Option<i64>,
@@ -43,7 +43,7 @@ const INFALLIBLE_CALLS: &[i64] = &[
     libc::SYS_execve,
 ];
 
-/// Traces `pid`, a shell that will become `program`, to its end. `ready` is called when the tracer is attached. The
+/// Traces `pid`, a shell that will execute `program`, until it exits. Calls `ready` once the tracer is attached. The
 /// children of `pid` are not traced.
 pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce()) -> Result<Trace, Errno> {
     let pid = Pid::from_raw(pid);
@@ -61,8 +61,8 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 let mut registers = ptrace::getregs(pid)?;
                 let call = registers.orig_rax.cast_signed();
                 masks += usize::from(call == libc::SYS_rt_sigprocmask);
-                // The first change of the signal mask is the first instruction of the program. The second one is
-                // the first call of `main`.
+                // The program sets its signal mask twice: at its entry point, and first thing in `main`. Counting
+                // starts there.
                 if masks >= 2
                     && !INFALLIBLE_CALLS.contains(&call)
                     && !cannot_fail(pid, call, registers.rdi, registers.rsi)
@@ -73,7 +73,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                     {
                         trace.failed = Some(call);
                         injected_errno = Some(fault.errno);
-                        // A close that fails has closed the descriptor nevertheless, so the call is performed.
+                        // A failed close(2) still closes the descriptor, so this call is not suppressed.
                         if call != libc::SYS_close {
                             registers.orig_rax = u64::MAX;
                             ptrace::setregs(pid, registers)?;
@@ -92,7 +92,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
             Ok(WaitStatus::PtraceEvent(_, _, libc::PTRACE_EVENT_EXEC)) => {
                 let here = std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
                 trace.reexeced |= ours;
-                // This stop is within exec. The calls of libc do not count this time either.
+                // This ptrace stop is inside execve. The startup calls of libc are skipped again.
                 (ours, inside, masks) = (here, true, 0);
             }
             Ok(WaitStatus::Stopped(_, stopped)) => signal = Some(stopped),
@@ -107,9 +107,8 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
     }
 }
 
-/// Whether this call cannot fail. A close of a directory has no error on Linux: only `flush` can cause one, which
-/// directories do not have, and the standard library relies on that. The calls for the flags of a descriptor fail only
-/// if it is not open.
+/// Whether this call cannot fail. On Linux close(2) never fails for a directory, which has no `flush` operation; the
+/// standard library relies on that. Getting or setting descriptor flags fails only if the descriptor is not open.
 fn cannot_fail(pid: Pid, call: i64, fd: u64, what: u64) -> bool {
     let directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
     let flags = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(what));

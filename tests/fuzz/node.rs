@@ -62,8 +62,8 @@ pub fn clients(bytes: &[u8]) {
     take(&mut node, conn_id);
 }
 
-/// Causes any events in any order. Each event has four bytes: its kind, the time before it, and the number
-/// of data bytes that follow.
+/// Feeds arbitrary events to a node. Each event has a four-byte header with its kind, the delay before it, and the
+/// number of data bytes that follow.
 pub fn nodes(bytes: &[u8]) {
     let mut rng = Lcg(2);
     let mut now = Time::ZERO + Duration::from_secs(1);
@@ -90,7 +90,7 @@ pub fn nodes(bytes: &[u8]) {
             _ => {}
         }
         drain(&mut node, &mut rng, now, &mut conn_ids);
-        // A timeout that starts now may already be over after a long pause, so there may be several ticks.
+        // After a long pause a newly armed timeout may already have expired, so several ticks may be needed.
         let mut ticks = 0;
         while ticks == 0 || node.deadline().is_some_and(|due| due <= now) {
             node.handle(now, Event::Tick, &mut rng);

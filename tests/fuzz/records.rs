@@ -29,9 +29,9 @@ fn valid_record() -> &'static (Keyring, Record, Tags) {
     })
 }
 
-/// Parses tags from lines `TAG=VALUE`: alone, and as changes to the tags of a valid record. A line `-TAG`
-/// removes a tag. Without the node's private key no tags may result in another record than the signed one.
-/// An error must be one line.
+/// Parses lines of `TAG=VALUE` as a record: once alone, and once applied to the tags of a valid record. A line `-TAG`
+/// removes a tag. Without the node's private key, the signed record must be the only one that is accepted. An error
+/// must be one line.
 pub fn records(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let given: Tags = text.lines().filter_map(|line| line.split_once('=')).map(owned).collect();
@@ -59,9 +59,12 @@ fn read(name: &str, tags: &Tags) {
     match Record::decode(name, tags, keyring) {
         // The first generation is not signed.
         Ok(read) => assert_eq!(Record { first: None, ..read }, *record),
-        Err(flaw) => {
-            let said = flaw.to_string();
-            assert!(!said.is_empty() && said.len() < 1024 && !said.chars().any(char::is_control), "{said:?}");
+        Err(error) => {
+            let message = error.to_string();
+            assert!(
+                !message.is_empty() && message.len() < 1024 && !message.chars().any(char::is_control),
+                "{message:?}"
+            );
         }
     }
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Fuzzes every target for a while, from the seeds in tests/fuzz/corpus. It needs a C++ compiler, but no nightly Rust: a
-# pass of LLVM instruments the branches.
+# Fuzzes every target for a fixed time, starting from the seeds in tests/fuzz/corpus. It needs a C++ compiler, but no
+# nightly Rust, since LLVM's SanitizerCoverage pass instruments the code.
 #
 #   tests/fuzz/run.sh                 every target for FUZZ_SECONDS (4) each
 #   tests/fuzz/run.sh TARGET...       only these
@@ -32,7 +32,7 @@ if [ "$#" = 0 ]; then
 fi
 mkdir -p "$out/broken"
 
-# TARGET: fuzzes it, on one processor.
+# `fuzz TARGET` fuzzes TARGET in one process, and stores its log and exit status in $out.
 fuzz() {
     mkdir -p "$out/corpus/$1"
     FUZZ_TARGET=$1 "$program" -max_total_time="$seconds" -timeout=120 -rss_limit_mb=2048 -print_final_stats=1 \

@@ -73,16 +73,16 @@ pub fn table(bytes: &[u8]) {
             let actions = std::iter::from_fn(|| machine.next(Time::ZERO)).take(units * 4 + 10).count();
             assert!(actions < units * 4 + 10, "{actions} actions at the start of {units} units");
         }
-        Err(mistakes) => {
-            assert!(!mistakes.is_empty(), "refused without a reason");
-            for mistake in mistakes {
+        Err(errors) => {
+            assert!(!errors.is_empty(), "refused without a reason");
+            for error in errors {
                 let (_, text) =
-                    files.iter().find(|(name, _)| *name == mistake.file).expect("a mistake of one of the files");
+                    files.iter().find(|(name, _)| *name == error.file).expect("a mistake of one of the files");
                 // If a file ends with a newline, its end is on the line after it.
-                let there = text.split('\n').nth(mistake.line - 1).expect("a mistake in a line of the file");
-                assert!((1..=there.chars().count() + 2).contains(&mistake.column), "{mistake}");
-                let said = mistake.to_string();
-                assert!(!said.contains('\n') && !mistake.text.is_empty(), "{said:?}");
+                let there = text.split('\n').nth(error.line - 1).expect("a mistake in a line of the file");
+                assert!((1..=there.chars().count() + 2).contains(&error.column), "{error}");
+                let message = error.to_string();
+                assert!(!message.contains('\n') && !error.text.is_empty(), "{message:?}");
             }
         }
     }
@@ -96,9 +96,9 @@ fn machine(table: Table) -> Machine {
 
 /// Runs a simulated lifetime or random events. Each pair of bytes is a random number.
 pub fn events(bytes: &[u8]) {
-    let Some((kind, words)) = bytes.split_first() else { return };
+    let Some((kind, payload)) = bytes.split_first() else { return };
     let word = |chunk: &[u8]| chunk.iter().fold(0, |word: u64, byte| word << 8 | u64::from(*byte));
-    let dice = Dice::from_numbers(words.chunks(2).map(word).collect());
+    let dice = Dice::from_numbers(payload.chunks(2).map(word).collect());
     let lived =
         if kind % 2 == 0 { random_events::run_random_events(dice) } else { lifetime::live_dice(dice, false).map(drop) };
     lived.unwrap_or_else(|broken| panic!("{broken}"));
@@ -115,7 +115,7 @@ pub fn notices(bytes: &[u8]) {
     }
 }
 
-/// Parses the number of a request. If it is accepted, `initctl` must create the same number for that request.
+/// Decodes the integer of a request. If it is valid, encoding the request must give the same integer.
 pub fn requests(bytes: &[u8]) {
     let Some((number, rest)) = bytes.split_first_chunk() else { return };
     let number = i32::from_le_bytes(*number);
@@ -130,8 +130,7 @@ pub fn requests(bytes: &[u8]) {
     }
 }
 
-/// Parses the snapshot of an older or newer PID 1. It must be refused, or be the same after it
-/// was written and read again.
+/// Parses the snapshot of an older or newer PID 1. It must be rejected, or survive a round trip unchanged.
 pub fn snapshot(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let Ok(read) = Snapshot::parse(&text) else { return };
@@ -179,9 +178,9 @@ pub fn values(bytes: &[u8]) {
                 assert!(!set.name().is_empty() && set.name().len() < set.text.count_bytes(), "{set:?}");
                 set.line
             }
-            Err(mistake) => {
-                assert_eq!(env_file::ParseError::from_number(mistake.number()), mistake);
-                mistake.line
+            Err(error) => {
+                assert_eq!(env_file::ParseError::from_number(error.number()), error);
+                error.line
             }
         };
         assert!(line < at && at as usize <= lines, "line {at} behind line {line}, of {lines}");
@@ -195,11 +194,11 @@ pub fn values(bytes: &[u8]) {
     let _ = (account::user(bytes, name), account::group(bytes, name));
 }
 
-/// Splits the output of a unit into lines, in pieces of any size. No line may be lost, and the text for a
-/// terminal must be harmless.
+/// Feeds a unit's output to the line splitter in chunks of any size. No line may be lost, and the text must be safe to
+/// print on a terminal.
 pub fn lines(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else { return };
-    // The mark between two processes of a unit is not part of their output.
+    // The marker that separates two processes of a unit is not part of their output.
     if bytes.windows(line::PROCESS_MARKER.len()).any(|part| part == line::PROCESS_MARKER) {
         return;
     }

@@ -47,16 +47,15 @@ pub fn packets(bytes: &[u8]) {
     assert_eq!(again.collect::<Vec<_>>(), packet.messages);
 }
 
-/// Decodes a Serf message and encodes it twice. The input may differ from the first result, because its ring of events
-/// may have another order; the second result may not.
+/// Decodes a Serf message, and encodes it in two round trips. The first may reorder its ring buffer of events; the
+/// second must change nothing.
 fn serf(bytes: &[u8]) {
     let Ok(message) = SerfMessage::decode(bytes) else { return };
     let once = message.encode();
     assert_eq!(SerfMessage::decode(&once).expect("our own message").encode(), once);
 }
 
-/// Decodes a stream, whole and in pieces. Both must give the same result, which must be the same after encoding and
-/// decoding again.
+/// Decodes a stream, whole and in chunks. Both must give the same result, which must survive a round trip.
 pub fn streams(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else { return };
     let ring = ring();
@@ -95,8 +94,8 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
     });
     // If the input has two errors, such as an excessive length and a missing end, the decoders may report different
     // ones.
-    let mistaken = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
+    let is_error = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
     let in_pieces = in_pieces.transpose();
-    assert!(in_pieces == came || mistaken(&in_pieces) && mistaken(&came), "{in_pieces:?}, {came:?}");
+    assert!(in_pieces == came || is_error(&in_pieces) && is_error(&came), "{in_pieces:?}, {came:?}");
     came
 }

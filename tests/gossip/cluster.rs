@@ -90,11 +90,11 @@ impl Agent {
         self.kill();
         let log = File::options().append(true).create(true).open(self.file.with_extension("log")).expect("a log");
         let serf = self.program == Program::Serf || std::env::var_os("UNDER_TEST").is_some_and(|it| it == "serf");
-        let words: &[&str] = if serf { &["serf", "agent"] } else { &[env!("CARGO_BIN_EXE_gossipd")] };
+        let argv: &[&str] = if serf { &["serf", "agent"] } else { &[env!("CARGO_BIN_EXE_gossipd")] };
         let inside = self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]);
-        let mut words = inside.chain(words.iter().copied());
-        let mut command = Command::new(words.next().expect("a program"));
-        command.args(words).arg(format!("-config-file={}", self.file.display()));
+        let mut argv = inside.chain(argv.iter().copied());
+        let mut command = Command::new(argv.next().expect("a program"));
+        command.args(argv).arg(format!("-config-file={}", self.file.display()));
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
         self.child = Some(command.spawn().expect("it starts"));
     }
@@ -158,8 +158,8 @@ impl Agent {
 
     /// Runs a `serf` command against this agent, and returns whether it succeeded and its output. The first word is the
     /// subcommand.
-    pub fn try_serf(&self, words: &[&str]) -> (bool, String) {
-        let (command, rest) = words.split_first().expect("a command");
+    pub fn try_serf(&self, arguments: &[&str]) -> (bool, String) {
+        let (command, rest) = arguments.split_first().expect("a command");
         let output = Command::new("serf")
             .arg(command)
             .arg(format!("-rpc-addr={}", self.rpc))
@@ -171,9 +171,9 @@ impl Agent {
     }
 
     /// Like [`Agent::try_serf`], but the command must succeed. Returns its output.
-    pub fn serf(&self, words: &[&str]) -> String {
-        let (success, text) = self.try_serf(words);
-        assert!(success, "{}: serf {words:?}: {text}\n{}", self.name, self.log());
+    pub fn serf(&self, arguments: &[&str]) -> String {
+        let (success, text) = self.try_serf(arguments);
+        assert!(success, "{}: serf {arguments:?}: {text}\n{}", self.name, self.log());
         text
     }
 

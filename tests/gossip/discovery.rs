@@ -39,7 +39,7 @@ fn a_node_finds_the_others_of_its_network() {
         ("serf agent", "0.0.0.0", "0.0.0.0"),
         (ours, "0.0.0.0", "198.18.73.2"),
         (ours, "[::]", "[::]"),
-        // A socket bound to an address receives no broadcast, so a node that searches has a second socket for that.
+        // A socket bound to a unicast address receives no broadcasts, so discovery uses a second socket.
         (both, "198.18.73.1", "0.0.0.0"),
         (both, "[fd00:73::1]:7946", "[fd00:73::2]:7946"),
     ] {

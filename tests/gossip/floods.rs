@@ -63,12 +63,12 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     let victim = &agents[0];
     let outsider = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     outsider.connect(&victim.gossip).expect("an address");
-    // The memory and the log lines are not part of the protocol.
+    // Memory use and log lines are not part of the protocol, so they are checked only for `gossipd`.
     let ours = std::env::var_os("UNDER_TEST").is_none();
     let start = Instant::now();
     let mut peak = 0;
     for kind in ["garbage", "plain", "another key", "changed", "cut", "replayed"] {
-        // Created in advance, so that they are sent as fast as the kernel takes them.
+        // The datagrams are built in advance, so that they can be sent at full speed.
         let made: Vec<Vec<u8>> = (0..DATAGRAMS_PER_KIND / 10)
             .map(|_| {
                 let mut of = |datagrams: &[Vec<u8>]| datagrams[rng.below(datagrams.len())].clone();

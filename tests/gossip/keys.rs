@@ -1,4 +1,4 @@
-//! Tests key changes that either program has started.
+//! Tests key changes, started by `gossipd` or by `serf agent`.
 
 use std::fs;
 

@@ -19,34 +19,34 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Creates a network with this many hosts, every other one on the far switch. `number` must be unique.
+    /// Creates a network with this many hosts, attached alternately to the two bridges. `number` must be unique.
     pub fn new(number: usize, hosts: usize) -> Lan {
         let lan = Lan { number, hosts };
-        let mut words = String::new();
+        let mut batch = String::new();
         for switch in ["near", "far", "ask"] {
-            words += &format!("link add {switch}{number} up type bridge\n");
+            batch += &format!("link add {switch}{number} up type bridge\n");
         }
-        words += &format!("address add 10.{number}.1.254/24 dev ask{number}\n");
-        words += &format!("link add wire{number} type veth peer name eriw{number}\n");
-        words +=
+        batch += &format!("address add 10.{number}.1.254/24 dev ask{number}\n");
+        batch += &format!("link add wire{number} type veth peer name eriw{number}\n");
+        batch +=
             &format!("link set wire{number} master near{number} up\nlink set eriw{number} master far{number} up\n");
         for host in 0..hosts {
             let name = lan.name(host);
-            words += &format!("netns add {name}\n");
+            batch += &format!("netns add {name}\n");
             let switch = if host % 2 == 0 { "near" } else { "far" };
             for (link, switch) in [("gossip", switch), ("rpc", "ask")] {
                 let port = format!("{link}{number}x{host}");
-                words += &format!("link add {port} type veth peer name {link} netns {name}\n");
-                words += &format!("link set {port} master {switch}{number} up\n");
+                batch += &format!("link add {port} type veth peer name {link} netns {name}\n");
+                batch += &format!("link set {port} master {switch}{number} up\n");
             }
         }
-        run(&["ip", "-batch", "-"], &words);
+        run(&["ip", "-batch", "-"], &batch);
         for host in 0..hosts {
-            let mut words = "link set lo up\n".to_owned();
+            let mut batch = "link set lo up\n".to_owned();
             for (net, link) in ["gossip", "rpc"].into_iter().enumerate() {
-                words += &format!("address add 10.{number}.{net}.{}/24 dev {link}\nlink set {link} up\n", host + 1);
+                batch += &format!("address add 10.{number}.{net}.{}/24 dev {link}\nlink set {link} up\n", host + 1);
             }
-            run(&["ip", "-n", &lan.name(host), "-batch", "-"], &words);
+            run(&["ip", "-n", &lan.name(host), "-batch", "-"], &batch);
         }
         lan
     }
@@ -72,17 +72,17 @@ impl Lan {
     /// Starts the faults: from now on packets from the switches to the hosts are lost, delayed,
     /// duplicated and reordered.
     pub fn start_faults(&self) {
-        let words: String = (0..self.hosts)
+        let batch: String = (0..self.hosts)
             .map(|host| format!("qdisc add dev {} root netem {NETEM_OPTIONS}\n", self.port(host)))
             .collect();
-        run(&["tc", "-batch", "-"], &words);
+        run(&["tc", "-batch", "-"], &batch);
     }
 
     /// The number of all gossip packets, and of the lost ones.
     pub fn lost(&self) -> (u64, u64) {
-        let words: String = (0..self.hosts).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
+        let batch: String = (0..self.hosts).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
         // A line of the output: Sent 1824 bytes 12 pkt (dropped 3, overlimits 0 requeues 0)
-        let output = run(&["tc", "-s", "-batch", "-"], &words);
+        let output = run(&["tc", "-s", "-batch", "-"], &batch);
         let sum = |before: &str, after: &str| -> u64 {
             let parts = output.split(before).skip(1).filter_map(|part| part.split(after).next());
             parts.map(|number| number.parse::<u64>().unwrap_or_else(|_| panic!("{output}"))).sum()
@@ -92,19 +92,19 @@ impl Lan {
     }
 
     /// Partitions the network between the two bridges, or heals it.
-    pub fn cut(&self, cut: bool) {
-        run(&["ip", "link", "set", &format!("wire{}", self.number), if cut { "down" } else { "up" }], "");
+    pub fn set_partitioned(&self, partitioned: bool) {
+        run(&["ip", "link", "set", &format!("wire{}", self.number), if partitioned { "down" } else { "up" }], "");
     }
 }
 
 /// Runs a command of iproute2 with this input, and returns its output. The command must succeed.
-fn run(words: &[&str], input: &str) -> String {
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+fn run(argv: &[&str], input: &str) -> String {
+    let mut command = Command::new(argv[0]);
+    command.args(&argv[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("iproute2");
     child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("it reads");
     let output = child.wait_with_output().expect("it ends");
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{words:?}: {error}\n{input}");
+    assert!(output.status.success(), "{argv:?}: {error}\n{input}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

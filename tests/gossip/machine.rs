@@ -22,17 +22,17 @@ const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// The number of agents in a cluster.
 const CLUSTER_SIZE: usize = 6;
 
-/// The longest time for which a live member may be considered failed. Gossip tells the member, which refutes it at
-/// once. If an agent misses the refutation, the next push/pull corrects it. Push/pulls start every 30 s and take at
-/// most 10 s. One of them may fail, so there is time for two.
+/// The longest time for which a live member may be considered failed. The member learns of it by gossip, and refutes it
+/// at once. If an agent misses the refutation, the next push/pull corrects that. A push/pull starts every 30 s and
+/// takes at most 10 s. One may fail, so this allows for two.
 const MAX_FALSE_FAILURE: Duration = Duration::from_secs(80);
 
 /// The timeout for the clusters to merge after a partition: every 30 s each agent tries to reconnect to a failed
 /// member, and each attempt takes at most 10 s.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The number of ordered pairs of agents. A cluster may have twice as many false failures as that of `serf agent`, plus
-/// this many, since the losses are random.
+/// The number of ordered pairs of agents. Packet loss is random, so a cluster may have twice as many false failures as
+/// the pure `serf agent` cluster, plus this number.
 const AGENT_PAIRS: usize = CLUSTER_SIZE * (CLUSTER_SIZE - 1);
 
 /// The index of the cluster with only `serf agent`s.
@@ -116,7 +116,8 @@ fn pass(time: Duration, clusters: &[Cluster]) {
 
 /// Why this machine cannot run the tests; `None` if it can.
 fn no_networks() -> Option<&'static str> {
-    let success = |words: &[&str]| Command::new("ip").args(words).output().is_ok_and(|output| output.status.success());
+    let success =
+        |arguments: &[&str]| Command::new("ip").args(arguments).output().is_ok_and(|output| output.status.success());
     if !success(&["link", "add", "probe", "type", "bridge"]) {
         return Some("no right to make networks");
     }
@@ -126,7 +127,8 @@ fn no_networks() -> Option<&'static str> {
 
 /// Like [`no_networks`], for tests that also need netem.
 fn no_netem() -> Option<&'static str> {
-    let success = |words: &[&str]| Command::new("tc").args(words).output().is_ok_and(|output| output.status.success());
+    let success =
+        |arguments: &[&str]| Command::new("tc").args(arguments).output().is_ok_and(|output| output.status.success());
     if !success(&["qdisc", "add", "dev", "lo", "root", "netem"]) {
         return Some("no netem");
     }
@@ -139,7 +141,7 @@ fn minutes() -> u64 {
     std::env::var("MINUTES").map_or(1, |text| text.parse().expect("MINUTES is a number"))
 }
 
-/// Whether the test has more time than in CI.
+/// Whether `MINUTES` asks for a longer run than in CI.
 fn is_long_run() -> bool {
     minutes() >= 3
 }
@@ -188,7 +190,7 @@ fn a_split_network_becomes_one_cluster_again() {
     need!("machine::a_split_network", no_networks());
     let clusters = clusters("split", 11, is_long_run());
     let began = Instant::now();
-    clusters.iter().for_each(|cluster| cluster.lan.cut(true));
+    clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(true));
     let mut parted = Vec::new();
     for cluster in &clusters {
         let wanted = |by: &str, of: &str| if cluster.side(by) == cluster.side(of) { "alive" } else { "failed" };
@@ -200,7 +202,7 @@ fn a_split_network_becomes_one_cluster_again() {
         pass(Duration::from_secs(180), &clusters);
     }
     let healed = Instant::now();
-    clusters.iter().for_each(|cluster| cluster.lan.cut(false));
+    clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(false));
     for (cluster, parted) in clusters.iter().zip(parted) {
         let whole = within(HEAL_TIMEOUT, || cluster.views.agree(CLUSTER_SIZE));
         assert!(

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the tests of gossip on networks with loss, delay and reordering, under Debian's cloud kernel, which has netem, in
-# QEMU. clusteros-init is the machine's PID 1, and the tests are one of its units. MINUTES is described in
+# Runs the gossip tests on networks with loss, delay and reordering, in a QEMU guest with Debian's cloud kernel, which
+# has netem. clusteros-init is the guest's PID 1, and the tests are one of its units. MINUTES is described in
 # tests/gossip/machine.rs, and UNDER_TEST in tests/gossip/cluster.rs. LAB_BIN names a directory of release programs;
-# without it they are built. On an emulated processor a debug build encrypts so slowly that the other agents consider it
+# without it they are built. On an emulated CPU, a debug build encrypts so slowly that the other agents consider it
 # dead.
 #
 #   images/appliance/build && tests/gossip/machine.sh
@@ -21,7 +21,7 @@ if [ -z "${LAB_BIN:-}" ]; then
 fi
 system clusteros-init logd gossipd
 tools serf ip tc
-# netem draws its delays from this table.
+# tc reads netem's distribution of delays from this file.
 table=$(dpkg -L iproute2 | grep '/normal\.dist$') || fail "unable to find normal.dist: iproute2 has none; install Debian's"
 mkdir -p "$root$(dirname "$table")"
 cp "$table" "$root$table"

@@ -94,7 +94,7 @@ fn an_unread_log_blocks_nothing() {
 fn startup_errors_have_a_message_and_an_exit_status() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let bind = format!("-bind={}", taken.local_addr().expect("an address"));
-    for (words, code, text) in [
+    for (arguments, code, text) in [
         (vec!["-colour"], 64, "unable to start: there is no option -colour; 'gossipd --help' shows the options"),
         (vec!["-config-file=/nowhere"], 78, "unable to start: unable to read /nowhere: no such file or directory"),
         (vec!["-encrypt=x"], 78, "Invalid encryption key"),
@@ -105,11 +105,11 @@ fn startup_errors_have_a_message_and_an_exit_status() {
         let output = Command::new(env!("CARGO_BIN_EXE_gossipd"))
             .args(["-rpc-addr=", "-node=a"])
             .args(["-bind=127.0.0.1:0"])
-            .args(&words)
+            .args(&arguments)
             .output()
             .expect("it runs");
         let printed = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{words:?}: {printed}");
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {printed}");
         assert!(
             printed.lines().last().is_some_and(|line| line.starts_with("gossipd: error: ") && line.contains(text)),
             "{printed}"

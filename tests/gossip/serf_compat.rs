@@ -271,7 +271,7 @@ fn tags_that_cannot_be_saved_are_not_set() {
 fn a_key_may_have_line_breaks_and_unused_bits() {
     need!("a_key_may_have_line_breaks_and_unused_bits", no_serf());
     let dir = directory("base64");
-    // The last character has two bits that are not part of the key.
+    // The last base64 character has two padding bits, which are not part of the key.
     let agents = cluster(&dir, &BOTH, |configuration| {
         configuration["encrypt_key"] = "Vk/hxhubMAAPFe+bEcR5FGmi\nRas2bpzCs5FfX1eQpTN=\n".into();
     });
@@ -310,7 +310,7 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
             .spawn()
             .expect("serf runs");
         ask(b"", b"\xa5query");
-        // The first query of a client has the number 1. With another one, the response below would not arrive.
+        // The first query of a client has the id 1. The response below would not arrive with a wrong id.
         let id = 1;
         let mut respond = |seq: u8, payload: &[u8]| {
             let length = u16::try_from(payload.len()).expect("a short one").to_be_bytes();
@@ -357,18 +357,18 @@ fn a_member_that_is_back_joins() {
         configuration["event_handlers"] = json!([script]);
     });
     let mut back = Agent::prepare(&dir, Serf, "back", |_| {});
-    let told = |text: &str| fs::read_to_string(&events).is_ok_and(|events| events.contains(text));
-    // In each round the tags may change before the join is reported, with a probability of one half.
+    let has_event = |text: &str| fs::read_to_string(&events).is_ok_and(|events| events.contains(text));
+    // In each round there is a 50 % chance that the tags change before the join is reported.
     for round in 0..5 {
         back.restart();
         back.wait();
         back.serf(&["join", &node.gossip]);
         back.serf(&["tags", "-set", "a=1"]);
-        wait_until("it has its tag", TIMEOUT, || told("a=1"));
-        assert!(told("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
+        wait_until("it has its tag", TIMEOUT, || has_event("a=1"));
+        assert!(has_event("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
         back.serf(&["leave"]);
         back.end();
-        wait_until("it left", TIMEOUT, || told("member-leave\nback"));
+        wait_until("it left", TIMEOUT, || has_event("member-leave\nback"));
         fs::remove_file(&events).expect("events");
     }
 }

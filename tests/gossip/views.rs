@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type Members = BTreeMap<String, Member>;
 
-/// The record of one agent.
+/// The membership history of one agent.
 #[derive(Default)]
 struct View {
     /// The memberships that the agent showed, each with the time of its first appearance.
@@ -32,7 +32,7 @@ pub struct FalseFailure {
     pub lasted: Duration,
 }
 
-/// The records of all agents of a cluster. The agents are polled until this is dropped.
+/// The membership histories of all agents of a cluster. The agents are polled until this is dropped.
 pub struct Views {
     seen: Arc<Mutex<BTreeMap<String, View>>>,
     /// Nothing is ever sent: the threads end when these senders are dropped.

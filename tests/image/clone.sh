@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Tests the build scripts in the clone of an ordinary user: made under umask 077, built with sudo, in a German locale.
-# It needs root, busybox and wg. Stand-ins replace cargo and apt-get.
+# Tests the build scripts in an ordinary user's clone of the repository: cloned under umask 077, and built with sudo in
+# a German locale. It needs root, busybox and wg. Stand-ins replace cargo and apt-get.
 #
 #   tests/image/clone.sh
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -30,14 +30,15 @@ clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
 cp -R "$repo"/{images,rootfs,Cargo.toml} "$clone"
 
-# FILE...: writes the script on standard input to each, as an executable.
+# `program FILE...` writes the script on standard input to each FILE, and makes it executable.
 program() { tee "$@" >/dev/null && chmod 700 "$@"; }
 
 # --- modes ---------------------------------------------------------------------------------------------------------
 
 program "$programs"/{clusteros-init,logd,initctl,gossipd,node-agent} <<<'#!/bin/sh'
 
-# Other users can read all files and execute the programs, except root's home, the tables and the configuration.
+# Checks that other users can read all files of the images and execute their programs. The exceptions are /root and the
+# files in /etc/cluster-os.
 open_to_others() {
     local closed
     echo 'cluster: {auth_key: secret}' >"$clone/rootfs/etc/cluster-os/node.yaml"
@@ -66,8 +67,8 @@ if [ "$1" = --print-architecture ]; then echo amd64 && exit; fi
 mkdir -p "$3/boot" "$3/lib/modules/9" && touch "$3/boot/vmlinuz-9" "$3/lib/modules/9/modules.dep"
 END
 
-# COMMAND...: runs it as under sudo, in a clone of `nobody`. It must get as far as cargo, which fails, and leave no
-# files of root.
+# `by_sudo COMMAND...` runs COMMAND as if the user `nobody`, who owns the clone, had called it with sudo. COMMAND must
+# reach the stand-in for cargo, which fails, and must leave no root-owned files.
 by_sudo() {
     local said
     rm -rf "$clone/target"

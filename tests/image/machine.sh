@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Tests a node with k3s in the containers of the guide, with cgroup v2 only and with --privileged. They run in Debian's
-# Podman, under Debian's cloud kernel in QEMU, with clusteros-init as the machine's PID 1. The k3s is the stand-in
-# tests/image/k3s, and the checks are in tests/image/inside.sh.
+# Tests a node with k3s in containers that are started as the guide describes, on cgroup v2 and with --privileged. They
+# run in Debian's Podman, in a QEMU guest with Debian's cloud kernel and clusteros-init as PID 1. tests/image/k3s stands
+# in for k3s, and the checks are in tests/image/k3s-checks.sh.
 #
 #   images/appliance/build && tests/image/machine.sh
 #
-# LAB_BIN names built programs; else cargo builds them. CHECKS, a pattern, runs only the checks whose name matches.
-# With SAMPLE_SEED, only a sample of the containers that lack something is started.
-# Prints a line for each, and the sum as the last line. Needs root, for the file system of the machine.
+# LAB_BIN names prebuilt programs; without it, cargo builds them. If CHECKS is set, only the checks whose name matches
+# that pattern run. With SAMPLE_SEED, only a sample of the checks for missing requirements runs. The script prints a
+# line for each check, and the totals as the last line. It needs root to create the guest's file system.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -26,8 +26,8 @@ leave() {
 [ "$(id -u)" = 0 ] || leave "not root: no image can be made"
 programs=(podman conmon runc bash mount umount ip modprobe sysctl)
 PATH=$PATH:/usr/sbin:/sbin:/usr/lib/podman
-# Podman starts no container without its network program, also not with --network none. Older ones have CNI for that,
-# which needs none.
+# Podman needs netavark to start any container, even with --network none. Older versions use CNI instead, and then need
+# no helper program.
 ! command -v netavark >/dev/null || programs+=(netavark)
 for program in qemu-system-x86_64 mke2fs cpio busybox debootstrap "${programs[@]}"; do
     command -v "$program" >/dev/null || leave "there is no $program here"
@@ -51,7 +51,7 @@ if [ -z "$bin" ]; then
 fi
 export LAB_BIN=$bin
 
-# --- the machine's root --------------------------------------------------------------------------------------------
+# --- the guest's root file system ----------------------------------------------------------------------------------
 
 root=$work/root
 "$repo/images/root.sh" "$root" "$bin" "${programs[@]}" || fail "unable to lay out the machine; see above"
@@ -67,16 +67,16 @@ printf 'root:x:0:\n' >"$root/etc/group"
 printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\nhelper_binaries_dir = ["/usr/bin"]\n[containers]\nlog_driver = "k8s-file"\n' >"$root/etc/containers/containers.conf"
 storage() { printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$1" "$2"; }
 storage /var/lib/containers/storage /run/containers/storage >"$root/etc/containers/storage.conf"
-cp "$repo"/tests/kit/{check,sample}.sh "$repo/tests/image/inside.sh" "$root/test/"
+cp "$repo"/tests/kit/{check,sample}.sh "$repo/tests/image/k3s-checks.sh" "$root/test/"
 rm -rf "$root"/etc/cluster-os/*
 cat >"$root/etc/cluster-os/units.toml" <<TOML
 [unit.tests]
-exec = ["bash", "-c", "CHECKS='${CHECKS:-}' SAMPLE_SEED='${SAMPLE_SEED:-}' /test/inside.sh; echo ended: \$?; kill -38 1"]
+exec = ["bash", "-c", "CHECKS='${CHECKS:-}' SAMPLE_SEED='${SAMPLE_SEED:-}' /test/k3s-checks.sh; echo ended: \$?; kill -38 1"]
 log = "inherit"
 restart = "never"
 TOML
 
-# --- the image, from what images/build makes of it -----------------------------------------------------------------
+# --- the container image -------------------------------------------------------------------------------------------
 
 storage "$root/var/lib/containers/storage" "$work/run" >"$work/storage.conf"
 began=$SECONDS
@@ -98,7 +98,7 @@ cp "$(command -v busybox)" "$work/first/bin/busybox"
 while read -r module; do
     from=$built/kernel/lib/modules/$release
     line=$(grep -E "(^|/)${module}\.ko[^ ]*:" "$from/modules.dep") || continue
-    # modules.dep lists the dependencies after the module, so the line is reversed.
+    # modules.dep lists a module before its dependencies, so the line is reversed to get the load order.
     for file in $(tac -s ' ' <<<"${line/:/} " | tr '\n' ' '); do
         name=$(basename "$file")
         [ -e "$work/first/modules/$name" ] || { cp "$from/$file" "$work/first/modules/" && echo "$name" >>"$work/first/modules/order"; }

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs the files of images/release as users do, on two Debians with systemd. They become a cluster, are upgraded and
-# rebooted, and purge the package. It needs root and debootstrap.
+# Installs the packages of images/release as users do, in two Debian containers with systemd. The two form a cluster;
+# then one is upgraded, rebooted, and purges the package. It needs root and debootstrap.
 #
-#   tests/image/packages.sh                 LAB_BIN names built programs; else cargo builds them
-#   PACKAGES_ROOT=DIR tests/image/packages.sh   keeps the root of Debian in DIR, or takes the one that is there
+#   tests/image/packages.sh                 LAB_BIN names prebuilt programs; without it, cargo builds them
+#   PACKAGES_ROOT=DIR tests/image/packages.sh   keep the Debian root file system in DIR, and reuse it in later runs
 #
-# Prints `ok NAME` or `not ok NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME` or `not ok NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -30,10 +30,11 @@ make_root() {
         debootstrap --variant=minbase --include="$(IFS=, && echo "${packages[*]}")" bookworm "$root"
         return
     fi
-    # images/build made it, without lists of packages and logs. A copy takes a tenth of debootstrap's time.
+    # images/build has left a Debian root file system, without apt's lists and logs. Copying it takes a tenth of
+    # debootstrap's time.
     cp -a "$kept/." "$root" && cp -L /etc/resolv.conf "$root/etc/" || return
     mkdir -p "$root"/var/{cache/apt/archives,lib/apt/lists}/partial "$root/var/log/apt"
-    # shellcheck disable=SC2016 # for the inner shell
+    # shellcheck disable=SC2016 # the inner shell expands the variables
     unshare --mount --pid --fork --kill-child chroot "$root" sh -c '
         export PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive
         mount -t proc proc /proc && apt-get update && apt-get install -y --no-install-recommends "$@"' sh "${packages[@]}"
@@ -50,7 +51,7 @@ if [ "${IN_NAMESPACE:-}" != yes ]; then
         }
     fi
     rm -rf "${checks:?}"
-    # All links and mounts end with these namespaces.
+    # The test runs in new namespaces, so all its interfaces and mounts disappear when it exits.
     IN_NAMESPACE=yes SCRATCH=$scratch exec unshare --fork --kill-child --pid --mount --uts --ipc --net --mount-proc -- "$0" "$@"
 fi
 mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
@@ -77,7 +78,7 @@ check lintian_finds_no_error lintian --allow-root --fail-on error "$made"/*.deb
 
 ip link add bridge type bridge && ip link set bridge up
 
-# NAME ADDRESS: starts systemd as PID 1 of the machine NAME.
+# `boot NAME ADDRESS` starts systemd as PID 1 of the machine NAME.
 boot() {
     local name=$1 disk=$scratch/$1
     [ -d "$disk" ] || cp -a "$root" "$disk"
@@ -89,7 +90,7 @@ boot() {
     ip -n "$name" address add "$2/24" dev eth0
     ip -n "$name" link set eth0 up
     ip -n "$name" link set lo up
-    # shellcheck disable=SC2016 # for the inner shell
+    # shellcheck disable=SC2016 # the inner shell expands the variables
     ip netns exec "$name" unshare --pid --mount --uts --ipc --cgroup --fork --kill-child sh -c '
         hostname "$1" && mount --rbind "$2" "$2" && cd "$2" || exit
         mount -t proc proc proc && mount --rbind /sys sys && umount -l sys/fs/cgroup
@@ -119,7 +120,7 @@ install_node() { on "$1" sh -c 'DEBIAN_FRONTEND=noninteractive dpkg --install /r
 healthy() { on "$1" node-agent status --check; }
 reach() { on a ping -c 1 -W 2 b.mesh && on b ping -c 1 -W 2 a.mesh; }
 
-# The files of a node of the first release, which joins 10.77.0.1.
+# This directory has the configuration and state that the first release wrote for a node that joins 10.77.0.1.
 earlier=$repo/tests/golden/node
 become_a_cluster() {
     boot a 10.77.0.1 && boot b 10.77.0.2 && install_node a && install_node b || return
@@ -130,7 +131,7 @@ become_a_cluster() {
     within 60 reach || because "the nodes do not reach each other: $(on b node-agent status)" || return
     healthy a && healthy b
 }
-# Prints the pid of b's WireGuard in user space; 0 with the kernel's.
+# Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
 carrier() { on b systemctl show --property MainPID --value clusteros-wg0; }
 answers() { grep -c 'bytes from' "$scratch/a/root/pings"; }
 more_answers() { [ "$(answers)" -gt "$1" ]; }
@@ -141,7 +142,7 @@ keep_the_tunnels() {
     { within 10 more_answers 2 && install_node b && within 60 healthy b && within 10 more_answers "$(answers)"; } || status=1
     on a sh -c "kill $ping"
     [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on b node-agent status)" || return
-    # ping numbers its packets from 1.
+    # ping numbers its packets from 1, so without loss the last sequence number equals the number of replies.
     last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$scratch/a/root/pings" | tail -n 1)
     [ "$(answers)" = "$last" ] || because "an upgrade lost $((last - $(answers))) of $last pings" || return
     [ "$(carrier)" = "$before" ] || because "an upgrade ended wg0" || return

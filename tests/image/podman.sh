@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Runs a node under Podman, without a network: it comes up, is healthy, stops, and comes back with its identity. The
-# test has its own namespaces, and uses the context that images/build has made. A failure exits with 1.
+# Runs a node under Podman, without a network. The node must become healthy, stop cleanly, and keep its identity across
+# a restart. The test runs in its own namespaces, builds the images with images/build, and exits with 1 on failure.
 #
-#   tests/image/podman.sh DIR     everything of Podman is kept in DIR
+#   tests/image/podman.sh DIR     DIR holds Podman's storage and configuration
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-# For `within`.
+# Only `within` is used from check.sh.
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
 rmdir "$checks"
@@ -28,7 +28,7 @@ healthy() { podman healthcheck run node; }
 id() { podman exec node node-agent info | grep -E '^(node id|mesh address)'; }
 
 CLUSTEROS_ENGINE=podman "$repo/images/build" node command || fail "unable to build the images"
-# Podman's default limits are higher than some hosts allow.
+# Podman's default resource limits are higher than some hosts allow.
 limits=(--ulimit nofile=1024:1024 --ulimit nproc=1000:1000)
 
 said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busybox):/busybox:ro" clusteros-init:latest /busybox sh -c 'id -u; exit 7')

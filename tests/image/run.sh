@@ -2,11 +2,11 @@
 # Tests nodes as containers, in a private Docker engine, and one node under Podman. It needs root, docker.io,
 # docker-compose and debootstrap.
 #
-#   tests/image/run.sh                 LAB_BIN names built programs; else cargo builds them
+#   tests/image/run.sh                 LAB_BIN names prebuilt programs; without it, cargo builds them
 #   CHECKS='stop*' tests/image/run.sh  only the checks whose name matches
 #   K3S=/path tests/image/run.sh       the nodes run this k3s (the engine must grant --privileged); else a stand-in
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -42,7 +42,7 @@ trap leave EXIT
 trap 'exit 130' INT TERM HUP
 mkdir -p "$LAB_STATE"
 
-# --- asking --------------------------------------------------------------------------------------------------------
+# --- querying the nodes --------------------------------------------------------------------------------------------
 
 on() {
     local k=$1
@@ -50,11 +50,11 @@ on() {
     docker exec "cluster-os-node$k" "$@"
 }
 identity() { on "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
-# K: prints the node's mesh address, with the command that the tests of ClusterOS use.
+# `mesh K` prints the node's mesh address, with the command that the tests of ClusterOS use.
 mesh() { on "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
 health() { docker inspect --format '{{.State.Health.Status}}' "cluster-os-node$1"; }
 health_is() { [ "$(health "$1")" = "$2" ]; }
-# SECONDS STATE K...
+# `all_become SECONDS STATE K...` waits up to SECONDS for each of these nodes to reach the Docker health status STATE.
 all_become() {
     local limit=$1 state=$2 k
     shift 2
@@ -64,10 +64,10 @@ all_become() {
     done
 }
 logs() { docker logs "cluster-os-node$1" 2>&1; }
-# With grep -q, docker would fail with SIGPIPE.
+# `logs_say K PATTERN` succeeds if node K's log matches PATTERN. With grep -q, docker would fail with SIGPIPE.
 logs_say() { logs "$1" | grep -E -- "$2" >/dev/null; }
 
-# --- one command ---------------------------------------------------------------------------------------------------
+# --- the image `command` -------------------------------------------------------------------------------------------
 
 busybox=$(command -v busybox)
 wrapped() { docker run --rm --network none --volume "$busybox:/busybox:ro" "$@"; }
@@ -112,7 +112,7 @@ as_before() {
     docker inspect cluster-os-node1 | jq -e '[.[0].Mounts[].Source | select(startswith("/sys"))] == []' || because "something of the host's /sys is mounted"
 }
 
-# The test suite of ClusterOS, line by line, and the commands of its documentation.
+# Repeats each check of the test suite of ClusterOS, and runs the commands of its documentation.
 old_suite() {
     local k to id ids=()
     for k in "${nodes[@]}"; do
@@ -182,8 +182,8 @@ restart_keeps() {
     full_mesh
 }
 
-# A failed unit makes a node unhealthy, and so does being outside the cluster with all units up. The other nodes stay
-# healthy.
+# Checks that a node is unhealthy if one of its units has failed, or if all its units are up but it cannot join the
+# cluster. The other nodes must stay healthy.
 healthcheck() {
     all_become 60 healthy "${nodes[@]}" || return
     docker run --detach --name cluster-os-node6 --hostname stranger --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
@@ -198,8 +198,9 @@ healthcheck() {
     on 2 sh -c 'rm /etc/cluster-os/units.d/90-broken.toml; initctl reload' || return
     all_become 60 healthy 2
 }
-# A node loses its network. Other checks run until gossip has noticed, or the sessions have expired after three minutes.
-# Then only that node is unhealthy. With its network it is healthy again, with the same identity.
+# Starts node7 and disconnects it from the network. Other checks run while gossip detects this, or until the WireGuard
+# sessions expire after three minutes. `cut_off_shows` then checks that only node7 is unhealthy, and that it recovers
+# with the same identity when it is reconnected.
 cut_off() {
     docker run --detach --name cluster-os-node7 --hostname node7 --network cluster-os_cluster_net --cap-add NET_ADMIN --device /dev/net/tun \
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" \
@@ -228,7 +229,7 @@ down_keeps_and_purge_does_not() {
     lab down || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left" || return
     [ "$(docker volume ls --quiet | wc -l)" = 5 ] || because "the volumes are gone" || return
-    # The first node knows the others now, asks them, and must be healthy before they start.
+    # node1 now remembers its peers and tries to contact them, but it must become healthy before they are started.
     lab up || because "the cluster does not start again" || return
     lab down --purge || return
     [ -z "$(docker volume ls --quiet)" ] || because "volumes are left" || return
@@ -240,7 +241,8 @@ down_keeps_and_purge_does_not() {
 missing=kmsg,kernel-sysctls,cgroup-v2
 k3s_mesh() {
     local said ended=0
-    # The findings that this engine may cause are ignored by name, since the stand-in needs none of those privileges.
+    # The preflight checks that may fail in this Docker engine are ignored, since the stand-in for k3s does not need
+    # what they test.
     [ -n "${K3S:-}" ] || export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
     said=$(lab --k3s "${K3S:-$repo/tests/image/k3s}" up 2>&1) || ended=$?
     echo "$said"
@@ -257,8 +259,8 @@ k3s_says() {
     all_become 120 healthy "${nodes[@]}"
 }
 
-# The mesh address changes, as after a conflict. An agent's k3s restarts with the new one. A server whose etcd has the
-# old one logs what to do.
+# `next_address K` moves node K to its next mesh address, as an address conflict would. A k3s agent must then restart
+# with the new address. A server whose etcd knows the old address must log instructions instead.
 next_address() { on "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'; }
 k3s_follows() {
     local agent server k
@@ -277,14 +279,14 @@ k3s_follows() {
     done
 }
 
-# FLAG...: prints the finding on /dev/kmsg in a container with these flags.
+# `kmsg FLAG...` prints the result of the preflight check `kmsg`, as JSON, for a container with these flags.
 kmsg() {
-    # The check exits with 1 if anything is missing.
+    # `node-agent k3s --check` exits with 1 if any requirement is not met.
     { docker run --rm --env NODE_K3S_ENABLED=true --env NODE_BOOTSTRAP=true --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" "$@" \
         --entrypoint node-agent cluster-os-node:k3s k3s --check --json || true; } | jq -e '.findings[] | select(.name == "kmsg")'
 }
 
-# The remedy that the finding names is sufficient.
+# Checks that the flags that the preflight check `kmsg` recommends make it pass.
 kmsg_remedy() {
     local told flags
     told=$(kmsg --device /dev/kmsg) || because "there is no such finding" || return
@@ -294,7 +296,7 @@ kmsg_remedy() {
         return
     fi
     flags=$(grep -o -- '--device /dev/kmsg --cap-add SYSLOG' <<<"$told") || because "the remedy names no flags" || return
-    # shellcheck disable=SC2086 # they are words
+    # shellcheck disable=SC2086 # $flags is split into arguments
     [ "$(kmsg $flags | jq -r .state)" = fine ] || because "with $flags it is $(kmsg $flags)"
 }
 
@@ -324,7 +326,7 @@ nothing_is_left() {
     [ -z "$(find /sys/fs/cgroup -maxdepth 3 -name "$engine_cgroup")" ] || because "a cgroup is left"
 }
 
-# --- in this order -------------------------------------------------------------------------------------------------
+# --- the checks, whose order matters -------------------------------------------------------------------------------
 
 if ! engine_start "$scratch/engine"; then
     skip image "no Docker engine starts here"
@@ -335,7 +337,7 @@ echo "an engine of our own: $(docker version --format '{{.Server.Version}}'), st
 check images "$repo/images/build" node command
 check labels labels
 check mesh full_mesh
-# shellcheck disable=SC2154 # check.sh counts
+# shellcheck disable=SC2154 # check.sh sets $failed
 if [ "$failed" != 0 ]; then
     printf 'not ok image: without a mesh there is nothing more to look at\n'
     summary

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Runs the services of src/docs/guide/services.md from Debian's packages, with the tables of that page, under Podman.
-# Each gets requests, and is reloaded, killed, stopped and started. It needs root, podman and debootstrap.
+# Runs the services of src/docs/guide/services.md from Debian's packages under Podman, with the unit tables of that
+# page. Each service gets requests, and is reloaded, killed, stopped and started. It needs root, podman and debootstrap.
 #
-#   tests/image/services.sh                 LAB_BIN names built programs; else cargo builds them
+#   tests/image/services.sh                 LAB_BIN names prebuilt programs; without it, cargo builds them
 #   CHECKS='@(services-start|postgres)' tests/image/services.sh
 #   CHECKS='application-*' tests/image/services.sh
-#   SERVICES_ROOT=DIR tests/image/services.sh   keeps the root of Debian in DIR, or takes the one that is there
+#   SERVICES_ROOT=DIR tests/image/services.sh   keep the Debian root file system in DIR, and reuse it in later runs
 #
-# Prints `ok NAME` or `not ok NAME: why` for each service, and the sum as the last line.
+# Prints `ok NAME` or `not ok NAME: why` for each service, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -23,7 +23,7 @@ leave() {
 for program in podman debootstrap jq; do
     command -v "$program" >/dev/null || leave "there is no $program here"
 done
-# Podman keeps its locks and sockets in /run.
+# Podman keeps its locks and sockets in /run, so the test gets a private /run.
 if [ "${IN_NAMESPACE:-}" != yes ]; then
     rm -rf "$checks"
     IN_NAMESPACE=yes exec unshare --fork --kill-child --pid --mount --uts --ipc --mount-proc -- "$0" "$@"
@@ -67,11 +67,11 @@ def app(environ, start_response):
         return [subprocess.run(query, capture_output=True).stdout]
     return [b"hello\n"]
 PY
-# Without it Debian's pgbouncer lets in only the users of a list.
+# By default, Debian's pgbouncer admits only the users in its auth_file.
 sed -i 's/^;*auth_type = .*/auth_type = any/' "$root/etc/pgbouncer/pgbouncer.ini"
 
-# NUMBER [CHANGES]: starts the services of that table of the page, with CHANGES in units.d. Podman asks for higher limits
-# than every machine can give.
+# `start NUMBER [CHANGES]` starts a container with the NUMBERth unit table of the page, and with CHANGES as a file in
+# units.d. It sets resource limits, because Podman's defaults are higher than some hosts allow.
 start() {
     podman rm --force services >/dev/null 2>&1
     awk -v wanted="$1" '/^```toml/ { number++; inside = 1; next } /^```/ { inside = 0 } inside && number == wanted' \
@@ -82,13 +82,13 @@ start() {
         --rootfs "$root" /usr/bin/clusteros-init --budget 50s || return
     init=$(podman inspect --format '{{.State.Pid}}' services)
 }
-# Does what `podman exec` does, in less time.
+# `in_it COMMAND...` runs COMMAND in the container, whose PID 1 is $init. It is faster than `podman exec`.
 init=
 in_it() { nsenter --target "$init" --all -- "$@"; }
 all_up() { podman exec services initctl status >/dev/null; }
 comes_up() { within 60 all_up || because "$(in_it initctl status)"; }
 
-# --- what users ask ------------------------------------------------------------------------------------------------
+# --- one request for each service ----------------------------------------------------------------------------------
 
 ask_nginx() { in_it curl -sf http://127.0.0.1/ | grep -i nginx; }
 ask_php() { in_it nc -zU /run/php/php8.2-fpm.sock; }
@@ -106,7 +106,8 @@ ask_rsyslog() {
 ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
 ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
 
-# NAME JQ: applies the filter to that unit in the status document. The exit status of `initctl status` covers all units.
+# `known NAME FILTER` applies a jq filter to the JSON status of the unit NAME. The exit status of `initctl status` is
+# ignored, because it reflects all units.
 known() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_it initctl status --json); }
 is_up() { [ "$(known "$1" .state)" = up ]; }
 other_process() { known "$1" "select(.state == \"up\" and .pid != $2)"; }
@@ -144,7 +145,7 @@ ends() {
 
 start_application() {
     mkdir -p "$root/etc/app" && (umask 077 && echo "$password" >"$root/etc/app/password")
-    # Two seconds stand for a day.
+    # The daily backup runs every two seconds here.
     start 3 '
         [unit.backup]
         schedule = "every 2s"
@@ -174,7 +175,7 @@ notice_a_hanging_worker() {
     within 20 other_process app "$process" || because "it is not started again: $(in_it initctl status app)" || return
     within 10 ask_gunicorn || because "it does not answer: $(in_it initctl status app)"
 }
-# NAME: checks that PID 1 follows this service, which daemonises.
+# `follow NAME` checks that PID 1 tracks the main process of a service that daemonises, across a reload and a crash.
 follow() {
     local name=$1 process
     within 10 "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
@@ -191,7 +192,8 @@ log_by_syslog() {
         within 5 postfix_logs "$line" || because "no line of postfix says: $line" || return
     done
 }
-# The search runs outside of the container, because its own command line has the password.
+# Checks that the password appears in no process list, status, log or runtime file. grep runs outside the container,
+# because its own command line contains the password.
 keep_the_password() {
     in_it curl -sf http://127.0.0.1:8000/database | grep 42 || because "the application cannot use the password" || return
     in_it sh -c 'ps axww; initctl status; initctl status --json; initctl metrics; initctl logs

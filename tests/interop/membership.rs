@@ -120,7 +120,7 @@ fn members_tags_joins_and_events(program: Program) {
     });
 }
 
-/// Waits for events until `holds` is true for the members.
+/// Processes events until the members satisfy `holds`.
 async fn until(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) -> bool) {
     let waiting = async {
         loop {
@@ -285,7 +285,7 @@ fn without_the_password_requests_are_refused(program: Program) {
     let one = Agent::start(program, &dir, "one", password);
     let open = Agent::start(program, &dir, "open", |_| {});
     run(async {
-        for (agent, given, told) in
+        for (agent, given, is_accepted) in
             [(&one, "", false), (&one, "open", false), (&one, "open sesame", true), (&open, "open sesame", true)]
         {
             let mut every = interval(Duration::from_millis(20));
@@ -296,7 +296,7 @@ fn without_the_password_requests_are_refused(program: Program) {
                 }
             };
             let members = client.members().await;
-            assert_eq!(members.is_ok(), told, "{given:?}");
+            assert_eq!(members.is_ok(), is_accepted, "{given:?}");
             if let Err(error) = members {
                 assert_eq!(error.to_string(), "it has another password than this node's serf.json");
             }

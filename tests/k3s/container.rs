@@ -10,7 +10,7 @@ use crate::need;
 use crate::tree::{EMPTY, Tree, ask, no_cgroup2, no_controllers, wait_restarted};
 use crate::{IGNORED_FINDINGS, Sandbox};
 
-/// A sandbox, and a unit table that runs k3s with the settings of the shipped table. `by` is a command that starts
+/// Creates a sandbox, and a unit table that runs k3s with the shipped settings. `by` is a wrapper command for
 /// node-agent.
 pub fn sandbox(name: &str, variables: &[(&str, &str)], by: &[&str]) -> (Sandbox, String) {
     let mut sandbox = Sandbox::new(name, &[("NODE_BOOTSTRAP", "true")]);
@@ -18,11 +18,11 @@ pub fn sandbox(name: &str, variables: &[(&str, &str)], by: &[&str]) -> (Sandbox,
     sandbox.set("NODE_K3S_IGNORE", if no_controllers().is_none() { "" } else { IGNORED_FINDINGS });
     variables.iter().for_each(|(name, value)| sandbox.set(name, value));
     let root = sandbox.root.display().to_string();
-    let words: Vec<&str> =
+    let arguments: Vec<&str> =
         by.iter().copied().chain([env!("CARGO_BIN_EXE_node-agent"), "--root", &root, "k3s"]).collect();
     let env: Vec<String> = sandbox.variables.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
     let table = format!(
-        "[unit.k3s]\nexec = {words:?}\nready = \"notify\"\nkill = \"main\"\nstop-timeout = \"60s\"\npermanent-exit = [78]\n\
+        "[unit.k3s]\nexec = {arguments:?}\nready = \"notify\"\nkill = \"main\"\nstop-timeout = \"60s\"\npermanent-exit = [78]\n\
          log = \"inherit\"\nenv = {{ {} }}\n",
         env.join(", ")
     );
@@ -82,13 +82,13 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     std::fs::remove_file(&files[2]).expect("taken away");
     let second = wait_restarted(&node, "k3s", main);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
-    // k3s is killed. Its containerd ends with it, and nothing else.
+    // When k3s is killed, its containerd dies with it. All other processes survive.
     let containerd = own(second);
     kill(second, 9);
     let third = wait_restarted(&node, "k3s", second);
     assert!(containerd.len() == 1 && !lives(containerd[0]), "{containerd:?}");
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a crash killed pods");
-    // The same for a restart on request.
+    // The same holds for a requested restart.
     ask(&node, 0, Operation::Restart);
     wait_restarted(&node, "k3s", third);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
@@ -145,9 +145,9 @@ fn down_takes_away_what_pods_leave() {
     // One pod handles TERM, the other does not. Each enters the cgroup itself before it starts other processes, so that
     // all are inside.
     let procs = tree.path.join("kubepods/burstable/pod/cgroup.procs");
-    let pod = |words: &str| {
-        let words = format!("trap '' TERM; echo 0 >{}; {words}", procs.display());
-        let mut child = Command::new("sh").args(["-c", &words]).stdout(Stdio::null()).spawn().expect("a pod");
+    let pod = |script: &str| {
+        let script = format!("trap '' TERM; echo 0 >{}; {script}", procs.display());
+        let mut child = Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).spawn().expect("a pod");
         let pid = child.id().to_string();
         wait_until("the pod is in its cgroup", SOON, || {
             std::fs::read_to_string(&procs).unwrap_or_default().lines().any(|line| line == pid)

@@ -1,4 +1,5 @@
-//! Tests a node's use of Kubernetes: the outcomes of a drain, its condition, and the comparison with other servers.
+//! Tests a node's use of the Kubernetes API: the outcomes of a drain, the node's `Ready` condition, and the comparison
+//! of its settings with those of other servers.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -67,7 +68,8 @@ fn the_outcomes_of_a_drain_are_told_apart() {
     assert_eq!(sandbox.text(drained), stays);
 }
 
-/// A server that disables fewer components of k3s deploys them again. k3s itself does not check for that.
+/// A server with a shorter `disable` list redeploys the components that the others disable. k3s does not check for
+/// that.
 #[test]
 fn servers_that_leave_out_different_parts_are_named() {
     need!("drain::servers_that_leave_out_different_parts", kit::no_namespaces());
@@ -118,7 +120,7 @@ fn the_status_has_the_state_in_kubernetes() {
         assert_eq!(state(), json!({"ready": null, "off": true}), "{unit}");
     }
     std::fs::remove_file(sandbox.path("bin/initctl")).expect("taken away");
-    // k3s does not answer: nothing writes to the pipe.
+    // kubectl hangs: its stand-in reads a FIFO that has no writer.
     let pipe = sandbox.path("kubectl.node");
     std::fs::remove_file(&pipe).expect("taken away");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");

@@ -13,10 +13,10 @@ use crate::{Sandbox, kit, need};
 struct Node {
     up: bool,
     /// The vote on its disk, which survives a power failure.
-    kept: Option<usize>,
+    stored: Option<usize>,
     /// The vote that it announces in gossip.
-    told: Option<usize>,
-    /// For each server, what gossip shows: whether it answers, and its vote. `None` if gossip does not know it.
+    announced: Option<usize>,
+    /// This server's gossip view of each server: whether it is alive, and its vote. `None` for an unknown server.
     view: Vec<Option<(bool, Option<usize>)>>,
 }
 
@@ -35,13 +35,13 @@ enum Event {
     /// The power fails. Data that is not synced is lost.
     Crash,
     /// The server evaluates the votes, and acts on the result.
-    Look,
+    Evaluate,
     /// The power fails before the vote is on the disk.
-    LookAndLose,
+    EvaluateAndLoseVote,
     /// The power fails after the vote is on the disk, and before it is announced.
-    LookAndCrash,
+    EvaluateAndCrash,
     /// Gossip receives the current state of another server.
-    Hear(usize),
+    Receive(usize),
     /// Gossip detects that another server does not answer.
     Miss(usize),
     /// Gossip removes another server.
@@ -56,7 +56,7 @@ fn id(at: usize) -> String {
 impl World {
     /// `count` stopped servers that expect `expect` votes.
     fn new(expect: u8, count: usize) -> World {
-        let node = Node { up: false, kept: None, told: None, view: vec![None; count] };
+        let node = Node { up: false, stored: None, announced: None, view: vec![None; count] };
         World { expect, nodes: vec![node; count], began: BTreeSet::new() }
     }
 
@@ -72,43 +72,46 @@ impl World {
             return vec![Event::Start];
         }
         let others = (0..self.nodes.len()).filter(|other| *other != at);
-        let heard = others.flat_map(|other| {
-            let there = self.nodes[other].up.then_some(Event::Hear(other));
+        let peer_events = others.flat_map(|other| {
+            let there = self.nodes[other].up.then_some(Event::Receive(other));
             let known = self.nodes[at].view[other];
             let missed = known.filter(|(alive, _)| *alive).map(|_| Event::Miss(other));
             there.into_iter().chain(missed).chain(known.map(|_| Event::Forget(other)))
         });
-        [Event::Crash, Event::Look, Event::LookAndLose, Event::LookAndCrash].into_iter().chain(heard).collect()
+        [Event::Crash, Event::Evaluate, Event::EvaluateAndLoseVote, Event::EvaluateAndCrash]
+            .into_iter()
+            .chain(peer_events)
+            .collect()
     }
 
     /// Applies an event to the server `at`.
-    fn happen(&mut self, at: usize, event: Event) {
+    fn apply(&mut self, at: usize, event: Event) {
         match event {
             Event::Start => {
                 let node = &mut self.nodes[at];
-                (node.up, node.told) = (true, node.kept);
+                (node.up, node.announced) = (true, node.stored);
             }
             Event::Crash => self.crash(at),
-            Event::Hear(other) => self.nodes[at].view[other] = Some((true, self.nodes[other].told)),
+            Event::Receive(other) => self.nodes[at].view[other] = Some((true, self.nodes[other].announced)),
             Event::Miss(other) => {
                 if let Some((alive, _)) = &mut self.nodes[at].view[other] {
                     *alive = false;
                 }
             }
             Event::Forget(other) => self.nodes[at].view[other] = None,
-            Event::Look | Event::LookAndLose | Event::LookAndCrash => match self.look(at) {
+            Event::Evaluate | Event::EvaluateAndLoseVote | Event::EvaluateAndCrash => match self.evaluate(at) {
                 Step::Wait(_) => {}
                 Step::Begin => {
                     self.began.insert(at);
                 }
                 Step::Vote(mark) => {
                     let vote = (0..self.nodes.len()).find(|other| id(*other).starts_with(&mark));
-                    assert!(vote.is_some() && self.nodes[at].kept.is_none(), "one vote each, for a server");
-                    if !matches!(event, Event::LookAndLose) {
-                        self.nodes[at].kept = vote;
+                    assert!(vote.is_some() && self.nodes[at].stored.is_none(), "one vote each, for a server");
+                    if !matches!(event, Event::EvaluateAndLoseVote) {
+                        self.nodes[at].stored = vote;
                     }
-                    if matches!(event, Event::Look) {
-                        self.nodes[at].told = vote;
+                    if matches!(event, Event::Evaluate) {
+                        self.nodes[at].announced = vote;
                     } else {
                         self.crash(at);
                     }
@@ -121,17 +124,17 @@ impl World {
     /// Stops a server. Only the vote on its disk remains.
     fn crash(&mut self, at: usize) {
         let count = self.nodes.len();
-        let kept = self.nodes[at].kept;
-        self.nodes[at] = Node { up: false, kept, told: None, view: vec![None; count] };
+        let stored = self.nodes[at].stored;
+        self.nodes[at] = Node { up: false, stored, announced: None, view: vec![None; count] };
     }
 
     /// The next step of the server `at`, as the election code decides it.
-    fn look(&self, at: usize) -> Step {
+    fn evaluate(&self, at: usize) -> Step {
         let node = &self.nodes[at];
         let seen = node.view.iter().enumerate();
         let others: Vec<_> =
             seen.filter_map(|(other, seen)| seen.map(|(alive, vote)| self.server(other, alive, vote))).collect();
-        step(&self.server(at, true, node.kept), &others, true)
+        step(&self.server(at, true, node.stored), &others, true)
     }
 
     /// Starts and connects all servers, and lets them evaluate the votes until one creates a cluster.
@@ -143,13 +146,13 @@ impl World {
             }
             for at in 0..count {
                 if !self.nodes[at].up {
-                    self.happen(at, Event::Start);
+                    self.apply(at, Event::Start);
                 }
             }
             for at in 0..count {
-                (0..count).filter(|other| *other != at).for_each(|other| self.happen(at, Event::Hear(other)));
+                (0..count).filter(|other| *other != at).for_each(|other| self.apply(at, Event::Receive(other)));
             }
-            (0..count).for_each(|at| self.happen(at, Event::Look));
+            (0..count).for_each(|at| self.apply(at, Event::Evaluate));
         }
     }
 }
@@ -165,7 +168,7 @@ fn three_servers_begin_one_cluster_whatever_happens() {
         for at in 0..3 {
             for event in world.events(at) {
                 let mut next = world.clone();
-                next.happen(at, event);
+                next.apply(at, event);
                 if known.insert(next.clone()) {
                     open.push(next);
                 }
@@ -189,10 +192,10 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
                 let at = rng.below(count);
                 let events = world.events(at);
                 let looks = world.nodes[at].up && rng.below(3) == 0;
-                let event = if looks { Event::Look } else { events[rng.below(events.len())] };
-                let harms = !matches!(event, Event::Start | Event::Look | Event::Hear(_));
+                let event = if looks { Event::Evaluate } else { events[rng.below(events.len())] };
+                let harms = !matches!(event, Event::Start | Event::Evaluate | Event::Receive(_));
                 if !harms || rng.below(calm + 1) == 0 {
-                    world.happen(at, event);
+                    world.apply(at, event);
                 }
             }
             began += world.began.len();
@@ -204,12 +207,12 @@ fn three_to_seven_servers_begin_one_cluster_in_any_life() {
     }
 }
 
-/// The document `peers.json` with two other nodes. `says` is what they announce about k3s.
-fn peers(says: &str) -> String {
+/// The document `peers.json` with two other nodes. `k3s_tag` is what they announce about k3s.
+fn peers(k3s_tag: &str) -> String {
     let peer = |at: u8| {
         format!(
             "{{\"name\":\"node{at}\",\"node_id\":\"zzzzzzzz{at}\",\"address\":\"10.42.0.{at}\",\"status\":\"alive\",\"verified\":true,\
-             \"connected\":true,\"k3s\":\"{says}\",\"rx\":0,\"tx\":0}}"
+             \"connected\":true,\"k3s\":\"{k3s_tag}\",\"rx\":0,\"tx\":0}}"
         )
     };
     format!(

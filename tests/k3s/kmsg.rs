@@ -82,7 +82,7 @@ fn denied_without_the_right_to_mount() {
                 /dev/kmsg needs CAP_SYS_ADMIN; start the container with --device /dev/kmsg --cap-add SYSLOG, or with --privileged\n";
     assert!(result.err.contains(line), "{}", result.err);
     assert!(!sandbox.path("report").exists());
-    // If the operator overrides the finding, k3s is started anyway.
+    // If the operator overrides the failed preflight check, k3s is started anyway.
     sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS},kmsg"));
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);

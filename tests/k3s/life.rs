@@ -15,8 +15,8 @@ const PODS: u16 = 1;
 const K3S: u16 = 2;
 const NODE: u16 = 3;
 
-/// The units of the shipped table with `k3s` in their names, run by this build of `node-agent`. Before them comes a
-/// `wg0`: when it is stopped, it writes what is left on the node to the file `last` in the node's directory.
+/// The k3s units of the shipped table, run by this build of `node-agent`. They depend on a fake `wg0` unit, which lists
+/// all leftovers in the file `last` in the node's directory when it is stopped.
 fn table(sandbox: &Sandbox) -> String {
     let shipped = include_str!("../../rootfs/etc/cluster-os/units.toml");
     let sections = shipped.split("\n[unit.").filter(|section| section.starts_with("k3s"));
@@ -31,7 +31,7 @@ fn table(sandbox: &Sandbox) -> String {
     )
 }
 
-/// A sandbox in which the stand-in leaves everything that real pods leave.
+/// A sandbox in which the k3s stand-in creates the same leftovers as real pods.
 fn sandbox(name: &str, variables: &[(&str, &str)]) -> Sandbox {
     let mut sandbox = Sandbox::new(name, &[("NODE_K3S_ENABLED", "true")]);
     let at = |file: &str| sandbox.path(file).display().to_string();
@@ -83,7 +83,7 @@ fn nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
     assert!(!tree.has("kubepods") && !tree.has("k3s"));
 }
 
-/// The first two words of each call of `kubectl`, without the comparison of the servers.
+/// The first two arguments of each `kubectl` call, except the call that compares the servers' settings.
 fn kubectl(sandbox: &Sandbox) -> Vec<String> {
     let verb = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
     sandbox.text("kubectl").lines().filter(|line| !line.contains("node-args")).map(verb).collect()
@@ -112,7 +112,7 @@ pub fn of_a_server(name: &str, budget: u64) {
     std::fs::remove_file(sandbox.path("fail")).expect("taken away");
     let second = wait_restarted(&node, "k3s", first);
     let out = node.read("out");
-    // On a slow machine k3s may have run for a second before that. Then the message is the second one.
+    // On a slow machine k3s may already have run for a second, which results in the second message.
     assert!(
         ["k3s: it exited with status 0", "k3s exited with status 0 after"].iter().any(|line| out.contains(line)),
         "{out}"
@@ -181,7 +181,7 @@ fn a_drain_that_hangs_is_bounded() {
     assert!(took < Duration::from_secs(12), "{took:?}: {out}");
     let line = "warning: unable to move the pods of node1 to other nodes: kubectl drain was not done in time; they end with it";
     assert!(out.contains(line.trim_start_matches("warning: ")), "{out}");
-    // k3s had a second to end, and was not killed.
+    // k3s had a second to exit, and was not killed.
     assert!(!out.contains("killing it"), "{out}");
     nothing_left(&sandbox, &node, &tree);
 }
@@ -210,7 +210,7 @@ fn pods_that_k3s_left_end_with_the_node() {
     let mut node = start(&sandbox, &tree, "left");
     let pods = up(&node, &tree);
     let main = node.unit_pid("k3s").expect("its pid");
-    // k3s runs in its own cgroup, not in the one from PID 1.
+    // k3s has moved itself from the cgroup of its unit into `/k3s`.
     assert!(tree.procs("k3s").contains(&main));
     ask(&node, K3S, Operation::Stop);
     node.wait_state("k3s", "off");
@@ -275,7 +275,8 @@ fn a_second_term_is_a_failure_of_its_own() {
     up(&node, &tree);
     let first = node.unit_pid("k3s").expect("its pid");
     kill(first, 15);
-    // The kernel merges two pending signals of the same kind, so the second one has to wait.
+    // The kernel merges two pending signals of the same number, so the first must be delivered before the second is
+    // sent.
     wait_until("it has taken the first", SOON, || kit::fact(first, "ShdPnd").trim_start_matches('0').is_empty());
     kill(first, 15);
     let second = wait_restarted(&node, "k3s", first);

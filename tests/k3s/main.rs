@@ -30,8 +30,8 @@ use std::process::{Child, Command, Stdio};
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 
-/// The names of findings that are overridden: repairing them would change this host, or is not possible here. All other
-/// repairs only change the test's own namespaces.
+/// The preflight checks that are overridden, because their repair would change this host or is impossible here. All
+/// other repairs only change the test's own namespaces.
 const IGNORED_FINDINGS: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 
 /// The files of a node. Its commands run in their own network and mount namespaces, with a fake `wg0`.

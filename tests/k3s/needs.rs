@@ -101,7 +101,7 @@ fn a_name_that_kubernetes_does_not_take() {
     starts(&sandbox);
 }
 
-/// The data directory was kept but /etc was lost, as when only the first is a volume.
+/// The data directory was kept but /etc was lost, as in a container that has a volume only for the data.
 #[test]
 fn a_password_that_was_lost() {
     need!("needs::node_password", kit::no_namespaces());
@@ -116,7 +116,7 @@ fn a_password_that_was_lost() {
     starts(&sandbox);
 }
 
-/// A new container with the old volume. The link to the password was in the old container.
+/// A new container reuses the old volume. The symlink to the node password was lost with the old container.
 #[test]
 fn a_password_that_was_kept_with_the_data() {
     need!("needs::a_password_that_was_kept_with_the_data", kit::no_namespaces());
@@ -127,7 +127,7 @@ fn a_password_that_was_kept_with_the_data() {
     assert_eq!(sandbox.text("etc/rancher/node/password"), "secret");
 }
 
-/// A full disk does not show whether overlayfs works, so it must not change k3s's configuration.
+/// On a full disk the overlayfs probe is inconclusive, so it must not change k3s's configuration.
 #[test]
 fn a_disk_that_is_full_is_tried_again() {
     need!("needs::a_disk_that_is_full", kit::no_namespaces());
@@ -142,8 +142,9 @@ fn a_disk_that_is_full_is_tried_again() {
             "unable to write /etc/rancher/k3s/config.yaml: No space left on device (os error 28); trying again",
         ),
     ] {
-        let place = sandbox.path(directory).display().to_string();
-        sandbox.before = format!("mkdir -p {place} && mount -t tmpfs -o nr_inodes=1 full {place} || exit 98\n");
+        let mount_point = sandbox.path(directory).display().to_string();
+        sandbox.before =
+            format!("mkdir -p {mount_point} && mount -t tmpfs -o nr_inodes=1 full {mount_point} || exit 98\n");
         let result = sandbox.run(&["k3s"]);
         assert_eq!(result.code, Some(70), "{}", result.err);
         assert!(result.err.ends_with(&format!("node-agent: error: {line}\n")), "{}", result.err);
@@ -152,7 +153,7 @@ fn a_disk_that_is_full_is_tried_again() {
     starts(&sandbox);
 }
 
-/// A host with cgroup v1, alone or besides v2, results in one error, without further ones for the consequences.
+/// A host with cgroup v1, alone or in hybrid mode, causes exactly one error and no follow-up errors.
 #[test]
 fn cgroups_of_version_1() {
     need!("needs::cgroup_v2", kit::no_namespaces());
@@ -177,7 +178,7 @@ fn cgroups_of_version_1() {
     assert!(!sandbox.path(kubelet).exists());
 }
 
-/// Without this capability runc starts no pod, unless containerd is told to leave the OOM score.
+/// Without CAP_SYS_RESOURCE runc starts no pod, unless containerd is configured not to lower the OOM score.
 #[test]
 fn a_host_that_gives_no_oom_scores() {
     need!("needs::oom_score", kit::no_namespaces());
@@ -228,7 +229,7 @@ fn kmsg_by_the_flags_of_docker_run() {
         let line = format!("unable to start k3s: kmsg: /dev/kmsg does not open: {seen}");
         assert!(errors.len() == 1 && errors[0].contains(&line) && errors[0].ends_with(FLAGS), "{errors:#?}");
     }
-    // The effect of these flags.
+    // Simulates the effect of the suggested flags.
     sandbox.before = dev("mode=755", node);
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();
     starts(&sandbox);

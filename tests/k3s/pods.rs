@@ -1,5 +1,5 @@
-//! Tests the termination of pods on a host with cgroup v1: real processes in real cgroups, in trees that only the test
-//! has mounted. What `--down` does with cgroup v2 is tested in `container.rs` and `life.rs`.
+//! Tests the termination of pods on a host with cgroup v1, with real processes in hierarchies that only the test has
+//! mounted. `container.rs` and `life.rs` test `--down` with cgroup v2.
 
 use std::process::Command;
 use std::time::Duration;
@@ -20,20 +20,21 @@ impl Drop for Trees {
         };
         let gone = kit::within(kit::SOON, || {
             for name in names() {
-                let words = format!(
+                let script = format!(
                     "mount -t cgroup -o none,name={name} none /mnt && find /mnt -mindepth 1 -depth -type d -exec rmdir {{}} \\; ; umount /mnt"
                 );
-                drop(Command::new("unshare").args(["--mount", "sh", "-c", &words]).output());
+                drop(Command::new("unshare").args(["--mount", "sh", "-c", &script]).output());
             }
-            // The kernel removes a tree some time after its last mount is gone. A mount before that would keep it.
+            // The kernel destroys a hierarchy some time after its last unmount. Mounting it again before then would
+            // keep it alive.
             kit::within(Duration::from_secs(2), || names().is_empty())
         });
         assert!(gone || std::thread::panicking(), "{:?} are left", names());
     }
 }
 
-/// A sandbox whose shell commands mount two trees of cgroup v1, as a host has one for each controller, and start a pod
-/// in both. `more` are further commands. The file `pids` gets the processes of the pod.
+/// A sandbox that mounts two cgroup v1 hierarchies (a host has one per controller), and starts a pod in both. `more`
+/// are further shell commands. The pod's pids are written to the file `pids`.
 fn sandbox(name: &str, more: &str) -> (Sandbox, Trees) {
     let mut sandbox = Sandbox::new(&format!("pods-{name}"), &[("NODE_BOOTSTRAP", "true")]);
     let root = sandbox.root.display().to_string();
@@ -63,8 +64,8 @@ fn sandbox(name: &str, more: &str) -> (Sandbox, Trees) {
 
 /// Why this host cannot mount a tree of cgroup v1; `None` if it can.
 fn no_trees() -> Option<&'static str> {
-    let words = "mount -t tmpfs x /mnt && mkdir /mnt/x && mount -t cgroup -o none,name=clusteros-test none /mnt/x";
-    let tried = Command::new("unshare").args(["--mount", "sh", "-c", words]).output();
+    let script = "mount -t tmpfs x /mnt && mkdir /mnt/x && mount -t cgroup -o none,name=clusteros-test none /mnt/x";
+    let tried = Command::new("unshare").args(["--mount", "sh", "-c", script]).output();
     (!tried.is_ok_and(|tried| tried.status.success())).then_some("no cgroup v1")
 }
 
@@ -78,7 +79,8 @@ fn living(sandbox: &Sandbox) -> Vec<i32> {
 #[test]
 fn pods_end_with_every_tree_of_version_1() {
     need!("pods::pods_end_with_every_tree_of_version_1", kit::no_namespaces().or_else(no_trees));
-    // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups: only its shim shows it.
+    // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups, and can be found only through
+    // its shim.
     let shim = "var/lib/rancher/k3s/data/abc/bin/containerd-shim-runc-v2";
     let (sandbox, _trees) = sandbox(
         "end",

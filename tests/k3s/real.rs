@@ -37,7 +37,7 @@ const ISOLATE: &str = r#"
     mount --make-rshared / && shift && exec "$@"
 "#;
 
-/// A k3s that a test has started, or several, one after the other.
+/// Runs k3s for a test, possibly several times in sequence.
 struct Server {
     sandbox: Sandbox,
     /// The real program.
@@ -110,11 +110,11 @@ impl Server {
         format!("t{}", std::process::id())
     }
 
-    /// Starts kubectl in the namespaces of `server`. It is executed when its standard input is closed.
-    fn kubectl(&self, server: &Child, words: &[&str]) -> Child {
+    /// Prepares kubectl in the namespaces of `server`. It waits to run until its standard input is closed.
+    fn kubectl(&self, server: &Child, arguments: &[&str]) -> Child {
         let mut command = Command::new("nsenter");
         command.args(["--target", &server.id().to_string(), "--mount", "--net", "--", "sh", "-c"]);
-        command.args(["read -r line; exec \"$@\"", "sh"]).arg(self.program()).arg("kubectl").args(words);
+        command.args(["read -r line; exec \"$@\"", "sh"]).arg(self.program()).arg("kubectl").args(arguments);
         command.env_clear().envs(self.sandbox.variables.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("nsenter runs")
     }
@@ -139,8 +139,8 @@ impl Drop for Server {
             fs::write(path, value.trim()).unwrap_or_default();
         }
         if self.real.is_some() {
-            let words = "find /sys/fs/cgroup -depth -type d -path \"*/$0n1*\" -exec rmdir {} +";
-            drop(Command::new("sh").args(["-c", words, &self.cgroup()]).status());
+            let script = "find /sys/fs/cgroup -depth -type d -path \"*/$0n1*\" -exec rmdir {} +";
+            drop(Command::new("sh").args(["-c", script, &self.cgroup()]).status());
         }
     }
 }
@@ -197,17 +197,17 @@ fn check_behaviour(k3s: &Server) {
     let server = k3s.start();
     let name = kit::fact(server.id().cast_signed(), "Name");
     assert_eq!(name, "k3s-server");
-    let asked = |words: &[&str]| answer(k3s.kubectl(&server, words));
+    let asked = |arguments: &[&str]| answer(k3s.kubectl(&server, arguments));
     let shows = |line: &str| asked(&["get", "nodes", NODES_OUTPUT]) == (Some(0), line.to_owned(), String::new());
     kit::wait_until("the node is in Kubernetes", START_TIMEOUT, || shows("node1=\n"));
-    // A node that is not cordoned can be uncordoned.
+    // Uncordoning a node that is not cordoned succeeds.
     assert_eq!(asked(&["uncordon", "node1"]).0, Some(0));
     assert_eq!(asked(&["drain", "node1", "--ignore-daemonsets", "--timeout=20000ms"]).0, Some(0));
     assert!(shows("node1=true\n"));
     assert_eq!(asked(&["uncordon", "node1"]).0, Some(0));
     assert!(shows("node1=\n"));
 
-    // k3s ends with its containerd.
+    // k3s exits when its containerd dies.
     let (child, kubectl) = (containerd(&server), k3s.kubectl(&server, &["get", "nodes"]));
     kit::kill(child, 9);
     assert_eq!(ended(server, child).code(), Some(code), "{}", k3s.sandbox.text("err"));

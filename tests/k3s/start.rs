@@ -86,7 +86,7 @@ fn waiting(name: &str) -> (Sandbox, Child) {
 fn an_agent_waits_for_a_server_and_keeps_it() {
     need!("start::an_agent_waits_for_a_server_and_keeps_it", kit::no_namespaces());
     let (sandbox, mut child) = waiting("agent");
-    // First a member that is not a server, then one that is.
+    // Gossip first shows a member that is not a server, and then a server.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
@@ -106,7 +106,7 @@ fn an_agent_waits_for_a_server_and_keeps_it() {
     assert!(result.err.contains("agent node1 joins 10.42.0.7; "), "{}", result.err);
 }
 
-/// Two nodes had the same address, and this node changed its own while it waited.
+/// After an address collision this node has changed its address while it waited. k3s must get the new one.
 #[test]
 fn an_address_that_was_given_up_is_not_told_to_k3s() {
     need!("start::an_address_that_was_given_up", kit::no_namespaces());
@@ -119,7 +119,8 @@ fn an_address_that_was_given_up_is_not_told_to_k3s() {
     assert!(!sandbox.path("report").exists(), "k3s was started all the same");
 }
 
-/// If any server could be joined, several that start at the same time would wait for each other.
+/// Only a server that is already in a cluster can be joined. Otherwise servers that start at the same time would wait
+/// for each other.
 #[test]
 fn only_a_server_that_is_in_a_cluster_can_be_joined() {
     need!("start::only_a_server_that_is_in_a_cluster", kit::no_namespaces());
@@ -213,7 +214,7 @@ fn what_an_end_without_order_left_is_taken_away() {
          until [ \"$(readlink /proc/$!/exe)\" = {shim} ]; do sleep 0.02; done\n",
         root = sandbox.root.display()
     );
-    // Ends the shim together with the command.
+    // The wrapper kills the shim when the command exits.
     sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
     sandbox.before.push_str(&format!("cd {} && echo $! >shim\n", sandbox.root.display()));
     let result = sandbox.run(&["k3s", "--clear"]);
@@ -232,7 +233,8 @@ fn what_an_end_without_order_left_is_taken_away() {
     assert!(!sandbox.path("var/lib/cni/networks/cbr0").exists() && sandbox.path("var/lib/cni").exists());
 }
 
-/// The names are documented for ClusterOS: `tail -100 /var/log/cluster-os/k3s-server.log`, and the lines with `K3S:`.
+/// ClusterOS documents the log file's name (`tail -100 /var/log/cluster-os/k3s-server.log`) and the prefix `K3S:`, so
+/// both must stay.
 #[test]
 fn its_lines_have_the_names_that_they_had() {
     need!("start::its_lines_have_the_names", kit::no_namespaces());
@@ -258,7 +260,7 @@ fn its_lines_have_the_names_that_they_had() {
     assert!(!server.exists() && std::fs::read_to_string(&agent).expect("a log") == "mine\n");
 }
 
-/// A k3s that joins as a server exits at once if the other one is not ready. All first servers start at the same time.
+/// A joining server exits at once if its target is not ready, and the initial servers all start at the same time.
 #[test]
 fn a_server_waits_until_the_other_one_has_started() {
     need!("start::a_server_waits_until_the_other_one", kit::no_namespaces());
@@ -295,14 +297,14 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     let (of_first, of_second) = (yaml(&first), yaml(&second));
     assert!(of_first.contains("cluster-init: true\n") && !of_second.contains("cluster-init"), "{of_second}");
     assert!(of_second.contains("server: \"https://10.42.0.7:6443\"\n"), "{of_second}");
-    // The settings that must be the same on all servers are equal. So is the token, which was not copied.
+    // The cluster-wide settings are equal on both servers. So is the token, although it was never copied.
     for key in ["cluster-cidr", "service-cidr", "flannel-backend", "flannel-iface", "disable"] {
         let line = |text: &str| text.lines().find(|line| line.starts_with(&format!("{key}:"))).map(str::to_owned);
         assert_eq!(line(&of_first), line(&of_second), "{key}");
     }
     assert_eq!(second.text("run/cluster-os/k3s-token"), first.text("run/cluster-os/k3s-token"));
-    // While gossip shows no member, the node keeps the server that it has joined. If only another server
-    // answers, it changes to that one.
+    // While gossip shows no member, the node keeps the server that it has joined. If a different server is the only one
+    // alive, the node switches to it.
     std::fs::remove_file(second.path("run/cluster-os/peers.json")).expect("taken away");
     assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
     let other = peers("10.42.0.9");
@@ -327,7 +329,7 @@ fn a_server_says_so_in_gossip() {
         let json: serde_json::Value = serde_json::from_str(&sandbox.text("run/cluster-os/serf.json")).expect("JSON");
         json["tags"]["k3s"].as_str().map(str::to_owned)
     };
-    // `init` alone has the same effect, since the stand-in is in /bin already.
+    // `init` alone also sets the tag, since the stand-in is already in /bin.
     let result = sandbox.run(&["init"]);
     assert_eq!((result.code, tag(&sandbox).as_deref()), (Some(0), Some("server")), "{}", result.err);
     sandbox.set("NODE_K3S_ENABLED", "false");

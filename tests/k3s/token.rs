@@ -1,4 +1,4 @@
-//! Tests where the token of k3s comes from, and what `expel` is told about the credentials of an expelled node.
+//! Tests the source of the k3s token, and the information that `expel` gets about an expelled node's credentials.
 
 use std::fs;
 use std::os::unix::fs::symlink;

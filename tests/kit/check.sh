@@ -1,19 +1,19 @@
-# The functions of the shell tests: checks that are counted, and waiting for a condition with a timeout. Sourced, not
-# run.
+# Functions for the shell tests, which source this file. They run and count checks, and wait for a condition with a
+# timeout.
 # shellcheck shell=bash
 
 # The tests parse the messages of programs, and some locales write EPOCHREALTIME with a comma.
 export LC_ALL=C
 passed=0 failed=0 skipped=0 why=
 checks=$(mktemp -d)
-# CHECKS, a pattern of names, runs only those.
+# If CHECKS is set, only the checks whose name matches that pattern run.
 
-# NAME FUNCTION [ARG...]: prints `ok NAME (seconds)` or `not ok NAME: why`. FUNCTION says why by `because`, or by the
-# end of its output.
+# `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
+# The reason is the text that FUNCTION passed to `because`, or else the last line of its output.
 check() {
     local name=$1 began=$EPOCHREALTIME
     shift
-    # shellcheck disable=SC2053 # a pattern is meant
+    # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
     why=
     if "$@" >"$checks/output" 2>&1; then
@@ -26,7 +26,7 @@ check() {
     fi
 }
 
-# NAME REASON: reports a skipped check, which fails if NEED=all.
+# `skip NAME REASON` reports a skipped check. With NEED=all, it counts as a failure.
 skip() {
     # shellcheck disable=SC2053
     [[ $1 == ${CHECKS:-*} ]] || return 0
@@ -39,14 +39,15 @@ skip() {
     fi
 }
 
-# TEXT: why the check fails; use as `... || because TEXT || return`.
+# `because TEXT` records TEXT as the reason why the check fails, and returns 1. Use it as `... || because TEXT ||
+# return`.
 because() {
     why=$*
     echo "$*"
     return 1
 }
 
-# SECONDS COMMAND...: repeats COMMAND until it succeeds; fails after SECONDS.
+# `within SECONDS COMMAND...` repeats COMMAND until it succeeds, and fails after SECONDS.
 within() {
     local end=$((SECONDS + $1))
     shift
@@ -56,7 +57,7 @@ within() {
     done
 }
 
-# Prints the sum as the last line, and fails if a check has failed.
+# Prints the totals, which must be the last line of the output, and fails if a check has failed.
 summary() {
     rm -rf "$checks"
     printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"

@@ -1,22 +1,24 @@
-# A private Docker engine for tests. It has its own namespaces and directories, so it meets neither the host's engine
-# nor its network, and leaves nothing. Sourced, not run; it needs root, and `within` of check.sh.
+# Runs a private Docker engine for the tests that source this file. The engine has its own namespaces and directories,
+# so it touches neither the host's engine nor its network, and leaves nothing behind. It needs root, and `within` from
+# check.sh.
 # shellcheck shell=bash
 
 # The engine's directory.
 engine=
-# The process that holds its namespaces.
+# The pid of the unshare process that holds the engine's namespaces.
 holder=
-# The parent of all its cgroups.
+# The cgroup below which the engine creates those of its containers.
 engine_cgroup=clusteros-engine-$$
 
-# DIR: starts an engine in DIR and points DOCKER_HOST at it; fails, with the end of its log, if none starts.
+# `engine_start DIR` starts an engine in DIR and points DOCKER_HOST at it; fails, with the end of its log, if none
+# starts.
 engine_start() {
     local words
     engine=$1
     mkdir -p "$engine"
     export DOCKER_HOST=unix://$engine/docker.sock
-    # A host without nf_tables cannot load Docker's rules, and one whose root is an overlay cannot use its default
-    # storage.
+    # The later attempts are fallbacks: Docker cannot load its iptables rules on a host without nf_tables, and cannot
+    # use its default storage driver if the host's root is an overlay.
     for words in '' '--iptables=false' '--iptables=false --storage-driver=vfs'; do
         # shellcheck disable=SC2016 # the variables are the inner shell's
         setsid unshare --fork --kill-child --pid --mount --net --uts --ipc --mount-proc -- sh -c '
@@ -35,11 +37,12 @@ engine_start() {
 
 engine_answers() { docker version >/dev/null 2>&1 || ! kill -0 "$holder" 2>/dev/null; docker version >/dev/null 2>&1; }
 
-# Ends the engine, whatever runs on it, and takes its directory and cgroups away.
+# Kills the engine and its containers, and removes its directory and cgroups.
 engine_stop() {
     local cgroup
     [ -n "$holder" ] || return 0
-    # Its child, the init of the pid namespace, dies with it, and the kernel then kills all others.
+    # When unshare dies, so does its child, the init of the pid namespace. The kernel then kills the rest of that
+    # namespace.
     kill -KILL "$holder" 2>/dev/null
     wait "$holder" 2>/dev/null
     holder=

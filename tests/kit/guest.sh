@@ -2,7 +2,7 @@
 # Builds and boots a QEMU guest that runs tests. tests/*/machine.sh source this file. The guest has Debian's cloud
 # kernel, which images/appliance/build keeps in target/appliance.
 
-# The machine has other users than root.
+# The guest's files must be readable by users other than root.
 umask 022
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -15,15 +15,16 @@ fail() {
     exit 1
 }
 
-# REASON: reports a skip and exits; with NEED=all the exit status is 1.
+# `leave REASON` reports a skip and exits; with NEED=all the exit status is 1.
 leave() {
     printf 'skipped: %s: %s\n' "$shows" "$*" >&2
     [ "${NEED:-}" != all ]
     exit
 }
 
-# NAME SHOWS TOOL...: skips the test SHOWS if this host lacks a tool or cannot boot the guest. Otherwise it makes the
-# directory $work, which is removed at the exit.
+# `need NAME DESCRIPTION TOOL...` reports the test DESCRIPTION as skipped and exits, if the host lacks a TOOL or cannot
+# boot the guest. Otherwise it creates the directory $work, which is removed on exit. NAME is the name of the test
+# binary in the guest, and the prefix of error messages.
 need() {
     local tool
     guest=$1 shows=$2
@@ -37,14 +38,14 @@ need() {
     trap 'rm -rf "$work"' EXIT
 }
 
-# TEST OPTION...: builds cargo's test of that name; sets $program to it and $bin to the directory of our programs.
-# No other build may run until `boot`: with other options it would replace the programs there.
+# `build TEST OPTION...` builds the cargo test TEST. It sets $program to the test binary, and $bin to the directory of
+# our programs. It holds a lock until `boot`, because a build with other options would replace those programs.
 build() {
     local test=$1
     shift
     exec 9>"$built/lock"
     flock 9
-    (cd "$repo" && cargo build --locked "$@" --bins && cargo test --locked "$@" --test "$test" --no-run) 2>"$work/cargo" || {
+    (cd "$repo" && cargo test --locked "$@" --test "$test" --no-run) 2>"$work/cargo" || {
         cat "$work/cargo" >&2
         fail "unable to build the tests: cargo failed; its messages are above"
     }
@@ -53,8 +54,8 @@ build() {
     bin=${program%/deps/*}
 }
 
-# MODULES COUNT OPTION...: prints the names of those tests of $program that the options select. If SAMPLE_SEED is set,
-# they are only those in MODULES (such as `a|b`), and COUNT of the others.
+# `choose MODULES COUNT OPTION...` prints the names of the tests in $program that the libtest options select. If
+# SAMPLE_SEED is set, it prints all selected tests in MODULES (such as `a|b`), but only COUNT of the others.
 choose() {
     local names module
     for module in ${1//|/ }; do
@@ -66,8 +67,9 @@ choose() {
     { grep -vE "^($1)::" <<<"$names" || true; } | sample "$2"
 }
 
-# NAME...: a root of busybox with clusteros-init as PID 1, and these programs of ours. $program is /test/TEST. Release
-# programs are used if there are any: a debug build takes seconds to start on an emulated processor.
+# `system NAME...` creates the guest's root file system from busybox and the named programs of ours, with clusteros-init
+# as /init and the test binary in /test. The programs come from LAB_BIN if it is set, because a debug build takes
+# seconds to start on an emulated CPU.
 system() {
     local link name
     root=$work/root
@@ -87,7 +89,7 @@ system() {
     strip -o "$root/test/$guest" "$program"
 }
 
-# TOOL...: replaces busybox's applets by the host's programs, with their libraries.
+# `tools TOOL...` replaces busybox's applets by the host's programs, with their libraries.
 tools() {
     local tool path file
     for tool in "$@"; do
@@ -101,7 +103,7 @@ tools() {
     done
 }
 
-# MODULE...: adds these kernel modules and their dependencies. PID 1 loads them.
+# `modules MODULE...` adds these kernel modules and their dependencies. PID 1 loads them.
 modules() {
     local release from to module line file
     release=$(basename "$built"/kernel/lib/modules/*)
@@ -121,8 +123,9 @@ modules() {
     done
 }
 
-# COMMANDS: a unit that runs them, prints `ended: STATUS`, and powers the machine off. The tests have the path of our
-# programs compiled in. The unit copies the programs there, because PID 1 mounts over /tmp, where the clone may be.
+# `unit COMMANDS` writes a unit that runs COMMANDS, prints `ended: STATUS`, and powers the guest off. The unit first
+# copies our programs to the path that is compiled into the tests. The initramfs cannot provide them there, because that
+# path may be below /tmp, over which PID 1 mounts a tmpfs.
 unit() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     printf 'mkdir -p "$1" "$1/../tmp" "$1/../../tmp" && cp /test/bin/* "$1" || exit\n%s\n' "$1" >"$root/test/run"
@@ -135,11 +138,12 @@ restart = "never"
 TOML
 }
 
-# DIR: prints it as a cpio archive, for `boot`.
+# `pack DIR` writes DIR to standard output as a cpio archive, for `boot`.
 pack() { (cd "$1" && find . -print0 | cpio --null --quiet -o -H newc); }
 
-# INIT OPTION...: boots $work/initramfs.cpio with these options of QEMU, and returns as the tests in it do. QEMU caches
-# translated code by its address, so a process starts twice as fast if the kernel does not randomise addresses.
+# `boot INIT OPTION...` boots $work/initramfs.cpio with these QEMU options, and exits with an error unless the tests in
+# it pass. norandmaps disables address randomisation, which makes processes start twice as fast, because QEMU caches
+# translated code by address.
 boot() {
     local words="console=ttyS0 panic=-1 quiet norandmaps rdinit=$1"
     shift

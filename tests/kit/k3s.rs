@@ -12,8 +12,7 @@
 //!   SIGTERM, mounts, links, a network namespace and an address lease. A server also writes its credentials there. The
 //!   links are veth pairs: not every kernel has bridges and VXLAN.
 //! - `STAND_IN_FAIL`: exits with 0 as soon as this file exists, as k3s does when one of its components fails. It does
-//! the
-//!   same when its containerd ends.
+//!   the same when its containerd ends.
 //! - `STAND_IN_VERSION`: the version that it reports. As `v1.21.3`, it exits with 1 in place of 0.
 //! - `STAND_IN_PREFLIGHT`: performs the start-up checks of kubelet and flannel, and adds the results to the report.
 //! - `STAND_IN_KUBECTL`: the file to which `k3s kubectl` writes its arguments. It also stores whether the node is
@@ -115,8 +114,8 @@ fn stand_in() {
     if let Ok(root) = std::env::var("STAND_IN_LEFT") {
         leave_all(&root, arguments.starts_with("server"));
     }
-    // The kernel ends the real containerd in the same way, also after a SIGKILL of k3s.
-    // Like Go, it asks for its parent after that call: the parent may have ended before.
+    // The real containerd also dies by its parent-death signal, even after a SIGKILL of k3s. Like Go, the script checks
+    // its ppid after setting that signal, since the parent may have exited before.
     let alive = "[ $PPID = $0 ] && printf containerd >/proc/$$/comm && read -r line";
     let parent = std::process::id().to_string();
     let mut command = Command::new("setpriv");
@@ -151,7 +150,7 @@ fn milliseconds(variable: &str) -> Duration {
     Duration::from_millis(std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
 }
 
-/// Moves this process into the cgroup `/k3s` if PID 1 is not in its usual one.
+/// Moves this process into the cgroup `/k3s` if PID 1 is in an unexpected cgroup, as the real k3s does.
 fn move_if_misled() {
     let text = fs::read_to_string("/proc/1/cgroup").unwrap_or_default();
     let first = text.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
@@ -184,7 +183,7 @@ fn report(path: &Path, arguments: &str) {
             lines.push_str(&format!("preflight {name}: {outcome}\n"));
         }
     }
-    // The rename makes the report appear complete, since a test waits for the file.
+    // The rename is atomic, so a test that waits for the file never reads a partial report.
     let temp_path = path.with_extension("new");
     fs::write(&temp_path, lines).and_then(|()| fs::rename(&temp_path, path)).expect("a report");
 }
@@ -213,7 +212,7 @@ fn leave_behind(path: &Path, pod: bool) {
     fs::write(path, pid).expect("a file");
 }
 
-/// Creates everything that pods leave, unless it is there from an earlier start.
+/// Creates the leftovers of pods, unless they exist from an earlier start.
 fn leave_all(root: &str, server: bool) {
     if server {
         fs::create_dir_all(format!("{root}/etc/rancher/k3s")).expect("a directory");
@@ -282,19 +281,19 @@ fn sysctls() -> Result<(), String> {
 
 /// Creates a cgroup for a pod with every controller, and moves a process into it.
 fn cgroups() -> Result<(), String> {
-    fn said(what: &str) -> impl Fn(std::io::Error) -> String {
+    fn with_context(what: &str) -> impl Fn(std::io::Error) -> String {
         move |error| format!("{what}: {error}")
     }
     let pods = format!("{CGROUP_ROOT}/kubepods");
-    fs::create_dir_all(format!("{pods}/preflight")).map_err(said("kubepods"))?;
+    fs::create_dir_all(format!("{pods}/preflight")).map_err(with_context("kubepods"))?;
     for directory in [CGROUP_ROOT, &pods] {
         for name in ["cpu", "cpuset", "memory", "pids"] {
-            fs::write(format!("{directory}/cgroup.subtree_control"), format!("+{name}")).map_err(said(name))?;
+            fs::write(format!("{directory}/cgroup.subtree_control"), format!("+{name}")).map_err(with_context(name))?;
         }
     }
-    let mut child = Command::new("sleep").arg("1000").spawn().map_err(said("sleep"))?;
-    let moved =
-        fs::write(format!("{pods}/preflight/cgroup.procs"), child.id().to_string()).map_err(said("cgroup.procs"));
+    let mut child = Command::new("sleep").arg("1000").spawn().map_err(with_context("sleep"))?;
+    let moved = fs::write(format!("{pods}/preflight/cgroup.procs"), child.id().to_string())
+        .map_err(with_context("cgroup.procs"));
     drop(child.kill().and_then(|()| child.wait()));
     moved
 }
@@ -325,6 +324,6 @@ fn propagation() -> Result<(), String> {
 /// Runs `ip` with these arguments.
 fn ip(arguments: &str) -> Result<(), String> {
     let output = Command::new("ip").args(arguments.split(' ')).output().map_err(|error| error.to_string())?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(said.trim().to_owned()) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(stderr.trim().to_owned()) }
 }

@@ -52,8 +52,8 @@ pub fn no_namespaces() -> Option<&'static str> {
     }
 }
 
-/// A new directory that other users can access. It is not in the repository, which may be in a private folder, nor in
-/// `/tmp`, over which a machine may mount its own.
+/// Creates a directory that other users can access. It is not in the repository, which may be in a private directory,
+/// nor in `/tmp`, over which PID 1 of a machine may mount a tmpfs.
 pub fn directory(name: &str) -> PathBuf {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -104,8 +104,8 @@ impl Plan {
     }
 
     /// Sets the arguments. `@` in them stands for the node's directory.
-    pub fn arguments(mut self, words: &[&str]) -> Plan {
-        self.arguments = words.iter().map(|word| (*word).to_owned()).collect();
+    pub fn arguments(mut self, arguments: &[&str]) -> Plan {
+        self.arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         self
     }
 
@@ -122,7 +122,7 @@ impl Plan {
         self
     }
 
-    /// Sends the output there instead of to the file `out`, and discards the errors.
+    /// Redirects standard output to `stdout` instead of the file `out`, and discards standard error.
     pub fn output(mut self, stdout: Stdio) -> Plan {
         self.stdout = Some(stdout);
         self
@@ -141,7 +141,7 @@ impl Plan {
     }
 
     /// Starts the node in new mount, uts and ipc namespaces, and waits until the program runs. `/run`, `/var/log` and
-    /// `/var/lib` are in the node's directory. `/tmp` is a mount already: a machine would otherwise mount a new one
+    /// `/var/lib` are in the node's directory. `/tmp` is made a mount point: otherwise PID 1 of a machine would mount
     /// over it and hide its files, which may include this repository.
     pub fn start(self) -> Node {
         let mut node = self.launch();
@@ -156,12 +156,12 @@ impl Plan {
             fs::create_dir(dir.join(part)).expect("a part of the node's directory");
         }
         let at = dir.display().to_string();
-        let mut words: Vec<String> = Vec::new();
+        let mut argv: Vec<String> = Vec::new();
         if let Some(text) = &self.table {
             fs::write(dir.join("units.toml"), text.replace('@', &at)).expect("the table");
-            words.extend(["--units".to_owned(), format!("{at}/units.toml")]);
+            argv.extend(["--units".to_owned(), format!("{at}/units.toml")]);
         }
-        words.extend(self.arguments.iter().map(|word| word.replace('@', &at)));
+        argv.extend(self.arguments.iter().map(|word| word.replace('@', &at)));
         let call = if self.before.is_empty() { "{}".to_owned() } else { self.before.clone() };
         let call = call.replace("@/", &format!("{at}/")).replace("{}", "\"$@\"");
         let script = format!(
@@ -175,7 +175,7 @@ impl Plan {
                 command.arg("--mount-proc");
             }
         }
-        command.args(["sh", "-c", &script, "sh"]).arg(&self.program).args(&words).stdin(Stdio::null());
+        command.args(["sh", "-c", &script, "sh"]).arg(&self.program).args(&argv).stdin(Stdio::null());
         let out = File::create(dir.join("out")).expect("the output");
         match self.stdout {
             Some(stdout) => command.stdout(stdout).stderr(Stdio::null()),
@@ -282,7 +282,8 @@ impl Node {
         self.pid_in(&self.unit(unit))
     }
 
-    /// The same, once the status document names a process that runs. The document may be 100 ms late.
+    /// Like [`Node::unit_pid`], but waits until the status document names a running process. The document may lag by
+    /// 100 ms.
     pub fn running(&self, unit: &str) -> i32 {
         let mut pid = None;
         wait_until(&format!("{unit} runs"), SOON, || {

@@ -9,16 +9,16 @@ use std::sync::Mutex;
 /// test's connection could get one of them before the agent binds it, or while an agent is restarted.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// A loopback address with a port that is free for TCP and UDP. No other test gets the same one: each test process
-/// binds an abstract socket with the number of the port in its name. Such names belong to a network namespace, as ports
-/// do, and are released when the process ends.
+/// A loopback address whose port is free for TCP and UDP. The port is reserved against other tests by binding an
+/// abstract Unix socket named after it. Like ports, such names are per network namespace, and are released when the
+/// process exits.
 pub fn address() -> String {
     static OURS: Mutex<Vec<UnixListener>> = Mutex::new(Vec::new());
     let mut ours = OURS.lock().expect("no test failed in here");
     for port in PORTS {
         let name = net::SocketAddr::from_abstract_name(format!("clusteros-test-port-{port}")).expect("a short name");
         let Ok(name) = UnixListener::bind_addr(&name) else { continue };
-        // A port of another program stays reserved, too, so that it is not tried again.
+        // The reservation is kept even if another program uses the port, so that it is not tried again.
         ours.push(name);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {

@@ -1,8 +1,8 @@
-# Draws a seeded sample of the checks that are slow on an emulated processor. Sourced, not run.
+# Selects a reproducible sample of the checks that are slow on an emulated CPU. Test scripts source this file.
 # shellcheck shell=bash
 
-# COUNT: copies the names on standard input, one a line. If SAMPLE_SEED is set, it copies only COUNT of them, which
-# depend on that seed, and says so.
+# `sample COUNT` copies names, one per line, from standard input to standard output. If SAMPLE_SEED is set, it copies
+# only COUNT of them, chosen by that seed, and notes this on standard error.
 sample() {
     local name names
     [ -n "${SAMPLE_SEED:-}" ] || { cat && return; }

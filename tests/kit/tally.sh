@@ -2,18 +2,19 @@
 # directory for the group's output.
 # shellcheck shell=bash disable=SC2154
 
-# COUNTER NAME COMMAND...: runs COMMAND, with its output in NAME.out. The function COUNTER reads that output. NAME.count
-# then has the numbers of passed, failed and skipped tests, and the seconds of the clock and of the processors.
+# `step COUNTER NAME COMMAND...` runs COMMAND with its output in NAME.out, and calls the function COUNTER to parse that
+# output. It writes to NAME.count the numbers of passed, failed and skipped tests, and the elapsed and CPU seconds.
 step() {
     local counter=$1 name=$steps/$2 status ok=0 bad=0 skipped=0 real user system TIMEFORMAT='%0R %0U %0S'
     shift 2
     while [ -e "$name.out" ]; do name+=-again; done
     echo "--- $*" >"$name.out"
-    # A pipe would stay open if a process outlives the tests. Without the subshell, other steps' time would count.
+    # The output goes to a file, because a pipe would stay open if a process outlives the tests. The subshell keeps the
+    # CPU time of other steps out of the measurement.
     (time "$@" >>"$name.out" 2>&1) 2>"$name.time"
     status=$?
     "$counter" "$name.out" "$status"
-    # A step also fails if it has failed without saying so, or has found no test.
+    # A step also fails if its exit status is not 0 although it reported no failed test, or if it found no tests.
     if [ "$bad" = 0 ] && [[ $status != 0 || $((ok + skipped)) = 0 ]]; then
         bad=1
         echo "not ok: exit status $status after $ok tests" >>"$name.out"
@@ -24,11 +25,12 @@ step() {
     [ "$bad" = 0 ]
 }
 
-# NAME COMMAND...: one check, whose result is its exit status.
+# `one NAME COMMAND...` runs COMMAND as a single test, which passes if its exit status is 0.
 one() { step count_status "$@"; }
 count_status() { [ "$2" != 0 ] || ok=1; }
 
-# NAME COMMAND...: Rust tests. A test that cannot run passes for the harness, and prints `skipped: NAME: REASON`.
+# `libtest NAME COMMAND...` runs Rust tests. A test that cannot run prints `skipped: NAME: REASON`, and is counted as
+# skipped although the harness reports it as passed.
 libtest() { step count_libtest "$@"; }
 count_libtest() {
     local line
@@ -39,11 +41,11 @@ count_libtest() {
     done < <(grep -a '^test result:' "$1")
     skipped=$(grep -ac '^skipped: ' "$1")
     ok=$((ok > skipped ? ok - skipped : 0))
-    # An entry point of a child process is ignored with the reason `not a test`.
+    # Ignored tests count as skipped, except those marked `not a test`, which are entry points for child processes.
     skipped=$((skipped + $(grep -a '^test .* \.\.\. ignored' "$1" | grep -vc 'not a test')))
 }
 
-# NAME COMMAND...: a script that ends with the line `N passed, N failed, N skipped`.
+# `script NAME COMMAND...` runs a test script whose last line is `N passed, N failed, N skipped`.
 script() { step count_script "$@"; }
 count_script() {
     local sum='^([0-9]+) passed, ([0-9]+) failed, ([0-9]+) skipped$'
@@ -52,16 +54,16 @@ count_script() {
     fi
 }
 
-# FILE: prints the failures in the output of a step, and its last lines.
+# `show_failures FILE` prints the failures in the output of a step, and its last lines.
 show_failures() {
-    # The reason of a panic follows its position.
+    # A panic's message is on the lines after `panicked at`, so three more lines are printed.
     awk '/panicked at/ { more = 4 } /^not ok|\.\.\. FAILED|^error/ && more < 1 { more = 1 }
         more > 0 { print "    " NR ":" substr($0, 1, 400); more-- }' "$1" | head -n 40
     tail -n 30 "$1" | cut -c 1-400 | sed 's/^/    | /'
     echo "    the whole output is in $1"
 }
 
-# Prints the long, skipped and failed steps in $steps, and adds the results of all to $ok, $bad and $skipped.
+# Reports the slow, skipped and failed steps in $steps, and adds the counts of all steps to $ok, $bad and $skipped.
 report_steps() {
     local out name counts
     for out in "$steps"/*.out; do

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Tests a cluster of the real programs, in the lab of images/lab.sh. It needs root.
 #
-#   tests/lab/run.sh               LAB_BIN names built programs; else cargo builds debug ones
+#   tests/lab/run.sh               LAB_BIN names prebuilt programs; without it, cargo builds debug ones
 #   CHECKS='kill*' tests/lab/run.sh    only the checks whose name matches
-#   LAB_KEEP=1                     begin with the lab that a run before has left, and leave it
-#   LAB_NIGHTLY=1                  the mesh of 20 nodes as well
+#   LAB_KEEP=1                     reuse the lab of an earlier run, and do not remove it on exit
+#   LAB_NIGHTLY=1                  also test a mesh of 20 nodes
 #   K3S=/path                      the nodes of the check `kubernetes` run this k3s; else a stand-in
 #
-# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the sum as the last line.
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -32,14 +32,14 @@ nodes=(1 2 3 4 5)
 exec 3>&1
 [ -n "${LAB_KEEP:-}" ] || trap 'lab down --purge >/dev/null 2>&1' EXIT
 
-# --- asking --------------------------------------------------------------------------------------------------------
+# --- querying the nodes --------------------------------------------------------------------------------------------
 
 pid1() { local pid; read -r pid _ <"$LAB_STATE/node$1/pid" && [ -d "/proc/$pid" ] && echo "$pid"; }
 console() { echo "$LAB_STATE/node$1/console.log"; }
 log_of() { echo "$LAB_STATE/node$1/log/$2.log"; }
 identity() { jq -er .node_id "$LAB_STATE/node$1/lib/identity.json"; }
 mesh() { lab exec "$1" ip -4 -o address show dev wg0 2>/dev/null | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
-# K UNIT FIELD: from the node's status document, "null" when it is not there
+# `unit K UNIT FIELD` prints a field of UNIT from node K's status.json, or "null" if the unit has no such field.
 unit() { jq -r --arg unit "$2" --arg field "$3" '.units[] | select(.name == $unit) | .[$field]' "/proc/$(pid1 "$1")/root/run/cluster-os/status.json" 2>/dev/null; }
 unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 unit_settled() { case $(unit "$1" "$2" state) in up | done) ;; *) false ;; esac; }
@@ -47,7 +47,7 @@ peers() { jq -r '[.peers[] | select(.verified)] | length' "/proc/$(pid1 "$1")/ro
 peers_are() { [ "$(peers "$1")" = "$2" ]; }
 says() { grep -Eqs -- "$2" "$1"; }
 sum() { sha256sum <"$1"; }
-# FILE: prints its size in bytes, so that a check can read only what is appended later.
+# `size FILE` prints the size of FILE in bytes, so that a check can read only what is appended later.
 size() { stat -c %s "$1" 2>/dev/null || echo 0; }
 since() { tail -c "+$(($2 + 1))" "$1" 2>/dev/null; }
 new_says() { since "$1" "$2" | grep -Eq -- "$3"; }
@@ -81,7 +81,7 @@ second_up() {
 }
 
 encrypted() {
-    # Only WireGuard crosses the bridge between mesh addresses: every peer has a handshake, and counts bytes.
+    # The pings must have gone through WireGuard, so every peer must have a handshake, and bytes in both directions.
     local k dump
     for k in "${nodes[@]}"; do
         dump=$(lab exec "$k" wg show wg0 dump | tail -n +2) || because "wg show fails on node$k" || return
@@ -91,7 +91,7 @@ encrypted() {
     done
 }
 
-# Prints the context switches of a node's PID 1.
+# `switches PID` prints the number of context switches of a process.
 switches() { awk '/ctxt_switches/ { sum += $2 } END { print sum }' "/proc/$1/status"; }
 idle() {
     local pid before after
@@ -103,7 +103,7 @@ idle() {
 }
 
 is_newer() { [ "$(stat -c %Y%Z%i "$1" 2>/dev/null)" != "$2" ]; }
-# A node answers systemd's commands.
+# Checks that `systemctl` and `journalctl` work on a node.
 habits() {
     local said
     said=$(lab exec 2 systemctl is-active node-agent.service) && [ "$said" = active ] || because "node-agent is ${said:-silent}" || return
@@ -125,14 +125,14 @@ outside_status() {
     within 10 new_says "$(console 2)" "$at" 'gossip.*up' || because "no table on the console"
 }
 
-# K UNIT PID: UNIT is up as another process than PID
+# `is_back K UNIT PID` succeeds if UNIT is up on node K, with a pid other than PID.
 is_back() {
     local new
     new=$(unit "$1" "$2" pid)
     [ -n "$new" ] && [ "$new" != null ] && [ "$new" != "$3" ] && unit_is "$1" "$2" up
 }
 
-# UNIT: killed on one node after another
+# `killed UNIT` kills UNIT on each node in turn, and checks that it restarts and that the mesh works afterwards.
 killed() {
     local k old
     for k in "${nodes[@]}"; do
@@ -147,12 +147,12 @@ killed() {
     mesh_pings
 }
 
-# K NAME STATUS: what node K's gossip says of a member
+# `sees K NAME STATUS` succeeds if gossip on node K lists the member NAME with this status.
 sees() { serf_of "$1" members -status="$3" -name="$2" | grep -q "^$2 "; }
 stop_start() {
     local id address at
     id=$(identity 3) address=$(mesh 3) at=$(size "$(log_of 1 gossip)")
-    # Gossip alone, started again, keeps its peers.
+    # Restarting only the unit gossip must not make the node leave the cluster.
     lab exec 3 initctl restart gossip --wait=30 || because "gossip is $(unit 3 gossip state) after a restart" || return
     lab stop 3 || return
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
@@ -164,7 +164,7 @@ stop_start() {
     [ "$(identity 3) $(mesh 3)" = "$id $address" ] || because "came back as $(identity 3) $(mesh 3), was $id $address"
 }
 
-# A node that vanishes is reported as failed, and stays a peer.
+# Checks that a killed node is reported as failed, and stays a peer.
 crash() {
     kill -KILL "$(pid1 5)" || return
     within 30 sees 1 node5 failed || because "node1 sees of node5: $(serf_of 1 members -name=node5)" || return
@@ -174,7 +174,7 @@ crash() {
     lab start 5 || return
     mesh_pings
 }
-# A node whose gossip or agent is stopped shows what was seen last, and is not healthy.
+# Checks that a node is unhealthy while its gossip is stopped or hung, or its userspace WireGuard is hung.
 old_news() {
     local node=2
     lab exec "$node" node-agent status --check || because "it is not healthy to begin with" || return
@@ -185,7 +185,8 @@ old_news() {
     hung "$node" gossip 'gossip does not answer' || return
     [ "$(unit "$node" wg0 pid)" = null ] || hung "$node" wg0 'wg0 does not answer'
 }
-# K UNIT TEXT: a process of UNIT that is stopped answers nothing, and the node is unhealthy until it continues.
+# `hung K UNIT TEXT` suspends UNIT on node K with SIGSTOP. The node must be unhealthy, with TEXT as the reason, and must
+# recover after SIGCONT.
 hung() {
     local pid
     pid=$(unit "$1" "$2" pid)
@@ -209,7 +210,8 @@ orphans() {
     unit_is 4 node-agent up || because "node-agent is $(unit 4 node-agent state)"
 }
 
-# K KNOB...: a fresh node that is unlike the others
+# `odd_node K KNOB...` stops node K, deletes its state, and writes these settings to its file `knobs` (see
+# images/lab.sh).
 odd_node() {
     local k=$1
     shift
@@ -236,7 +238,7 @@ stranger() {
     lab stop 6
 }
 
-# K ARGUMENT...: this machine's serf(1) asks node K's gossip
+# `serf_of K ARGUMENT...` runs the host's serf(1) against the RPC port of node K's gossip.
 serf_of() {
     local pid password
     pid=$(pid1 "$1") || return
@@ -245,8 +247,8 @@ serf_of() {
     SERF_RPC_AUTH=$password nsenter --target "$pid" --net serf "$@"
 }
 
-# NAME: starts a node with the cluster key and node2's tags under NAME. It joins every node, since no node would tell
-# the real node2 about another one.
+# `impostor_node NAME` starts node7 as a gossip member named NAME, with the cluster key and node2's tags. It joins every
+# node directly, because no node would tell the real node2 about a second node2.
 impostor_node() {
     local tags
     odd_node 7 || return
@@ -293,7 +295,7 @@ impostor_same_name() {
     mesh_pings
 }
 
-# K PATTERN: node K's log has an error or warning that matches.
+# `error_line K PATTERN` waits until node K's console has an error or warning that matches PATTERN.
 error_line() { within 30 says "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
 
 damaged_identity() {
@@ -333,7 +335,7 @@ TOML
     before=$(sum "$file")
     : >"$(console 4)"
     rm -f "$LAB_STATE/node4/exit"
-    lab start 4 # it may end before or after this returns
+    lab start 4 # PID 1 may exit before or after this command returns
     within 20 test -e "$LAB_STATE/node4/exit" || because "PID 1 did not end" || return
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
@@ -357,7 +359,8 @@ missing_key() {
     lab stop 8
 }
 
-# K PATTERN: wg0 of node K says what is wrong, and gossip and node-agent run all the same
+# `without_wg0 K PATTERN` checks that wg0 on node K fails with an error that matches PATTERN, and that gossip starts
+# anyway. It then stops the node.
 without_wg0() {
     error_line "$1" "$2" && grep -Em 1 "unable to .*$2" "$(console "$1")" || return
     within 45 unit_settled "$1" gossip || because "gossip is $(unit "$1" gossip state)" || return
@@ -390,7 +393,7 @@ no_net_admin() {
     lab start 11 && without_wg0 11 CAP_NET_ADMIN
 }
 
-# The processes and namespaces of all nodes that run, and of the processes that hold them.
+# Prints the namespaces of all running nodes, and the pids of the parent and grandparent of each node's PID 1.
 belongings() {
     local dir pid holder
     for dir in "$LAB_STATE"/node*/; do
@@ -401,7 +404,7 @@ belongings() {
     done
 }
 
-# Prints what is left of those, and of the lab's interfaces and mounts.
+# Prints the processes and namespaces in $checks/before that still exist, and any interfaces and mounts of the lab.
 remains() {
     local pid
     for pid in /proc/[0-9]*; do
@@ -429,7 +432,8 @@ down_up() {
     [ "$(for k in "${nodes[@]}"; do mesh "$k"; done)" = "$addresses" ] || because "addresses changed: $addresses"
 }
 
-# Docker sets the policy of FORWARD to DROP. This check does that in its own network namespace, not on the host.
+# Checks that the lab works when the policy of FORWARD is DROP, as Docker sets it. The policy is set in a new network
+# namespace, not on the host.
 firewall() {
     # shellcheck disable=SC2016 # the variables are the inner shell's
     LAB_STATE=$checks/firewall unshare --net --mount sh -c '
@@ -441,7 +445,7 @@ firewall() {
         [ "$ended" = 0 ] && [ "$(iptables -S FORWARD)" = "$before" ]' "$repo/images/lab.sh"
 }
 
-# A purge keeps foreign files in the lab's directory.
+# Checks that `down --purge` keeps unrelated files in the lab's state directory.
 purge() {
     local state=$checks/purge kept
     mkdir -p "$state"/{node1,node_modules,image-0123456789ab,image-editor,images}
@@ -450,8 +454,8 @@ purge() {
     [ "$kept" = 'image-editor images node_modules' ] || because "kept: $kept"
 }
 
-# A lab with another state leaves the links of this one alone, whatever bridge is named; and nodes that run keep their
-# network.
+# Checks that a lab with another LAB_STATE does not delete this lab's interfaces, even if LAB_BRIDGE names this lab's
+# bridge. Also checks that LAB_NET cannot be changed while nodes run.
 other_state() {
     local state=$checks/other
     LAB_STATE=$state LAB_BRIDGE=closother LAB_NET=172.31.88.0/24 lab up 1 || return
@@ -462,7 +466,8 @@ other_state() {
     grep -q 'and would not be reached' "$checks/said" || because "up in another network says: $(tail -n 1 "$checks/said")"
 }
 
-# The example in units.d is enabled: node2 runs Serf's agent, and the others gossipd.
+# Enables the example gossip-serf.toml on node2, and checks that Serf's agent forms a mesh with gossipd on the other
+# nodes.
 real_serf() {
     local folder=$LAB_STATE/node2/etc/units.d
     lab down || return
@@ -478,12 +483,13 @@ real_serf() {
     within 30 sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
 }
-# K: what its unit gossip runs
+# `program K` prints the name of the program that the unit gossip runs on node K.
 program() { lab exec "$1" cat "/proc/$(unit "$1" gossip pid)/comm"; }
-# K N: it sees N alive
+# `sees_all K N` succeeds if gossip on node K lists N members as alive.
 sees_all() { [ "$(serf_of "$1" members -status=alive | wc -l)" = "$2" ]; }
 
-# Ten nodes that have a key, and neither an address of each other nor a first node. The time is in src/docs/figures.md.
+# Checks that ten nodes form a mesh from the cluster key alone, without join addresses or a bootstrap node. It prints
+# how long that took; src/docs/figures.md quotes this time.
 key_alone() {
     local state=$checks/lan k started ended up=0
     lab down || return
@@ -499,38 +505,40 @@ key_alone() {
     grep -q '^90 of 90 pings$' "$checks/lan.said" || because "$(tail -n 1 "$checks/lan.said")" || return
     echo "# all ten are peers of each other $((ended - started)) ms after the start of the last" >&3
 }
-# Lines of a log: when each was written, in ms
+# Prints the timestamp of each log line on standard input, in milliseconds since the epoch.
 stamp() { cut -d ' ' -f 1 | date -f - +%s%3N; }
 
-# k3s 1.35 and later refuse cgroups of version 1. The stand-in does not, and this host may have them.
+# k3s 1.35 and later refuse cgroup v1, which this host may use. The stand-in accepts it, so the nodes ignore this
+# preflight check.
 old_cgroups=cgroup-v2
 
 shared_values() { (cd /proc/sys && cat vm/overcommit_memory vm/panic_on_oom kernel/panic{,_on_oops} kernel/keys/root_max* fs/inotify/max_user_*); }
-# K N: the table on K's lab has N nodes Ready
+# `ready_are STATE N` succeeds if the lab in the directory STATE reports all its N nodes as Ready in Kubernetes.
 ready_are() { LAB_STATE=$1 lab status >"$checks/k3s.said" 2>&1 && grep -q "^$2 of $2 nodes Ready in Kubernetes\$" "$checks/k3s.said"; }
 
-# K PID: k3s on node K is up under another pid than before
+# `is_anew K PID` succeeds if k3s is up on node K, with a pid other than PID.
 is_anew() { unit_is "$1" k3s up && [ "$(unit "$1" k3s pid)" != "$2" ]; }
-# STATE K: k3s on node K of that lab is killed. Its containerd ends with it, and k3s is back.
+# `killed_k3s STATE K` kills k3s on node K of the lab in STATE. It checks that k3s restarts, and that its old containerd
+# is gone.
 killed_k3s() {
     local LAB_STATE=$1 pid containerd
     pid=$(unit "$2" k3s pid)
-    # The program of the real k3s is called containerd, too.
+    # pidof also finds the real k3s process under the name containerd, so its pid is filtered out.
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
     within 60 is_anew "$2" "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }
 
-# A server and two agents of k3s in one command. A node that was stopped is back in Kubernetes when it runs again, and
-# neither cgroups nor values of the kernel are left on this machine.
+# Checks that one command starts a k3s server and two agents, and that a restarted node becomes Ready again. Afterwards
+# no cgroups or changed sysctls may remain on the host.
 kubernetes() {
     local state=$checks/k3s k before ended=0 said
     lab down || return
     before=$(shared_values)
     for k in 1 2 3; do
         mkdir -p "$state/node$k"
-        # No pod has to start.
+        # The preflight check `oom-score` is ignored too, since this test starts no pod.
         echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
     done
     said=$(LAB_WAIT="" LAB_WITH=perl LAB_STATE=$state lab up 3 --k3s "${K3S:-$repo/tests/image/k3s}" 2>&1) || ended=1
@@ -545,7 +553,8 @@ kubernetes() {
     [ -z "$(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*")" ] || because "cgroups are left: $(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*" | head -n 3)"
 }
 
-# A k3s that has failed for good ends the wait for the others, which would wait for its server. The reason is shown.
+# Checks that `lab up` stops waiting and shows the reason when the k3s server fails permanently. The agents would wait
+# for it for ever.
 kubernetes_refused() {
     local state=$checks/refused began=$SECONDS said ended=0
     lab down || return
@@ -559,8 +568,8 @@ kubernetes_refused() {
     [ $((SECONDS - began)) -lt 100 ] || because "it waited for $((SECONDS - began)) s"
 }
 
-# Three servers with NODE_EXPECT=3, and none that is named the first: one begins the cluster of k3s, and the others join
-# it.
+# Starts three k3s servers with NODE_EXPECT=3 and no bootstrap node. Exactly one must initialise the k3s cluster, and
+# the others must join it.
 expect() {
     local state=$checks/expect k first ended=0
     lab down || return
@@ -581,7 +590,7 @@ expect() {
     [ "$(cat "$state"/node*/rancher/etc/k3s/config.yaml | grep -cx "server: \"https://$(<"$checks/first"):6443\"")" = 2 ] ||
         because "the others join: $(grep -h ^server: "$state"/node*/rancher/etc/k3s/config.yaml | tr '\n' ' ')"
 }
-# STATE: each of the three nodes there has said how its k3s starts
+# `told_how STATE` succeeds once the k3s config.yaml of all three nodes in STATE has either `cluster-init` or `server`.
 told_how() { [ "$(grep -lE '^(cluster-init|server):' "$1"/node[123]/rancher/etc/k3s/config.yaml 2>/dev/null | wc -l)" = 3 ]; }
 
 alone() {
@@ -596,7 +605,7 @@ many() {
     mesh_pings
 }
 
-# --- in this order: one lab serves nearly all of them ---------------------------------------------------------------
+# --- the order matters, since nearly all checks share one lab -------------------------------------------------------
 
 [ -n "${LAB_KEEP:-}" ] || lab down --purge >/dev/null 2>&1
 check up first_up

@@ -47,7 +47,7 @@ fn killed_fifty_times_under_load_every_line_is_there_once() {
         .expect("seq starts");
     let mut seed = 0x5eed_0001;
     for turn in 0..KILL_COUNT {
-        // Some are killed right after their start, and most while they write.
+        // Most logd processes are killed while they write, and the others right after their start.
         if turn % 5 != 0 {
             let before = size(&directory, "a.log");
             wait_until("it writes", || size(&directory, "a.log") != before);
@@ -99,7 +99,8 @@ fn a_line_is_joined_across_kills_of_logd() {
         let part = format!("part {number}, ");
         writer.write_all(part.as_bytes()).expect("written");
         whole.push_str(&part);
-        // logd reads the pipes in order. So it has read the first part when the line of the other pipe is in its file.
+        // logd reads the pipes in order. So once the line from the second pipe is in its file, the partial line from
+        // the first has been read.
         writeln!(to_other, "{number}").expect("written");
         wait_until("the other line", || {
             directory.lines("b.log").last().is_some_and(|last| *last == number.to_string())

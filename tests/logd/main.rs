@@ -80,8 +80,8 @@ impl Logd {
         stage: Option<&OwnedFd>,
     ) -> Logd {
         command.arg("--dir").arg(dir).arg("--stdout").stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped());
-        // logd inherits these descriptors, since they are not close-on-exec. They are duplicates: a child of another
-        // test may inherit them, too. That child would only hold a reading end, so EOF is still detected.
+        // logd inherits these duplicates, since they are not close-on-exec. A child of another test may inherit them
+        // too, but it would only hold a read end, so EOF is still detected.
         let copies: Vec<OwnedFd> =
             pipes.iter().map(|(pipe, _)| pipe.as_fd().try_clone_to_owned().expect("a copy")).collect();
         for (copy, (_, name)) in copies.iter().zip(pipes) {
@@ -254,7 +254,7 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     let line = format!("{}\n", "x".repeat(499));
     let next = |out: &PipeWriter| Logd::start(&directory.0, out.try_clone().expect("a copy").into(), &[(&reader, "a")]);
     let mut first = next(&out);
-    // More than the pipe of standard output holds, and less than the queue holds.
+    // The data overflows the pipe of standard output, but fits into the queue.
     for _ in 0..1200 {
         writer.write_all(line.as_bytes()).expect("written");
     }
@@ -324,10 +324,10 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     command.uid(54_321).arg("--nproc=1").arg(&program);
     let mut first = Logd::start_by(command, &directory.0, Stdio::null(), &[(&reader, "a")], None);
     assert_eq!(first.wait_for_exit().code(), Some(75));
-    let mut said = String::new();
-    first.0.stderr.take().expect("piped").read_to_string(&mut said).expect("read");
+    let mut stderr = String::new();
+    first.0.stderr.take().expect("piped").read_to_string(&mut stderr).expect("read");
     assert_eq!(
-        said,
+        stderr,
         "logd: error: unable to show lines: no pid or no memory is left for a thread; the next logd tries again\n"
     );
     let mut second = Logd::start(&directory.0, Stdio::piped(), &[(&reader, "a")]);
@@ -397,7 +397,7 @@ fn lines_of_different_units_are_never_torn() {
             thread::spawn(move || {
                 let line = format!("{}\n", name.repeat(20));
                 let text = line.repeat(500);
-                // In chunks that do not match the lines, so that logd reads parts of lines.
+                // The chunks are not aligned with the lines, so that logd reads partial lines.
                 for chunk in text.as_bytes().chunks(333) {
                     writer.write_all(chunk).expect("written");
                 }

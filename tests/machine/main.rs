@@ -56,7 +56,7 @@ fn started() -> Scenario {
     scenario
 }
 
-/// k3s exits, wg0 is stopped and started again, and then k3s. The steps begin at `at` ms and are 100 ms apart.
+/// Runs these steps, 100 ms apart from `at` ms on: k3s exits, wg0 stops and starts again, and k3s starts.
 fn wg0_goes_and_comes(scenario: &mut Scenario, at: u64) {
     scenario.at(at).exit("k3s", 0);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
@@ -153,12 +153,12 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
             scenario.matches("give-up-shutdown");
         }
     }
-    // If the last exit was a success, the node ends with 1 and not with 0.
+    // If the unit's last exit status was 0, the node still exits with 1.
     let rule = GiveUp { after: 1, within: Duration::from_secs(60), then: GiveUpAction::Shutdown };
     let mut scenario = Scenario::new(vec![Unit { give_up: Some(rule), ..unit("a") }]);
     scenario.exec("a").exit("a", 0).halted_with(Goal::Exit, 1);
-    // A unit that is never restarted fails once, whatever number `give-up` has. A permanent
-    // failure does not end the node.
+    // A unit without restarts gives up at its first failure, whatever the count in `give-up`. A permanent failure does
+    // not shut the node down.
     let rule = GiveUp { then: GiveUpAction::Shutdown, ..GiveUp::default() };
     let once = || Unit { give_up: Some(rule), restart: Restart::Never, ..unit("once") };
     Scenario::new(vec![once()]).exec("once").exit("once", 3).halted_with(Goal::Exit, 3);
@@ -271,11 +271,11 @@ fn a_unit_that_misses_its_watchdog_is_ended() {
     ]);
     scenario.exec("a").exec("b").exec("c").at(5_000).ready("a").sends("b", Notice::Watchdog);
     scenario.at(14_000).sends("a", Notice::Watchdog);
-    // `a` sets another watchdog interval. When it misses that, ABRT ends it. `b` ignores ABRT, and is killed.
+    // `a` changes its watchdog interval, misses it, and dies of ABRT. `b` ignores ABRT, and is killed.
     scenario.at(14_500).sends("a", Notice::WatchdogSpan(Duration::from_secs(3)));
     scenario.at(15_000).tick().tick().killed("a", 6).tick().killed("b", 9);
     scenario.exec("a").exec("b");
-    // A unit can report its own failure to the watchdog: before it is ready, and without `watchdog` in its table, too.
+    // A unit can trigger the watchdog itself, even before it is ready, and even without `watchdog` in the table.
     scenario.at(40_000).sends("a", Notice::WatchdogTrigger).killed("a", 6);
     scenario.sends("c", Notice::WatchdogTrigger).killed("c", 6);
     // `b` disables its watchdog. During a shutdown no watchdog is active.
@@ -507,8 +507,8 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
     scenario.exec("names").at(30).notify("names", 600, vec![Notice::Ready]).sends("names", named).status();
     scenario.matches("ready-before-it-is-followed");
 
-    // With `kill = "main"` the service is followed, too. Otherwise it would be started repeatedly beside its own
-    // daemon.
+    // With `kill = "main"` a daemonizing service is tracked, too. Otherwise it would be restarted while its daemon
+    // runs.
     let nginx_alone = Unit { kill: Kill::Main, ..nginx.clone() };
     let mut scenario = Scenario::new(vec![nginx_alone, Unit { kill: Kill::Main, ..unit("worker") }]);
     scenario.exec("web").exec("worker").at(2_000).continues_as(500).exit("web", 0).exit("worker", 0).status();
@@ -517,8 +517,8 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
         .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }))
         .matches("background-alone");
 
-    // After a crash no process is taken for the service. Processes that are left are asked to
-    // stop before the next start.
+    // After a crash no leftover process is adopted as the main process. Leftovers get the stop signal before the next
+    // start.
     let mut scenario = Scenario::new(vec![nginx]);
     scenario
         .exec("web")
@@ -538,7 +538,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
 fn a_process_group_is_not_killed_once_another_unit_has_its_number() {
     let mut scenario = Scenario::new(vec![unit("first"), unit("second")]);
     scenario.exec("first").exec("second").at(2_000).group_survives(true).exit("first", 1);
-    // The remaining processes of the first unit have left its process group, so the number was free.
+    // The leftovers of the first unit have left its process group, so the kernel can reuse its id as a pid.
     scenario
         .next_pid(101)
         .group_survives(false)
@@ -557,7 +557,7 @@ fn a_process_group_is_not_killed_once_another_unit_has_its_number() {
 fn killed_processes_have_ended_before_the_next_start() {
     let mut scenario = Scenario::new(vec![Unit { stop_timeout: Duration::from_secs(2), ..unit("web") }]);
     scenario.exec("web").at(100).group_survives(true).exit("web", 1).at(2_100).tick();
-    // Some take a moment to end after SIGKILL.
+    // Some processes take a moment to exit after SIGKILL.
     scenario.tick().status().group_survives(false).tick().exec("web");
     // Others are in uninterruptible sleep.
     scenario.at(10_000).group_survives(true).exit("web", 1).at(12_000).tick();
@@ -600,7 +600,7 @@ fn a_service_has_as_long_as_it_asks_for() {
     for second in (150..400).step_by(15) {
         scenario.at(second * 1_000).sends("db", more());
     }
-    // Only the budget of the node limits the shutdown.
+    // Only the node's shutdown timeout limits the stop.
     scenario.handle(Event::Shutdown(Goal::Exit)).sends("db", Notice::ExtendTimeout(Duration::from_secs(3600))).status();
     scenario.at(600_000).tick().killed("db", 9);
     scenario.matches("extended");
@@ -623,7 +623,7 @@ fn what_a_service_says_of_its_end_is_not_said_of_its_successor() {
     let successor = Notice::MainPid { pid: Pid(501), group: Some(Pid(101)) };
     scenario.exec("web").ready("web").at(10).sends("web", Notice::Stopping).sends("web", successor).exit("web", 0);
     scenario.at(60_000).tick().status();
-    // After a service has reported that it stops, a remaining process is not taken for it.
+    // After a service has sent STOPPING=1, no leftover process is adopted as its main process.
     scenario.notify("web", 501, vec![Notice::Stopping]).continues_as(600).group_survives(true);
     scenario.handle(Event::Exited { pid: Pid(501), how: ExitReason::Code(0) }).at(60_100).group_survives(false).tick();
     scenario.matches("stops-and-hands-over");
@@ -733,7 +733,7 @@ fn a_failed_unit_that_is_skipped_meanwhile_ends_no_node() {
         Unit { restart: Restart::Never, give_up: Some(rule), start_timeout, ready: Ready::Notify, ..unit("web") };
     let when = clusteros_init::unit::When { path: Some("/a".to_owned()), ..Default::default() };
     let mut scenario = Scenario::new(vec![once.clone()]);
-    // The unit has failed. Before it has stopped, its condition no longer holds.
+    // The unit has failed, and its condition becomes false before it has stopped.
     scenario.exec("web").at(5_000).tick();
     scenario.at(6_000).reload(vec![Unit { when, ..once }], &[("web", "there is no /a")]);
     scenario.at(7_000).killed("web", 15).matches("failed-and-skipped");
@@ -747,7 +747,7 @@ fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
     let units = || vec![unit("web"), node().remove(0), k3s.clone()];
     scenario.at(60_000).reload(units(), &[]).status();
     scenario.handle(Event::Request(Request { unit: UnitId(4), wish: Operation::Start }));
-    // Another reload while they stop does not report them again.
+    // A second reload does not report the units that are still stopping.
     scenario.at(60_050).reload(units(), &[]);
     scenario.exec("web");
     // Gossip wants wg0, so it stops first.
@@ -787,7 +787,7 @@ fn a_reload_takes_up_failed_units_and_conditions() {
 
 #[test]
 fn a_unit_that_does_not_stop_leaves_time_for_the_others() {
-    // The whole node has a minute, and so has the unit that stops first.
+    // The node's shutdown timeout is one minute, and the unit that stops first gets all of it.
     let needs = vec![Need { unit: UnitId(0), optional: false }];
     let web = Unit { needs, stop_timeout: Duration::from_secs(60), ..unit("web") };
     let mut scenario = Scenario::new(vec![unit("db"), web]);
@@ -860,7 +860,8 @@ fn done_units_take_no_share_of_the_shutdown_budget() {
     let need = |unit| vec![Need { unit: UnitId(unit), optional: false }];
     let once = |name: &str| Unit { kind: Kind::Oneshot, ..unit(name) };
     let long = |name: &str| Unit { stop_timeout: Duration::from_secs(60), ..unit(name) };
-    // No unit stops after `web`, since `first` is done. `last` stops after `shares`; the unit between them is done.
+    // No unit has to wait for `web` to stop, since `first` is done. `last` waits for `shares`, through the completed
+    // oneshot `behind`.
     let web = Unit { needs: need(0), ..long("web") };
     let behind = Unit { needs: need(2), ..once("behind") };
     let shares = Unit { needs: need(3), ..long("shares") };
@@ -916,7 +917,7 @@ fn a_unit_stuck_in_the_kernel_has_failed() {
     let mut scenario = Scenario::new(vec![once(Restart::Never, "migrate"), once(Restart::Never, "asked")]);
     scenario.exec("migrate").exec("asked").tick().tick().tick().status();
     scenario.at(50_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Start }));
-    // The processes end at last. Only the unit with a start request runs again.
+    // The processes finally exit. Only the unit with a start request runs again.
     scenario.at(60_000).killed("migrate", 9).killed("asked", 9).matches("stuck-and-failed");
 }
 
@@ -964,7 +965,7 @@ fn a_restart_is_not_forgotten_for_a_stop_and_a_start_before_it_could_begin() {
         .handle(asked(Operation::Stop))
         .handle(asked(Operation::Start));
     scenario.at(20).killed("web", 15).killed("db", 15).exec("db").exec("web");
-    // A stop is not forgotten either.
+    // A pending stop request is kept, too.
     scenario.at(30).handle(asked(Operation::Stop)).handle(asked(Operation::Start));
     scenario.at(40).killed("web", 15).killed("db", 15).exec("db").exec("web").matches("stop-and-start");
 }
@@ -988,9 +989,9 @@ fn a_unit_whose_health_probes_fail_in_a_row_is_started_again() {
     let probe = Probe { argv: vec!["ask".to_owned()], every: Duration::from_secs(10), ..Probe::default() };
     let mut scenario = Scenario::new(vec![Unit { health: Some(Health { probe, fails: 2 }), ..unit("web") }]);
     scenario.exec("web").tick().exit_probe("web", 1).tick().exit_probe("web", 0);
-    // A resource shortage says nothing about the unit.
+    // A probe that cannot start for lack of resources does not count as a failure.
     scenario.tick().no_probe("web", 12).tick().exit_probe("web", 1);
-    // The second one hangs.
+    // The next probe hangs, which is the second failure.
     scenario.tick().tick().killed_probe("web").killed("web", 15).exec("web");
     scenario.tick().exit_probe("web", 0).matches("health");
 }
@@ -1006,10 +1007,10 @@ fn a_reload_of_health_counts_from_zero() {
     let mut scenario = Scenario::new(vec![probed(9)]);
     scenario.exec("web").tick().exit_probe("web", 1).tick().exit_probe("web", 1).status();
     scenario.at(21_000).reload(vec![probed(2)], &[]).status().tick().exit_probe("web", 1).status();
-    // A probe that runs is killed, and is no failure.
+    // The reload kills the running probe, which does not count as a failure.
     scenario.tick().reload(vec![probed(1)], &[]).killed_probe("web").status();
     scenario.tick().reload(vec![unit("web")], &[]).killed_probe("web").status();
-    // Added to a service that is up.
+    // A reload adds a probe to a service that is up.
     scenario.at(60_000).reload(vec![probed(3)], &[]).tick().exit_probe("web", 0).matches("health-reload");
 }
 
@@ -1018,7 +1019,7 @@ fn a_suspended_node_fails_no_health_probe() {
     let mut scenario = Scenario::new(vec![probed(1)]);
     scenario.exec("web").tick().suspend(60_000).handle(Event::Tick).exit_probe("web", 0);
     scenario.tick().suspend(60_000).handle(Event::Tick).exit_probe("web", 0);
-    // Each probe gets the time again only once.
+    // A suspend extends the timeout of a probe only once.
     scenario.tick().suspend(6_000).handle(Event::Tick).suspend(6_000).handle(Event::Tick).matches("health-asleep");
 }
 
@@ -1066,7 +1067,7 @@ fn a_unit_that_is_no_longer_skipped_waits_for_its_wants() {
         vec![db, Unit { when: when(path), wants: vec![UnitId(0)], ..unit("web") }]
     };
     let mut scenario = Scenario::new(units("/a"));
-    // The first time `db` takes longer than `web` waits for it.
+    // At the first start, `web` times out waiting for `db`.
     scenario.exec("db").at(30_000).tick().exec("web").at(40_000).ready("db");
     scenario.at(50_000).reload(units("/b"), &[("db", "there is no /b"), ("web", "there is no /b")]);
     scenario.killed("db", 15).killed("web", 15).at(90_000).reload(units("/b"), &[]).exec("db").status();
@@ -1105,7 +1106,7 @@ fn a_command_that_is_not_there_is_one_warning() {
         .no_command("a", Role::Stop)
         .killed("a", 15)
         .no_command("a", Role::Finish);
-    // Another error is reported again.
+    // A different error is logged again.
     scenario.exec("a").handle(asked(Operation::Stop)).exit_stop("a", 3).killed("a", 15).exit_finish("a", 4);
     scenario.matches("commands-not-there");
 }

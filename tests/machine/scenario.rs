@@ -251,7 +251,7 @@ impl Scenario {
         self
     }
 
-    /// Sets the number of children that a sweep finds.
+    /// Sets the number of orphans that the final kill of all processes finds.
     pub fn orphans(&mut self, left: usize) -> &mut Scenario {
         self.orphans = left;
         self
@@ -274,8 +274,8 @@ impl Scenario {
     /// Records how a unit would be stopped and cleaned up now.
     pub fn stop_settings(&mut self, name: &str) -> &mut Scenario {
         let unit = self.machine.as_started(self.id(name)).expect("a unit of the scene").into_owned();
-        let words = |command: Option<Vec<String>>| command.map_or("none".to_owned(), |words| words.join(" "));
-        let (stop, finish, signal, env) = (words(unit.stop), words(unit.finish), unit.stop_signal.0, unit.env);
+        let joined = |command: Option<Vec<String>>| command.map_or("none".to_owned(), |argv| argv.join(" "));
+        let (stop, finish, signal, env) = (joined(unit.stop), joined(unit.finish), unit.stop_signal.0, unit.env);
         let millis = self.now.nanos() / 1_000_000;
         let _ =
             writeln!(self.text, "{millis:>8} ms  : {name}: stop {stop}, signal {signal}, finish {finish}, env {env:?}");
@@ -323,12 +323,12 @@ impl Scenario {
 
     /// The pid of the unit's process with this role.
     fn pid(&self, name: &str, role: Role) -> Pid {
-        let key = (self.id(name).0, word(role));
+        let key = (self.id(name).0, role_name(role));
         *self.pids.get(&key).unwrap_or_else(|| panic!("{name} has no {role:?} process:\n{}", self.text))
     }
 
-    /// Performs all actions of the state machine, and records them. After the exit of a process and after a request,
-    /// log lines come last, as in PID 1.
+    /// Performs and records all actions of the state machine. With `logs_last`, log lines follow the other actions, as
+    /// in PID 1 after a process exit or a request.
     fn drain(&mut self, logs_last: bool) {
         loop {
             let non_log = if logs_last { self.machine.next_non_log_action(self.now) } else { None };
@@ -336,8 +336,13 @@ impl Scenario {
             let line = match &action {
                 Action::Log(level, text) => format!("{level:?}: {text}"),
                 Action::Spawn { unit, role: Role::Stop } => {
-                    let told = self.machine.stopping(self.now, *unit).expect("it stops");
-                    format!("spawn Stop of {}: {:?}, {:?}", self.names[unit.index()], told.reason, told.within)
+                    let stop_context = self.machine.stopping(self.now, *unit).expect("it stops");
+                    format!(
+                        "spawn Stop of {}: {:?}, {:?}",
+                        self.names[unit.index()],
+                        stop_context.reason,
+                        stop_context.within
+                    )
                 }
                 Action::Spawn { unit, role } => format!("spawn {role:?} of {}", self.names[unit.index()]),
                 Action::Signal { target, signal } => {
@@ -368,7 +373,7 @@ impl Scenario {
                         Some(errno) => Err(errno),
                         None => {
                             self.last_pid += 1;
-                            self.pids.insert((unit.0, word(role)), Pid(self.last_pid));
+                            self.pids.insert((unit.0, role_name(role)), Pid(self.last_pid));
                             Ok(Pid(self.last_pid))
                         }
                     };
@@ -393,7 +398,7 @@ impl Scenario {
 }
 
 /// The name of a role, as part of a key.
-fn word(role: Role) -> &'static str {
+fn role_name(role: Role) -> &'static str {
     match role {
         Role::Main => "main",
         Role::Stop => "stop",

@@ -1,4 +1,4 @@
-//! Tests that a running unit is stopped and cleaned up by the table with which it was started.
+//! Tests that a running unit is stopped and cleaned up with the settings from its start, even after a reload.
 
 use clusteros_init::unit::{Event, Kind, Operation, Request, Restart, Signal, Unit, UnitId};
 
@@ -9,7 +9,7 @@ fn asked(unit: u16, wish: Operation) -> Event {
     Event::Request(Request { unit: UnitId(unit), wish })
 }
 
-/// Puts `word` into everything that stops and cleans up `unit`: the commands and their environment.
+/// Marks the stop and finish commands of `unit` and their environment with `word`.
 fn with_cleanup_word(word: &str, unit: Unit) -> Unit {
     let command = |name: &str| Some(vec![name.to_owned(), word.to_owned()]);
     let mut unit = Unit { stop: command("undo"), finish: command("clean"), ..unit };

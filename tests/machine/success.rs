@@ -22,7 +22,7 @@ fn work_that_ends_well_starts_again_at_once() {
     for round in 1..4 {
         scenario.at(round * 1_200).exit("queue", 0).exec("queue");
     }
-    // An end by TERM is a success, too.
+    // Death by SIGTERM also counts as success.
     scenario.at(5_000).killed("queue", 15).exec("queue").exit("hourly", 0).tick();
     scenario.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).matches("work-ends");
 }
@@ -93,7 +93,7 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
 #[test]
 fn a_job_with_a_schedule_starts_only_on_request() {
     let job = |name: &str| Unit { kind: Kind::Oneshot, schedule: Some("@daily".into()), ..unit(name) };
-    // A reload may have taken away the stop command of the last start.
+    // A reload may remove the stop command with which the unit was started.
     let undone = Unit { stop: Some(vec!["undo".into()]), ..job("undone") };
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
     scenario.exec("db").at(1_000).handle(asked(1, Operation::Start)).exec("backup").exit("backup", 0);
@@ -123,7 +123,7 @@ fn units_that_a_shutdown_has_no_time_for_are_named() {
         )
     );
     assert_eq!(line(units(), 50, Goal::Exit), None);
-    // `db` stops after `web`, so `web` has half of the time.
+    // `db` stops after `web`, so `web` gets half of the shutdown timeout.
     assert_eq!(
         line(units(), 39, Goal::PowerOff).as_deref(),
         Some(

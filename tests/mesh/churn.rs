@@ -18,11 +18,11 @@ use crate::collision::{agreed, join, own, report};
 use crate::kit::{SOON, within};
 use crate::namespaces::{Node, no_wireguard, now};
 use crate::need;
-use crate::roaming::shown;
+use crate::roaming::try_members;
 use crate::router::{Router, Traffic, between, connected};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
-/// A subnet in which 20 nodes rarely get 20 different addresses at once.
+/// A subnet so small that 20 nodes almost always have an address collision.
 const SUBNET: &str = "  subnet: 10.99.0.0/25\n";
 /// The number of nodes that are left alone: the first ones of the fleet.
 const UNDISTURBED_NODES: usize = 3;
@@ -40,7 +40,7 @@ enum Fault {
     Stop,
     /// The node loses its power, and restarts.
     Kill,
-    /// The same, and its host gets another address.
+    /// The node loses its power, and restarts with another host address.
     Move,
     /// Its gossip is killed, and PID 1 restarts it.
     KillGossip,
@@ -76,7 +76,7 @@ struct Fleet {
 }
 
 /// Starts all programs of a node that is connected to this port.
-fn begin(node: Node, port: u8) -> RunningNode {
+fn start_node(node: Node, port: u8) -> RunningNode {
     RunningNode::start_with(node, &Router::address(port).to_string(), Gossip::Ours, SUBNET)
 }
 
@@ -88,7 +88,7 @@ impl Fleet {
         for port in 1..=count {
             let node = Node::new();
             router.plug(&node.namespace, port);
-            let running = begin(node, port);
+            let running = start_node(node, port);
             if port > 1 {
                 join(&running, 1);
             }
@@ -176,7 +176,7 @@ impl Fleet {
         for slot in self.slots.iter_mut().filter(|slot| over(slot)) {
             ruled |= matches!(slot.fault.take(), Some((Fault::Cut | Fault::Lose, _)));
             if let Some(node) = slot.node.take() {
-                slot.running = Some(begin(node, slot.port));
+                slot.running = Some(start_node(node, slot.port));
             }
         }
         self.supervise();
@@ -185,8 +185,8 @@ impl Fleet {
         }
     }
 
-    /// Restarts programs that have ended. gossipd ends if the members assign its name to another node, which can
-    /// happen after a node has moved.
+    /// Restarts programs that have exited. gossipd exits if it loses a name conflict, which can happen after a node has
+    /// changed its address.
     fn supervise(&mut self) {
         self.slots.iter_mut().filter_map(|slot| slot.running.as_mut()).for_each(RunningNode::supervise);
     }
@@ -219,10 +219,10 @@ impl Fleet {
     }
 }
 
-/// Whether every node's gossip shows each node as that node's own gossip does. If a node has left and restarted
-/// elsewhere, nodes that have received only the leave do not have it as a peer.
+/// Whether all gossip daemons agree with each node's own view of itself. This matters when a node has left and
+/// restarted at another address: nodes that saw only the leave do not have it as a peer.
 fn gossip_agrees(running_nodes: &[&RunningNode]) -> bool {
-    let all: Vec<Vec<Member>> = running_nodes.iter().map(|running| shown(running).unwrap_or_default()).collect();
+    let all: Vec<Vec<Member>> = running_nodes.iter().map(|running| try_members(running).unwrap_or_default()).collect();
     running_nodes.iter().zip(&all).all(|(running, own)| {
         let shows = |members: &[Member]| {
             let member = members.iter().find(|member| member.name == running.node.interface);
@@ -233,7 +233,7 @@ fn gossip_agrees(running_nodes: &[&RunningNode]) -> bool {
     })
 }
 
-/// For each node, the other nodes that it does not know or knows at another address, and its logs.
+/// For each node: the peers that it lacks or has at a wrong address, and its logs.
 fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
     let mut text = String::new();
     for running in running_nodes {
@@ -345,8 +345,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         let end = Instant::now() + if rest == 0 { span } else { ROUND_TIME };
         while Instant::now() < end {
             fleet.inject_fault();
-            // With twenty nodes a fault starts every second; with fewer nodes, less often, so that each node has as
-            // many.
+            // The fault rate per node is constant: one fault per second with twenty nodes.
             let pause = Duration::from_secs(20) / u32::from(nodes);
             let next = Instant::now() + pause;
             let _ = within(SOON, || {
@@ -375,9 +374,9 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         silent.len()
     );
     let running_nodes = fleet.running_nodes();
-    let tell = |(from, to): &(usize, usize)| {
+    let describe = |(from, to): &(usize, usize)| {
         format!("{from} does not reach {to}: {}", between(running_nodes[*from], running_nodes[*to]))
     };
-    assert!(silent.is_empty(), "{}", silent.iter().map(tell).collect::<Vec<_>>().join("\n"));
+    assert!(silent.is_empty(), "{}", silent.iter().map(describe).collect::<Vec<_>>().join("\n"));
     assert_eq!(lost, 0);
 }

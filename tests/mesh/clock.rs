@@ -1,5 +1,5 @@
-//! Tests hosts whose clock is behind. It is set forward to the time on the disk. If that file is missing, the other
-//! nodes accept the host's packets anyway.
+//! Tests hosts whose clock is behind. The agent sets it forward to the time saved on disk. If that file is missing, the
+//! other nodes must still accept the host's packets.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ struct Clock {
 }
 
 impl Clock {
-    fn begin() -> Clock {
+    fn new() -> Clock {
         Clock { began: Instant::now(), at: now() }
     }
 
@@ -45,9 +45,8 @@ impl Drop for Clock {
     }
 }
 
-/// Makes `node` start a session with `other`, so that `other` stores the timestamp of `node`. It stores none if it
-/// starts the session itself.
-fn begin(node: &Node, other: &Node) {
+/// Makes `node` initiate a handshake with `other`. WireGuard stores the peer's timestamp only on the responder's side.
+fn initiate_session(node: &Node, other: &Node) {
     let ObservedPeer { key, endpoint, allowed, keepalive, psk, .. } = node.dump().peers.remove(0);
     let before = other.dump().peers[0].handshake.expect("a session");
     wait_until("a later second", SOON, || now() > before);
@@ -58,7 +57,7 @@ fn begin(node: &Node, other: &Node) {
 }
 
 /// Kills all programs of the node, and deletes the saved time.
-fn end(two: RunningNode) -> Node {
+fn kill_and_delete_clock_file(two: RunningNode) -> Node {
     let node = two.end();
     fs::remove_file(clock_file(&node)).expect("the time that was kept");
     node
@@ -71,24 +70,24 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
         "a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds",
         no_kernel_wireguard().or_else(no_machine)
     );
-    let clock = Clock::begin();
+    let clock = Clock::new();
     clock.set(DAY);
     let (one, two) = pair();
-    begin(&two.node, &one.node);
+    initiate_session(&two.node, &one.node);
     let text = fs::read_to_string(clock_file(&two.node)).expect("the time is kept");
     let ahead: u64 = text.trim().parse().expect("seconds");
     assert!(now() - ahead < 600, "{text}");
     let anew = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
 
-    // The clock of the whole machine is a day behind, and the host reports no reboot.
+    // The clock of the whole machine is a day behind, and the boot id is unchanged.
     clock.set(0);
-    let two = RunningNode::start(end(two), "192.0.2.2");
+    let two = RunningNode::start(kill_and_delete_clock_file(two), "192.0.2.2");
     wait_until("it knows its peer", SETTLE_TIMEOUT, || !two.node.dump().peers.is_empty());
     assert!(!two.node.reaches(&one.node), "what is there to be done?");
     assert_eq!((anew(), two.node.dump().peers[0].handshake), (0, None));
 
-    // The host reports a reboot by its new boot id.
-    let mut node = end(two);
+    // A new boot id simulates a reboot.
+    let mut node = kill_and_delete_clock_file(two);
     node.boot_id = Some("0badcafe-0000-4000-8000-000000000000\n");
     let two = RunningNode::start(node, "192.0.2.2");
     let began = Instant::now();
@@ -103,8 +102,8 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     let node = two.end();
     let log = node.up().0.log();
     assert!(now() >= ahead, "{} {ahead}", now());
-    let said = "node-agent: info: the clock was behind: it is set forward from ";
-    assert!(log.starts_with(said) && log.contains(", when this node was up last\n"), "{log}");
+    let message = "node-agent: info: the clock was behind: it is set forward from ";
+    assert!(log.starts_with(message) && log.contains(", when this node was up last\n"), "{log}");
 }
 
 /// The clock of a running node is set back so far that the saved time is behind, too.
@@ -114,10 +113,10 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
         "a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds",
         no_kernel_wireguard().or_else(no_machine)
     );
-    let clock = Clock::begin();
+    let clock = Clock::new();
     clock.set(DAY);
     let (one, two) = pair();
-    begin(&two.node, &one.node);
+    initiate_session(&two.node, &one.node);
     clock.set(0);
     fs::remove_file(clock_file(&two.node)).expect("the time that was kept");
     // The same as `initctl restart wg0`.
@@ -145,7 +144,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
 #[test]
 fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
-    let said = |text: &str| {
+    let log_for_clock_file = |text: &str| {
         let node = Node::new();
         fs::write(clock_file(&node), text).expect("the time");
         let before = now();
@@ -159,13 +158,16 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     };
     let unable = "node-agent: warning: unable to use the time in FILE: ";
     let left = "; it is ignored, and written again";
-    assert_eq!(said("soon\n"), format!("{unable}it is damaged: not a number of seconds since 1970{left}"));
+    assert_eq!(
+        log_for_clock_file("soon\n"),
+        format!("{unable}it is damaged: not a number of seconds since 1970{left}")
+    );
     let far = "4294967295 seconds since 1970 are more than ten years after this program was built";
-    assert_eq!(said("4294967295\n"), format!("{unable}{far}{left}"));
-    let behind = said(&format!("{}\n", now() + DAY));
+    assert_eq!(log_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
+    let behind = log_for_clock_file(&format!("{}\n", now() + DAY));
     assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
-    let end = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
+    let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
                hear this one at once";
-    assert!(behind.ends_with(end), "{behind}");
-    assert_eq!(said(&format!("{}\n", now() - DAY)), "");
+    assert!(behind.ends_with(suffix), "{behind}");
+    assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
 }

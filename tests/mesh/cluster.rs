@@ -13,7 +13,7 @@ use crate::namespaces::Node;
 use crate::router::{Router, connected};
 use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
 
-/// The time within which nodes that reach each other must share one key.
+/// The timeout for connected nodes to agree on one key.
 pub const CONVERGENCE: Duration = Duration::from_secs(60);
 
 /// The nodes by their numbers, which count from one. A node that is switched off leaves its slot empty.
@@ -113,7 +113,7 @@ impl Cluster {
         Process(self[number].node.namespace.enter(|| command.spawn().expect("a process")))
     }
 
-    /// Waits until the output of `node-agent status` has `text`.
+    /// Waits until the output of `node-agent status` contains `text`.
     pub fn shows(&self, number: u8, text: &str) {
         let status = || self[number].cli(&["status"]).1;
         assert!(within(CONVERGENCE, || status().contains(text)), "no {text:?} in {}{}", status(), self[number].log());

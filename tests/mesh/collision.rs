@@ -25,7 +25,7 @@ const SMALL_SUBNET: &str = "10.99.0.0/27";
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Three identities whose ids result in the same address, and that address. Each round has different ones.
-fn forged(round: u8) -> ([Identity; 3], Ipv4Addr) {
+fn colliding_identities(round: u8) -> ([Identity; 3], Ipv4Addr) {
     let subnet: Subnet = SMALL_SUBNET.parse().expect("a subnet");
     let mut by_address: BTreeMap<Ipv4Addr, Vec<Identity>> = BTreeMap::new();
     for seed in 0_u32.. {
@@ -45,7 +45,7 @@ fn forged(round: u8) -> ([Identity; 3], Ipv4Addr) {
 }
 
 /// Starts the node with this number, in the small subnet.
-fn begin(node: Node, number: u8) -> RunningNode {
+fn start_node(node: Node, number: u8) -> RunningNode {
     RunningNode::start_with(
         node,
         &Router::address(number).to_string(),
@@ -70,7 +70,7 @@ fn own_address(running: &RunningNode, which: &str) -> IpAddr {
     report(running)["self"][which].as_str().and_then(|at| at.parse().ok()).expect("an address")
 }
 
-/// The address of each node, by its own report, if all differ and every other node reports the same.
+/// Each node's own address, if all addresses differ and all nodes agree on them.
 pub fn agreed(running_nodes: &[&RunningNode]) -> Option<Vec<String>> {
     let all: Vec<String> = running_nodes.iter().map(|running| own(running)).collect();
     let apart = all.iter().enumerate().all(|(i, one)| !all[..i].contains(one));
@@ -94,12 +94,12 @@ fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
 
 /// Makes the node join the one with this number.
 pub fn join(running: &RunningNode, number: u8) {
-    let mut said = Default::default();
+    let mut result = Default::default();
     wait_until("its gossip is up", SETTLE_TIMEOUT, || {
-        said = running.cli(&["join", &Router::address(number).to_string()]);
-        !said.2.contains("is the unit gossip up?")
+        result = running.cli(&["join", &Router::address(number).to_string()]);
+        !result.2.contains("is the unit gossip up?")
     });
-    assert_eq!(said.0, Some(0), "{said:?}");
+    assert_eq!(result.0, Some(0), "{result:?}");
 }
 
 /// Whether the node's gossip shows this many members alive.
@@ -111,7 +111,7 @@ fn sees(running: &RunningNode, count: usize) -> bool {
 fn three_that_have_one_address_settle_it_and_remember() {
     need!("three_that_have_one_address_settle_it_and_remember", no_wireguard());
     let mut all = Vec::new();
-    // A busy host gets more attempts. tests/together checks the time of the decision itself.
+    // Retries on a busy host. tests/together checks how long the decision itself takes.
     let in_time = (0..5).any(|round| {
         let took = settled_and_remembered(round);
         all.push(took);
@@ -123,14 +123,14 @@ fn three_that_have_one_address_settle_it_and_remember() {
 /// Connects three nodes with the same address, and checks that they keep their new addresses after a restart. Returns
 /// the time from the moment when each one's gossip showed the others until all agreed.
 fn settled_and_remembered(round: u8) -> Duration {
-    let (identities, shared) = forged(round);
+    let (identities, shared) = colliding_identities(round);
     let router = Router::new();
     let ids: Vec<NodeId> = identities.iter().map(|identity| identity.node_id().clone()).collect();
     let mut running_nodes = Vec::new();
     for (identity, number) in identities.iter().zip(1..) {
         let node = Node::of(identity);
         router.plug(&node.namespace, number);
-        running_nodes.push(begin(node, number));
+        running_nodes.push(start_node(node, number));
     }
     for running in &running_nodes {
         wait_until("each is alone at the same address", SETTLE_TIMEOUT, || own(running) == shared.to_string());
@@ -165,7 +165,7 @@ fn settled_and_remembered(round: u8) -> Duration {
 
     // After a crash of all nodes at once, each keeps its address.
     let nodes: Vec<Node> = running_nodes.into_iter().map(RunningNode::end).collect();
-    let again: Vec<RunningNode> = nodes.into_iter().zip(1..).map(|(node, number)| begin(node, number)).collect();
+    let again: Vec<RunningNode> = nodes.into_iter().zip(1..).map(|(node, number)| start_node(node, number)).collect();
     join(&again[0], 3);
     join(&again[1], 3);
     wait_until("all know each other again", SETTLE_TIMEOUT, || agreed(&each(&again)).is_some());
@@ -189,9 +189,9 @@ fn traffic_goes_on_while_one_of_two_moves() {
 /// While a node has traffic, another one with the same address joins. `smaller_first`: the first of
 /// them has the smaller id.
 fn moves_under_traffic(smaller_first: bool) {
-    let (identities, shared) = forged(100 + u8::from(smaller_first));
+    let (identities, shared) = colliding_identities(100 + u8::from(smaller_first));
     let [mut first, mut second, _] = identities;
-    // A random id would have the shared address, too, in one of thirty runs.
+    // The third identity is fixed: a random one would collide too, in one of thirty runs.
     let third = Identity::from_seed(&[0x35; 32]);
     assert_ne!(address(third.node_id(), SMALL_SUBNET.parse().expect("a subnet"), 0), shared);
     if (first.node_id() < second.node_id()) != smaller_first {
@@ -204,7 +204,7 @@ fn moves_under_traffic(smaller_first: bool) {
         .zip(1..)
         .map(|(node, number)| {
             router.plug(&node.namespace, number);
-            begin(node, number)
+            start_node(node, number)
         })
         .collect();
     let [third, first, second] = &running_nodes[..] else { unreachable!("three") };
@@ -232,8 +232,8 @@ fn moves_under_traffic(smaller_first: bool) {
             logs()
         );
     }
-    // With the larger id first, either node may move: a node keeps its address once it is settled, after 10 s, and a
-    // slow host may need that long for one join.
+    // If the larger id starts first, either node may move: an address becomes permanent after 10 s, and a join may take
+    // that long on a slow host.
     assert!(!(smaller_first && moved), "the smaller id keeps its address: {}", logs());
     assert_ne!(own(first), own(second));
 }
@@ -252,12 +252,15 @@ fn a_cloned_identity_is_named_on_every_node() {
     join(&running_nodes[1], 1);
     join(&running_nodes[2], 1);
     let name = |number: usize| running_nodes[number].node.interface.as_str();
-    let says = |on: usize, of: usize, text: &str| {
+    let reason_contains = |on: usize, of: usize, text: &str| {
         peer(&running_nodes[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))
     };
     let own = "it carries this node's own identity under another name (a copied disk?)";
-    wait_until("each of the two names the other one", SETTLE_TIMEOUT, || says(0, 2, own) && says(2, 0, own));
+    wait_until("each of the two names the other one", SETTLE_TIMEOUT, || {
+        reason_contains(0, 2, own) && reason_contains(2, 0, own)
+    });
     wait_until("the third node names the older one", SETTLE_TIMEOUT, || {
-        says(1, 0, "its node id is held by member ") || says(1, 2, "its node id is held by member ")
+        reason_contains(1, 0, "its node id is held by member ")
+            || reason_contains(1, 2, "its node id is held by member ")
     });
 }

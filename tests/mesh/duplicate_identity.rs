@@ -92,8 +92,10 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
     let original = &running_nodes[0].node.interface;
     let wrong = format!("this node has the identity of {original}, which is up at {}", Router::address(1));
     wait_until("the copy knows what it is", SETTLE_TIMEOUT, || {
-        let (code, _, said) = copy.cli(&["status", "--check"]);
-        code == Some(1) && said.contains(&wrong) && said.contains("identity.json.copied && initctl restart identity")
+        let (code, _, stderr) = copy.cli(&["status", "--check"]);
+        code == Some(1)
+            && stderr.contains(&wrong)
+            && stderr.contains("identity.json.copied && initctl restart identity")
     });
     assert!(copy.node.dump().peers.is_empty());
     for running in &running_nodes[1..] {

@@ -17,7 +17,7 @@ use crate::need;
 use crate::router::{Router, peer};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
-/// WireGuard repeats a handshake after this time. It starts one sooner if none is in progress.
+/// WireGuard retransmits a handshake initiation after this time. If no handshake is in progress, it starts one sooner.
 const HANDSHAKE_RETRY: Duration = Duration::from_secs(5);
 
 #[test]
@@ -33,12 +33,13 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
     let text = fs::read_to_string(one.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let own = Identity::parse(&text).expect("an identity").wireguard_secret();
     let there: SocketAddr = "192.0.2.2:51820".parse().expect("an endpoint");
-    let places = || vec!["192.0.2.77:51820".parse().expect("an endpoint"), "192.0.2.2:9".parse().expect("one"), there];
+    let candidates =
+        || vec!["192.0.2.77:51820".parse().expect("an endpoint"), "192.0.2.2:9".parse().expect("one"), there];
     let mode = one.with_device(async |device| device.mode());
     let ask = |psk: Psk| {
         let answer = async {
             let mut prober = EndpointProber::default();
-            prober.probe(&own, mode, vec![ProbeTarget { key: two.key, psk, endpoints: places() }]);
+            prober.probe(&own, mode, vec![ProbeTarget { key: two.key, psk, endpoints: candidates() }]);
             timeout(Duration::from_secs(3), prober.answer()).await.ok()
         };
         one.namespace.enter(|| block_on(answer))
@@ -48,9 +49,9 @@ fn a_handshake_to_all_endpoints_finds_the_peer() {
 
     let anew = [Operation::Remove(two.key), Operation::Add(PeerSpec { keepalive: 25, ..two.peer("192.0.2.2:51820") })];
     one.with_device(async |device| device.apply(&anew).await.expect("changed"));
-    let begun = Instant::now();
+    let started = Instant::now();
     wait_until("a session", SOON, || one.dump().peers[0].handshake.is_some());
-    assert!(begun.elapsed() < HANDSHAKE_RETRY, "the first handshake was refused: {:?}", begun.elapsed());
+    assert!(started.elapsed() < HANDSHAKE_RETRY, "the first handshake was refused: {:?}", started.elapsed());
     assert!(one.reaches(&two) && two.reaches(&one));
 }
 
@@ -88,11 +89,11 @@ fn behind_a_box_that_passes_on_a_node_is_found_before_its_last_place_has_its_tur
             networking,
         ));
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     join(&running_nodes[1], 1);
     let name = running_nodes[1].node.interface.clone();
     wait_until("a tunnel", SETTLE_TIMEOUT, || peer(&running_nodes[0], &name)["connected"] == true);
-    let took = begun.elapsed();
+    let took = started.elapsed();
     eprintln!("found at the third of its places after {took:.1?}");
     assert!(took < Duration::from_secs(2 * ATTEMPT_SECS), "{took:?}: {}", running_nodes[0].log());
     assert_eq!(peer(&running_nodes[0], &name)["endpoint"], "203.0.113.7:51820");

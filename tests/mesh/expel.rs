@@ -45,8 +45,8 @@ fn expelled_from_k3s(by: &RunningNode, name: &str) -> (Value, String) {
             .expect("node-agent")
     });
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let told = fs::read_to_string(program.with_extension("told")).expect("what it was told");
-    (serde_json::from_slice(&output.stdout).expect("JSON"), told)
+    let k3s_arguments = fs::read_to_string(program.with_extension("told")).expect("what it was told");
+    (serde_json::from_slice(&output.stdout).expect("JSON"), k3s_arguments)
 }
 
 #[test]
@@ -70,17 +70,18 @@ fn a_stolen_node_is_out_for_good() {
     }
     assert_eq!(state_file(&running_nodes[0], "keyring"), old);
 
-    let (done, told) = expelled_from_k3s(&running_nodes[0], &names[2]);
+    let (done, k3s_arguments) = expelled_from_k3s(&running_nodes[0], &names[2]);
     assert_eq!(done["kubernetes"], "deleted");
     assert_eq!(
         (&done["k3s"]["holds"][0]["what"], &done["k3s"]["api_port"]),
         (&"token".into(), &"open".into()),
         "{done}"
     );
-    assert_eq!(told, format!("kubectl delete node {} --ignore-not-found --wait=false\n", names[2]));
+    assert_eq!(k3s_arguments, format!("kubectl delete node {} --ignore-not-found --wait=false\n", names[2]));
     assert_eq!((&done["expelled"], done["nodes"].as_array().map(Vec::len)), (&names[2].clone().into(), Some(2)));
     let key = done["key"].as_str().expect("a key");
-    // The remaining nodes have only the new key, and the stolen node has only the old one. It reports why it is out.
+    // The remaining nodes have only the new key. The stolen node has only the old one, and reports that it was
+    // expelled.
     let new = state_file(&running_nodes[0], "keyring");
     assert_eq!(
         (state_file(&running_nodes[1], "keyring"), state_file(&running_nodes[2], "keyring")),
@@ -92,9 +93,9 @@ fn a_stolen_node_is_out_for_good() {
     });
     let listed = running_nodes[1].cli(&["keys", "list"]).1;
     assert!(listed.contains(&format!("\n{key}  2 of 2          2\n")) && listed.lines().count() == 2, "{listed}");
-    let said = format!("{} has expelled this node: ", names[0]);
-    wait_until("its status says so", SETTLE_TIMEOUT, || running_nodes[2].cli(&["status"]).1.contains(&said));
-    assert!(running_nodes[2].cli(&["status", "--check"]).2.contains(&said));
+    let message = format!("{} has expelled this node: ", names[0]);
+    wait_until("its status says so", SETTLE_TIMEOUT, || running_nodes[2].cli(&["status"]).1.contains(&message));
+    assert!(running_nodes[2].cli(&["status", "--check"]).2.contains(&message));
     assert_ne!(running_nodes[2].cli(&["join", &Router::address(1).to_string()]).0, Some(0));
     let (sent, lost) = traffic.end();
     assert!(sent > 10 && lost == 0, "{lost} of {sent}");
@@ -122,7 +123,7 @@ fn a_stolen_node_is_out_for_good() {
     wait_until("they have each other alone", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
-    // It has shown that it has the key, so the cluster changes to another one.
+    // The expelled node has proved that it has the new key, so the cluster rotates the key again.
     wait_until("another key", SETTLE_TIMEOUT, || {
         state_file(&running_nodes[0], "keyring") != new
             && state_file(&running_nodes[0], "keyring") == state_file(&running_nodes[1], "keyring")

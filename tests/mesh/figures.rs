@@ -41,20 +41,20 @@ type Tool = (&'static str, fn(&Node, &[PeerSpec]) -> [Duration; 7]);
 const OURS: &str = "node-agent";
 const WG_QUICK: &str = "wg-quick";
 
-/// The address of the interface for `wg-quick`, since node-agent sets one, too.
+/// The interface address for `wg-quick`. node-agent also sets one, so this keeps the comparison fair.
 const ADDRESS: &str = "10.42.0.1/16";
 
 const TOOLS: [Tool; 3] = [(OURS, ours), ("wg", by_wg), (WG_QUICK, by_wg_quick)];
 
 /// Why this host cannot run the measurement; `None` if it can.
-fn lack() -> Option<String> {
+fn skip_reason() -> Option<String> {
     let runs = |program: &str| Command::new(program).arg("--help").output().is_ok();
     no_kernel_wireguard().or_else(|| (!runs("wg") || !runs("wg-quick")).then(|| "no wg(8) and wg-quick(8)".to_owned()))
 }
 
 #[test]
 fn ours_beside_wg_and_wg_quick() {
-    need!("ours_beside_wg_and_wg_quick", lack());
+    need!("ours_beside_wg_and_wg_quick", skip_reason());
     let rounds = env_or("BENCH_ROUNDS", "1");
     let mut rounds =
         rounds.split_whitespace().map(|count| count.parse::<usize>().expect("BENCH_ROUNDS is a list of numbers"));
@@ -112,7 +112,7 @@ fn env_or(name: &str, default: &str) -> String {
     std::env::var(name).unwrap_or_else(|_| default.to_owned())
 }
 
-/// Needs no kernel support. On the host it shows how much slower an emulated machine is.
+/// Needs no WireGuard in the kernel. Comparing its time on the host and in a VM shows the cost of emulation.
 #[test]
 fn one_change_of_the_membership_is_one_operation() {
     for size in env_or("BENCH_PEERS", "8").split_whitespace() {
@@ -141,9 +141,9 @@ fn spread(mut times: Vec<Duration>) -> String {
 }
 
 fn timed(task: impl FnOnce()) -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     task();
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// An operation that changes the endpoint of this peer.
@@ -165,16 +165,16 @@ fn ours(node: &Node, peers: &[PeerSpec]) -> [Duration; 7] {
     let all: Vec<Operation> = peers.iter().cloned().map(Operation::Add).collect();
     let apply = |operations: Vec<Operation>| {
         node.with_device(async |device| {
-            let begun = Instant::now();
+            let started = Instant::now();
             device.apply(&operations).await.expect("applied");
-            begun.elapsed()
+            started.elapsed()
         })
     };
     let set = apply(all);
     let read = node.with_device(async |device| {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert_eq!(device.dump().await.expect("a dump").peers.len(), peers.len());
-        begun.elapsed()
+        started.elapsed()
     });
     let one = another();
     let [added, changed, removed] = [Operation::Add(one.clone()), moved(&peers[0]), Operation::Remove(one.key)]
@@ -184,9 +184,9 @@ fn ours(node: &Node, peers: &[PeerSpec]) -> [Duration; 7] {
 }
 
 /// Runs a program in the node's namespace.
-fn run(node: &Node, words: &[&str]) {
-    let output = node.namespace.enter(|| Command::new(words[0]).args(&words[1..]).output().expect("it runs"));
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+fn run(node: &Node, argv: &[&str]) {
+    let output = node.namespace.enter(|| Command::new(argv[0]).args(&argv[1..]).output().expect("it runs"));
+    assert!(output.status.success(), "{argv:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Creates five configuration files: without peers, with all peers, with an additional one, with one endpoint
@@ -266,7 +266,7 @@ fn by_wg_quick(node: &Node, peers: &[PeerSpec]) -> [Duration; 7] {
     [up, set, read, added, changed, removed, gone]
 }
 
-/// Measures how long a membership of `count` nodes takes to become a message to the kernel.
+/// Measures the time to turn a member list of `count` nodes into a netlink message.
 fn membership(count: usize) -> Membership {
     let keyring = Keyring::new([[7_u8; 32].as_slice()]);
     let subnet: Subnet = "10.0.0.0/8".parse().expect("a subnet");
@@ -296,7 +296,7 @@ fn membership(count: usize) -> Membership {
     let mut known = Observed { public_key: None, port: 51820, peers: Vec::new() };
     let mut peering = Peering::default();
     let mut follow = |members: &[Member]| {
-        let begun = Instant::now();
+        let started = Instant::now();
         roster.update(members, 0);
         peering.update(&mut roster, 0);
         let difference = peering.difference(&known, &roster, IDLE_KEEPALIVE_SECS, false, 0);
@@ -304,7 +304,7 @@ fn membership(count: usize) -> Membership {
         apply_operations(&mut known, &difference.operations);
         let done = difference.operations.len();
         peering.done(difference);
-        (begun.elapsed(), done, bytes)
+        (started.elapsed(), done, bytes)
     };
     let (first, ..) = follow(&members);
     let mut last = member(count + 1);
@@ -329,7 +329,7 @@ fn membership(count: usize) -> Membership {
     }
 }
 
-/// The cost of a membership, without gossip and the kernel.
+/// The cost of processing a member list, excluding gossip and the kernel.
 struct Membership {
     /// The time for one changed member, until the message to the kernel is ready; and the largest size of that message.
     change: String,

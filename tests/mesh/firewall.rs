@@ -73,7 +73,7 @@ fn veth(host: &Namespace, name: &str, other: &Namespace) {
     sh(other, "ip link set eth0 up");
 }
 
-/// Creates a host that has `network`.2/24, and routes everything over `network`.1 on the interface `name` of `host`.
+/// Creates a LAN host at `network`.2/24. Its default gateway is `network`.1, on the interface `name` of `host`.
 fn lan(host: &Namespace, name: &str, network: &str) -> Namespace {
     let other = Namespace::new();
     veth(host, name, &other);
@@ -94,7 +94,7 @@ fn bridged(host: &Namespace, name: &str, network: &str) -> Namespace {
     other
 }
 
-/// Gives a node that forwards packets a neighbour, which routes everything over it.
+/// Enables forwarding on the node, and creates a LAN neighbour whose default gateway is the node.
 fn neighbour_of(node: &Node) -> Namespace {
     let host = &node.namespace;
     sh(host, "cd /proc/sys/net/ipv4; echo 1 >ip_forward; for all in conf/*/rp_filter; do echo 0 >$all; done");
@@ -125,7 +125,7 @@ struct Site {
     link: Option<Agent>,
 }
 
-/// A path from the neighbour, and whether a packet passes on it.
+/// A probe from the neighbour: its description, and a function that returns whether its packet gets through.
 type Probe<'a> = (&'a str, &'a dyn Fn() -> bool);
 
 impl Site {
@@ -162,7 +162,7 @@ impl Site {
         connects(&self.neighbour, at(address, port), self.host(), port)
     }
 
-    /// Checks that no probe passes, and that each does once the tables are deleted.
+    /// Checks that every probe is blocked, and that each gets through once our tables are deleted.
     fn closes(&self, probes: &[Probe<'_>]) {
         for (path, passes) in probes {
             assert!(!passes(), "open: {path}\n{}", tables(self.host()));
@@ -190,7 +190,7 @@ fn a_neighbour_cannot_reach_the_mesh_addresses() {
     need!("a_neighbour_cannot_reach_the_mesh_addresses", no_firewall());
     let site = Site::with("");
     let (address, ula) = (site.node.address, site.node.ula);
-    // This interface is newer than the rules.
+    // This interface is created after the rules were loaded.
     let second = lan(site.host(), "lan1", "198.51.100");
     assert!(site.accepts(NODE, 8080) && site.accepts(NODE_V6, 8080), "the default closes no other port");
     assert!(arrives(site.host(), at(address, 9), site.host()) && arrives(site.host(), at(ula, 9), site.host()));
@@ -272,7 +272,7 @@ fn a_neighbour_cannot_reach_configured_ranges() {
     let site = Site::with("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
     let info: Value = serde_json::from_slice(&site.node.run(&["info", "--json"]).stdout).expect("JSON");
     let (host, neighbour) = (site.host(), &site.neighbour);
-    // The file of an agent need not name the range of the pods.
+    // node.yaml of a k3s agent may omit `cluster-cidr`: pods behind cni0 must be protected anyway.
     let pod = bridged(host, "cni0", "10.200.0");
     dnat(host, "ip daddr 10.111.0.10 udp dport 53", "10.200.0.2:5353");
     site.closes(&[
@@ -292,7 +292,7 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     for (port, target) in [(30099, format!("{POD}:81")), (30100, format!("{POD}:80"))] {
         dnat(host, &format!("tcp dport {port}"), &target);
     }
-    // The target of these two is a pod in the network of the host.
+    // These two NodePorts lead to a hostNetwork pod.
     for (port, target) in [(30000, 81), (30101, 80)] {
         dnat(host, &format!("tcp dport {port}"), &format!("{}:{target}", site.node.address));
     }
@@ -374,7 +374,7 @@ fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
     let host = site.host();
     let pod = bridged(host, "cni0", "10.44.0");
     dnat(host, "ip daddr 10.43.7.10 udp dport 22", POD);
-    // These leases are newer than the rules, and no agent runs.
+    // These addresses are added after the rules were loaded, and no `node-agent start` runs to update the rules.
     let owners = [("lan1", "10.43.7"), ("lan2", "10.44.7")].map(|(name, network)| {
         let owner = lan(host, name, network);
         assert!(connects(&owner, at(format!("{network}.1"), 22), host, 22), "{network}");
@@ -418,7 +418,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         "nft delete table arp clusteros",
         // The firewall service of a distribution saves the rule set, and loads it again.
         "saved=$(nft list ruleset); printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
-        // The event of the deletion is lost behind so many others.
+        // So many other events come first that the notification of the deletion is dropped.
         &format!(
             "{{ echo 'table ip other {{ chain c {{ }}; }}'; {flood}; echo 'delete table inet clusteros'; }} | nft -f -"
         ),
@@ -507,10 +507,10 @@ fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
     assert!(accepts(22) && accepts(80) && !accepts(6443) && !arrives(&neighbour, at(running.node.address, 80), host));
     let text = fs::read_to_string(running.node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
     let line = text.lines().position(|line| line.contains("22/tpc")).expect("the entry") + 1;
-    let mistake = format!("line {line}: firewall.allow: 22/tpc has an unknown protocol; write /tcp, ");
+    let message = format!("line {line}: firewall.allow: 22/tpc has an unknown protocol; write /tcp, ");
     let (code, _, error) = running.cli(&["config"]);
-    assert!(code == Some(78) && error.contains(&mistake), "{error}");
-    assert!(running.cli(&["status"]).1.contains(&format!("\nmistake    node.yaml, {mistake}")));
+    assert!(code == Some(78) && error.contains(&message), "{error}");
+    assert!(running.cli(&["status"]).1.contains(&format!("\nmistake    node.yaml, {message}")));
     assert_eq!(firewall_status(&running)["allow"], json!(["80", "22/tcp"]));
 }
 
@@ -548,6 +548,6 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
     wait_until(
         &error,
         SETTLE_TIMEOUT,
-        || matches!(running.cli(&["status", "--check"]), (Some(1), _, said) if said.contains(&error)),
+        || matches!(running.cli(&["status", "--check"]), (Some(1), _, stderr) if stderr.contains(&error)),
     );
 }

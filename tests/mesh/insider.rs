@@ -30,8 +30,8 @@ pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
     });
     let victim = Router::address(1).to_string();
     for node in &nodes[1..] {
-        let said = node.cli(&["join", &victim]);
-        assert_eq!(said.0, Some(0), "{said:?}");
+        let result = node.cli(&["join", &victim]);
+        assert_eq!(result.0, Some(0), "{result:?}");
     }
     connected(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
@@ -82,7 +82,7 @@ pub fn keyring() -> Keyring {
     Keyring::new([&KEY[..]])
 }
 
-/// A member that must be refused, and the reasons that the victim and the other nodes give.
+/// A member that must be rejected, and the reasons that the victim and the other nodes must report.
 struct Attempt {
     name: &'static str,
     tags: Tags,
@@ -97,8 +97,8 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
     let mut seed = 0;
     let mut attempts = Vec::new();
     let mut add = |name, tags, victim, others| attempts.push(Attempt { name, tags, victim, others });
-    let both = |add: &mut dyn FnMut(&'static str, Tags, &'static str, &'static str), name, tags, said| {
-        add(name, tags, said, said);
+    let both = |add: &mut dyn FnMut(&'static str, Tags, &'static str, &'static str), name, tags, reason| {
+        add(name, tags, reason, reason);
     };
     let mut with = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
         let identity = forged(&mut seed, &id, smaller);
@@ -160,9 +160,12 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
         insider.join(attempt.name, &attempt.tags, &key, &all);
     }
     for attempt in &attempts {
-        for (running, said) in [(victim, attempt.victim), (&others[0], attempt.others), (&others[1], attempt.others)] {
-            let what = format!("{} says of {}: {said}", running.node.interface, attempt.name);
-            let holds = || peer(running, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(said));
+        for (running, expected) in
+            [(victim, attempt.victim), (&others[0], attempt.others), (&others[1], attempt.others)]
+        {
+            let what = format!("{} says of {}: {expected}", running.node.interface, attempt.name);
+            let holds =
+                || peer(running, attempt.name)["reason"].as_str().is_some_and(|reason| reason.contains(expected));
             if !crate::kit::within(SETTLE_TIMEOUT, holds) {
                 panic!("{what}: {:?}", peer(running, attempt.name));
             }

@@ -1,4 +1,4 @@
-//! Tests `node-agent invite` with real nodes: a new node has only its output, a name, and a name for its interface.
+//! Tests `node-agent invite` with real nodes. A new node gets only the invitation, a node name and an interface name.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -15,10 +15,10 @@ use crate::running_node::{Process, SETTLE_TIMEOUT, gossipd};
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
 const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b561f9";
-/// The findings whose repair would change the host, and not only the namespaces of the test.
+/// The preflight checks whose repair would change the host outside the test's namespaces.
 const IGNORED: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 
-/// A running node whose only configuration is the text and the variables that it was started with.
+/// A running node that is configured only by the given `node.yaml` and environment variables.
 struct Guest {
     /// Declared first, so that the processes end before the files of the node are removed.
     processes: Vec<Process>,

@@ -86,8 +86,8 @@ fn a_port_that_another_has_leaves_the_one_that_was() {
     let (_agent, _) = node.up();
     let _taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51999")).expect("the port");
     let error = node.with_device(async |device| device.configure(None, Some(51999)).await.expect_err("taken"));
-    let said = "UDP port 51999 is taken by another program; stop it, or choose another port with WIREGUARD_PORT";
-    assert_eq!((error.to_string().as_str(), node.dump().port), (said, 51820));
+    let message = "UDP port 51999 is taken by another program; stop it, or choose another port with WIREGUARD_PORT";
+    assert_eq!((error.to_string().as_str(), node.dump().port), (message, 51820));
 }
 
 /// To delete a link, the kernel needs about 12 ms for each peer that it still has.
@@ -99,9 +99,9 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
         let node = Node::new();
         let (_agent, _) = node.up();
         assert_eq!(node.reconcile(&many(peers)).len(), peers as usize);
-        let begun = Instant::now();
+        let started = Instant::now();
         end(&node);
-        let took = begun.elapsed();
+        let took = started.elapsed();
         assert_eq!(node.index(), None);
         took
     };
@@ -155,8 +155,8 @@ impl Drop for Module {
 }
 
 /// Runs `modprobe` with these arguments, and returns whether it succeeded.
-fn module(words: &[&str]) -> bool {
-    Command::new("modprobe").args(words).status().is_ok_and(|status| status.success())
+fn module(arguments: &[&str]) -> bool {
+    Command::new("modprobe").args(arguments).status().is_ok_and(|status| status.success())
 }
 
 #[test]
@@ -167,15 +167,19 @@ fn a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts() {
     );
     let module = Module::remove();
     let (one, two) = repair::pair();
-    let says = |words: &str| one.cli(&["status"]).1.contains(words);
-    assert!(says("in USERSPACE: this kernel has no WireGuard, so it is slower"), "{}", one.cli(&["status"]).1);
+    let status_contains = |text: &str| one.cli(&["status"]).1.contains(text);
+    assert!(
+        status_contains("in USERSPACE: this kernel has no WireGuard, so it is slower"),
+        "{}",
+        one.cli(&["status"]).1
+    );
     drop(module);
-    assert!(says("in USERSPACE"));
+    assert!(status_contains("in USERSPACE"));
     // The same as `initctl restart wg0`.
     assert!(one.node.run(&["wg0", "--down"]).status.success());
-    let (_agent, said) = one.node.up();
-    assert_eq!(said, "READY=1\nSTATUS=kernel WireGuard");
+    let (_agent, notification) = one.node.up();
+    assert_eq!(notification, "READY=1\nSTATUS=kernel WireGuard");
     wait_until("its peer is back", SETTLE_TIMEOUT, || !one.node.dump().peers.is_empty());
     wait_until("a way through", SETTLE_TIMEOUT, || repair::is_connected(&one, &two));
-    assert!(says(", in the kernel, MTU 1420"), "{}", one.cli(&["status"]).1);
+    assert!(status_contains(", in the kernel, MTU 1420"), "{}", one.cli(&["status"]).1);
 }

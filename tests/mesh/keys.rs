@@ -66,19 +66,19 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
         });
         let traffic = scope.spawn(|| {
             let (mut sent, mut back) = (0_u32, BTreeSet::new());
-            let hear = |back: &mut BTreeSet<[u8; 4]>| {
+            let receive_reply = |back: &mut BTreeSet<[u8; 4]>| {
                 let mut text = [0; 4];
                 source.recv_from(&mut text).is_ok() && back.insert(text)
             };
             while !over.load(Ordering::Relaxed) {
                 source.send_to(&sent.to_be_bytes(), to).expect("sent");
                 sent += 1;
-                // The wait for an answer takes 50 ms, which is the pause between two packets.
-                while hear(&mut back) {}
+                // The 50 ms receive timeout also paces the packets.
+                while receive_reply(&mut back) {}
             }
             // Waits for the last answers. The caller checks the number of lost packets.
             let _ = within(MAX_ROUND_TRIP, || {
-                hear(&mut back);
+                receive_reply(&mut back);
                 back.len() == sent as usize
             });
             silent.store(true, Ordering::Relaxed);
@@ -91,7 +91,7 @@ fn with_traffic<T>(one: &Node, two: &Node, task: impl FnOnce() -> T) -> (T, u32,
     })
 }
 
-/// The other node, as the kernel has it.
+/// The kernel's peer entry for the other node.
 fn peer(of: &RunningNode) -> ObservedPeer {
     of.node.dump().peers.into_iter().next().expect("a peer")
 }
@@ -122,9 +122,9 @@ fn row(key: &str, held: u64, used: u64) -> (String, u64, u64) {
 }
 
 /// Runs `node-agent keys`, and checks that it succeeds with this output.
-fn assert_keys_command(running: &RunningNode, arguments: &[&str], said: &str) {
+fn assert_keys_command(running: &RunningNode, arguments: &[&str], expected: &str) {
     let done = running.cli(&[&["keys"], arguments].concat());
-    assert_eq!(done, (Some(0), format!("{said}\n"), String::new()));
+    assert_eq!(done, (Some(0), format!("{expected}\n"), String::new()));
 }
 
 /// Changes the key step by step, and then by one command.
@@ -213,7 +213,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     need!("a_key_change_that_would_lock_a_node_out_is_refused", no_wireguard());
     let cluster = cluster(Gossip::Ours);
     let [one, two] = &cluster;
-    let said = |arguments: &[&str]| {
+    let run_keys = |arguments: &[&str]| {
         let (code, out, err) = one.cli(&[&["keys"], arguments].concat());
         (code, (out + &err).replace(&two.node.interface, "node2").replace(&one.node.interface, "node1"))
     };
@@ -221,23 +221,23 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     wait_until("records with the key", SETTLE_TIMEOUT, || listed(one) == [row(OLD.0, 2, 2)]);
     let refused = |cause: &str| (Some(1), format!("node-agent: error: unable to {cause} (nothing was changed)\n"));
     assert_eq!(
-        said(&["use", NEW.1]),
+        run_keys(&["use", NEW.1]),
         refused(
             "use key 45e4cf33: 0 of 2 nodes hold it; 'node-agent keys install 45e4cf33' first: nodes without it would be lost"
         )
     );
     assert_eq!(
-        said(&["install", NEW.0]),
+        run_keys(&["install", NEW.0]),
         refused("install key 45e4cf33: no node holds it; 'node-agent keys list' shows those that are there")
     );
-    let (code, text_of_remove) = said(&["remove", OLD.0]);
+    let (code, text_of_remove) = run_keys(&["remove", OLD.0]);
     assert_eq!(code, Some(1));
     assert!(text_of_remove.contains("use it; run 'node-agent keys use' with another key first"), "{text_of_remove}");
 
     // The gossip of a node hangs.
     two.gossip.signal(libc::SIGSTOP);
     wait_until("a failed member", SETTLE_TIMEOUT, || router::peer(one, &two.node.interface)["status"] == "failed");
-    let (code, list) = said(&["list"]);
+    let (code, list) = run_keys(&["list"]);
     assert_eq!(
         (code, list.as_str()),
         (
@@ -258,23 +258,23 @@ fn a_key_that_a_node_could_not_keep_is_not_used() {
     // The new keyring file cannot be created, as on a full disk.
     let draft = two.node.root.join("var/lib/cluster-os/keyring.new");
     fs::create_dir_all(draft.join("full")).expect("a directory");
-    let said = |arguments: &[&str]| {
+    let run_keys = |arguments: &[&str]| {
         let (code, out, err) = one.cli(&[&["keys"], arguments].concat());
         (code, (out + &err).replace(&two.node.interface, "node2"))
     };
-    let (code, text) = said(&["install", NEW.1]);
+    let (code, text) = run_keys(&["install", NEW.1]);
     assert!(code == Some(1) && text.contains("(node2: Failed to write keyring file: "), "{text}");
     assert_eq!(listed(one), [row(OLD.0, 2, 2), row(NEW.0, 1, 0)]);
     for arguments in [["use", NEW.0], ["use", NEW.1]] {
         let refused = "node-agent: error: unable to use key 45e4cf33: node2 does not hold it; 'node-agent keys install 45e4cf33' \
                        first: nodes without it would be lost (nothing was changed)\n";
-        assert_eq!(said(&arguments), (Some(1), refused.to_owned()));
+        assert_eq!(run_keys(&arguments), (Some(1), refused.to_owned()));
     }
 
     fs::remove_dir_all(&draft).expect("free space");
-    assert_eq!(said(&["install", NEW.1]).0, Some(0));
+    assert_eq!(run_keys(&["install", NEW.1]).0, Some(0));
     // The command waits for the records of the nodes, so it succeeds at once.
-    assert_eq!(said(&["use", NEW.0]).0, Some(0));
+    assert_eq!(run_keys(&["use", NEW.0]).0, Some(0));
     wait_until("the new key in use", SETTLE_TIMEOUT, || listed(two).contains(&row(NEW.0, 2, 2)));
 }
 

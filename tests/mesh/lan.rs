@@ -9,9 +9,9 @@ use clusteros_init::cluster::{Member, Status};
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth};
 
 use crate::kit::wait_until;
-use crate::namespaces::{Namespace, Node, block_on, end, no_wireguard};
+use crate::namespaces::{Namespace, Node, block_on, configure_link, no_wireguard};
 use crate::need;
-use crate::roaming::shown;
+use crate::roaming::try_members;
 use crate::router::connected;
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
@@ -28,7 +28,7 @@ impl Switch {
                 let _connection = tokio::spawn(connection);
                 handle.link().add(LinkBridge::new("switch").up().build()).execute().await.expect("a bridge");
             });
-            end("switch", gateway, 24);
+            configure_link("switch", gateway, 24);
         });
         Switch(switch)
     }
@@ -50,7 +50,7 @@ impl Switch {
                 handle.link().change(plugged).execute().await.expect("a port");
             });
         });
-        node.namespace.enter(|| end("wire", address, 24));
+        node.namespace.enter(|| configure_link("wire", address, 24));
         lease(node, address, gateway);
     }
 }
@@ -70,7 +70,7 @@ fn lease(node: &Node, address: Ipv4Addr, gateway: Ipv4Addr) {
 const ROUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// Starts a node at port `number` of the switch, with this `NODE_JOIN` and without an address in its configuration.
-fn begin(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
+fn start_node(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
     let mut node = Node::new();
     node.join = join;
     switch.plug(&node, number, Ipv4Addr::new(198, 51, 100, 10 + number), ROUTER);
@@ -81,13 +81,13 @@ fn begin(switch: &Switch, number: u8, join: &'static str) -> RunningNode {
 fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     need!("the_first_node_of_a_network_says_that_it_searches", no_wireguard());
     let switch = Switch::new(ROUTER);
-    let first = begin(&switch, 1, "lan");
+    let first = start_node(&switch, 1, "lan");
     let searches = "\nalone      searching the networks of this host for nodes with the same cluster key, for ";
     let status = first.cli(&["status"]);
     assert!(status.1.contains(searches), "{status:?}");
     let (code, out, err) = first.cli(&["status", "--check"]);
     assert!(code == Some(0) && out.contains("; searching for other nodes for "), "{out}{err}");
-    let second = begin(&switch, 2, "lan");
+    let second = start_node(&switch, 2, "lan");
     connected(&[&first, &second]);
     for running in [&first, &second] {
         let status = running.cli(&["status"]).1;
@@ -96,16 +96,17 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     }
 }
 
-/// Connects three nodes with this `NODE_JOIN`, and then gives all of them new addresses from another router at once.
+/// Connects three nodes with this `NODE_JOIN`, and then renumbers the network: all get a new address and gateway at
+/// once.
 fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     let switch = Switch::new(ROUTER);
-    let running_nodes = [1, 2, 3].map(|number| begin(&switch, number, join));
+    let running_nodes = [1, 2, 3].map(|number| start_node(&switch, number, join));
     for running in running_nodes.iter().filter(|_| join.is_empty()).skip(1) {
         assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
     }
     connected(&running_nodes.iter().collect::<Vec<_>>());
     let router = Ipv4Addr::new(203, 0, 113, 1);
-    switch.0.enter(|| end("switch", router, 24));
+    switch.0.enter(|| configure_link("switch", router, 24));
     for (running, number) in running_nodes.iter().zip(101..) {
         lease(&running.node, Ipv4Addr::new(203, 0, 113, number), router);
     }
@@ -113,10 +114,10 @@ fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
 }
 
 /// Whether each of the nodes shows both others alive at their new addresses.
-fn together(running_nodes: &[RunningNode]) -> bool {
+fn all_reconnected(running_nodes: &[RunningNode]) -> bool {
     running_nodes.iter().all(|running| {
         let there = |member: &&Member| member.status == Status::Alive && member.addr.to_string().starts_with("203.");
-        shown(running).is_some_and(|members| members.iter().filter(there).count() == 3)
+        try_members(running).is_some_and(|members| members.iter().filter(there).count() == 3)
     })
 }
 
@@ -125,9 +126,9 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
     need!("nodes_whose_addresses_all_change_at_once", no_wireguard());
     let (_switch, running_nodes) = renumbered("lan");
     let began = Instant::now();
-    // Gossip accepts a lost node at another address after 30 s. If a search comes earlier, the next
-    // one follows a minute later.
-    wait_until("they are together again", 3 * SETTLE_TIMEOUT, || together(&running_nodes));
+    // Gossip accepts a failed node at a new address only after 30 s. If discovery runs before that, its next round is a
+    // minute later.
+    wait_until("they are together again", 3 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
     eprintln!("together after {:.1?}", began.elapsed());
     connected(&running_nodes.iter().collect::<Vec<_>>());
     assert!(running_nodes[0].node.reaches(&running_nodes[2].node));
@@ -137,14 +138,14 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
 fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
     need!("nodes_whose_addresses_all_change_at_once_say_what_to_type", no_wireguard());
     let (_switch, running_nodes) = renumbered("");
-    let told = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
+    let advice = "; if they have other addresses now: 'node-agent join ADDRESS', or NODE_JOIN=lan on one network\n";
     for running in &running_nodes {
-        wait_until("it says what to type", 2 * SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains(told));
+        wait_until("it says what to type", 2 * SETTLE_TIMEOUT, || running.cli(&["status"]).1.contains(advice));
     }
     for running in &running_nodes[1..] {
-        let said = running.cli(&["join", "203.0.113.101"]);
-        assert_eq!(said.0, Some(0), "{said:?}");
+        let result = running.cli(&["join", "203.0.113.101"]);
+        assert_eq!(result.0, Some(0), "{result:?}");
     }
-    wait_until("they are together again", 2 * SETTLE_TIMEOUT, || together(&running_nodes));
+    wait_until("they are together again", 2 * SETTLE_TIMEOUT, || all_reconnected(&running_nodes));
     connected(&running_nodes.iter().collect::<Vec<_>>());
 }

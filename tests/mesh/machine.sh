@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs the tests of wg0 with the kernel's WireGuard, under Debian's cloud kernel in QEMU.
 #
-#   images/appliance/build && tests/mesh/machine.sh [NAME...]     only tests whose names have one of these in them
+#   images/appliance/build && tests/mesh/machine.sh [NAME...]     run only the tests whose name contains a NAME
 #
-# Prints the output of the tests, and exits with their status. With SAMPLE_SEED, only a sample runs of the tests that
-# also run on the host, in user space.
+# Prints the output of the tests, and exits with their status. With SAMPLE_SEED, the tests that also run on the host,
+# with userspace WireGuard, are reduced to a sample.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -12,21 +12,21 @@ set -euo pipefail
 need mesh 'mesh on a kernel with WireGuard' bash ip nft wg wg-quick
 # shellcheck disable=SC2086 # an option and its value
 build mesh ${BENCH_PROFILE:+--profile "$BENCH_PROFILE"}
-# The tests are added to the appliance's system.
+# The files in $root are appended to the appliance's initramfs.
 root=$work/root
 mkdir -p "$root/mesh" "$root/var/tmp"
 strip -o "$root/mesh/mesh" "$program"
-# Release programs are used if there are any: a debug build takes seconds to start on an emulated processor.
+# The programs come from LAB_BIN if it is set, because a debug build takes seconds to start on an emulated CPU.
 for name in node-agent gossipd; do
     strip -o "$root/mesh/$name" "${LAB_BIN:-$bin}/$name"
 done
-# The tools that ours is compared with.
+# The tests compare our implementation with these tools.
 mkdir -p "$root"/usr/{bin,lib,lib64}
 ln -s usr/lib "$root/lib" && ln -s usr/lib64 "$root/lib64"
 tools bash ip nft wg
 cp "$(command -v wg-quick)" "$root/usr/bin/"
 printf 'export BENCH_PEERS="%s" BENCH_ROUNDS="%s" REST_MINUTES="%s"\n' "${BENCH_PEERS:-8}" "${BENCH_ROUNDS:-1}" "${REST_MINUTES:-4}" >"$root/mesh/sizes"
-# In the order of their dependencies.
+# insmod loads the modules in this order, so each comes after its dependencies.
 modules=(veth llc stp bridge nf_nat nft_nat nft_chain_nat)
 for name in "${modules[@]}"; do
     module=$(find "$built/kernel/lib/modules" -name "$name.ko*" | head -n 1)
@@ -34,10 +34,10 @@ for name in "${modules[@]}"; do
     cp "$module" "$root/mesh/"
 done
 printf '%s\n' "${modules[@]}" >"$root/mesh/modules"
-# A rest takes minutes, and must be asked for.
+# The tests in `rest` watch an idle mesh for minutes, so they are skipped by default.
 [ "$#" != 0 ] || set -- --skip rest::
-# These tests run on the host alone: those that need a kernel without WireGuard or a tool that is missing here, and those
-# with too many processes for an emulated processor.
+# These tests run only on the host: they need a kernel without WireGuard or a tool that the guest lacks, or start too
+# many processes for an emulated CPU.
 for name in without_the_capability without_a_tun_device the_process_in_user_space beside_serf would_lock_a_node_out insider:: \
     collision:: in_user_space_too churn:: although_packets_are_lost cannot_be_believed preshared behind_a_box invite:: \
     does_not_lock_the_owner_out a_long_list_is_loaded a_mistake_is_shown configured_ranges a_router_without_k3s \

@@ -29,7 +29,7 @@ fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
 fn an_expulsion_outlives_its_command_and_its_node() {
     need!("an_expulsion_outlives_its_command_and_its_node", no_wireguard());
     let mut cluster = Cluster::new(4);
-    // Only the second node hears of it before the first one loses its power.
+    // Only node 2 learns of the expulsion before node 1 loses power.
     cluster.cut(&[1, 2]);
     let mut command = cluster.spawn(1, &["expel", cluster.name(3)]);
     wait_until("the second node knows", SETTLE_TIMEOUT, || cluster.path(2, "expelled").exists());
@@ -40,7 +40,7 @@ fn an_expulsion_outlives_its_command_and_its_node() {
     let key = cluster.converge(&[2, 4], &[3]);
     cluster.power_on(1, first);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
-    // The same command again finds its work done.
+    // Repeating the command succeeds: the node is already expelled.
     assert_eq!(cluster.expel(1, 3)["nodes"].as_array().map(Vec::len), Some(3));
     assert_eq!(cluster.keyring(1), [key]);
 }
@@ -49,8 +49,8 @@ fn an_expulsion_outlives_its_command_and_its_node() {
 fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
     need!("commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has", no_wireguard());
     let cluster = Cluster::new(5);
-    // The partition makes sure that neither command knows of the other, and that each gives its key to the other's
-    // target.
+    // The partition hides the two expulsions from each other, so each sends its new key to the node that the other
+    // expels.
     cluster.cut(&[1, 4]);
     thread::scope(|scope| {
         scope.spawn(|| cluster.expel(1, 3));
@@ -68,10 +68,10 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     let mut cluster = Cluster::new(4);
     cluster[2].agent.end();
     assert!(cluster.refused(2, &["keys", "rotate"]).contains("node-agent does not run; "));
-    let said = cluster.refused(1, &["expel", cluster.name(3)]);
+    let output = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(
-        said.contains(&format!("goes on by itself, but waits for {}, where gossip runs", cluster.name(2))),
-        "{said}"
+        output.contains(&format!("goes on by itself, but waits for {}, where gossip runs", cluster.name(2))),
+        "{output}"
     );
     cluster[2].restart_agent();
     cluster.converge(&[1, 2, 4], &[3]);
@@ -86,9 +86,9 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     cluster.converge(&[1, 2], &[3, 4]);
     assert_eq!(cluster.keyring(3), [OLD.1]);
     // The cluster does not go back to a key that an expelled node has.
-    let said = cluster.refused(1, &["keys", "install", OLD.1]);
-    assert!(said.contains(" may know it; ") && said.contains(cluster.name(3)), "{said}");
-    // The status has no advice about the hosts that are to stay out.
+    let output = cluster.refused(1, &["keys", "install", OLD.1]);
+    assert!(output.contains(" may know it; ") && output.contains(cluster.name(3)), "{output}");
+    // The status gives no advice on reconnecting the expelled hosts.
     assert!(!cluster.run(1, &["status"]).contains(&Router::address(3).to_string()));
 }
 
@@ -96,7 +96,7 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
 fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     need!("a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders", no_wireguard());
     let mut cluster = Cluster::new(4);
-    // The stolen node 3 is in one partition with node 4, and its thief makes a new identity with the old key there.
+    // The stolen node 3 shares a partition with node 4. There the attacker creates a new identity with the old key.
     cluster.cut(&[3, 4, 5]);
     let fresh = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(fresh, 4);
@@ -169,10 +169,10 @@ fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
     let new = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(new, 1);
     assert!(peer(&cluster[new], &name).is_null());
-    let said = cluster.run(new, &["expel", &name]);
+    let output = cluster.run(new, &["expel", &name]);
     assert!(
-        said.contains("refuse its identity for good")
-            && said.ends_with("'node-agent invite' prints its configuration\n")
+        output.contains("refuse its identity for good")
+            && output.ends_with("'node-agent invite' prints its configuration\n")
     );
     cluster.power_on(2, lost);
     cluster.shows(2, &format!("{} has expelled this node", cluster.name(new)));
@@ -189,7 +189,7 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     cluster.join(new, 1);
     cluster.run(new, &["keys", "rotate"]);
     let key = cluster.converge(&[1, new], &[]);
-    // The first key of the cluster, which this node has never had.
+    // The node is configured with the cluster's original key, which it has never had.
     restart_with(&mut cluster, new, OLD.1);
     assert_eq!(cluster.keyring(new), [key.as_str()]);
     // A mistyped key, and its correction.
@@ -197,7 +197,7 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     assert_eq!(cluster.keyring(new), [NEW.1]);
     restart_with(&mut cluster, new, &invited);
     assert_eq!(cluster.keyring(new), [key.as_str()]);
-    // A lost keyring, and then a damaged file of statements.
+    // The keyring is deleted, and then the file of membership statements is corrupted.
     for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
         let (path, node) = (cluster.path(new, file), cluster.power_off(new));
         text.map_or_else(|| fs::remove_file(&path), |text| fs::write(&path, text)).expect("the file");
@@ -235,13 +235,14 @@ fn a_node_that_cannot_write_takes_the_key_and_stores_it_later() {
     let agent = cluster[4].agent.0.id();
     let drafts = [cluster.path(2, "keyring.new"), cluster.path(4, &format!(".membership.json.{agent}.new"))];
     drafts.iter().for_each(|draft| fs::create_dir(draft).expect("a directory"));
-    let said = cluster.refused(1, &["expel", cluster.name(3)]);
-    assert!(said.contains(" to store the new key, which it uses: unable to write "), "{said}");
+    let output = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(output.contains(" to store the new key, which it uses: unable to write "), "{output}");
     for (number, file) in [(2, "keyring"), (4, "membership.json")] {
-        // A keyring without the statements would let the node hand the key to the expelled one after a restart.
+        // The keyring must not be written without the statements: after a restart the node would hand the key to the
+        // expelled node.
         assert_eq!(cluster.keyring(number), [OLD.1]);
-        let said = cluster.refused(number, &["status", "--check"]);
-        assert!(said.contains(&format!("{file}: ")) && said.contains("repair the disk"), "{said}");
+        let output = cluster.refused(number, &["status", "--check"]);
+        assert!(output.contains(&format!("{file}: ")) && output.contains("repair the disk"), "{output}");
         assert_eq!(peer(&cluster[1], cluster.name(number))["status"], "alive");
     }
     drafts.iter().for_each(|draft| fs::remove_dir(draft).expect("the directory"));
@@ -253,14 +254,14 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
     need!("a_serf_agent_holds_up_the_new_key_and_the_status_names_it", no_wireguard().or_else(no_serf));
     let mut cluster = Cluster::of([Gossip::Ours, Gossip::Serf, Gossip::Ours].map(|gossip| (Node::new(), gossip)));
     let blocked = format!("{}, which cannot be given the key in secret", cluster.name(2));
-    let said = cluster.refused(1, &["expel", cluster.name(3)]);
-    assert!(said.contains(&blocked) && said.contains("upgrade it"), "{said}");
-    let said = cluster.refused(1, &["status", "--check"]);
+    let output = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(output.contains(&blocked) && output.contains("upgrade it"), "{output}");
+    let output = cluster.refused(1, &["status", "--check"]);
     assert!(
-        said.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
-        "{said}"
+        output.contains(&format!("the expelled {} may know the key in use: waiting for {blocked}", cluster.name(3))),
+        "{output}"
     );
-    // Serf's steps would carry a key to the expelled node, which is still a member of gossip.
+    // Serf's key commands would send the key to the expelled node, which is still a gossip member.
     assert!(cluster.refused(1, &["keys", "install", NEW.1]).contains("could read it on its way"));
     cluster.refused(1, &["keys", "rotate"]);
     cluster.refused(1, &["invite"]);
@@ -295,7 +296,7 @@ fn a_new_configured_key_is_not_undone_by_a_node_that_keeps_the_old_one() {
     for number in [1, 2] {
         restart_with(&mut cluster, number, NEW.1);
     }
-    // The node with the old key has news for both, and reaches them.
+    // The node with the old key starts a rotation, and can reach both other nodes. It must have no effect.
     cluster[3].cli(&["keys", "rotate"]);
     assert_eq!(cluster.converge(&[1, 2], &[3]), NEW.1);
 }

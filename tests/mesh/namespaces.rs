@@ -22,7 +22,7 @@ use crate::kit;
 /// The program under test.
 const AGENT: &str = env!("CARGO_BIN_EXE_node-agent");
 
-/// The path of the program. A machine that only runs the tests has it elsewhere.
+/// The path of the program. In a test VM it differs from the build path.
 fn agent() -> PathBuf {
     std::env::var_os("AGENT").map_or_else(|| PathBuf::from(AGENT), PathBuf::from)
 }
@@ -115,14 +115,14 @@ impl Namespace {
                 let moved = LinkUnspec::new_with_name("far").setns_by_fd(there).build();
                 handle.link().change(moved).execute().await.expect("its other end");
             });
-            end("wire", Ipv4Addr::new(192, 0, 2, 1), 24);
+            configure_link("wire", Ipv4Addr::new(192, 0, 2, 1), 24);
         });
-        other.enter(|| end("far", Ipv4Addr::new(192, 0, 2, 2), 24));
+        other.enter(|| configure_link("far", Ipv4Addr::new(192, 0, 2, 2), 24));
     }
 }
 
-/// Brings up the end `name` of a wire with this address.
-pub fn end(name: &str, address: Ipv4Addr, prefix: u8) {
+/// Assigns this address to the link `name`, and brings it up.
+pub fn configure_link(name: &str, address: Ipv4Addr, prefix: u8) {
     block_on(async {
         let links = Links::open().expect("rtnetlink");
         let link = links.find(name).await.expect("links").expect("the end of a wire");
@@ -131,8 +131,8 @@ pub fn end(name: &str, address: Ipv4Addr, prefix: u8) {
     });
 }
 
-/// A node: a namespace, files, and an interface with a unique name, since the control sockets of all nodes are in one
-/// directory.
+/// A node: its namespace, files and interface. The interface name is unique, because the control sockets of all nodes
+/// share one directory.
 pub struct Node {
     pub namespace: Namespace,
     pub interface: String,
@@ -151,7 +151,7 @@ pub struct Node {
     pub programs: Option<PathBuf>,
 }
 
-/// The `node-agent wg0` of a node, and its messages to the supervisor.
+/// A node's `node-agent wg0` process, and its sd_notify messages.
 pub struct Agent {
     child: Option<Child>,
     notices: UnixDatagram,
@@ -229,11 +229,13 @@ impl Node {
         command
     }
 
-    /// The same command, started by the program `before`.
+    /// Like [`Node::command`], wrapped in the command `before`.
     pub fn command_through(&self, before: &[&str], arguments: &[&str]) -> Command {
-        let (program, words) = before.split_first().expect("a program");
+        let (program, wrapper_arguments) = before.split_first().expect("a program");
         let mut command = Command::new(program);
-        self.set_environment(command.args(words).arg(agent()).arg("--root").arg(&self.root).args(arguments));
+        self.set_environment(
+            command.args(wrapper_arguments).arg(agent()).arg("--root").arg(&self.root).args(arguments),
+        );
         command
     }
 
@@ -252,7 +254,7 @@ impl Node {
         self.namespace.enter(|| self.command(arguments).output().expect("node-agent"))
     }
 
-    /// Starts `node-agent wg0`, and waits until it is ready. Returns its message to the supervisor.
+    /// Starts `node-agent wg0`, and waits until it is ready. Also returns its sd_notify message.
     pub fn up(&self) -> (Agent, String) {
         self.up_with(&[])
     }
@@ -415,7 +417,8 @@ impl Drop for Agent {
     }
 }
 
-/// Repeats `recv` after EINTR. A socket with a timeout is not restarted after the SIGCHLD of another test's child.
+/// Retries `recv` after EINTR. The kernel does not restart a read from a socket with a timeout, and another test's
+/// child may cause a SIGCHLD.
 pub fn receive(mut recv: impl FnMut() -> std::io::Result<usize>) -> std::io::Result<usize> {
     loop {
         match recv() {

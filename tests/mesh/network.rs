@@ -13,7 +13,7 @@ fn network(node: &Node, variables: &[(&str, &str)]) -> Output {
 }
 
 /// The errors and the exit code of a command.
-fn said(output: &Output) -> (String, Option<i32>) {
+fn stderr_and_code(output: &Output) -> (String, Option<i32>) {
     (String::from_utf8_lossy(&output.stderr).into_owned(), output.status.code())
 }
 
@@ -28,8 +28,8 @@ fn it_waits_for_the_interface_and_does_nothing_twice() {
         waiting.join().expect("node-agent")
     });
     let line = "node-agent: info: wire is up: 198.51.100.7/24, default route over 198.51.100.1\n";
-    assert_eq!(said(&first), (line.to_owned(), Some(0)));
-    assert_eq!(said(&network(&node, &wanted)), (line.to_owned(), Some(0)));
+    assert_eq!(stderr_and_code(&first), (line.to_owned(), Some(0)));
+    assert_eq!(stderr_and_code(&network(&node, &wanted)), (line.to_owned(), Some(0)));
     let left = node.namespace.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         socket.connect("203.0.113.9:9").expect("a route");
@@ -46,7 +46,7 @@ fn a_gateway_beside_the_network_is_a_mistake() {
     let wanted = [("NODE_ADDRESS", "198.51.100.7/24"), ("NODE_GATEWAY", "203.0.113.1")];
     let line = "node-agent: error: unable to set the default route over 203.0.113.1 on wire: it is not in the network of \
                 198.51.100.7/24; correct NODE_GATEWAY or NODE_ADDRESS\n";
-    assert_eq!(said(&network(&node, &wanted)), (line.to_owned(), Some(78)));
+    assert_eq!(stderr_and_code(&network(&node, &wanted)), (line.to_owned(), Some(78)));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn the_gateway_of_a_rented_server_is_in_another_network() {
     let variables = [("NODE_ADDRESS", "203.0.113.7/32"), ("NODE_GATEWAY", "172.31.1.1")];
     let line = "node-agent: info: wire is up: 203.0.113.7/32, default route over 172.31.1.1\n";
     for wanted in [&[][..], &variables] {
-        assert_eq!(said(&network(&node, wanted)), (line.to_owned(), Some(0)));
+        assert_eq!(stderr_and_code(&network(&node, wanted)), (line.to_owned(), Some(0)));
         node.namespace.enter(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
             socket.connect("198.51.100.9:9").expect("a route");
@@ -70,7 +70,7 @@ fn the_gateway_of_a_rented_server_is_in_another_network() {
 #[test]
 fn without_an_address_only_lo_comes_up() {
     need!("without_an_address_only_lo_comes_up", no_network());
-    assert_eq!(said(&network(&Node::new(), &[])), (String::new(), Some(0)));
+    assert_eq!(stderr_and_code(&network(&Node::new(), &[])), (String::new(), Some(0)));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn an_address_to_announce_may_come_late() {
     std::fs::write(node.root.join("etc/cluster-os/node.yaml"), "discovery: {}\n").expect("node.yaml");
     let identity = || std::fs::read(node.root.join("var/lib/cluster-os/identity.json")).expect("an identity");
     let before = identity();
-    let (text, code) = said(&node.run(&["init"]));
+    let (text, code) = stderr_and_code(&node.run(&["init"]));
     assert_eq!(code, Some(70), "{text}");
     let line = "node-agent: error: unable to find an address that other nodes can reach: no interface has one yet; trying \
                 again, or set NODE_ADVERTISE\n";

@@ -166,8 +166,8 @@ fn a_mesh_that_overlaps_the_host() {
         ),
     );
 
-    // A node that was in the mesh before continues without the peers that a route hides. A route that hides the
-    // whole mesh is still an error.
+    // A node that has joined before still starts if a route shadows some peers. A route that shadows the whole mesh is
+    // still an error.
     let file = node.root.join("var/lib/cluster-os/address.json");
     let text = std::fs::read_to_string(&file).expect("its address");
     assert!(text.contains("\"settled\": false"), "{text}");

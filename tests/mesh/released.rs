@@ -56,8 +56,8 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     let name = cluster.name(2).to_owned();
     drop(cluster.power_off(2));
     wait_until("it has failed", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] == "failed");
-    let said = cluster.refused(1, &["keys", "rotate"]);
-    assert!(said.contains(&format!("{name} is away")) && said.contains("upgrade it"), "{said}");
+    let stderr = cluster.refused(1, &["keys", "rotate"]);
+    assert!(stderr.contains(&format!("{name} is away")) && stderr.contains("upgrade it"), "{stderr}");
 }
 
 #[test]
@@ -78,8 +78,8 @@ fn a_node_of_7fafa6c_takes_part_in_an_expulsion_and_makes_one() {
 fn a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded() {
     need!("a_node_of_4729dd7_holds_up_an_expulsion_until_it_is_upgraded", no_releases());
     let mut cluster = cluster(&[THIS, FIRST, THIS, THIS]);
-    let said = cluster.refused(1, &["expel", cluster.name(3)]);
-    assert!(said.contains(&format!("waits for {}, ", cluster.name(2))) && said.contains("upgrade it"), "{said}");
+    let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
+    assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))) && stderr.contains("upgrade it"), "{stderr}");
     assert!([1, 2, 3, 4].iter().all(|number| cluster.keyring(*number) == [OLD.1]));
     install(&mut cluster, 2, THIS);
     cluster.converge(&[1, 2, 4], &[3]);

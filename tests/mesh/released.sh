@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the released versions from this repository's history, and tests clusters of them and of this version. It needs
-# root, and takes about ten minutes the first time.
+# Builds the released versions from this repository's history, and tests clusters that mix them with the current
+# version. It needs root, and takes about ten minutes the first time.
 #
 #   tests/mesh/released.sh
 set -euo pipefail
@@ -11,7 +11,7 @@ for version in 4729dd7 7fafa6c; do
     [ ! -x "$RELEASES/$version/gossipd" ] || continue
     sources=$RELEASES/sources
     rm -rf "$sources" && mkdir -p "$sources" "$RELEASES/$version"
-    # Cargo compares the times of the files, so they get the present one.
+    # cargo detects changes by mtime, so --touch gives the extracted files the current time.
     git archive "$version" | tar -x --touch -C "$sources"
     (cd "$sources" && cargo build --locked --target-dir "$RELEASES/build" --bin node-agent --bin gossipd)
     cp "$RELEASES"/build/*/debug/{node-agent,gossipd} "$RELEASES/$version/"

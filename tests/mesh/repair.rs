@@ -194,9 +194,9 @@ fn repairs_device(one: &RunningNode, two: &RunningNode) {
     });
     wait_until("key and port as they were", REPAIR_TIMEOUT, || seen() == (Some(node.key), 51820));
     wait_until("a way through", SETTLE_TIMEOUT, || is_connected(one, two));
-    let said = "was changed by another program; restored: its private key, its port";
-    wait_until("it says so", SETTLE_TIMEOUT, || one.log().contains(said));
-    assert_eq!(one.log().matches(said).count(), 1, "{}", one.log());
+    let message = "was changed by another program; restored: its private key, its port";
+    wait_until("it says so", SETTLE_TIMEOUT, || one.log().contains(message));
+    assert_eq!(one.log().matches(message).count(), 1, "{}", one.log());
 }
 
 /// Changes the endpoint of the peer; it is restored.
@@ -260,10 +260,10 @@ fn a_route_that_comes_to_hide_a_peer_is_named() {
         });
     };
     route(true);
-    let said = format!("{hidden}/24 is routed over wire, which hides {}: take that away\n", two.node.interface);
-    wait_until("it is named", REPAIR_TIMEOUT, || one.cli(&["status"]).1.contains(&said));
+    let expected = format!("{hidden}/24 is routed over wire, which hides {}: take that away\n", two.node.interface);
+    wait_until("it is named", REPAIR_TIMEOUT, || one.cli(&["status"]).1.contains(&expected));
     let (code, _, err) = one.cli(&["status", "--check"]);
-    assert!(code == Some(1) && err.contains(&said) && one.log().contains(&said), "{err}");
+    assert!(code == Some(1) && err.contains(&expected) && one.log().contains(&expected), "{err}");
     route(false);
     wait_until("it is healthy again", REPAIR_TIMEOUT, healthy);
     assert!(one.node.reaches(&two.node));

@@ -21,8 +21,8 @@ use crate::need;
 use crate::router::{Insider, Router, Traffic, connected};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
-/// The timeout of the recovery. A new address must stay for two seconds. The announcement takes one or two more, and
-/// the other nodes react at once.
+/// The timeout of the recovery. A new address must be stable for two seconds. The announcement takes one or two more,
+/// and the other nodes react at once.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout if every fifth packet is lost.
@@ -30,11 +30,11 @@ const LOSSY_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members in the node's gossip.
 pub fn members(running: &RunningNode) -> Vec<Member> {
-    shown(running).expect("gossip answers")
+    try_members(running).expect("gossip answers")
 }
 
 /// The same, or `None` while gossip does not answer.
-pub fn shown(running: &RunningNode) -> Option<Vec<Member>> {
+pub fn try_members(running: &RunningNode) -> Option<Vec<Member>> {
     let text = fs::read_to_string(running.node.root.join("run/cluster-os/serf.json")).expect("serf.json");
     let file: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     let (rpc, password) =
@@ -117,7 +117,7 @@ fn a_host_moves(lossy: bool) {
         assert_eq!(after.endpoint.map(|at| at.ip()), Some(there));
         assert!(!running.log().contains(&format!("node {name} left")), "{}", running.log());
     }
-    assert!(shown(moved).is_some(), "its gossip has exited: {}", gossip_log(moved));
+    assert!(try_members(moved).is_some(), "its gossip has exited: {}", gossip_log(moved));
     assert!(!gossip_log(moved).contains("shutdown"), "{}", gossip_log(moved));
     assert_eq!(report(moved)["self"]["node_id"], id);
     let same = || agreed(&all).is_some();
@@ -182,8 +182,8 @@ fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs
     router.unplug(2);
     router.plug(&moved.node.namespace, 3);
     moved.reconfigure(&Router::address(3).to_string(), "");
-    // No data goes through the tunnel. Unless the agent sends a packet, only the next keepalive shows the new address,
-    // 25 to 58 s after the last one.
+    // The tunnel is idle. Unless the agent sends a packet, the peers learn the new address only from the next
+    // keepalive, 25 to 58 s after the last one.
     let began = Instant::now();
     wait_until("it is heard at its new address", RECOVERY_TIMEOUT / 2, || at(&one) == Some(Router::address(3).into()));
     eprintln!("heard after {:.1?}", began.elapsed());
@@ -246,14 +246,14 @@ fn an_address_where_a_stranger_is_now_is_asked_rarely() {
     }
     let asked =
         |running: &RunningNode| gossip_log(running).matches(&format!("agent: joining: [{address}:7946]")).count();
-    // Attempts before the start of the stranger fail with another error, so only these are counted.
+    // Attempts before the foreign node starts fail with a different error, so only the refusals are counted.
     let refused =
         |running: &RunningNode| gossip_log(running).matches(&format!("Failed to join {address}: EOF")).count();
     wait_until("each was refused three times", 2 * SETTLE_TIMEOUT, || {
         [&one, &two].iter().all(|running| refused(running) >= 3)
     });
     let (before, since) = ([asked(&one), asked(&two)], Instant::now());
-    // Without a longer pause after refusals, the two nodes together would try the address every ten seconds.
+    // Without a backoff after refusals, the two nodes together would try the address every ten seconds.
     wait_until("a while", SETTLE_TIMEOUT, || since.elapsed() > Duration::from_secs(25));
     assert_eq!([asked(&one), asked(&two)], before, "{}", gossip_log(&one));
 }

@@ -18,7 +18,7 @@ use rtnetlink::{LinkUnspec, LinkVeth, RouteMessageBuilder};
 use serde_json::{Value, json};
 
 use crate::kit::{self, wait_until, within};
-use crate::namespaces::{Namespace, block_on, end};
+use crate::namespaces::{Namespace, block_on, configure_link};
 use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT, gossipd};
 
 /// The cluster's key.
@@ -66,8 +66,8 @@ impl Router {
         let text = format!("*filter\n:FORWARD ACCEPT [0:0]\n{rules}COMMIT\n");
         child.stdin.take().expect("its input").write_all(text.as_bytes())?;
         let output = child.wait_with_output()?;
-        let said = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
-        if output.status.success() { Ok(()) } else { Err(said()) }
+        let stderr_error = || io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+        if output.status.success() { Ok(()) } else { Err(stderr_error()) }
     }
 
     /// Connects `namespace` to the router, and so to all other nodes.
@@ -82,10 +82,10 @@ impl Router {
                 let moved = LinkUnspec::new_with_name("wire").setns_by_fd(there).build();
                 handle.link().change(moved).execute().await.expect("its other end");
             });
-            end(&name, Ipv4Addr::new(198, 51, 100, 4 * number + 1), 30);
+            configure_link(&name, Ipv4Addr::new(198, 51, 100, 4 * number + 1), 30);
         });
         namespace.enter(|| {
-            end("wire", Router::address(number), 30);
+            configure_link("wire", Router::address(number), 30);
             block_on(async {
                 let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
                 let _connection = tokio::spawn(connection);
@@ -99,7 +99,7 @@ impl Router {
     }
 }
 
-/// Runs members of gossip with arbitrary tags.
+/// Runs gossip members with arbitrary tags.
 pub struct Insider {
     root: PathBuf,
     namespace: Namespace,
@@ -244,7 +244,7 @@ pub fn peer(running: &RunningNode, name: &str) -> Value {
     found.cloned().unwrap_or_default()
 }
 
-/// The peers that two nodes have for each other, and the logs of their agents.
+/// For a failure message: each node's peer entry for the other, and the logs of their agents.
 pub fn between(from: &RunningNode, to: &RunningNode) -> String {
     let side = |running: &RunningNode, other: &RunningNode| {
         let held = running.node.dump().peers.into_iter().find(|peer| peer.key == other.node.key);

@@ -168,7 +168,8 @@ fn gossip(node: &Node, kind: Gossip) -> Process {
     start(node, command, "gossip.log")
 }
 
-/// The command that runs the gossipd in the directory `programs`. That of 4729dd7 keeps joining without an option.
+/// The command that runs the gossipd in the directory `programs`. Version 4729dd7 has no `-keep-joining`: it always
+/// does that.
 fn released(programs: &Path, configuration: &Path) -> Command {
     let mut command = Command::new(programs.join("gossipd"));
     command.arg(format!("-config-file={}", configuration.display()));
@@ -273,10 +274,10 @@ fn a_setting_that_is_taken_back_makes_no_old_record() {
         one.node.interface
     );
     for text in [more, before] {
-        let said = generation();
+        let announced = generation();
         fs::write(&file, text).expect("node.yaml");
         one.restart_agent();
-        wait_until("what it says is newer", SETTLE_TIMEOUT, || generation() > said);
+        wait_until("what it says is newer", SETTLE_TIMEOUT, || generation() > announced);
     }
 }
 

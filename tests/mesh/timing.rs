@@ -22,9 +22,9 @@ fn a_change_of_the_key() {
     for last in (nodes + 1..=nodes + rounds).rev() {
         let commands = [(vec!["keys", "rotate"], last), (vec!["expel", cluster.name(last)], last - 1)];
         for ((command, remaining), times) in commands.iter().zip(&mut times) {
-            let (before, begun) = (cluster.keyring(1), Instant::now());
+            let (before, started) = (cluster.keyring(1), Instant::now());
             cluster.run(1 + last % nodes, command);
-            times.push(begun.elapsed());
+            times.push(started.elapsed());
             // The command has ended, so every node has the new key on its disk.
             let key = cluster.keyring(1);
             assert!(key != before && (1..=*remaining).all(|number| cluster.keyring(number) == key));

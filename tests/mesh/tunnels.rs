@@ -10,7 +10,7 @@ use crate::kit::{SOON, wait_until};
 use crate::namespaces::{Node, block_on, no_network, no_wireguard};
 use crate::need;
 
-/// Two nodes with a tunnel between them, their `wg0` processes, and the first one's message to the supervisor.
+/// Two nodes with a tunnel between them, their `wg0` processes, and the first one's sd_notify message.
 pub fn pair() -> (Node, Node, [crate::namespaces::Agent; 2], String) {
     join(Node::new(), Node::new())
 }
@@ -18,21 +18,21 @@ pub fn pair() -> (Node, Node, [crate::namespaces::Agent; 2], String) {
 /// Connects two nodes by a wire, and makes them peers.
 fn join(one: Node, two: Node) -> (Node, Node, [crate::namespaces::Agent; 2], String) {
     one.namespace.wire(&two.namespace);
-    let (first, said) = one.up();
+    let (first, notification) = one.up();
     let (second, _) = two.up();
     assert_eq!(one.reconcile(&[two.peer("192.0.2.2:51820")]).len(), 1);
     assert_eq!(two.reconcile(&[one.peer("192.0.2.1:51820")]).len(), 1);
-    (one, two, [first, second], said)
+    (one, two, [first, second], notification)
 }
 
 #[test]
 fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
     need!("two_nodes_reach_each_other_and_nothing_is_done_twice", no_wireguard());
-    let (one, two, [mut first, _second], said) = pair();
+    let (one, two, [mut first, _second], notification) = pair();
     let mode = one.with_device(async |device| device.mode());
     match mode {
-        Mode::Kernel => assert_eq!(said, "READY=1\nSTATUS=kernel WireGuard"),
-        Mode::Userspace => assert_eq!(said, "READY=1\nSTATUS=USERSPACE WireGuard"),
+        Mode::Kernel => assert_eq!(notification, "READY=1\nSTATUS=kernel WireGuard"),
+        Mode::Userspace => assert_eq!(notification, "READY=1\nSTATUS=USERSPACE WireGuard"),
     }
     assert!(one.reaches(&two) && two.reaches(&one), "no way through: {:?} {:?}", one.dump(), two.dump());
     assert!(one.reaches_by_ipv6(&two) && two.reaches_by_ipv6(&one), "no way through by IPv6: {:?}", one.dump());
@@ -168,11 +168,11 @@ fn without_ipv6_below_all_is_the_same() {
     }
     let (one, two, agents, _) = join(one, two);
     assert!(one.reaches(&two) && two.reaches(&one));
-    let said = format!(
+    let message = format!(
         "node-agent: info: {} has no IPv6 address: IPv6 is switched off here (disable_ipv6=1); the other nodes are reached by IPv4\n",
         one.interface
     );
-    assert_eq!(agents[0].log().matches(&said).count(), 1, "{}", agents[0].log());
+    assert_eq!(agents[0].log().matches(&message).count(), 1, "{}", agents[0].log());
     assert_eq!(one.dump().peers[0].endpoint, Some("192.0.2.2:51820".parse().expect("an address")));
 }
 
@@ -183,8 +183,8 @@ fn a_link_in_user_space_is_no_larger_than_its_packets() {
     let file = node.root.join("etc/cluster-os/node.yaml");
     let text = std::fs::read_to_string(&file).expect("node.yaml");
     std::fs::write(&file, text.replace("networking:\n", "networking:\n  mtu: 8900\n")).expect("node.yaml");
-    let (agent, said) = node.up();
-    let in_user_space = said.contains("USERSPACE");
+    let (agent, notification) = node.up();
+    let in_user_space = notification.contains("USERSPACE");
     let find = async || Links::open().expect("rtnetlink").find(&node.interface).await.expect("links");
     let link = node.namespace.enter(|| block_on(find())).expect("the link");
     assert_eq!(link.mtu, Some(if in_user_space { 4064 } else { 8900 }));
@@ -244,9 +244,9 @@ fn many_peers_come_and_go() {
     assert_eq!(node.reconcile(&wanted[..1]).len(), 999);
     assert_eq!(node.dump().peers.len(), 1);
     node.reconcile(&wanted);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     assert!(node.run(&["wg0", "--down"]).status.success());
-    assert!(begun.elapsed() < SOON, "a link with 1000 peers took {:?}", begun.elapsed());
+    assert!(started.elapsed() < SOON, "a link with 1000 peers took {:?}", started.elapsed());
     assert_eq!(node.index(), None);
 }
 
@@ -361,10 +361,10 @@ fn down_takes_the_names_away_also_where_the_file_is_mounted() {
         (String::from_utf8_lossy(&output.stderr).into_owned(), std::fs::read(&path).expect("hosts"))
     };
     assert_eq!(mount(""), (String::new(), theirs.to_vec()));
-    let (said, left) = mount(&format!("mount -o remount,bind,ro '{}' &&", path.display()));
+    let (stderr, left) = mount(&format!("mount -o remount,bind,ro '{}' &&", path.display()));
     assert!(
-        said.contains("warning: unable to take the names of the mesh out of /etc/hosts: Read-only file system"),
-        "{said}"
+        stderr.contains("warning: unable to take the names of the mesh out of /etc/hosts: Read-only file system"),
+        "{stderr}"
     );
     assert_eq!(left, text);
 }

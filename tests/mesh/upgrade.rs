@@ -1,5 +1,5 @@
-//! Tests `node-agent upgrade --all`. A directory stands in for each machine's ESP, and the test plays its firmware,
-//! boot loader and power switch. A script stands in for k3s; everything else is real.
+//! Tests `node-agent upgrade --all`. A directory stands in for each machine's ESP, and the test simulates its firmware,
+//! boot loader and reboots. A script stands in for k3s; everything else is real.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +22,7 @@ use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 /// The timeout of a rollout, which reboots every machine.
 const ROLLOUT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
-/// The private half of the operator's key.
+/// The operator's private signing key.
 fn key() -> SigningKey {
     SigningKey::from_bytes(&[5; 32])
 }
@@ -162,8 +162,8 @@ impl Machine {
     }
 }
 
-/// Reboots machines that ask for it, until the command ends, or its own machine reboots. Returns its exit code and its
-/// lines, without the times.
+/// Performs requested reboots until the command exits or its own machine reboots. Returns the command's exit code and
+/// its output without timestamps.
 fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Option<i32>, String) {
     let mut code = None;
     let ended = within(ROLLOUT_TIMEOUT, || {
@@ -178,11 +178,11 @@ fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Op
         own.follow()
     });
     drop((command.kill(), command.wait()));
-    let said = fs::read_to_string(log).expect("its log");
-    assert!(ended, "it does not end: {said}");
+    let output = fs::read_to_string(log).expect("its log");
+    assert!(ended, "it does not end: {output}");
     let without_time =
         |line: &str| line.rsplit_once(" (").filter(|(_, end)| end.ends_with(" s)")).map(|(start, _)| start.to_owned());
-    let lines = said.lines().map(|line| without_time(line).unwrap_or_else(|| line.to_owned()));
+    let lines = output.lines().map(|line| without_time(line).unwrap_or_else(|| line.to_owned()));
     (code, lines.collect::<Vec<_>>().join("\n"))
 }
 
@@ -195,8 +195,8 @@ fn machines_are_upgraded_one_after_another() {
     let nodes: Vec<String> = machines.iter().map(|machine| format!("{}=\n", machine.name)).collect();
     fs::write(directory.join("nodes"), nodes.concat()).expect("the nodes of Kubernetes");
     for machine in &machines[1..] {
-        let said = machine.running().cli(&["join", &Router::address(1).to_string()]);
-        assert_eq!(said.0, Some(0), "{said:?}");
+        let output = machine.running().cli(&["join", &Router::address(1).to_string()]);
+        assert_eq!(output.0, Some(0), "{output:?}");
     }
     connected(&machines.iter().map(Machine::running).collect::<Vec<_>>());
     let (own, container) = (machines[0].name.clone(), machines[3].name.clone());
@@ -205,21 +205,21 @@ fn machines_are_upgraded_one_after_another() {
     let [first, second] = &others;
     let versions = |machines: &[Machine]| machines[..3].iter().map(Machine::version).collect::<Vec<_>>();
 
-    // Nothing begins with a file that the operator has not signed.
+    // No rollout starts with a file that the operator has not signed.
     let good = upgrade(&directory, "3", "good");
     let changed = fs::read_to_string(&good).expect("an upgrade").replace("version 3", "version 4");
     let foreign = directory.join("foreign.upgrade");
     fs::write(&foreign, changed).expect("another file");
     let command = machines[0].upgrade_all(foreign.to_str().expect("a path"));
-    let (code, said) = follow(&mut machines, command);
-    assert!(code == Some(1) && said.contains("its signature is not of this system's key"), "{said}");
+    let (code, output) = follow(&mut machines, command);
+    assert!(code == Some(1) && output.contains("its signature is not of this system's key"), "{output}");
 
     // The first machine rolls back, and the others stay as they are. A second rollout is refused.
     let command = machines[0].upgrade_all(&upgrade(&directory, "2", "panic"));
     assert!(within(SETTLE_TIMEOUT, || fs::metadata(&command.1).is_ok_and(|log| log.len() > 0)), "it says nothing");
     let (code, _, err) = machines[3].running().cli(&["upgrade", &good, "--all"]);
     assert!(code == Some(1) && err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
-    let (code, said) = follow(&mut machines, command);
+    let (code, output) = follow(&mut machines, command);
     let left_out = format!("{container}: left out: it does not boot from such a disk; replace its image\n");
     let stopped = format!(
         "{left_out}{first}: 2 is installed\n{first}: its pods are on other nodes\nnode-agent: error: unable to upgrade all \
@@ -227,12 +227,12 @@ fn machines_are_upgraded_one_after_another() {
          started, as by a panic, a hang or an unreadable disk; not begun: {second}, {own}; correct that, and run the same \
          command again to go on"
     );
-    assert_eq!((code, said), (Some(1), stopped));
+    assert_eq!((code, output), (Some(1), stopped));
     assert_eq!(versions(&machines), ["1", "1", "1"]);
 
     // The node that was left cordoned is uncordoned. The reboot of the coordinator ends the command.
     let command = machines[0].upgrade_all(&good);
-    let (code, said) = follow(&mut machines, command);
+    let (code, output) = follow(&mut machines, command);
     let done = |name: &str| {
         format!("{name}: 3 is installed\n{name}: its pods are on other nodes\n{name}: it runs 3, and is healthy\n")
     };
@@ -240,13 +240,13 @@ fn machines_are_upgraded_one_after_another() {
         "node-agent: info: moved the pods of {own} to other nodes\n{own}: 3 is installed; this machine restarts now, "
     );
     let lines = [left_out.clone(), done(first), done(second), last];
-    assert!(code.is_none() && said.starts_with(&lines.concat()), "{said}");
+    assert!(code.is_none() && output.starts_with(&lines.concat()), "{output}");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
-    let told = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
+    let kubectl_calls = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
     let expected = format!(
         "drain {first}\nuncordon {first}\ndrain {first}\nuncordon {first}\ndrain {second}\nuncordon {second}\ndrain {own}\n"
     );
-    assert_eq!(told, expected);
+    assert_eq!(kubectl_calls, expected);
 
     // The hundreds of gossip queries of a rollout are not logged.
     let log = fs::read_to_string(machines[1].running().node.root.join("gossip.log")).expect("its log");
@@ -255,10 +255,10 @@ fn machines_are_upgraded_one_after_another() {
     // A repeated rollout has nothing to do.
     connected(&machines.iter().map(Machine::running).collect::<Vec<_>>());
     let command = machines[0].upgrade_all(&good);
-    let (code, said) = follow(&mut machines, command);
+    let (code, output) = follow(&mut machines, command);
     let mut names = [&own, first, second];
     names.sort();
     let already: String = names.iter().map(|name| format!("{name}: has 3 already\n")).collect();
-    assert_eq!((code, said), (Some(0), format!("{left_out}{already}done: 3 machines have 3")));
+    assert_eq!((code, output), (Some(0), format!("{left_out}{already}done: 3 machines have 3")));
     fs::remove_dir_all(directory).expect("removed");
 }

@@ -1,4 +1,5 @@
-//! Tests direct requests, and the switch of the key, which `node-agent` needs of its gossip.
+//! Tests two RPC extensions that `node-agent` needs from gossipd: direct requests, and switching the local key
+//! (`own-key`).
 
 use std::time::Duration;
 
@@ -20,10 +21,10 @@ fn request(world: &mut World, client: ConnectionId, command: &str, fields: &mut 
     if !fields.is_empty() {
         out.fields(fields);
     }
-    world.say(0, client, &out.into_bytes());
+    world.client_send(0, client, &out.into_bytes());
 }
 
-/// Connects to the node 0 without its key, and sends `bytes` one by one.
+/// Connects to node 0 without the cluster key, and sends `bytes` one at a time.
 fn call(world: &mut World, bytes: &[u8]) -> ConnectionId {
     let conn_id = world.hosts[0].node.as_mut().expect("it runs").accept(world.now, address(9)).expect("a connection");
     bytes.chunks(1).for_each(|bytes| world.handle(0, Event::Received { conn_id, bytes }));
@@ -41,13 +42,13 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
     let is_finished = |world: &World, conn_id| world.hosts[0].node.as_ref().expect("it runs").is_finished(conn_id);
     let watcher = world.client(0);
     request(&mut world, watcher, "stream", &mut [("Type", &"*")]);
-    let unheard = call(&mut world, &direct(b"question"));
-    assert!(is_finished(&world, unheard));
+    let undelivered = call(&mut world, &direct(b"question"));
+    assert!(is_finished(&world, undelivered));
 
     let agent = world.client(0);
     request(&mut world, agent, "direct", &mut []);
     let conn_id = call(&mut world, &direct(b"question"));
-    assert!(has(world.told(0, agent), b"question") && !has(world.told(0, watcher), b"question"));
+    assert!(has(world.client_received(0, agent), b"question") && !has(world.client_received(0, watcher), b"question"));
     request(&mut world, agent, "respond", &mut [("ID", &1_u64), ("Payload", &"answer")]);
     assert_eq!(world.hosts[0].node.as_ref().expect("it runs").output(conn_id), direct(b"answer"));
 
@@ -57,7 +58,7 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
         let conn_id = call(&mut world, &wrong);
         assert!(is_finished(&world, conn_id));
     }
-    // A request that the client never answers does not keep its connection.
+    // The connection of a request that the client never answers is closed.
     let forgotten = call(&mut world, &direct(b"question"));
     assert!(!is_finished(&world, forgotten));
     world.run(Duration::from_secs(11));
@@ -76,7 +77,7 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
             world.start(|setup| encrypt(setup, 7));
         }
         world.until("they meet", Duration::from_secs(10), |world| world.all_see(0..2, Status::Alive));
-        // The other node has switched its key already, and the query waits in the queue of the first one.
+        // The other node has already switched its key, while the query is still queued on the first node.
         world.kill(1);
         world.restart(1, |setup| encrypt(setup, 8));
         let (thief, agent) = (world.client(0), world.client(0));

@@ -10,7 +10,7 @@ use crate::world::{World, keyring, name};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The settings of a node that searches for others with the key made of this byte.
+/// Configures a node for LAN discovery, with a key that consists of this byte.
 fn searching(byte: u8) -> impl Fn(&mut NodeConfig) {
     move |setup| {
         setup.keyring = Some(keyring(byte));
@@ -70,7 +70,7 @@ fn groups_that_began_apart_meet() {
     (0..6).for_each(|at| world.side(at, 0));
     let took = world.until("the groups are one", 10 * MINUTE, |world| world.all_see(0..6, Status::Alive));
     assert!(took < 6 * MINUTE, "{took:?}");
-    // At rest only one of the nodes sends discovery pings.
+    // In the steady state only one of the nodes sends discovery pings.
     let asked = |world: &World| {
         let lines = world.hosts.iter().flat_map(|host| &host.log);
         lines.filter(|line| line.contains("looking for nodes")).count()

@@ -53,10 +53,10 @@ fn a_life_from_join_to_leave_with_and_without_a_key() {
         world.until("it is back", MINUTE, |world| world.all_see(0..5, Status::Alive));
 
         let client = world.client(3);
-        world.say(3, client, b"\x82\xa7Command\xa5leave\xa3Seq\x02");
+        world.client_send(3, client, b"\x82\xa7Command\xa5leave\xa3Seq\x02");
         let took = world.until("it has left", MINUTE, |world| world.hosts[3].exit == Some(true));
         assert!(took < Duration::from_secs(8), "{took:?}");
-        assert!(world.told(3, client).ends_with(b"\x82\xa5Error\xa0\xa3Seq\x02"));
+        assert!(world.client_received(3, client).ends_with(b"\x82\xa5Error\xa0\xa3Seq\x02"));
         world.kill(3);
         world.until("the leave is seen", MINUTE, |world| world.all_see(3..4, Status::Left));
     }
@@ -159,11 +159,11 @@ fn an_event_that_gossip_lost_comes_with_the_seeds() {
     world.run(MINUTE);
     world.side(1, 1);
     let client = world.client(0);
-    world.say(0, client, b"\x82\xa7Command\xa5event\xa3Seq\x02\x82\xa4Name\xa6deploy\xa7Payload\xc0");
+    world.client_send(0, client, b"\x82\xa7Command\xa5event\xa3Seq\x02\x82\xa4Name\xa6deploy\xa7Payload\xc0");
     world.run(Duration::from_secs(2));
     world.side(1, 0);
-    let heard = |world: &World| world.hosts[1].log.iter().any(|line| line.contains("user-event: deploy"));
-    world.until("it is heard", 10 * MINUTE, heard);
+    let has_event = |world: &World| world.hosts[1].log.iter().any(|line| line.contains("user-event: deploy"));
+    world.until("it is heard", 10 * MINUTE, has_event);
 }
 
 #[test]
@@ -174,8 +174,8 @@ fn a_seed_that_comes_late_and_one_that_is_lost_are_found() {
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
     world.run(10 * MINUTE);
     // There are twenty attempts in this time. Their failure is logged once a minute.
-    let said = world.hosts[1].log.iter().filter(|line| line.contains("[WARN] agent: error joining")).count();
-    assert!((8..=11).contains(&said), "{said}");
+    let log_count = world.hosts[1].log.iter().filter(|line| line.contains("[WARN] agent: error joining")).count();
+    assert!((8..=11).contains(&log_count), "{log_count}");
     world.restart(0, |_| {});
     world.until("it is joined", Duration::from_secs(31), |world| world.all_see(0..2, Status::Alive));
     // The seed restarts without its state, and has no members.
@@ -207,8 +207,8 @@ fn two_nodes_that_started_cut_off_find_the_others() {
     world.until("all have all", 5 * MINUTE, |world| world.all_see(0..5, Status::Alive));
     // After that they make no further joins.
     world.run(10 * MINUTE);
-    let said = world.hosts[3].log.iter().filter(|line| line.contains("[INFO] agent: Join completed")).count();
-    assert_eq!(said, 2, "{:?}", world.hosts[3].log);
+    let log_count = world.hosts[3].log.iter().filter(|line| line.contains("[INFO] agent: Join completed")).count();
+    assert_eq!(log_count, 2, "{:?}", world.hosts[3].log);
 }
 
 #[test]
@@ -237,12 +237,12 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
             rng.fill(&mut bytes);
             world.handle(0, Event::Datagram { from: address(99), bytes: &bytes });
         }
-        let said = world.hosts[0].log.len() - lines;
-        assert!(said <= 8, "{said}: {:?}", &world.hosts[0].log[lines..]);
+        let log_count = world.hosts[0].log.len() - lines;
+        assert!(log_count <= 8, "{log_count}: {:?}", &world.hosts[0].log[lines..]);
         if encrypted {
             assert_eq!(world.hosts[0].sent, sent);
             assert_eq!(
-                said,
+                log_count,
                 4,
                 "plain, broken, of another key, of another cluster: {:?}",
                 &world.hosts[0].log[lines..]
@@ -270,14 +270,14 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
     let now = world.now;
     let host = &mut world.hosts[0];
     let node = host.node.as_mut().expect("it runs");
-    let mut said = Vec::new();
+    let mut messages = Vec::new();
     let mut answers = |node: &mut Node, event| {
         node.handle(now, event, &mut rng);
         let mut sent = 0;
         while let Some(action) = node.next() {
             match action {
                 Action::Send { .. } => sent += 1,
-                Action::Log(_, line) => said.push(line),
+                Action::Log(_, line) => messages.push(line),
                 _ => {}
             }
         }
@@ -296,7 +296,7 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
         "memberlist: Packet heard before refused: it came before from=10.0.0.99:7946",
         "memberlist: Stream refused: it came before from=10.0.0.97:7946",
     ];
-    assert_eq!(said, expected);
+    assert_eq!(messages, expected);
 }
 
 #[test]
@@ -321,14 +321,14 @@ fn silent_connections_lock_no_node_out() {
     let slow = node.accept(now, address(6)).expect("below the connection limit");
     let silent: Vec<_> =
         (1..MAX_INBOUND_STREAMS).map(|_| node.accept(now, address(5)).expect("below the connection limit")).collect();
-    // At the limit of connections, the oldest one of the host with the most is closed.
+    // At the connection limit, the node closes the oldest connection of the host that has the most.
     world.start(|setup| setup.seeds = vec!["10.0.0.0".to_owned()]);
     world.until("it is joined", Duration::from_secs(1), |world| world.all_see(0..2, Status::Alive));
     let node = world.hosts[0].node.as_mut().expect("it runs");
     assert!(
         !node.is_finished(slow) && node.is_finished(silent[0]) && !node.is_finished(silent[MAX_INBOUND_STREAMS - 2])
     );
-    // Connections with a request are answered, and not closed for a new one.
+    // Connections that have sent a request are answered, and not evicted for a new one.
     let ping =
         Request::Ping(Ping { seq: 7, node: name(0), source: None }).encode(&Layers::default(), &mut SplitMix64(1));
     let mut answered = 0;
@@ -336,7 +336,7 @@ fn silent_connections_lock_no_node_out() {
         world.handle(0, Event::Received { conn_id, bytes: &ping });
         answered += 1;
     }
-    // A connection of a host with few connections is kept, too, while it may still send its request.
+    // A host with few connections also keeps one that has not sent its request yet.
     let (now, node) = (world.now, world.hosts[0].node.as_mut().expect("it runs"));
     assert!((100..MAX_INBOUND_STREAMS).contains(&answered) && !node.is_finished(slow));
     assert!(node.accept(now + Duration::from_secs(2), address(8)).is_some() && node.is_finished(slow));
@@ -361,8 +361,8 @@ fn unauthenticated_streams_share_a_memory_limit() {
     let node = world.hosts[0].node.as_ref().expect("it runs");
     let open = conn_ids.iter().filter(|conn_id| !node.is_finished(**conn_id)).count();
     assert!((1..=9).contains(&open), "{open} of 2 MB");
-    let said = world.hosts[0].log.iter().filter(|line| line.contains("Too much at once")).count();
-    assert_eq!(said, 1);
+    let log_count = world.hosts[0].log.iter().filter(|line| line.contains("Too much at once")).count();
+    assert_eq!(log_count, 1);
 }
 
 #[test]
@@ -372,19 +372,19 @@ fn clients_without_the_secret_lock_no_other_client_out() {
     let auth = b"\x82\xa7Command\xa4auth\xa3Seq\x02\x81\xa7AuthKey\xa6sesame";
     let stats = b"\x82\xa7Command\xa5stats\xa3Seq\x03";
     let first = world.client(0);
-    world.say(0, first, auth);
+    world.client_send(0, first, auth);
     let silent: Vec<_> = (0..300).map(|_| world.client(0)).collect();
     let last = world.client(0);
-    world.say(0, last, auth);
+    world.client_send(0, last, auth);
     for client in [first, last] {
-        world.say(0, client, stats);
-        assert!(world.told(0, client).windows(12).any(|window| window == b"health_score"));
+        world.client_send(0, client, stats);
+        assert!(world.client_received(0, client).windows(12).any(|window| window == b"health_score"));
     }
     let node = world.hosts[0].node.as_ref().expect("it runs");
     assert_eq!(silent.iter().filter(|client| !node.is_finished(**client)).count(), 254);
     // An authenticated client is not disconnected for a new one.
     for client in silent {
-        world.say(0, client, auth);
+        world.client_send(0, client, auth);
     }
     let now = world.now;
     assert_eq!(world.hosts[0].node.as_mut().expect("it runs").client(now), None);
@@ -400,10 +400,10 @@ fn a_client_that_asks_all_at_once_is_answered_in_order() {
         bytes.extend(b"\x82\xa7Command\xa4join\xa3Seq\x02\x82\xa8Existing\x91\xa1:\xa6Replay\xc2");
     }
     bytes.extend(b"\x82\xa7Command\xa5stats\xa3Seq\x03");
-    world.say(0, client, &bytes);
+    world.client_send(0, client, &bytes);
     world.run(MINUTE);
-    let told = world.told(0, client);
-    assert!(told.windows(4).filter(|window| window == b"\xa3Num").count() == 20_000);
-    assert!(told.windows(12).any(|window| window == b"health_score"));
-    assert!(told.windows(name(0).bytes().len()).any(|window| window == name(0).bytes()));
+    let received = world.client_received(0, client);
+    assert!(received.windows(4).filter(|window| window == b"\xa3Num").count() == 20_000);
+    assert!(received.windows(12).any(|window| window == b"health_score"));
+    assert!(received.windows(name(0).bytes().len()).any(|window| window == name(0).bytes()));
 }

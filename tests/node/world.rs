@@ -37,7 +37,7 @@ pub struct Host {
     pub log: Vec<String>,
     pub sent: usize,
     /// Number of bytes sent, in datagrams and streams.
-    pub said: u64,
+    pub sent_bytes: u64,
     pub exit: Option<bool>,
     /// Whether the members or the keyring have changed since the last time this was read.
     pub news: bool,
@@ -49,9 +49,9 @@ pub struct Host {
     pub crash_in: Option<usize>,
     /// Whether it has crashed at such a point.
     pub has_crashed: bool,
-    /// Hosts with different values cannot reach each other.
+    /// Its side of a network partition. Hosts on different sides cannot reach each other.
     pub side: usize,
-    /// The time of its entry in `ticks`.
+    /// The time of its next scheduled tick, as entered in `ticks`.
     due: Option<Time>,
     /// Its connections with their other ends.
     connections: BTreeMap<ConnectionId, End>,
@@ -79,7 +79,7 @@ pub struct World {
     count: u64,
     ticks: BTreeSet<(Time, usize)>,
     /// The bytes that each client has received.
-    pub told: BTreeMap<End, Vec<u8>>,
+    pub client_received: BTreeMap<End, Vec<u8>>,
 }
 
 /// The address of a host.
@@ -142,7 +142,7 @@ impl World {
             deliveries: BTreeMap::new(),
             count: 0,
             ticks: BTreeSet::new(),
-            told: BTreeMap::new(),
+            client_received: BTreeMap::new(),
         }
     }
 
@@ -155,7 +155,7 @@ impl World {
             rng,
             log: Vec::new(),
             sent: 0,
-            said: 0,
+            sent_bytes: 0,
             exit: None,
             news: false,
             keyring: None,
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// Moves a host to a side of the network. Breaks its connections to hosts on the other sides.
+    /// Moves a host to a side of the partition, and breaks its connections to the other sides.
     pub fn side(&mut self, at: usize, side: usize) {
         self.hosts[at].side = side;
         let cut = |other: &End| self.hosts[other.0].side != side;
@@ -238,7 +238,7 @@ impl World {
                 None => break,
                 Some(Action::Send { to, bytes }) => {
                     host.sent += 1;
-                    host.said += bytes.len() as u64;
+                    host.sent_bytes += bytes.len() as u64;
                     if let Some(tap) = &mut self.tap {
                         tap.push((at, bytes.clone()));
                     }
@@ -310,7 +310,7 @@ impl World {
             let Some(node) = &mut host.node else { return };
             let bytes = node.output(conn_id).to_vec();
             node.wrote(conn_id, bytes.len());
-            host.said += bytes.len() as u64;
+            host.sent_bytes += bytes.len() as u64;
             let over = node.is_finished(conn_id);
             if !bytes.is_empty() {
                 self.send(Delivery::Bytes { end: other, bytes });
@@ -320,13 +320,13 @@ impl World {
                 self.handle(at, Event::Disconnected { conn_id, why: None, refused: false });
             }
         }
-        let clients: Vec<_> = self.told.keys().filter(|end| end.0 == at).copied().collect();
+        let clients: Vec<_> = self.client_received.keys().filter(|end| end.0 == at).copied().collect();
         for end in clients {
             let Some(node) = &mut self.hosts[at].node else { return };
             while !node.output(end.1).is_empty() {
                 let bytes = node.output(end.1).to_vec();
                 node.wrote(end.1, bytes.len());
-                self.told.entry(end).or_default().extend(bytes);
+                self.client_received.entry(end).or_default().extend(bytes);
             }
         }
     }
@@ -455,18 +455,18 @@ impl World {
     pub fn client(&mut self, at: usize) -> ConnectionId {
         let conn_id =
             self.hosts[at].node.as_mut().expect("it runs").client(self.now).expect("below the connection limit");
-        self.told.insert((at, conn_id), Vec::new());
-        self.say(at, conn_id, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
+        self.client_received.insert((at, conn_id), Vec::new());
+        self.client_send(at, conn_id, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
         conn_id
     }
 
     /// Sends bytes from a client.
-    pub fn say(&mut self, at: usize, conn_id: ConnectionId, bytes: &[u8]) {
+    pub fn client_send(&mut self, at: usize, conn_id: ConnectionId, bytes: &[u8]) {
         self.handle(at, Event::Received { conn_id, bytes });
     }
 
     /// The bytes that a client has received so far.
-    pub fn told(&self, at: usize, conn_id: ConnectionId) -> &[u8] {
-        &self.told[&(at, conn_id)]
+    pub fn client_received(&self, at: usize, conn_id: ConnectionId) -> &[u8] {
+        &self.client_received[&(at, conn_id)]
     }
 }

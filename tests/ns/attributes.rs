@@ -178,9 +178,9 @@ fn every_failure_is_named_and_nothing_runs() {
         let launcher = with_accounts().replace("chmod 755", "chmod 700 /root; chmod 755");
         let node = Plan::new("failing").table(&table).started_as(&launcher).start();
         node.wait_for("out", &format!("unable to start web: {cause}; trying again in "));
-        // Only an operator can correct such an error, so the longest delay applies at once.
-        let said = node.read("out");
-        assert!(said.contains("again in 29.") || said.contains("again in 30 s"), "{said}");
+        // Only an operator can correct such an error, so the maximum backoff applies at once.
+        let output = node.read("out");
+        assert!(output.contains("again in 29.") || output.contains("again in 30 s"), "{output}");
         node.wait_state("web", "backoff");
         assert!(!node.dir.join("ran").exists(), "{keys}");
     }
@@ -241,7 +241,7 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
         )
     };
     let table = unit("web", "\"@/team/own\", \"@/run/web\", { path = \"@/run/web/own\", mode = \"0700\" }, \"@/link/new\", \"@/old\"")
-        // In a directory of the user, and in one that all may write to, a link is not followed.
+        // A symlink is not followed in a directory that the user owns, or that is world-writable.
         + &unit("link", "\"@/theirs/link\"")
         + &unit("sticky", "\"@/all/link\"")
         + &unit("foreign", "\"@/all/foreign\"");
@@ -337,7 +337,7 @@ fn a_unit_with_the_user_of_pid_1_needs_no_capability() {
         .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo here as $(id -u):$(id -g); exec sleep 1000\"]\nuser = 3333\ngroup = 4444\n")
         .started_as("setpriv --reuid 3333 --regid 4444 --groups 4444 {}")
         .start();
-    // This user may not have access to logd, which would add the unit's name to the line.
+    // This user may be unable to execute logd, so the line may lack the unit's prefix.
     node.wait_for("out", "here as 3333:4444");
     // The change of the user clears the parent-death signal, which would kill the node when the test exits. So the node
     // is shut down here.
@@ -364,13 +364,13 @@ fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
     kit::wait_until("it ran three times", kit::SOON, || {
         node.read("log/cluster-os/web.log").matches(" over").count() > 2
     });
-    for said in [
+    for message in [
         "unable to set rlimits nofile of web to 9000000000000000000: operation not permitted; going on with 4000",
         "unable to set rlimits nproc of web to unlimited: operation not permitted; going on with 5000",
         "unable to set nice of web to -5: permission denied; going on with 3",
         "unable to set oom-score-adj of web to -900: permission denied; going on with ",
     ] {
-        assert_eq!(node.read("out").matches(said).count(), 1, "{said}\n{}", node.read("out"));
+        assert_eq!(node.read("out").matches(message).count(), 1, "{message}\n{}", node.read("out"));
     }
 }
 
@@ -427,9 +427,9 @@ fn refused_groups_are_logged() {
         .table("[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = \"www\"\n")
         .started_as(&as_user)
         .start();
-    let said =
+    let message =
         "unable to set groups of web to those of its user: operation not permitted; going on with those of PID 1";
-    node.wait_for("out", said);
+    node.wait_for("out", message);
     node.wait_for("out", "web is up");
     // The change of the user clears the parent-death signal, so the node is shut down here.
     node.signal(15);

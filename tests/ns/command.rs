@@ -9,14 +9,14 @@ use crate::kit::{self, Plan, SOON, wait_until};
 use crate::need;
 
 /// The exit status of PID 1 with these arguments.
-fn status_of(name: &str, words: &[&str]) -> i32 {
-    Plan::new(name).arguments(words).start().end()
+fn status_of(name: &str, arguments: &[&str]) -> i32 {
+    Plan::new(name).arguments(arguments).start().end()
 }
 
 #[test]
 fn pid_1_exits_with_the_status_of_the_command() {
     need!("pid_1_exits_with_the_status_of_the_command", kit::no_namespaces());
-    for (words, status) in [
+    for (arguments, status) in [
         (&["--", "true"][..], 0),
         (&["sh", "-c", "exit 7"], 7),
         (&["sh", "-c", "kill -9 $$"], 137),
@@ -29,7 +29,7 @@ fn pid_1_exits_with_the_status_of_the_command() {
         (&["--version"], 0),
         (&["--help"], 0),
     ] {
-        assert_eq!(status_of("status", words), status, "{words:?}");
+        assert_eq!(status_of("status", arguments), status, "{arguments:?}");
     }
 }
 
@@ -152,16 +152,16 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
     need!("a_term_is_kept", kit::no_namespaces());
     for _ in 0..20 {
         let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
-        // Blocking signals is the first instruction of the program, which the group build of tests/run.sh checks.
-        // Before that, during exec, the kernel discards signals to a PID 1, and no program can prevent it.
+        // The program blocks signals at its entry point; the group `build` of tests/run.sh checks that. Earlier, during
+        // exec, the kernel discards signals to a PID 1, which no program can prevent.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
         node.signal(15);
         assert_eq!(node.end(), 143);
     }
 }
 
-/// Starts the program in a root directory of its own, whose `/etc/cluster-os` the commands `fill` have filled. As in an
-/// image, it is on the mount of the root.
+/// Starts the program in its own root directory, after the commands `fill` have populated `/etc/cluster-os`. As in an
+/// image, that directory is on the root mount.
 fn with_config_directory(fill: &str) -> String {
     format!(
         "sh -c 'mkdir -p @/root/etc/cluster-os/units.d && for d in /*; do \

@@ -30,7 +30,7 @@ fn an_idle_pid_1_never_wakes_up() {
         .start();
     node.wait_state("web", "up");
     let switches = || (node.fact("voluntary_ctxt_switches"), node.fact("nonvoluntary_ctxt_switches"));
-    // PID 1 writes the last data about its start within this second.
+    // PID 1 finishes its startup writes within this second.
     std::thread::sleep(Duration::from_secs(1));
     let before = switches();
     std::thread::sleep(Duration::from_secs(20));

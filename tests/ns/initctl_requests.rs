@@ -8,13 +8,13 @@ use crate::initctl_status::initctl;
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;
 
-/// The exit code, the output and the errors of a command.
+/// The exit code, stdout and stderr of a command.
 type Outcome = (Option<i32>, String, String);
 
 /// Runs `initctl` from outside the node.
-fn run_from_outside(node: &Node, words: &[&str]) -> Outcome {
+fn run_from_outside(node: &Node, arguments: &[&str]) -> Outcome {
     let pid = node.pid.to_string();
-    initctl(&[words, &["--pid", &pid]].concat())
+    initctl(&[arguments, &["--pid", &pid]].concat())
 }
 
 /// The result of a command without errors.
@@ -58,17 +58,17 @@ fn initctl_starts_stops_and_restarts_units() {
         error(1, "unable to start side within 1s: it is waiting for web (off); the request stands")
     );
 
-    let said = run_from_outside(&node, &["start", "web", "side", "--wait"]);
-    assert_eq!((said.0, said.2.as_str()), (Some(0), ""), "{said:?}");
-    assert!(said.1.contains(&up(&node, "web")) && said.1.contains(&up(&node, "side")), "{said:?}");
+    let outcome = run_from_outside(&node, &["start", "web", "side", "--wait"]);
+    assert_eq!((outcome.0, outcome.2.as_str()), (Some(0), ""), "{outcome:?}");
+    assert!(outcome.1.contains(&up(&node, "web")) && outcome.1.contains(&up(&node, "side")), "{outcome:?}");
     assert_ne!(node.unit_pid("web"), Some(before));
     // The unit is up, so it is not started again.
     let now = node.unit_pid("web");
     assert_eq!(run_from_outside(&node, &["start", "web", "--wait"]), quiet(0, &up(&node, "web")));
     assert_eq!(node.unit_pid("web"), now);
 
-    let said = run_from_outside(&node, &["restart", "web", "--wait"]);
-    assert_eq!(said, quiet(0, &up(&node, "web")));
+    let outcome = run_from_outside(&node, &["restart", "web", "--wait"]);
+    assert_eq!(outcome, quiet(0, &up(&node, "web")));
     assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now));
     // Without `--wait` the command exits while the unit is still stopping.
     let began = Instant::now();
@@ -145,13 +145,13 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
     // Another user must be able to execute the copy.
     let copy = std::env::temp_dir().join(format!("initctl-inside-{}", std::process::id()));
     std::fs::copy(env!("CARGO_BIN_EXE_initctl"), &copy).expect("a copy");
-    let inside = |before: &[&str], words: &[&str]| {
+    let inside = |before: &[&str], arguments: &[&str]| {
         let pid = node.pid.to_string();
         let output = Command::new("nsenter")
             .args(["--target", &pid, "--pid", "--mount"])
             .args(before)
             .arg(&copy)
-            .args(words)
+            .args(arguments)
             .output()
             .expect("nsenter");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
@@ -231,8 +231,8 @@ fn a_full_queue_is_waited_for() {
         .spawn()
         .expect("initctl");
     let mut line = String::new();
-    let mut said = BufReader::new(child.stderr.take().expect("piped"));
-    said.read_line(&mut line).expect("a line");
+    let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
+    stderr.read_line(&mut line).expect("a line");
     assert_eq!(line, format!("initctl: warning: the signal queue of process {pid} is full; waiting for room for 5s\n"));
     let raised = Command::new("prlimit").args(["--pid", &pid, "--sigpending=1000:"]).status().expect("prlimit");
     assert!(raised.success());
@@ -272,8 +272,8 @@ fn it_waits_where_no_inotify_instance_is_left() {
         "unshare --user --map-root-user sh -c 'echo 0 >/proc/sys/user/max_inotify_instances; exec \"$@\"' sh {}";
     let node = Plan::new("inotify").table(&table).started_as(without).start();
     node.wait_for("log/cluster-os/asks.log", "instances: 0");
-    let said = node.read("log/cluster-os/asks.log");
-    let said: Vec<&str> = said.lines().filter_map(|line| line.split_once(' ')).map(|(_, text)| text).collect();
-    assert!(said.first().is_some_and(|line| line.starts_with("web is up (pid ")), "{said:?}");
-    assert_eq!(said[1..], ["nothing changes", "5", "instances: 0"]);
+    let log = node.read("log/cluster-os/asks.log");
+    let log: Vec<&str> = log.lines().filter_map(|line| line.split_once(' ')).map(|(_, text)| text).collect();
+    assert!(log.first().is_some_and(|line| line.starts_with("web is up (pid ")), "{log:?}");
+    assert_eq!(log[1..], ["nothing changes", "5", "instances: 0"]);
 }

@@ -20,7 +20,7 @@ fn status_is_current_and_is_not_printed_to_the_log() {
     node.wait_state("web", "up");
     node.wait_state("logd", "up");
     let pid = node.pid.to_string();
-    // Only an answer of PID 1 can create it again.
+    // The status document reappears only if PID 1 answers the request.
     std::fs::remove_file(node.dir.join("run/cluster-os/status.json")).expect("the status document");
     let (code, out, err) = initctl(&["status", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -87,8 +87,8 @@ fn logs_are_read_from_outside_and_outlive_the_node() {
     assert!(out.ends_with("Z hello\n") && out.lines().count() == 1, "{out}");
     let (_, out, _) = initctl(&["logs", "--pid", &pid]);
     assert!(out.contains("web  | ") && out.contains("init | ") && out.contains("web is up"), "{out}");
-    for words in [["logs", "web.service"], ["status", "web.service"], ["restart", "web.service"]] {
-        assert_eq!(initctl(&[&words[..], &["--pid", &pid]].concat()).0, Some(0), "{words:?}");
+    for arguments in [["logs", "web.service"], ["status", "web.service"], ["restart", "web.service"]] {
+        assert_eq!(initctl(&[&arguments[..], &["--pid", &pid]].concat()).0, Some(0), "{arguments:?}");
     }
     let (code, _, err) = initctl(&["logs", "wep", "--pid", &pid]);
     assert_eq!(code, Some(1));
@@ -149,9 +149,9 @@ fn status_watch_reports_the_end_of_the_node() {
     node.signal(9);
     node.end();
     wait_until("it ends", SOON, || watching.try_wait().expect("a child").is_some());
-    let said = watching.wait_with_output().expect("ended");
+    let output = watching.wait_with_output().expect("ended");
     assert_eq!(
-        String::from_utf8_lossy(&said.stderr),
+        String::from_utf8_lossy(&output.stderr),
         "initctl: error: unable to wait for a change: the node has ended; nothing more is shown\n"
     );
 }

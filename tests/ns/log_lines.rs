@@ -6,14 +6,14 @@ use crate::need;
 #[test]
 fn lines_go_where_the_table_says() {
     need!("lines_go_where_the_table_says", kit::no_namespaces());
-    let says = |what: &str| format!("exec = [\"sh\", \"-c\", \"echo {what}; exec sleep 1000\"]\n");
+    let echo_exec = |what: &str| format!("exec = [\"sh\", \"-c\", \"echo {what}; exec sleep 1000\"]\n");
     let table = format!(
         "[unit.kept]\n{}[unit.straight]\nlog = \"inherit\"\n{}[unit.silent]\nlog = \"none\"\n\
          exec = [\"sh\", \"-c\", \"echo not shown; touch @/spoken; exec sleep 1000\"]\n\
          [unit.much]\nexec = [\"seq\", \"1\", \"50000\"]\ntype = \"oneshot\"\nlog = {{ size = \"64K\", keep = 2 }}\n\
          [unit.json]\nexec = [\"sh\", \"-c\", \"echo '{{\\\"a\\\":1}}'; exec sleep 1000\"]\nlog = {{ prefix = false }}\n",
-        says("hear me"),
-        says("as it is")
+        echo_exec("hear me"),
+        echo_exec("as it is")
     );
     let node = Plan::new("where").table(&table).start();
     node.wait_for("out", "kept | hear me\n");
@@ -26,8 +26,8 @@ fn lines_go_where_the_table_says() {
     let much = |end: &str| node.dir.join(format!("log/cluster-os/much.log{end}"));
     assert!(much(".1").exists() && much(".2").exists() && !much(".3").exists());
     for end in ["", ".1", ".2"] {
-        // logd reads up to 64 KiB at a time. Together with a time for each short line, that exceeds
-        // the size limit of the file.
+        // logd reads up to 64 KiB at a time. With a timestamp on each short line, one read can exceed the size limit of
+        // the file.
         assert!(much(end).metadata().is_ok_and(|known| known.len() < 512 << 10), "{end}");
     }
     assert!(!node.read("out").contains("not shown"), "{}", node.read("out"));
@@ -149,16 +149,17 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
 #[test]
 fn among_many_units_each_command_writes_into_its_own_log() {
     need!("among_many_units", kit::no_namespaces());
-    // From 128 units on, new processes start with a copy of PID 1's descriptors.
+    // From 128 units on, PID 1 moves their descriptors to high numbers (`MIN_UNITS_FOR_HIGH_FDS`). This count tests
+    // that.
     const COUNT: usize = 130;
     let unit = |number: usize| {
-        let tell = |what: &str| format!("v=$(readlink /proc/$$/fd/1); echo $v > @/{what}.{number}");
+        let record_stdout = |what: &str| format!("v=$(readlink /proc/$$/fd/1); echo $v > @/{what}.{number}");
         format!(
             "[unit.s{number}]\nexec = [\"sh\", \"-c\", \"{}; exec sleep 1000\"]\nfinish = [\"sh\", \"-c\", \"{}\"]\n\
              ready = {{ probe = [\"sh\", \"-c\", \"{}\"] }}\n",
-            tell("main"),
-            tell("finish"),
-            tell("probe")
+            record_stdout("main"),
+            record_stdout("finish"),
+            record_stdout("probe")
         )
     };
     let table: String = (0..COUNT).map(unit).collect();
@@ -168,8 +169,11 @@ fn among_many_units_each_command_writes_into_its_own_log() {
     node.signal(15);
     assert_eq!(node.end(), 0);
     for number in 0..COUNT {
-        let told = ["main", "probe", "finish"].map(|what| node.read(&format!("{what}.{number}")));
-        assert!(told[0].starts_with("pipe:") && told.iter().all(|one| *one == told[0]), "s{number}: {told:?}");
+        let stdout_targets = ["main", "probe", "finish"].map(|what| node.read(&format!("{what}.{number}")));
+        assert!(
+            stdout_targets[0].starts_with("pipe:") && stdout_targets.iter().all(|one| *one == stdout_targets[0]),
+            "s{number}: {stdout_targets:?}"
+        );
     }
 }
 
@@ -184,7 +188,7 @@ fn a_failed_exec_of_logd_is_logged_on_the_console() {
     node.wait_for("out", "/logd could not be executed: permission denied");
 }
 
-/// The output of `initctl logs web` for this node, without the times; its error while no lines are kept yet.
+/// The output of `initctl logs web` without timestamps, or its error message if there is no log yet.
 fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_initctl"));
     let output = command.args(["logs", "web", "--pid", &node.pid.to_string()]).args(options).output().expect("initctl");
@@ -271,7 +275,7 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
         wait_until("all its lines", 4 * SOON, || logged_lines(node, &["-n", "1"]) == [format!("{name} 20000")]);
         assert_eq!(logged_lines(node, &["-n", "all"]), whole(name));
     }
-    // A restarted logd continues with its own files. Files that no node uses any more go to the next node.
+    // A restarted logd keeps its own files. Files that no node uses any more are taken over by the next node.
     let logd = nodes[1].1.running("logd");
     kit::kill(logd, 9);
     wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
@@ -298,7 +302,7 @@ fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
     let pid = node.running("web");
     let pipe = std::fs::File::options().write(true).open(format!("/proc/{pid}/fd/1")).expect("its log pipe");
     let (idle, end) = std::os::unix::net::UnixStream::pair().expect("a pair");
-    // The kernel holds the lock of the pipe until data arrives on the socket.
+    // This splice(2) holds the pipe's lock until data arrives on the socket.
     let splice = format!("syscall({}, 0, 0, 1, 0, 4096, 0)", libc::SYS_splice);
     let mut command = std::process::Command::new("perl");
     let idle: std::os::fd::OwnedFd = idle.into();

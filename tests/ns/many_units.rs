@@ -15,8 +15,8 @@ use crate::reexec::{RTMAX, USR2, no_fault_injection, open_files, reexec_counts};
 fn table() -> String {
     let unit = |at: usize| {
         let needs = at.checked_sub(1).map(|before| format!("needs = [\"s{}\"]\n", before / 2)).unwrap_or_default();
-        let says = if at == 7 { "ulimit -Sn >@/limit; " } else { "" };
-        format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"{says}exec sleep 10000\"]\n{needs}")
+        let record_limit = if at == 7 { "ulimit -Sn >@/limit; " } else { "" };
+        format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"{record_limit}exec sleep 10000\"]\n{needs}")
     };
     (0..MAX_UNITS).map(unit).collect()
 }
@@ -49,7 +49,7 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     // The usual soft limit in a container. PID 1 and logd raise their own, but the units must not inherit that.
     let limited = "sh -c 'ulimit -Sn 1024; exec \"$0\" \"$@\"' {}";
     let mut node = Plan::new("many").table(&table()).started_as(limited).start();
-    // `logd` counts, too.
+    // The count includes `logd`.
     wait_until("all are up", SOON * 2, || up(&node).0 == MAX_UNITS + 1);
     assert_eq!(node.read("limit"), "1024\n");
     assert_only_own_descriptors(&node);
@@ -91,8 +91,8 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     need!("a_thousand_units_start_once_each_although_pid_1_crashes", no_fault_injection());
     let mut node = Plan::new("breaking").table(&table()).arguments(&["--drill"]).start();
     // PID 1 crashes by a signal, and then twice directly after a fork.
-    for (number, (begun, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
-        wait_until("more have begun", SOON, || kit::children(node.pid).len() > begun);
+    for (number, (started_units, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
+        wait_until("more have begun", SOON, || kit::children(node.pid).len() > started_units);
         node.signal(RTMAX - drill);
         wait_until("it went on", SOON * 2, || reexec_counts(&node) == (0, 0, number));
     }
@@ -107,7 +107,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
 fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
     let no_fuse = || (!std::path::Path::new("/dev/fuse").exists()).then_some("there is no /dev/fuse");
     need!("a_unit_on_a_hanging_disk", kit::no_namespaces().or_else(no_fuse));
-    // A file system whose server runs but never answers.
+    // Mounts a FUSE file system whose server never answers.
     let hang = "sh -c 'mkdir @/disk && exec 3<>/dev/fuse && \
                 mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 disk @/disk || exit; \
                 sleep 1000 & exec 3>&-; exec \"$0\" \"$@\"' {}";
@@ -144,8 +144,8 @@ fn many_units_run_where_few_files_may_be_open() {
         let table: String = (0..count).map(unit).collect();
         let mut node = Plan::new("few").table(&table).started_as(limited).start();
         wait_until("all are up", SOON * 2, || up(&node).0 == count + 1);
-        let said = node.read("out").contains("are allowed (docker run --ulimit nofile=");
-        assert_eq!(said, !kept, "{}", node.read("out"));
+        let has_advice = node.read("out").contains("are allowed (docker run --ulimit nofile=");
+        assert_eq!(has_advice, !kept, "{}", node.read("out"));
         node.wait_for("log/cluster-os/s399.log", "said");
         node.signal(USR2);
         wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));

@@ -95,7 +95,7 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 #[test]
 fn a_missing_runtime_directory_is_logged_with_a_remedy() {
     need!("a_missing_runtime_directory_is_logged_with_a_remedy", kit::no_namespaces());
-    // As in an image in which root has run a node before.
+    // Simulates an image in which root has run a node before.
     let left = "sh -c 'mkdir /run/cluster-os; exec setpriv --reuid=65534 --regid=65534 --clear-groups \"$@\"' sh {}";
     let mut node = Plan::new("unwritable").table(WEB).started_as(left).start();
     node.wait_for("out", "web is up");
@@ -151,8 +151,8 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
     node.wait_for("log/cluster-os/init.log", "gossip is up");
     let remount = |node: &kit::Node| {
         let pid = node.pid.to_string();
-        let words = ["-t", &pid, "-m", "mount", "-o", "remount,nr_inodes=100", "/run"];
-        assert!(std::process::Command::new("nsenter").args(words).status().expect("nsenter").success());
+        let arguments = ["-t", &pid, "-m", "mount", "-o", "remount,nr_inodes=100", "/run"];
+        assert!(std::process::Command::new("nsenter").args(arguments).status().expect("nsenter").success());
     };
     remount(&node);
     let there = |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run(node))).unwrap_or(false);

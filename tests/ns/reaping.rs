@@ -41,10 +41,10 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
     assert_eq!(kernel_reaps(&node), could);
     let command = ["--", "sleep", "1000"];
     // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
-    for (words, hears) in [(&[][..], false), (&["-w"][..], true), (&["-vvv"][..], true)] {
-        let node = Plan::new("reaps-command").arguments(&[words, &command].concat()).start();
+    for (options, logs_orphans) in [(&[][..], false), (&["-w"][..], true), (&["-vvv"][..], true)] {
+        let node = Plan::new("reaps-command").arguments(&[options, &command].concat()).start();
         wait_until("the command runs", SOON, || !kit::children(node.pid).is_empty());
-        assert_eq!(kernel_reaps(&node), !hears && could, "{words:?}");
+        assert_eq!(kernel_reaps(&node), !logs_orphans && could, "{options:?}");
     }
     let loops = Plan::new("reaps-itself").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     loops.wait_state("a", "up");
@@ -67,7 +67,7 @@ fn an_orphan_costs_nothing() {
     fs::write(node.dir.join("go"), "").expect("go");
     wait_until("the storm is over", SOON, || node.read("done").contains("done"));
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
-    // PID 1 may still have been writing data about its start.
+    // PID 1 may still have been doing its startup writes.
     let woken = switches() - before;
     assert!(woken < 10, "PID 1 was woken {woken} times");
 }

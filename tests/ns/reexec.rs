@@ -64,8 +64,8 @@ fn a_reexec_keeps_processes_and_descriptors() {
     assert_eq!(node.end(), 0);
 }
 
-/// The faults that PID 1 causes in itself on request, in the order of `pid1/fault_injection.rs`: the distance of the
-/// signal from RTMAX, and the logged cause.
+/// The faults that a signal can inject into PID 1, in the order of `pid1/fault_injection.rs`: the signal's offset from
+/// RTMAX, and the logged cause.
 const INJECTED_FAULTS: [(i32, &str); 9] = [
     (0, "a panic"),
     (1, "signal 11"),
@@ -97,10 +97,10 @@ fn every_fault_is_survived() {
         }
         let pids = |node: &Node| units.map(|unit| node.unit_pid(unit));
         let had = open_files(&node);
-        for (number, (drill, said)) in (1..).zip(drills) {
+        for (number, (drill, cause)) in (1..).zip(drills) {
             let before = pids(&node);
             node.signal(RTMAX - drill);
-            node.wait_for("out", &format!("it had broken ({said})"));
+            node.wait_for("out", &format!("it had broken ({cause})"));
             wait_until("the status says so", SOON, || reexec_counts(&node) == (0, 0, number));
             assert_eq!(pids(&node), before, "drill {drill}");
             kit::kill(before[0].expect("the sleeper"), 9);
@@ -164,10 +164,10 @@ fn a_wrapped_command_outlives_every_fault() {
     for drills in INJECTED_FAULTS.chunks(3) {
         let mut node = start();
         let command = kit::children(node.pid);
-        for (number, (drill, said)) in (1..).zip(drills) {
+        for (number, (drill, cause)) in (1..).zip(drills) {
             node.signal(RTMAX - drill);
             wait_until("it went on", SOON, || node.read("out").matches("it had broken").count() == number);
-            assert!(node.read("out").contains(&format!("it had broken ({said})")), "{}", node.read("out"));
+            assert!(node.read("out").contains(&format!("it had broken ({cause})")), "{}", node.read("out"));
             assert_eq!(kit::children(node.pid), command);
             // PID 1 still forwards the same signals, and does not forward those that it handles itself.
             node.signal(if number == 2 { 1 } else { 10 });
@@ -271,7 +271,7 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
     for (number, drill) in (1..).zip([9, 10, 11]) {
         let before = node.unit_pid("sleeper").expect("its pid");
         node.signal(RTMAX - drill);
-        // PID 1 must receive this signal before the child exits, since it may be about to reap.
+        // The signal must be delivered before the child exits, since PID 1 may be about to reap.
         let pending = || u64::from_str_radix(&node.fact("ShdPnd"), 16).expect("signals");
         wait_until("it was told to break", SOON, || pending() & 1 << (RTMAX - drill - 1) == 0);
         kit::kill(before, 9);

@@ -63,7 +63,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     }
     node.wait_state("absent", "backoff");
     let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
-    // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest of many results is without them.
+    // While `crasher` or `dier` starts, PID 1 has an exec pipe open. The smallest of many samples has no such pipe.
     let had = (0..1000).map(|_| open_files(&node)).min_by_key(Vec::len).expect("what it has open");
     let (before, until) = (pids(&node), unit_field(&node, "absent", "until"));
     let (mut asked, mut restarts, mut slowest) = (0, 0, Duration::ZERO);
@@ -91,7 +91,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         head.contains(&format!("\"requests\":{{\"taken\":{asked},\"refused\":0,"))
     });
     let mut has = Vec::new();
-    // As many results as before, since a moment without an exec pipe may last less than a millisecond.
+    // Takes many samples again, since a moment without an exec pipe may last less than a millisecond.
     let held = kit::within(SOON, || {
         (0..1000).any(|_| {
             has = open_files(&node);

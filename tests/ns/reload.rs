@@ -112,12 +112,12 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
     node.wait_state("a", "up");
     let pid = node.unit_pid("a");
     reload(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nstop-timout = \"1s\"\n[unit.b]\n");
-    let mistake = format!(
+    let message = format!(
         "{}/units.toml:3:1: unable to read unit a: unknown key \"stop-timout\"; did you mean \"stop-timeout\"?",
         node.dir.display()
     );
     node.wait_for("out", "unable to reload the unit table: 2 mistakes; the running one stays");
-    node.wait_for("out", &mistake);
+    node.wait_for("out", &message);
     assert!(status_field(&node, "error").starts_with('"'), "{}", status_field(&node, "error"));
     assert_eq!((number(&node, "generation"), node.unit_pid("a")), (1, pid));
     fs::remove_file(node.dir.join("units.toml")).expect("gone");
@@ -158,7 +158,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     node.wait_state("speaker", "up");
     node.wait_state("logd", "up");
     let pid = node.unit_pid("speaker");
-    // One run with 1,000 reloads is enough: the result does not depend on the way of reaping.
+    // The result does not depend on the reaping mode, so only one mode runs all 1,000 reloads.
     let whole = std::env::var("NEED").as_deref() == Ok("all") && std::env::var_os("CLUSTEROS_REAP").is_none();
     let turns = if whole { 1000 } else { 200 };
     for turn in 1..=4 {
@@ -179,10 +179,10 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     let after = settled(&node);
     assert_eq!(after, before, "descriptors");
     assert_eq!(node.unit_pid("speaker"), pid);
-    let said = |node: &Node| node.read("log/cluster-os/speaker.log");
+    let speaker_log = |node: &Node| node.read("log/cluster-os/speaker.log");
     node.signal(15);
     assert_eq!(node.end(), 0);
-    let text = said(&node);
+    let text = speaker_log(&node);
     let mut count = 0;
     for line in text.lines() {
         count += 1;
@@ -268,7 +268,7 @@ fn initctl_plans_and_performs_a_reload() {
         node.wait_state(name, "up");
     }
     let pid = node.pid.to_string();
-    let ask = |words: &[&str]| crate::initctl_status::initctl(&[words, &["--pid", &pid]].concat());
+    let ask = |arguments: &[&str]| crate::initctl_status::initctl(&[arguments, &["--pid", &pid]].concat());
     let quiet = |code, out: &str| (Some(code), out.to_owned(), String::new());
     assert_eq!(ask(&["reload", "--plan"]), quiet(0, "nothing changes\n"));
     assert_eq!(ask(&["reload"]), quiet(0, "nothing changes\n"));
@@ -304,11 +304,11 @@ c     removed           removed from the table
 
     write(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nreday = \"exec\"\n");
     let dir = node.dir.display();
-    let mistake = |root: &str| {
+    let error_message = |root: &str| {
         format!("{root}{dir}/units.toml:3:1: unable to read unit a: unknown key \"reday\"; did you mean \"ready\"?\n")
     };
     let failed =
-        |root: &str, text: &str| (Some(78), String::new(), format!("{}initctl: error: {text}\n", mistake(root)));
+        |root: &str, text: &str| (Some(78), String::new(), format!("{}initctl: error: {text}\n", error_message(root)));
     let root = format!("/proc/{pid}/root");
     assert_eq!(
         ask(&["reload", "--plan"]),
@@ -362,8 +362,8 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
     let first = node.unit_pid("web").expect("web runs");
     let before = kit::children(node.pid);
 
-    // The table is read from a pipe. So its reader exits when the test closes the pipe: while PID
-    // 1 is stopped, like `web`.
+    // The table is a FIFO, so the test controls when the reader process exits. Both it and `web` exit while PID 1 is
+    // stopped.
     let table = node.dir.join("units.toml");
     fs::remove_file(&table).expect("gone");
     nix::unistd::mkfifo(&table, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");

@@ -69,7 +69,7 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
     let answers =
         |web: &str| web.contains("\"failed_probes\":0") && web.contains("\"up\"") && node.pid_in(web) != first;
     wait_until("another process answers", SOON, || answers(&node.unit("web")));
-    // A probe that cannot be executed harms no service.
+    // A probe that cannot be executed does not cause a restart of its service.
     let blind = || node.unit("blind");
     wait_until("it is shown", SOON, || blind().contains("unable to run its health probe: its program /no/such"));
     assert!(blind().contains("\"restarts\":0"), "{}", node.read("out"));
@@ -115,19 +115,19 @@ fn a_finish_command_learns_what_happened() {
     );
     let may_write = "sh -c 'touch @/finished; chmod 666 @/finished; chmod 755 @/. && exec \"$@\"' sh {}";
     let mut node = Plan::new("finish").table(&table).started_as(may_write).start();
-    for told in
+    for recorded in
         ["bad exit-code exited 3", "good success exited 0", "shot signal killed KILL", "late timeout killed TERM"]
     {
-        node.wait_for("finished", &format!("{told}\n"));
+        node.wait_for("finished", &format!("{recorded}\n"));
     }
     node.wait_state("bad", "failed");
     node.wait_state("good", "done");
     node.wait_state("stays", "up");
     node.signal(15);
     assert_eq!(node.end(), 0);
-    let told = node.read("finished");
-    assert!(told.contains("stays success killed TERM"), "{told}");
-    assert_eq!(told.matches("3333\n").count(), 5, "{told}");
+    let recorded = node.read("finished");
+    assert!(recorded.contains("stays success killed TERM"), "{recorded}");
+    assert_eq!(recorded.matches("3333\n").count(), 5, "{recorded}");
 }
 
 #[test]
@@ -151,12 +151,12 @@ fn a_finish_command_that_hangs_is_killed() {
 fn the_watchdog_ends_silent_units_alone() {
     need!("the_watchdog_ends_silent_units", kit::no_namespaces());
     let exec = notify_service::exec();
-    let told = "[\"sh\", \"-c\", \"echo $$ $WATCHDOG_PID $WATCHDOG_USEC > @/told; exec sleep 1000\"]";
+    let record_watchdog = "[\"sh\", \"-c\", \"echo $$ $WATCHDOG_PID $WATCHDOG_USEC > @/told; exec sleep 1000\"]";
     let table = format!(
         "[unit.silent]\nexec = {exec}\nready = \"notify\"\nwatchdog = \"400ms\"\nenv = {{ SPEAK = \"READY=1\" }}\nbackoff = \"1h\"\n\
          [unit.lives]\nexec = {exec}\nwatchdog = \"2s\"\nenv = {{ SPEAK = \"STATUS=well\", SPEAK_EVERY = \"50\" }}\n\
          [unit.asks]\nexec = {exec}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\\nWATCHDOG=trigger\" }}\nbackoff = \"1h\"\n\
-         [unit.told]\nexec = {told}\nwatchdog = \"1h\"\n\
+         [unit.told]\nexec = {record_watchdog}\nwatchdog = \"1h\"\n\
          [unit.other]\nexec = [\"sh\", \"-c\", \"env > @/env; exec sleep 1000\"]\n"
     );
     let node = Plan::new("watchdog").table(&table).started_as("env WATCHDOG_USEC=1 WATCHDOG_PID=1 {}").start();
@@ -165,9 +165,9 @@ fn the_watchdog_ends_silent_units_alone() {
     assert!(node.unit("silent").contains("signal ABRT"), "{}", node.unit("silent"));
     node.wait_for("out", "unable to keep up asks: it asked for its end (WATCHDOG=trigger); ending it with SIGABRT");
     node.wait_for("told", "3600000000");
-    let told = node.read("told");
-    let words: Vec<&str> = told.split_whitespace().collect();
-    assert_eq!(words.first(), words.get(1), "{told}");
+    let recorded = node.read("told");
+    let fields: Vec<&str> = recorded.split_whitespace().collect();
+    assert_eq!(fields.first(), fields.get(1), "{recorded}");
     node.wait_for("env", "PATH=");
     assert!(!node.read("env").contains("WATCHDOG"), "{}", node.read("env"));
     // Waits longer than the watchdog interval.
@@ -249,11 +249,11 @@ fn a_probe_makes_ready_and_does_not_outlive_its_unit() {
 fn descriptors_that_units_pass_do_not_block_pid_1() {
     need!("descriptors_that_units_pass", kit::no_namespaces());
     let exec = notify_service::exec();
-    let words = exec.trim_start_matches('[').trim_end_matches(']');
-    // The units send while PID 1 is stopped. So PID 1 holds the last descriptor of each connection when it continues.
+    let argv = exec.trim_start_matches('[').trim_end_matches(']');
+    // The units pass their sockets while PID 1 is stopped, so PID 1 holds the last reference to each when it continues.
     let unit = |name: &str, ready: &str| {
         format!(
-            "[unit.{name}]\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; exec \\\"$0\\\" $1 $2 $3 $4\", {words}]\n\
+            "[unit.{name}]\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; exec \\\"$0\\\" $1 $2 $3 $4\", {argv}]\n\
              ready = \"{ready}\"\nenv = {{ SPEAK = \"x\", SPEAK_BURDEN = \"@/{name}\" }}\n"
         )
     };

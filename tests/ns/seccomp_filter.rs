@@ -34,12 +34,12 @@ pub fn refusing(calls: &str, copy: &Path) -> String {
 #[test]
 #[ignore = "not a test: the entry point of a wrapper that installs a seccomp filter"]
 fn refuse() {
-    let (Ok(words), Ok(refused)) = (std::env::var("BEHIND"), std::env::var("REFUSED")) else { return };
+    let (Ok(argv), Ok(refused)) = (std::env::var("BEHIND"), std::env::var("REFUSED")) else { return };
     let (_, calls) = CALLS.iter().find(|(name, _)| *name == refused).expect("a name");
     for call in *calls {
         seccomp::refuse(*call, Errno::EPERM).expect("the kernel has filters");
     }
-    let mut words = words.split(' ');
-    let error = Command::new(words.next().expect("a program")).args(words).env_remove("BEHIND").exec();
+    let mut argv = argv.split(' ');
+    let error = Command::new(argv.next().expect("a program")).args(argv).env_remove("BEHIND").exec();
     panic!("{error}");
 }

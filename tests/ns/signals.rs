@@ -32,8 +32,8 @@ fn golden() -> (Vec<Row>, Vec<String>) {
     let text = std::fs::read_to_string(path).expect("the golden table");
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
     for line in text.lines() {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        if let [number, name, command, pause, container, appliance] = words[..]
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        if let [number, name, command, pause, container, appliance] = fields[..]
             && let Ok(number) = number.parse()
         {
             let meanings = [command, pause, container, appliance].map(str::to_owned);

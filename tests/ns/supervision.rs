@@ -128,8 +128,7 @@ fn what_a_script_starts_with_an_ampersand_is_the_service() {
 #[test]
 fn a_daemon_is_followed_by_its_pid_file() {
     need!("a_daemon_is_followed_by", kit::no_namespaces());
-    // The program exits first, and the daemon replaces the file of an earlier one later. Its name does not match the
-    // command.
+    // The program exits before its daemon overwrites the stale pid file. The daemon's name does not match the command.
     let daemon = "setsid sh -c 'sleep 0.3; echo $$ > @/daemon.pid; exec tail -f /dev/null' & sleep 1000 & exit 0";
     let unit = |name: &str, exec: &str| {
         format!("[unit.{name}]\nexec = {exec}\npid-file = \"@/{name}.pid\"\nbackoff = \"1h\"\n")
@@ -138,7 +137,7 @@ fn a_daemon_is_followed_by_its_pid_file() {
         + "user = 3333\ngroup = 3333\n"
         + &unit("fails", "[\"sh\", \"-c\", \"exit 3\"]")
         + &unit("missing", "[\"no-such-program\"]")
-        // A pid of another unit's process does not count.
+        // The pid of another unit's process is rejected.
         + &unit("foreign", "[\"sh\", \"-c\", \"while grep -qx 1 @/daemon.pid; do sleep 0.02; done; cp @/daemon.pid @/foreign.pid\"]");
     let prepared = "sh -c 'chmod 777 @/.; echo 1 > @/daemon.pid; chmod 666 @/daemon.pid; exec \"$@\"' sh {}";
     let mut node = Plan::new("pid-file").table(&table).started_as(prepared).start();
@@ -185,7 +184,7 @@ fn a_daemon_with_a_pid_file_is_ready_by_probe_or_descriptor() {
 #[test]
 fn a_stop_ends_a_daemon_that_is_still_starting() {
     need!("a_stop_ends_a_daemon", kit::no_namespaces());
-    // The program has not daemonized, or its daemon runs and the program waits for it.
+    // Two cases: the program stays in the foreground, or it starts a daemon and keeps running itself.
     let ways = [
         ("here", "echo $$ > @/NAME.pid; exec tail -f @/NAME.pid"),
         ("there", ": > @/NAME.pid; setsid tail -f @/NAME.pid & echo $! > @/NAME.pid; exec sleep 1000"),
@@ -220,7 +219,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
 #[test]
 fn a_daemon_is_followed_through_every_change() {
     need!("a_daemon_is_followed_through", kit::no_namespaces());
-    // The file names an exited process, then none, and then the daemon.
+    // The pid file first names an exited process, then no process, and then the daemon.
     let daemon = "setsid sh -c 'true & wait; echo $! > @/d.pid; sleep 0.05; : > @/d.pid; sleep 0.05; printf \"  %s \\n\\n\" $$ > @/d.pid; exec tail -f /dev/null' & exit 0";
     let table = format!("[unit.d]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/d.pid\"\n");
     let mut node = Plan::new("changes").table(&table).start();
@@ -233,9 +232,9 @@ fn a_daemon_is_followed_through_every_change() {
         named()
     };
     let first = follows(None);
-    let initctl = |words: &[&str]| {
-        let (code, _, err) = crate::initctl_status::initctl(&[words, &["--pid", &node.pid.to_string()]].concat());
-        assert_eq!(code, Some(0), "{words:?}: {err}{}", node.read("out"));
+    let initctl = |arguments: &[&str]| {
+        let (code, _, err) = crate::initctl_status::initctl(&[arguments, &["--pid", &node.pid.to_string()]].concat());
+        assert_eq!(code, Some(0), "{arguments:?}: {err}{}", node.read("out"));
     };
     initctl(&["restart", "d"]);
     let second = follows(first);
@@ -288,10 +287,10 @@ fn a_session_that_is_left_is_no_service() {
     assert!(!node.read("out").contains("sshd goes on as"), "{}", node.read("out"));
 }
 
-/// The keys of a service written in Python. In `script`, `say` sends a message to the notify socket.
+/// The keys of a service written in Python. In `script`, `prelude` sends a message to the notify socket.
 fn python(script: &str) -> String {
-    let say = "import os, socket, time\ndef say(text): socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(text.encode(), os.environ['NOTIFY_SOCKET'])\n";
-    format!("exec = [\"python3\", \"-c\", {:?}]\nready = \"notify\"\n", format!("{say}{script}"))
+    let prelude = "import os, socket, time\ndef say(text): socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(text.encode(), os.environ['NOTIFY_SOCKET'])\n";
+    format!("exec = [\"python3\", \"-c\", {:?}]\nready = \"notify\"\n", format!("{prelude}{script}"))
 }
 
 #[test]
@@ -413,7 +412,7 @@ fn the_manager_of_the_node_is_notified() {
     let path = dir.join("socket");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
     socket.set_read_timeout(Some(SOON)).expect("set");
-    let heard = || {
+    let received = || {
         let mut text = [0; 99];
         let length = socket.recv(&mut text).expect("it says something");
         String::from_utf8_lossy(&text[..length]).into_owned()
@@ -428,9 +427,9 @@ fn the_manager_of_the_node_is_notified() {
     assert!(socket.recv(&mut [0; 9]).is_err(), "one unit is not done yet");
     socket.set_nonblocking(false).expect("set");
     std::fs::write(node.dir.join("go"), "").expect("a file");
-    assert_eq!(heard(), "READY=1");
+    assert_eq!(received(), "READY=1");
     node.signal(15);
-    assert_eq!(heard(), "STOPPING=1");
+    assert_eq!(received(), "STOPPING=1");
     assert_eq!(node.end(), 0);
     std::fs::remove_dir_all(dir).expect("removed");
 }
@@ -513,7 +512,7 @@ fn the_runtime_directory_is_made_anew_and_links_are_not_followed() {
     drop(std::fs::remove_dir_all(precious));
 }
 
-/// `/run` is like a volume of Kubernetes, in which every user may rename the files of others.
+/// `/run` is like a Kubernetes volume: world-writable without the sticky bit.
 #[test]
 fn other_users_cannot_replace_the_directories_of_pid_1() {
     need!("other_users_cannot_replace_the_directories_of_pid_1", kit::no_namespaces());
@@ -571,10 +570,10 @@ fn it_pins_no_mount() {
 fn the_message_of_an_ended_process_counts() {
     need!("the_message_of_an_ended_process", kit::no_namespaces());
     let exec = notify_service::exec();
-    let words = exec.trim_start_matches('[').trim_end_matches(']');
+    let argv = exec.trim_start_matches('[').trim_end_matches(']');
     let table = format!(
         "[unit.web]\nready = \"notify\"\nnotify-from = \"cgroup\"\nenv = {{ SPEAK = \"READY=1\", SPEAK_ONCE = \"1\" }}\n\
-         exec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; $0 $1 $2 $3 $4; touch @/gone; exec sleep 1000\", {words}]\n"
+         exec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done; $0 $1 $2 $3 $4; touch @/gone; exec sleep 1000\", {argv}]\n"
     );
     let node = Plan::new("brief").table(&table).start();
     node.wait_state("web", "starting");

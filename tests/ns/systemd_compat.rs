@@ -12,17 +12,19 @@ use crate::need;
 type Outcome = (Option<i32>, String, String);
 
 /// Runs a command.
-fn said(command: &mut Command) -> Outcome {
+fn outcome_of(command: &mut Command) -> Outcome {
     let output = command.output().expect("initctl");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
-/// Runs a command line from outside the node. Its words are separated by spaces.
+/// Runs a command line from outside the node. Its arguments are separated by spaces.
 fn run_from_outside(node: &Node, line: &str) -> Outcome {
-    let mut words = line.split(' ');
-    let program = words.next().unwrap_or_default();
-    said(Command::new(env!("CARGO_BIN_EXE_initctl")).arg0(program).args(words).arg(format!("--pid={}", node.pid)))
+    let mut arguments = line.split(' ');
+    let program = arguments.next().unwrap_or_default();
+    outcome_of(
+        Command::new(env!("CARGO_BIN_EXE_initctl")).arg0(program).args(arguments).arg(format!("--pid={}", node.pid)),
+    )
 }
 
 /// The result of a command without errors.
@@ -148,14 +150,14 @@ fn the_names_work_as_links_and_other_users_may_query() {
     }
     let pid = node.pid.to_string();
     let inside = |before: &[&str], line: &str| {
-        let (program, words) = line.split_once(' ').unwrap_or((line, ""));
+        let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
         let mut command = Command::new("nsenter");
-        said(
+        outcome_of(
             command
                 .args(["--target", &pid, "--pid", "--mount"])
                 .args(before)
                 .arg(directory.join(program))
-                .args(words.split(' ')),
+                .args(arguments.split(' ')),
         )
     };
     assert_eq!(inside(&[], "systemctl is-active node-agent.service"), plain(0, "active\n"));

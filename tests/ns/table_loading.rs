@@ -21,7 +21,7 @@ fn a_table_that_hangs_does_not_keep_it_from_ending() {
         node.read("out")
     );
 
-    // A table may come from a pipe, if data arrives there.
+    // The table may be read from a pipe, as long as a writer supplies it.
     let node = Plan::new("piped").started_as(pipe).arguments(&["--units", "@/pipe"]).start();
     std::fs::write(node.dir.join("pipe"), "[unit.web]\nexec = [\"sleep\", \"1000\"]\n").expect("written");
     node.wait_state("web", "up");

@@ -16,8 +16,8 @@ const PARENT_AND_CHILD: &str = "for s in HUP INT QUIT USR1 USR2 TERM 37; do trap
 
 /// Starts this command with these options of PID 1, and waits until it is ready.
 fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
-    let words = [options, &["bash", "-c", PARENT_AND_CHILD]].concat();
-    let node = Plan::new("family").started_as(launcher).arguments(&words).start();
+    let arguments = [options, &["bash", "-c", PARENT_AND_CHILD]].concat();
+    let node = Plan::new("family").started_as(launcher).arguments(&arguments).start();
     node.wait_for("got", "ready");
     node
 }
@@ -26,15 +26,15 @@ fn start_parent_and_child(launcher: &str, options: &[&str]) -> Node {
 fn reaches_the_group(node: &Node) -> bool {
     node.signal(10);
     node.wait_for("got", "parent USR1");
-    // The kernel delivers pending signals in the order of their numbers. So a USR1 (10) has been
-    // recorded when USR2 (12) is.
+    // The kernel delivers pending signals in numerical order. So once USR2 (12) is recorded, any USR1 (10) has been,
+    // too.
     let child = node.read("child").trim().parse().ok().and_then(|inner| descendant(node.pid, inner));
     kit::kill(child.expect("the child's pid"), 12);
     node.wait_for("got", "child USR2");
     node.read("got").contains("child USR1")
 }
 
-/// The pid outside the namespace of the descendant with the pid `inner` inside.
+/// Finds the descendant whose pid inside the namespace is `inner`, and returns its pid outside.
 fn descendant(of: i32, inner: i32) -> Option<i32> {
     let named = |pid: &i32| kit::fact(*pid, "NSpid").split_ascii_whitespace().last() == Some(&inner.to_string());
     kit::children(of).into_iter().find_map(|pid| if named(&pid) { Some(pid) } else { descendant(pid, inner) })
@@ -101,10 +101,10 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
 fn signals_are_rewritten_and_dropped() {
     need!("signals_are_rewritten", kit::no_namespaces());
     let node = start_parent_and_child("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
-    for (signal, said) in [(1, None), (10, Some("parent 37")), (15, Some("parent INT")), (3, Some("parent QUIT"))] {
+    for (signal, expected) in [(1, None), (10, Some("parent 37")), (15, Some("parent INT")), (3, Some("parent QUIT"))] {
         node.signal(signal);
-        if let Some(said) = said {
-            node.wait_for("got", said);
+        if let Some(expected) = expected {
+            node.wait_for("got", expected);
         }
     }
     let got = node.read("got");
@@ -121,8 +121,8 @@ fn exit_statuses_are_mapped() {
         (&["-e143"], "kill -TERM $$", 0),
         (&["-e", "143"], "kill -HUP $$", 129),
     ] {
-        let words = [options, &["sh", "-c", script]].concat();
-        assert_eq!(Plan::new("status").arguments(&words).start().end(), status, "{options:?} {script}");
+        let arguments = [options, &["sh", "-c", script]].concat();
+        assert_eq!(Plan::new("status").arguments(&arguments).start().end(), status, "{options:?} {script}");
     }
     // The effect of `docker stop`.
     let mut node = Plan::new("stop").arguments(&["-e", "143", "--", "sleep", "1000"]).start();
@@ -141,8 +141,8 @@ fn kill_after_kills_a_command_that_ignores_term() {
         (&["-e137", "-c", "--kill-after=300ms"], deaf, 0),
         (&["-rTERM:INT", "--kill-after", "20s"], polite, 7),
     ] {
-        let words = [options, &["sh", "-c", script]].concat();
-        let mut node = Plan::new("limit").arguments(&words).start();
+        let arguments = [options, &["sh", "-c", script]].concat();
+        let mut node = Plan::new("limit").arguments(&arguments).start();
         node.wait_for("got", "up");
         let began = Instant::now();
         node.signal(15);
@@ -168,7 +168,7 @@ fn the_exit_of_the_parent_sends_the_chosen_signal() {
 fn the_verbosity_selects_the_log_lines() {
     need!("the_verbosity_selects_the_log_lines", kit::no_namespaces());
     let (reaped, ending, passing) = ("an orphan, pid", "shutting down to exit", "passing CONT on to pid");
-    for (launcher, option, said) in [
+    for (launcher, option, expected) in [
         ("{}", "-s", &[][..]),
         ("{}", "-w", &[reaped][..]),
         ("{}", "-v", &[ending]),
@@ -185,7 +185,7 @@ fn the_verbosity_selects_the_log_lines() {
         assert_eq!(node.end(), 0);
         let out = node.read("out");
         for text in [reaped, ending, passing] {
-            assert_eq!(out.contains(text), said.contains(&text), "{launcher} {option}: {out}");
+            assert_eq!(out.contains(text), expected.contains(&text), "{launcher} {option}: {out}");
         }
     }
 }
@@ -220,11 +220,11 @@ fn a_table_takes_no_options_of_a_command() {
     for option in ["-g", "-c", "-e7", "-rTERM:INT", "-pTERM", "-w", "-P"] {
         let mut node = Plan::new("refused").table(table).arguments(&[option]).start();
         assert_eq!(node.end(), 64, "{option}");
-        let said = format!(
+        let expected = format!(
             "unable to use the option {} with a unit table: it is for a command without a unit table",
             option.get(..2).expect("a letter")
         );
-        assert!(node.read("out").contains(&said), "{}", node.read("out"));
+        assert!(node.read("out").contains(&expected), "{}", node.read("out"));
         assert_eq!(node.read("events"), "");
     }
     let mut node = Plan::new("taken").table(table).arguments(&["-sv"]).start();

@@ -27,15 +27,15 @@ impl Peer {
         installed(self.program)
     }
 
-    /// A plan for the init as PID 1 with `words` as its command. `@` in a word stands for the node's directory.
-    pub fn plan(&self, words: &[&str]) -> Plan {
-        let words = [self.options, &["--"], words].concat();
-        self.plan_without_dashes(&words)
+    /// A plan for the init as PID 1 with `arguments` as its command. `@` in a word stands for the node's directory.
+    pub fn plan(&self, arguments: &[&str]) -> Plan {
+        let arguments = [self.options, &["--"], arguments].concat();
+        self.plan_without_dashes(&arguments)
     }
 
     /// A plan for the init with exactly these arguments, without its fixed options and without `--`.
-    pub fn plan_without_dashes(&self, words: &[&str]) -> Plan {
-        Plan::new("peer").program(&self.path().expect("it is installed")).arguments(words)
+    pub fn plan_without_dashes(&self, arguments: &[&str]) -> Plan {
+        Plan::new("peer").program(&self.path().expect("it is installed")).arguments(arguments)
     }
 }
 

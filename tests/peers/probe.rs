@@ -58,8 +58,8 @@ fn ended(node: &mut Node) -> String {
 }
 
 /// The exit status of the init with this command.
-fn exit_status(peer: &Peer, words: &[&str]) -> String {
-    ended(&mut peer.plan(words).start())
+fn exit_status(peer: &Peer, argv: &[&str]) -> String {
+    ended(&mut peer.plan(argv).start())
 }
 
 /// The exit status of the init if its command exits with 7, and if SIGKILL kills the command.
@@ -190,7 +190,7 @@ fn blocked(peer: &Peer) -> String {
     }
 }
 
-/// The signals that the command finds blocked although none was blocked when the init started.
+/// The signals that are blocked in the command, although the init started with an empty mask.
 fn leaked(peer: &Peer) -> String {
     match mask(peer, "{}") {
         Some(0) => "none".to_owned(),

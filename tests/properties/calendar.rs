@@ -38,8 +38,8 @@ fn runs(times: &Times, minute: i64) -> bool {
         && if times.either { by_day || by_weekday } else { by_day && by_weekday }
 }
 
-/// The next time after `after`, found minute by minute. A job that does not follow the clock runs at each minute that
-/// the clock shows or skips, but not at one that it has shown before.
+/// The next time after `after`, found minute by minute. Across a clock change, a job with a fixed time also runs at
+/// skipped minutes, but not again at repeated ones.
 fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i64> {
     let local = |at: i64| (at + offset(at)) / 60;
     let before = (after - 2 * DAY_SECS..=after).step_by(60).chain([after]);
@@ -53,7 +53,7 @@ fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i
     })
 }
 
-/// The five fields, with a change of the clock in reach more often than not.
+/// A schedule of five cron fields. Most are due often enough to be affected by the clock change.
 fn schedule() -> impl Strategy<Value = String> {
     let minute = select(&["0", "*", "*/15", "30", "5-20/5", "59", "0,45"][..]);
     let hour = select(&["*", "2", "3", "0", "23", "*/2", "1-4", "1,13"][..]);

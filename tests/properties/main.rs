@@ -46,7 +46,7 @@ fn cases(default_cases: u32) -> ProptestConfig {
     }
 }
 
-/// The random numbers of a simulated lifetime. Most are small, since small numbers make the decisions.
+/// The random numbers of a simulated lifetime. Most are small, since the simulation mostly draws from small ranges.
 fn throws() -> impl Strategy<Value = Vec<u64>> {
     vec(prop_oneof![3 => 0..300_u64, 1 => any::<u64>()], 0..600)
 }

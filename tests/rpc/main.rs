@@ -1,6 +1,6 @@
-//! Replays every transcript of Serf's RPC against the server side of gossipd. The node behind it gives the answers of
-//! the recorded agent, and the output must have the same bytes. Go writes some maps in random order and gossipd sorts
-//! them: there only the values must be equal.
+//! Replays every recorded transcript of Serf's RPC against the RPC server of gossipd. A fake node supplies the recorded
+//! answers, and the output must match byte for byte. The exception is maps, which Go writes in random order and gossipd
+//! sorts: they are compared by value.
 
 #[path = "../wire/allocations.rs"]
 mod allocations;

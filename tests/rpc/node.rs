@@ -1,4 +1,4 @@
-//! The node behind the RPC in a replay: it gives the answers of the recorded agent.
+//! A fake node for the RPC server in a replay: it returns the answers of the recorded agent.
 
 use clusteros_init::gossip::rpc::{Level, Line, NodeRequest, NodeResponse, Session, Stats};
 use clusteros_init::gossip::serf::{Event, KeyReport, Member, MemberEventKind, Reply, SerfStats, Status};
@@ -52,7 +52,7 @@ impl Node {
             | NodeRequest::OwnKey(..)
             | NodeRequest::Leave
             | NodeRequest::Respond { .. } => {
-                // Only one section has this error together with other answers. The session itself creates it.
+                // The session generates this error itself. Only one section mixes it with other answers.
                 if error.as_deref() == Some("No pending queries matching ID") { NodeResponse::Done } else { plain() }
             }
             NodeRequest::Join { .. } => {

@@ -1,5 +1,5 @@
-//! SplitMix64: a seed determines all random numbers of a lifetime. Given numbers are used up first, so that a property
-//! test can shorten a lifetime by fewer and smaller numbers.
+//! A SplitMix64 generator: a seed determines all random numbers of a lifetime. Preset numbers are returned first, so
+//! that proptest can shrink a failing lifetime.
 
 use clusteros_init::rng::{Rng, SplitMix64};
 

@@ -63,7 +63,7 @@ pub struct Process {
     pub asked: bool,
     /// It was the main process, and has named another one.
     pub former: bool,
-    /// It survived a stop of its unit, since that stop does not cover the whole cgroup. The unit has not run since.
+    /// It survived a stop of its unit that did not cover the whole cgroup, and the unit has not run since.
     pub spared: bool,
     /// The time from SIGTERM to its exit; `None` if it ignores SIGTERM.
     term_delay: Option<Duration>,
@@ -242,8 +242,8 @@ impl FakeKernel {
         self.is_former(leader) || self.processes.values().any(|process| process.group == Some(leader.0))
     }
 
-    /// Whether the leader of a group is a former main process that still runs. Any other process with that pid
-    /// is newer than the group.
+    /// Whether the group's leader is a former main process that still runs. Otherwise a process with that pid has
+    /// merely reused it.
     fn is_former(&self, leader: Pid) -> bool {
         self.processes.get(&leader.0).is_some_and(|process| process.former && process.zombie.is_none())
     }
@@ -288,7 +288,7 @@ impl FakeKernel {
         (unit.waits_for(in_group, !others.is_empty()), None)
     }
 
-    /// The processes in the cgroup of `unit` may survive its stop.
+    /// Marks the processes in the cgroup of `unit` as allowed to survive its stop.
     pub fn spare(&mut self, unit: UnitId) {
         let inside = self.processes.values_mut().filter(|process| process.cgroup == Some(unit));
         inside.for_each(|process| process.spared = true);
@@ -461,8 +461,8 @@ impl FakeKernel {
                         None
                     }
                     ProcessAction::Orphan => {
-                        // PID 1's built-in units exit after the sweep with SIGTERM, so the last sweep kills the
-                        // processes that they leave.
+                        // PID 1's built-in units exit after the final SIGTERM to all processes, so their leftovers get
+                        // only the final SIGKILL.
                         let own = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
                         orphans.push((process.cgroup, pid, None, process.asked || own));
                         Some(ExitReason::Code(0))
@@ -475,7 +475,7 @@ impl FakeKernel {
                     ProcessAction::Die(signal) => {
                         // The main process is a shell, and its child survives it.
                         let shell = process.unit.is_some() && process.role == Role::Main;
-                        // Without an exec there is no shell.
+                        // A process whose exec has failed cannot have been a shell.
                         if signal != Signal(9) && shell && self.dice.chance(20) && !process.not_execed {
                             // The child has received the same signal.
                             orphans.push((process.cgroup, pid, Some(signal), true));

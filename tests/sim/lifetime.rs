@@ -38,11 +38,11 @@ pub struct Lifetime {
     pub up: Vec<bool>,
     /// By unit: whether its main process has ended and its `finish` command must still run.
     pub finish_due: Vec<bool>,
-    /// By unit: whether its main process has ended, and neither a new one nor the `finish` command has started since.
-    /// Unlike `finish_due`, does not depend on the table of that time.
+    /// By unit: whether its main process has exited, and neither a new one nor the `finish` command has started since.
+    /// Unlike `finish_due`, this is independent of the unit's settings.
     pub ended: Vec<bool>,
     pub main_ended: Option<ExitReason>,
-    /// If a unit gave up and thereby ended the node: how its last process ended.
+    /// If a unit gave up and thereby shut the node down: the exit reason of its last process.
     pub cause: Option<Option<ExitReason>>,
     pub halted: bool,
     pub trace: bool,
@@ -55,7 +55,7 @@ pub struct Lifetime {
     pub signalled: Vec<i32>,
     /// What the checks know about each unit, by name.
     pub model: BTreeMap<String, UnitModel>,
-    /// A unit that has ended successfully after at least a second, and the latest time for its next start.
+    /// A unit that exited successfully after running for at least a second, and the deadline for its restart.
     worked: Option<(UnitId, Time)>,
 }
 
@@ -83,7 +83,7 @@ pub fn live_dice(dice: Dice, trace: bool) -> Result<u64, String> {
     lived_dice(dice, 0, trace, Resumer::default()).map(|(steps, _)| steps)
 }
 
-/// Like [`simulate`]. Also replaces the state machine by copies, as `resumer` says.
+/// Like [`simulate`]. Also replaces the state machine by copies, under the control of `resumer`.
 fn simulate_seed(seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resumer), String> {
     lived_dice(Dice::new(seed), seed, trace, resumer)
 }
@@ -132,7 +132,7 @@ fn lived_dice(mut dice: Dice, seed: u64, trace: bool, resumer: Resumer) -> Resul
 pub struct Resumer {
     dice: Option<Dice>,
     seen: Option<DefaultHasher>,
-    /// The last complete snapshot with its additions; `None` if the next one must be complete.
+    /// The last full snapshot with its incremental updates; `None` if the next snapshot must be a full one.
     kept: Option<SavedSnapshot>,
     count: u64,
 }
@@ -352,8 +352,7 @@ impl Lifetime {
         if let Some(pid) = reaped {
             self.kernel.processes.remove(&pid.0);
         }
-        // PID 1 gets no event when a process ends that has outlived its main process. The state machine checks for it
-        // at intervals.
+        // PID 1 gets no event when a leftover process exits, so the state machine polls for that.
         let looks = |view: &UnitView<'_>| {
             view.why.as_deref().is_some_and(|why| why.ends_with("others of its processes have not"))
         };
@@ -425,7 +424,7 @@ impl Lifetime {
     /// Records that a unit is ready after a successful probe.
     fn note_probe(&mut self, pid: Pid, how: ExitReason) {
         let probe = self.kernel.processes.get(&pid.0).filter(|process| process.role == Role::Probe);
-        // One that was killed may have exited before.
+        // A probe that PID 1 has killed does not count, even if it exited with 0 first.
         let unit = probe.filter(|process| !process.asked && how == ExitReason::Code(0)).and_then(|probe| probe.unit);
         if let Some(Pid(main)) = unit.and_then(|unit| self.kernel.process_of(unit, Role::Main)) {
             let by = unit.map(|unit| self.kernel.table.units[unit.index()].ready.clone());
@@ -457,13 +456,13 @@ impl Lifetime {
         };
         let ran = !process.not_execed;
         let works_on = success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
-        // The main process may be one that a former main process left behind. PID 1 counts its time from the last start
-        // of the unit.
-        let begun = self.model.get(&unit.name).map_or(process.born, |model| model.begun.max(process.born));
-        let worked = self.now.since(begun) >= Duration::from_secs(1);
-        // A unit that is being stopped after a failure has not ended by itself.
+        // The main process may be a child of an earlier main process. PID 1 counts its uptime from the last start of
+        // the unit.
+        let started_at = self.model.get(&unit.name).map_or(process.born, |model| model.started_at.max(process.born));
+        let worked = self.now.since(started_at) >= Duration::from_secs(1);
+        // A unit that is being stopped after a failure has not exited by itself.
         if works_on && worked && !self.finish_due[id.index()] && self.state(&unit.name) == "up" {
-            let pause = begun + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
+            let pause = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
             self.worked = Some((id, pause.max(self.now)));
         }
         self.up[id.index()] = stays;
@@ -628,7 +627,7 @@ impl Lifetime {
             let pid = self.kernel.process_of(other, role)?;
             self.kernel.processes.get(&pid.0).filter(|_| self.state(name(other)) != "stuck")
         };
-        // After a pause of the node an end may still wait to be handled.
+        // Zombies do not count: after a suspend their exit may not have been handled yet.
         let command = |role| runs(id, role).filter(|process| process.zombie.is_none());
         if command(Role::Stop).is_some() || command(Role::Finish).is_some() {
             return Err(format!("{} starts while its stop or finish command runs", unit.name));
@@ -695,7 +694,7 @@ impl Lifetime {
         Ok(())
     }
 
-    /// The state of a unit. Looked up by name, because the views leave out forgotten units, which keep their number.
+    /// The state of a unit. It is looked up by name: the views omit forgotten units, so their indexes are not unit ids.
     pub fn state(&self, name: &str) -> &'static str {
         let views = self.machine.views(self.now).into_iter();
         views.into_iter().find(|view| view.name == name).map_or("off", |view| view.state.word())
@@ -731,7 +730,7 @@ impl Lifetime {
             };
             let unit = &self.kernel.table.units[id.index()];
             let states = states.get_or_insert_with(|| self.machine.views(self.now));
-            // By name, because the views leave out forgotten units, which keep their number.
+            // Looks up by name: the views omit forgotten units, so their indexes are not unit ids.
             let state = states.iter().find(|view| view.name == unit.name).map_or("off", |view| view.state.word());
             let down = !matches!(state, "starting" | "up" | "stopping" | "stuck");
             let ends_all = unit.kill == Kill::Cgroup && !unit.main && !unit.last;
@@ -771,8 +770,7 @@ impl Lifetime {
         Ok(())
     }
 
-    /// Checks the state of every unit long after the last fault: it is as requested, or the unit names what it waits
-    /// for.
+    /// Checks every unit long after the last fault: it is in the requested state, or reports what it is waiting for.
     fn recovered(&self) -> Result<(), String> {
         for view in &self.machine.views(self.now) {
             let own = self.kernel.table.units[self.index_of(view.name)].main || view.name == "logd";

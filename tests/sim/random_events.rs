@@ -76,8 +76,9 @@ pub fn run_random_events(mut dice: Dice) -> Result<(), String> {
     Ok(())
 }
 
-/// Saves the state machine and restores it, in one call of 200. A snapshot rejects some of these random states, such as
-/// an invalid pid or two units with one process. If it accepts the state, the restored machine must be the same.
+/// With a probability of 1 in 200, saves and restores the state machine. A snapshot rejects some of these random
+/// states, such as an invalid pid or two units with one process. If it accepts the state, the restored machine must be
+/// the same.
 fn save_and_restore(machine: &mut Machine, dice: &mut Dice) -> Result<(), String> {
     if dice.below(200) != 0 {
         return Ok(());

@@ -38,7 +38,7 @@ impl Lifetime {
         }
         self.check_leftovers()?;
         let before: Vec<VisibleState> = self.seen();
-        // A unit that was stopping together with one that it binds to continues if the new table removes the bind. Its
+        // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
         // watchdog is then active again.
         let bound = |unit: &Unit| !unit.binds.is_empty();
         let bound: Vec<String> =
@@ -173,8 +173,7 @@ fn changed(dice: &mut Dice, running: &Table, names: &mut u16) -> Table {
         unit.needs = unit.needs.iter().filter_map(|need| Some(Need { unit: new_id(need.unit)?, ..*need })).collect();
         unit.binds = unit.binds.iter().filter_map(|id| new_id(*id)).collect();
         unit.wants = unit.wants.iter().filter_map(|id| new_id(*id)).collect();
-        // A unit that an earlier reload removed may come before the units to which it refers. Removes such references,
-        // so that there are no cycles.
+        // A re-added unit may now precede the units that it refers to. Such references are removed to avoid cycles.
         let earlier = |id: &UnitId| id.0 < at as u16 + first;
         unit.needs.retain(|need| earlier(&need.unit));
         unit.binds.retain(earlier);

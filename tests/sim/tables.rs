@@ -101,7 +101,7 @@ pub fn unit(dice: &mut Dice, at: u16) -> Unit {
         unit.health = Some(Health { probe, fails: 1 + dice.below(3) as u32 });
     }
     unit.enabled = dice.chance(92);
-    // No random number is drawn for this, so that recorded seeds keep their lifetimes.
+    // This draws no random number, so that recorded seeds still replay the same lifetimes.
     if unit.kind == Kind::Oneshot && unit.stop.is_none() && unit.stop_timeout.as_millis().is_multiple_of(4) {
         unit.schedule = Some("@daily".into());
     }

@@ -14,8 +14,8 @@ pub struct UnitModel {
     /// The unit's settings at its last start.
     pub started: Option<Unit>,
     /// The time of its last start.
-    pub begun: Time,
-    /// The number of restarts at the last request that requires another start.
+    pub started_at: Time,
+    /// The restart count at the time of the last request that requires another start.
     restart_due_after: Option<u32>,
     /// Whether the last request or table wants it to run.
     wanted: Option<bool>,
@@ -115,8 +115,8 @@ impl Lifetime {
         if fine { Ok(()) } else { Err(format!("{wish:?} was taken, and now: {view:?}")) }
     }
 
-    /// Whether the unit has run as a job. It then stays off, also if a reload turns it into a disabled unit of another
-    /// kind.
+    /// Whether the unit has run as a scheduled job. It then stays off, even if a reload turns it into a disabled unit
+    /// of another kind.
     fn has_run_as_job(&self, id: UnitId) -> bool {
         self.started(id).is_some_and(|old| old.schedule.is_some() || self.unit(id).schedule.is_some())
     }
@@ -145,8 +145,8 @@ impl Lifetime {
         if matches!(role, Role::Stop | Role::Finish) {
             self.check_stop_settings(id)?;
         }
-        let stop_reason = self.machine.stopping(self.now, id).map(|told| told.reason);
-        let begun = self.now;
+        let stop_reason = self.machine.stopping(self.now, id).map(|stop_context| stop_context.reason);
+        let started_at = self.now;
         let model = self.model(id);
         match role {
             Role::Stop => (model.stop_command_due, model.stop_reason) = (false, stop_reason),
@@ -163,7 +163,7 @@ impl Lifetime {
                 let UnitModel { restart_due_after, wanted, skipped, .. } = *model;
                 *model = UnitModel {
                     started: Some(started),
-                    begun,
+                    started_at,
                     restart_due_after,
                     wanted,
                     skipped,
@@ -278,7 +278,7 @@ impl Lifetime {
             (
                 !matches!(view.state.word(), "skipped" | "off")
                     && model.wanted == Some(false)
-                    // A failed service that a reload has made a job stays failed until its next run.
+                    // If a reload turns a failed service into a job, it stays failed until its next run.
                     && !(unit.schedule.is_some() && down),
                 "it was to stop",
             ),

@@ -147,7 +147,7 @@ fn main() {
         std::process::exit(clusteros_init::pid1::run().into());
     }
     if let Some(reason) = kit::no_namespaces() {
-        // One line for each of the two tests, which are counted as passed unless they are reported as skipped.
+        // Both tests must be reported as skipped, or they would count as passed.
         kit::skip::skip("steady: orphans_and_signals", reason);
         kit::skip::skip("steady: restarts", reason);
     } else {

@@ -27,9 +27,9 @@ fn missing(path: &str, list: &str, texts: &[(String, String)]) -> Vec<Finding> {
     let lines = list.lines().zip(1..);
     let of = |(line, number): (&str, usize)| {
         let absent = named(line).filter(|(file, test)| !has(texts, file, test));
-        let told = absent.map(|(file, test)| format!("{path}:{number}: there is no {file}::{test}"));
+        let messages = absent.map(|(file, test)| format!("{path}:{number}: there is no {file}::{test}"));
         let row = line.strip_prefix("| ").is_some_and(|row| row.ends_with("|  |"));
-        told.chain(row.then(|| format!("{path}:{number}: neither a test nor a reason"))).collect::<Vec<_>>()
+        messages.chain(row.then(|| format!("{path}:{number}: neither a test nor a reason"))).collect::<Vec<_>>()
     };
     lines.flat_map(of).map(Finding).collect()
 }

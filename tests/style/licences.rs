@@ -3,7 +3,7 @@
 use super::package::cargo_tree;
 use super::source::Finding;
 
-/// These licences allow a static program under Apache-2.0, whose release carries their texts.
+/// These licences permit static linking into an Apache-2.0 program, if the release includes their texts.
 const ALLOWED: &[&str] = &["Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ISC", "MIT", "Unicode-3.0"];
 /// A crate with a copyleft licence needs a decision of its own. MPL-2.0 covers only the files of gotatun, which are
 /// linked unchanged.

@@ -26,22 +26,22 @@ fn headings(text: &str) -> impl Iterator<Item = String> {
 
 /// The links of a page whose file or heading does not exist.
 fn broken(page: &Source) -> Vec<Finding> {
-    let folder = page.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+    let directory = page.path.rsplit_once('/').map_or("", |(directory, _)| directory);
     let mut found = Vec::new();
     for (number, line) in page.text.lines().enumerate() {
         for link in links(line).filter(|link| !link.contains("://")) {
-            let (path, place) = link.split_once('#').map_or((link, None), |(path, place)| (path, Some(place)));
-            let target = repo().join(folder).join(path);
+            let (path, fragment) = link.split_once('#').map_or((link, None), |(path, fragment)| (path, Some(fragment)));
+            let target = repo().join(directory).join(path);
             if !target.exists() {
                 found.push(finding(page, number + 1, &format!("there is no {path}")));
-            } else if let Some(place) = place {
+            } else if let Some(fragment) = fragment {
                 let text = if path.is_empty() {
                     page.text.clone()
                 } else {
                     std::fs::read_to_string(target).unwrap_or_default()
                 };
-                if !headings(&text).any(|heading| heading == place) {
-                    found.push(finding(page, number + 1, &format!("{path} has no heading #{place}")));
+                if !headings(&text).any(|heading| heading == fragment) {
+                    found.push(finding(page, number + 1, &format!("{path} has no heading #{fragment}")));
                 }
             }
         }

@@ -4,10 +4,10 @@ use super::source::{Finding, Source, finding, rust};
 
 const PURE: &[&str] =
     &["unit", "boot", "control", "logs", "jobs", "cli", "mesh", "cluster", "gossip", "upgrade", "text", "rng"];
-/// Pure directories of a shell module.
+/// Directories without I/O inside a module that otherwise does I/O.
 const PURE_DIRECTORIES: &[&str] = &["src/ctl/display/", "src/ctl/picture/"];
 const SHELL: &[&str] = &["pid1", "logd", "agent", "ctl", "gossipd"];
-/// Neither pure nor shell: system calls (`sys`), log output (`say`), and the roots of the crates.
+/// The modules that are neither pure nor I/O shells: system calls (`sys`), log output (`logging`), and the crate roots.
 const OTHER: &[&str] = &["sys", "logging", "lib", "bin", "build"];
 /// The modules of PID 1, which must not depend on clusters or networks.
 pub const INIT: &[&str] = &["unit", "boot", "control", "pid1", "logd", "logs", "jobs", "sys", "logging", "text", "rng"];

@@ -6,7 +6,7 @@ use super::source::{Finding, Source, files, finding, rust};
 const NAMELESS: &[&str] = &["manager", "handler", "helper", "helpers", "util", "utils", "common", "core", "misc"];
 
 /// A source file must begin with `//!` and must not have one of the [`NAMELESS`] names.
-fn shape(source: &Source) -> Vec<Finding> {
+fn misnamed_or_undocumented(source: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     if !source.text.starts_with("//! ") {
         found.push(finding(source, 1, "does not begin by saying what it owns (//!)"));
@@ -44,7 +44,8 @@ fn changelog(source: &Source) -> Vec<Finding> {
     found
 }
 
-/// Folders with a `main.rs` that have no `[[test]]` in Cargo.toml. `autotests` is off, so such a test would never run.
+/// Directories with a `main.rs` that have no `[[test]]` in Cargo.toml. `autotests` is off, so such a test would never
+/// run.
 fn unlisted(manifest: &str, paths: &[String]) -> Vec<Finding> {
     let is_test = |path: &&String| path.starts_with("tests/") && path.ends_with("/main.rs");
     let missing = paths.iter().filter(is_test).filter(|path| !manifest.contains(&format!("path = \"{path}\"")));
@@ -53,7 +54,7 @@ fn unlisted(manifest: &str, paths: &[String]) -> Vec<Finding> {
 
 #[test]
 fn files_say_what_they_own() {
-    let found: Vec<_> = rust("src").iter().flat_map(shape).collect();
+    let found: Vec<_> = rust("src").iter().flat_map(misnamed_or_undocumented).collect();
     super::none(&found);
 }
 
@@ -81,10 +82,10 @@ fn every_test_is_listed() {
 #[test]
 fn planted_breaches_are_found() {
     let line = "//! A.\n";
-    assert_eq!(shape(&Source::planted("src/unit/a.rs", line)), []);
-    assert_eq!(shape(&Source::planted("src/unit/a.rs", "fn f() {}")).len(), 1);
-    assert_eq!(shape(&Source::planted("src/unit/utils.rs", line)).len(), 1);
-    assert_eq!(shape(&Source::planted("src/common/a.rs", line)).len(), 1);
+    assert_eq!(misnamed_or_undocumented(&Source::planted("src/unit/a.rs", line)), []);
+    assert_eq!(misnamed_or_undocumented(&Source::planted("src/unit/a.rs", "fn f() {}")).len(), 1);
+    assert_eq!(misnamed_or_undocumented(&Source::planted("src/unit/utils.rs", line)).len(), 1);
+    assert_eq!(misnamed_or_undocumented(&Source::planted("src/common/a.rs", line)).len(), 1);
 
     let log = |text: &str| changelog(&Source::planted("CHANGELOG.md", text)).len();
     assert_eq!(log("# Changelog\n\nWords.\n\n## Unreleased\n\n- A thing.\n\n## 0.1.0\n\n- Another.\n"), 0);

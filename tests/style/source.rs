@@ -10,7 +10,7 @@ pub struct Source {
     pub text: String,
 }
 
-/// One violation of a rule, with its place.
+/// One violation of a rule, with its location.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finding(pub String);
 
@@ -24,10 +24,10 @@ pub fn repo() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All text files below `folder`, sorted; `folder` may also be one file.
-pub fn files(folder: &str) -> Vec<Source> {
+/// All text files below `directory`, sorted; `directory` may also be one file.
+pub fn files(directory: &str) -> Vec<Source> {
     let mut found = Vec::new();
-    walk(&repo().join(folder), &mut found);
+    walk(&repo().join(directory), &mut found);
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
 }
@@ -48,9 +48,9 @@ fn walk(path: &Path, found: &mut Vec<Source>) {
     }
 }
 
-/// All Rust files below `folder`.
-pub fn rust(folder: &str) -> Vec<Source> {
-    files(folder).into_iter().filter(|source| source.path.ends_with(".rs")).collect()
+/// All Rust files below `directory`.
+pub fn rust(directory: &str) -> Vec<Source> {
+    files(directory).into_iter().filter(|source| source.path.ends_with(".rs")).collect()
 }
 
 /// All shell scripts: files whose first line names a shell.
@@ -68,7 +68,7 @@ impl Source {
         Source { path: path.to_owned(), text: text.to_owned() }
     }
 
-    /// The folder below `src` that contains the file, or the name of a file directly in `src`.
+    /// The directory below `src` that contains the file, or the name of a file directly in `src`.
     pub fn module(&self) -> &str {
         let below = self.path.strip_prefix("src/").unwrap_or_default();
         below.split_once('/').map_or(below.trim_end_matches(".rs"), |(module, _)| module)
@@ -198,7 +198,7 @@ fn code(text: &str) -> String {
 fn literal_end(letters: &[char], at: usize) -> usize {
     let is = |offset: usize, letter: char| letters.get(at + offset) == Some(&letter);
     let until = |from: usize, end: &[char]| {
-        (from..letters.len()).find(|&place| letters[place..].starts_with(end)).map_or(letters.len(), |p| p + end.len())
+        (from..letters.len()).find(|&index| letters[index..].starts_with(end)).map_or(letters.len(), |p| p + end.len())
     };
     if is(0, '/') && is(1, '/') {
         return until(at, &['\n']).saturating_sub(1).max(at);
@@ -217,11 +217,11 @@ fn literal_end(letters: &[char], at: usize) -> usize {
         }
     }
     if is(0, '"') {
-        let mut place = at + 1;
-        while place < letters.len() && letters[place] != '"' {
-            place += if letters[place] == '\\' { 2 } else { 1 };
+        let mut index = at + 1;
+        while index < letters.len() && letters[index] != '"' {
+            index += if letters[index] == '\\' { 2 } else { 1 };
         }
-        return (place + 1).min(letters.len());
+        return (index + 1).min(letters.len());
     }
     if is(0, '\'') && (is(1, '\\') || is(2, '\'')) {
         return if is(1, '\\') { until(at + 3, &['\'']) } else { at + 3 };

@@ -19,9 +19,9 @@ use figures::Figures;
 use scenes::{FalseFailures, IdleTraffic};
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// Up to this size every scene runs by default.
+/// Up to this cluster size, every scene runs by default.
 const MAX_DEFAULT_NODES: usize = 100;
-/// Up to this size every scene runs if the size is asked for.
+/// Up to this cluster size, every scene runs if `SWIM_NODES` selects the size.
 const MAX_FULL_RUN_NODES: usize = 1000;
 
 #[test]
@@ -217,7 +217,7 @@ fn repeat_runs(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Dura
     [all[all.len() / 2], all[0], all[all.len() - 1]]
 }
 
-/// A node or its host is killed: measures the time until all know it.
+/// Kills a node or its host, and measures the time until all nodes have detected it.
 fn killed(seed: u64, nodes: usize, host: bool) -> SceneResult {
     let all = repeat_runs(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
     let [median, least, most] = all.map(secs);

@@ -18,7 +18,8 @@ pub struct IdleTraffic {
     pub stream_bytes: f64,
 }
 
-/// All nodes start within a second, and join one of the first three. Returns the time until all know all.
+/// All nodes start within a second, and join one of the first three. Returns the time until the membership has
+/// converged.
 pub fn gather(seed: u64, nodes: usize) -> Duration {
     let mut world = World::new(seed);
     let mut starts: Vec<_> = (0..nodes).map(|_| Duration::from_secs(1).mul_f64(world.rng.fraction())).collect();
@@ -86,7 +87,7 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
         "no other member fails"
     );
     let first = world.log.first().expect("a member hears of it").at;
-    // By memberlist's formula: a probe fails, and then a suspicion runs out.
+    // memberlist's lower bound: a probe must fail, and then the suspicion must time out.
     assert!(first.since(killed) >= world.profile.suspicion_min(nodes));
     assert!(world.now.since(killed) <= 6 * world.profile.probe_interval + world.profile.suspicion_max(nodes));
     [first.since(killed), world.now.since(killed)]
@@ -100,8 +101,8 @@ pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     world.leave(chosen);
     let departed = world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
     let others = |world: &World| world.log.iter().filter(|line| line.observer != chosen).count();
-    let told = |world: &World| world.log.len() >= nodes - 1 && others(world) == nodes - 1;
-    world.until(MINUTE, told).expect("every node knows it");
+    let all_notified = |world: &World| world.log.len() >= nodes - 1 && others(world) == nodes - 1;
+    world.until(MINUTE, all_notified).expect("every node knows it");
     let known = world.log.last().expect("a member hears of it").at.since(began);
     world.kill(chosen);
     world.pass(MINUTE);
@@ -143,8 +144,8 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
     took
 }
 
-/// A node leaves, and restarts through a new node that has never heard of it. Returns the time until all have it again;
-/// no node may lose it after that.
+/// A node leaves, restarts, and rejoins through a new node that has no record of it. Returns the time until all nodes
+/// consider it alive. None may consider it dead after that.
 pub fn reboot(seed: u64, nodes: usize) -> Duration {
     let mut world = World::converged(seed, nodes);
     let chosen = world.rng.below(nodes);
@@ -217,11 +218,11 @@ pub fn recover_under_loss(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     };
     world.until(3 * MINUTE, gone).expect("all believe it dead");
     world.cut = false;
-    let (began, told) = (world.now, world.log.len());
+    let (began, log_length) = (world.now, world.log.len());
     world.until(10 * MINUTE, World::is_settled).expect("all take it back");
     assert!(world.is_consistent());
-    let back = world.log[told..].iter().filter(|line| (line.change, line.subject) == (Change::Joined, victim));
-    // Only the last return that each node saw.
+    let back = world.log[log_length..].iter().filter(|line| (line.change, line.subject) == (Change::Joined, victim));
+    // Keeps only the last time that each node saw the member return.
     let last: HashMap<_, _> = back.map(|line| (line.observer, line.at)).collect();
     let mut spans: Vec<_> = last.into_values().map(|at| at.since(began)).collect();
     spans.sort();

@@ -27,7 +27,7 @@ pub enum Change {
     Conflict,
 }
 
-/// A notice: the node that got it, the member it is about, and the time.
+/// A membership notification: the node that received it, the member that it is about, and the time.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEntry {
     pub at: Time,
@@ -36,7 +36,7 @@ pub struct LogEntry {
     pub subject: usize,
 }
 
-/// The delegate of each node. It only stores the notices.
+/// The memberlist delegate of each node. It only stores the notifications.
 #[derive(Default)]
 struct Recorder(Vec<(Change, usize)>);
 
@@ -293,7 +293,7 @@ impl World {
         Some((member.state, member.incarnation, member.meta.clone()))
     }
 
-    /// Whether the nodes together consider the right number of members alive.
+    /// A fast check for convergence: whether the total number of members that the nodes consider alive is right.
     pub fn is_settled(&self) -> bool {
         self.pairs == self.up * (self.up - 1)
     }
@@ -303,7 +303,7 @@ impl World {
         let up: Vec<_> = self.nodes.iter().map(|node| node.up).collect();
         self.nodes.iter().filter(|node| node.up).all(|node| {
             let mut there = node.swim.members().filter(|member| !member.state.is_gone());
-            // Compared by address: parsing the names of a large cluster took longer than simulating it.
+            // Compares addresses, because parsing the names of a large cluster takes longer than simulating it.
             let all = there.all(|member| member.socket().and_then(node_at).is_some_and(|other| up[other]));
             all && node.swim.present_others() == self.up - 1
         })
@@ -525,7 +525,8 @@ impl World {
         }
     }
 
-    /// Schedules the next call, and sometimes contacts a random lost member: the more are lost, the more often.
+    /// Schedules the next reconnect attempt, and may contact a random failed member. The probability grows with the
+    /// number of failed members.
     fn reconnect(&mut self, node: usize) {
         self.at(self.now + Duration::from_secs(30), node, SimEvent::Reconnect);
         let Node { failed, sees, rng, .. } = &mut self.nodes[node];

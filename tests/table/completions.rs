@@ -63,7 +63,7 @@ try initctl check _initctl.b
 try initctl logs --root ru
 try initctl logs --root = ru
 ";
-    let Some(said) = answer("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
+    let Some(output) = answer("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
     let expected = [
         "status start",
         "boot-chart",
@@ -78,10 +78,11 @@ try initctl logs --root = ru
         "run",
         "run",
     ];
-    assert_eq!(said.lines().collect::<Vec<_>>(), expected);
+    assert_eq!(output.lines().collect::<Vec<_>>(), expected);
 }
 
-/// In a container, root can write the files that `--root` and `--pid` read, so their contents must not be executed.
+/// In a container, root can write the files that `--root` and `--pid` read, so completion must not execute their
+/// contents.
 #[test]
 fn bash_expands_no_name() {
     let dir = TempRoot::new("expands");
@@ -94,8 +95,8 @@ COMP_WORDS=(initctl status go) COMP_CWORD=2
 _initctl initctl go status
 echo \"${COMPREPLY[*]}\"
 ";
-    let Some(said) = answer("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
-    assert_eq!(said, "go$(touch${IFS}$NODE/pwned)\n");
+    let Some(output) = answer("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
+    assert_eq!(output, "go$(touch${IFS}$NODE/pwned)\n");
     assert!(!std::path::Path::new(&dir.path("pwned")).exists());
 }
 
@@ -113,8 +114,8 @@ try 'initctl completions z'
 try 'initctl help boo'
 try 'initctl boot-chart --te'
 ";
-    let Some(said) = answer("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
-    let lines: Vec<&str> = said.lines().filter(|line| !line.is_empty()).collect();
+    let Some(output) = answer("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
+    let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let expected = [
         "start status",
         "gossip",
@@ -146,6 +147,6 @@ try 'initctl completions z' 'completions zsh'
 try 'initctl logs --foll' '--follow'
 zpty -d z
 ";
-    let Some(said) = answer("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
-    assert_eq!(said.lines().count(), 5, "{said}");
+    let Some(output) = answer("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
+    assert_eq!(output.lines().count(), 5, "{output}");
 }

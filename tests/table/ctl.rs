@@ -178,7 +178,7 @@ fn check_reads_the_folder_in_name_order() {
     fs::write(units_dir.join("30.toml.old"), "not read").expect("written");
     let good = (0, "2 units, order: a, b\n".to_owned(), String::new());
     assert_eq!(run(&["check", "--root", dir.root()]), good);
-    // Checked as part of the whole table: alone it would be invalid, because its b has no exec.
+    // The file is checked as part of the whole table. Alone it would be invalid, because its unit `b` has no `exec`.
     assert_eq!(run(&["check", "--root", dir.root(), &units_dir.join("20.toml").display().to_string()]), good);
 }
 
@@ -242,7 +242,7 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     fs::write(&path, "[Unit]\nAfter=network.target\n\n[Service]\nExecStart=/usr/bin/web -p 80\nRestart=always\n")
         .expect("written");
     let path = path.display().to_string();
-    let (code, table, told) = run(&["check", &path]);
+    let (code, table, stderr) = run(&["check", &path]);
     assert_eq!(
         (code, table.as_str()),
         (78, "[unit.web]\nexec = [\"/usr/bin/web\", \"-p\", \"80\"]\nrestart = \"always\"\n")
@@ -250,10 +250,10 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     let cause = format!(
         "{path}:1:1: unable to read this file: it is a unit file of systemd; \"initctl check\" of this file prints it as a unit table\n"
     );
-    assert!(told.starts_with(&cause) && told.lines().count() == 2, "{told}");
+    assert!(stderr.starts_with(&cause) && stderr.lines().count() == 2, "{stderr}");
     assert!(
-        told.ends_with("standard output has it as a unit table: write that into a file that ends in .toml\n"),
-        "{told}"
+        stderr.ends_with("standard output has it as a unit table: write that into a file that ends in .toml\n"),
+        "{stderr}"
     );
     fs::write(&path, table).expect("written");
     assert_eq!(run(&["check", &path]), (0, "1 unit: web\n".to_owned(), String::new()));
@@ -285,11 +285,11 @@ fn check_reads_the_files_of_the_environment() {
         ),
     ] {
         fs::write(&file, format!("A=1\n{second}\n{lines}")).expect("written");
-        let said = run(&["check", "--root", dir.root()]);
-        let mistake = cause.map(|cause| format!("initctl: error: unable to read {}: {cause}\n", of("a")));
+        let outcome = run(&["check", "--root", dir.root()]);
+        let message = cause.map(|cause| format!("initctl: error: unable to read {}: {cause}\n", of("a")));
         let code = if cause.is_some() { 78 } else { 0 };
-        let expected = (code, "3 units, order: a, b, c\n".to_owned(), mistake.unwrap_or_default() + &missing);
-        assert_eq!(said, expected, "{:.40}", second);
+        let expected = (code, "3 units, order: a, b, c\n".to_owned(), message.unwrap_or_default() + &missing);
+        assert_eq!(outcome, expected, "{:.40}", second);
     }
 }
 
@@ -548,8 +548,8 @@ fn watching_shows_every_change() {
     drop(child.wait());
 }
 
-/// PID 1 may have been replaced by an earlier version, which does not hold the lock. A free lock then does not mean
-/// that it has ended.
+/// PID 1 may have re-executed an older version, which does not hold the lock. A free lock then does not mean that it
+/// has exited.
 #[test]
 fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
     let dir = TempRoot::new("free-lock");
@@ -559,13 +559,13 @@ fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
     let pid = child.id().to_string();
     let earlier = document("up", Duration::ZERO);
     let held = Status { lock: Some("notify/lock".to_owned()), ..earlier.clone() };
-    let said = [earlier, held].map(|status| {
+    let outcomes = [earlier, held].map(|status| {
         dir.put(&status.to_json());
         run(&["start", "gossip", "--root", dir.root(), "--pid", &pid])
     });
     drop(child.kill());
     drop(child.wait());
-    let [earlier, held] = said;
+    let [earlier, held] = outcomes;
     assert!(earlier.0 == 111 && earlier.2.contains("it does not wait for USR1"), "{}", earlier.2);
     assert!(held.0 == 111 && held.2.contains("the PID 1 that wrote the document has ended"), "{}", held.2);
 }

@@ -111,7 +111,7 @@ fn lines_since_a_time_are_all_shown() {
     node.put("web.log", &("2020-01-31T12:00:00.000Z old\n".to_owned() + &many));
     assert_eq!(node.run("web --since 2026-01-31"), shown(&many));
     assert_eq!(node.run("web --since=2026-01-31 --tail 1"), shown(&at(29, "x")));
-    // A duration means that long ago, as in docker and kubectl.
+    // A duration is relative to now, as in docker and kubectl.
     assert_eq!(node.run("web.service --since 1s"), shown(""));
     assert!(node.run("web --since soon").2.contains("\"soon\" is not a time (it is \"10m\", "));
 }
@@ -204,10 +204,10 @@ fn many_units_take_many_descriptors() {
         node.put(&format!("u{unit}.log"), &at(unit, "ready"));
         all.push_str(&format!("u{unit} | {}", at(unit, "ready")));
     }
-    let mut words = vec!["-c", "ulimit -Sn 20; exec \"$@\"", "bash"];
+    let mut arguments = vec!["-c", "ulimit -Sn 20; exec \"$@\"", "bash"];
     let command = node.command("");
-    words.extend([command.get_program()].into_iter().chain(command.get_args()).filter_map(|word| word.to_str()));
-    let output = Command::new("bash").args(words).output().expect("bash");
+    arguments.extend([command.get_program()].into_iter().chain(command.get_args()).filter_map(|word| word.to_str()));
+    let output = Command::new("bash").args(arguments).output().expect("bash");
     assert_eq!((String::from_utf8_lossy(&output.stdout).as_ref(), output.stderr.as_slice()), (all.as_str(), &b""[..]));
 }
 

@@ -22,19 +22,19 @@ fn files(texts: &[&str]) -> Vec<(String, String)> {
 
 /// The table from these files, which must have no errors.
 fn good(texts: &[&str]) -> Table {
-    parse_table(&files(texts)).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"))
+    parse_table(&files(texts)).unwrap_or_else(|errors| panic!("{errors:#?}"))
 }
 
 /// The errors in these files.
-fn mistakes(texts: &[&str]) -> Vec<String> {
+fn errors(texts: &[&str]) -> Vec<String> {
     parse_table(&files(texts)).err().unwrap_or_default().iter().map(ToString::to_string).collect()
 }
 
 /// Compares the errors in the golden file `NAME.toml` with `NAME.txt`.
-fn golden_mistakes(name: &str) {
+fn assert_golden_errors(name: &str) {
     let file = (format!("{name}.toml"), golden(&format!("{name}.toml")));
-    let mistakes = parse_table(&[file]).expect_err("the file has mistakes");
-    let text: String = mistakes.iter().map(|mistake| format!("{mistake}\n")).collect();
+    let errors = parse_table(&[file]).expect_err("the file has mistakes");
+    let text: String = errors.iter().map(|error| format!("{error}\n")).collect();
     assert_golden(&format!("{name}.txt"), &text);
 }
 
@@ -45,41 +45,42 @@ fn the_tables_of_the_docs_are_good() {
             page.split("```toml\n").skip(1).filter_map(|rest| rest.split_once("```").map(|(text, _)| text)).collect();
         assert!(!examples.is_empty());
         for text in examples {
-            assert_eq!(mistakes(&[text]), Vec::<String>::new(), "{text}");
+            assert_eq!(errors(&[text]), Vec::<String>::new(), "{text}");
         }
     }
 }
 
 #[test]
 fn every_mistake_at_once() {
-    golden_mistakes("units-mistakes");
+    assert_golden_errors("units-mistakes");
 }
 
 #[test]
 fn broken_lines_and_what_stands_between_them() {
-    golden_mistakes("units-broken");
+    assert_golden_errors("units-broken");
 }
 
 #[test]
 fn mistakes_from_other_formats_are_explained() {
-    golden_mistakes("units-slips");
+    assert_golden_errors("units-slips");
 }
 
 #[test]
 fn mistakes_of_what_shapes_a_process() {
-    golden_mistakes("units-process");
+    assert_golden_errors("units-process");
 }
 
 #[test]
 fn mistakes_of_what_keeps_a_unit_going() {
-    golden_mistakes("units-upkeep");
+    assert_golden_errors("units-upkeep");
 }
 
-/// The list that the parser suggests for a command given as a single string, and the command that this list results in.
+/// For a command given as a single string: the list that the parser suggests instead, and the command that this list
+/// parses to.
 fn offered(text: &str) -> Option<(String, Vec<String>)> {
     let file = ("a.toml".to_owned(), format!("[unit.a]\nexec = '''\n{text}'''\n"));
-    let mistakes = parse_table(&[file]).expect_err("one text is no command");
-    let line = mistakes[0].suggestion.as_deref()?.strip_prefix("write a list: ")?;
+    let errors = parse_table(&[file]).expect_err("one text is no command");
+    let line = errors[0].suggestion.as_deref()?.strip_prefix("write a list: ")?;
     let exec = good(&[&format!("[unit.a]\n{line}\n")]).units[0].exec.clone();
     Some((line.to_owned(), exec))
 }
@@ -101,7 +102,8 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
         "exec printf %s, a",
     ] {
         let (line, exec) = offered(text).unwrap_or_else(|| panic!("nothing is offered for {text}"));
-        let run = |program: &str, words: &[String]| Command::new(program).args(words).output().expect("it runs");
+        let run =
+            |program: &str, arguments: &[String]| Command::new(program).args(arguments).output().expect("it runs");
         let (wanted, got) = (run("sh", &["-c".to_owned(), text.to_owned()]), run(&exec[0], &exec[1..]));
         assert!(wanted.status.success(), "{text}: {wanted:?}");
         assert_eq!(got, wanted, "{text}: {line}");
@@ -126,8 +128,11 @@ fn pass_env_alone_passes_the_clusters_key_to_units_of_other_users() {
     let key = "\"CLUSTER_AUTH_KEY\"";
     assert_eq!(good(&[&unit("www", key)]).units[0].attributes.pass_env, ["CLUSTER_AUTH_KEY"]);
     for (user, passed) in [("root", key), ("www", "\"TZ\", \"CLUSTER_AUTH_KEY\""), ("www", "")] {
-        let told = mistakes(&[&unit(user, passed)]);
-        assert!(told[0].contains("pass-env of unit web: all of PID 1's environment is passed"), "{user}: {told:?}");
+        let messages = errors(&[&unit(user, passed)]);
+        assert!(
+            messages[0].contains("pass-env of unit web: all of PID 1's environment is passed"),
+            "{user}: {messages:?}"
+        );
     }
 }
 
@@ -338,7 +343,7 @@ fn a_later_file_changes_the_keys_that_it_says() {
     assert_eq!(table.units[0].stop_timeout, Duration::from_secs(3));
     assert!(!table.units[1].enabled);
     assert_eq!(
-        mistakes(&[base, "[unit.gosip]\nenabled = false"]),
+        errors(&[base, "[unit.gosip]\nenabled = false"]),
         [
             "1.toml:1:7: unable to read unit gosip: it has no exec; did you mean unit gossip? Else write exec = [\"prog\", \"arg\"]"
         ]
@@ -348,7 +353,7 @@ fn a_later_file_changes_the_keys_that_it_says() {
 #[test]
 fn mistakes_come_in_the_order_of_files_and_lines() {
     assert_eq!(
-        mistakes(&["[unit.a]\nexec = [\"a\"]\nkil = 1", "[unit.b]\n\nexec = [\"b\"]\n  wants = [\"ä\", 1]"]),
+        errors(&["[unit.a]\nexec = [\"a\"]\nkil = 1", "[unit.b]\n\nexec = [\"b\"]\n  wants = [\"ä\", 1]"]),
         [
             "0.toml:3:1: unable to read unit a: unknown key \"kil\"; did you mean \"kill\"?",
             "1.toml:4:12: unable to read wants of unit b: there is no unit \"ä\"; remove it",
@@ -368,7 +373,7 @@ fn too_many_units() {
     let table = |count: usize| (0..count).map(|n| format!("[unit.u{n}]\nexec = [\"x\"]\n")).collect::<String>();
     assert_eq!(good(&[&table(MAX_UNITS)]).units.len(), MAX_UNITS);
     assert_eq!(
-        mistakes(&[&table(MAX_UNITS + 40)]),
+        errors(&[&table(MAX_UNITS + 40)]),
         [format!(
             "0.toml:{}:7: unable to read unit u{MAX_UNITS}: there are more than {MAX_UNITS} units; remove some",
             2 * MAX_UNITS + 1
@@ -381,19 +386,19 @@ fn a_table_full_of_mistakes_is_not_compared_with_itself() {
     let text: String = (0..105)
         .map(|number| format!("[unit.unit{number:03}]\nexec = [\"a\"]\nneeds = [\"unnit{number:03}\"]\n"))
         .collect();
-    let told: Vec<_> = mistakes(&[&text]).iter().map(|mistake| mistake.contains("did you mean")).collect();
-    assert_eq!(told, [[true; 100].as_slice(), &[false; 5]].concat());
+    let messages: Vec<_> = errors(&[&text]).iter().map(|error| error.contains("did you mean")).collect();
+    assert_eq!(messages, [[true; 100].as_slice(), &[false; 5]].concat());
 }
 
 #[test]
 fn files_that_are_no_tables() {
     assert_eq!(
-        mistakes(&[&"#".repeat((8 << 20) + 1), "[unit.a]\nexec = [\"a\"]\nneeds = [\"b\"]"]),
+        errors(&[&"#".repeat((8 << 20) + 1), "[unit.a]\nexec = [\"a\"]\nneeds = [\"b\"]"]),
         ["0.toml:1:1: unable to read this file: the files of a table may have 8 MiB together; is it a unit table?"]
     );
     // Nested so deeply that a recursive parser would overflow its stack.
     for deep in [format!("a{} = 1", ".a".repeat(100_000)), format!("a = {}", "[".repeat(100_000))] {
-        assert_eq!(mistakes(&[&deep]).len(), 1);
+        assert_eq!(errors(&[&deep]).len(), 1);
     }
 }
 
@@ -408,14 +413,14 @@ fn the_page_about_units() {
 #[test]
 fn letters_that_only_look_like_syntax_are_named() {
     for text in ["[unit.a]\nexec = [“a”]", "[unit.a]\nexec = [\"a”]", "[unit.a]\nexec\u{a0}= [\"a\"]"] {
-        let told = mistakes(&[text]);
-        assert!(told.len() == 1 && told[0].starts_with("0.toml:2:"), "{told:?}");
+        let messages = errors(&[text]);
+        assert!(messages.len() == 1 && messages[0].starts_with("0.toml:2:"), "{messages:?}");
         let advice = if text.contains('”') {
             "typographic quotes: write \""
         } else {
             "a no-break space: write an ordinary one"
         };
-        assert!(told[0].contains(advice), "{told:?}");
+        assert!(messages[0].contains(advice), "{messages:?}");
     }
 }
 
@@ -424,7 +429,7 @@ fn what_is_there_twice_is_named_with_its_first_place() {
     let text =
         "[unit.a]\nexec = [\"a\"]\nnice = 1\nexec = [\"b\"]\n[unit.b]\nexec = [\"b\"]\n[ unit . \"a\" ]\nnice = 2\n";
     assert_eq!(
-        mistakes(&[text]),
+        errors(&[text]),
         [
             "0.toml:4:1: unable to read this line: \"exec\" is there twice; keep this one or that of line 2",
             "0.toml:7:10: unable to read this line: [unit.a] is there twice; put its keys below line 1, where it is first",
@@ -434,7 +439,7 @@ fn what_is_there_twice_is_named_with_its_first_place() {
 }
 
 /// The warnings about a table that is valid but probably wrong.
-fn doubted(text: &str) -> Vec<String> {
+fn warnings_of(text: &str) -> Vec<String> {
     lint(&files(&[text])).iter().map(ToString::to_string).collect()
 }
 
@@ -459,7 +464,7 @@ fn what_is_probably_not_meant() {
         wants = [\"db\"]
     ";
     assert_eq!(
-        doubted(text),
+        warnings_of(text),
         [
             "0.toml:6:9: exec of unit web has $PORT in it, and no shell expands it; write exec = [\"sh\", \"-c\", \"exec web \\\"--port=$PORT\\\"\"]",
             "0.toml:7:18: needs of unit web has db, which is switched off: web waits until it is started; write \"db?\" to start without it, or remove enabled = false from unit db",
@@ -467,7 +472,7 @@ fn what_is_probably_not_meant() {
         ]
     );
     assert_eq!(
-        doubted(
+        warnings_of(
             "[unit.a]\nexec = [\"sleep 100\"]\n[unit.b]\nexec = [\"cd /srv && ./run\"]\n[unit.c]\nexec = [\"a\", \"b c\"]"
         ),
         [
@@ -485,7 +490,7 @@ fn what_is_probably_not_meant() {
     let units = commands.iter().enumerate().map(|(at, exec)| format!("[unit.u{at}]\nexec = {exec}\n"));
     let operator = |operator| format!("has \"{operator}\" in it, which is an argument where there is no shell");
     assert_eq!(
-        doubted(&units.collect::<String>()),
+        warnings_of(&units.collect::<String>()),
         [
             format!("0.toml:2:1: exec of unit u0 {}; write exec = [\"nginx\"]", operator("&")),
             format!(
@@ -498,7 +503,7 @@ fn what_is_probably_not_meant() {
             ),
         ]
     );
-    assert_eq!(doubted("[unit.a]\nexec = [\"$A\"]\nneeds = [\"b\"]"), Vec::<String>::new(), "it has a mistake");
+    assert_eq!(warnings_of("[unit.a]\nexec = [\"$A\"]\nneeds = [\"b\"]"), Vec::<String>::new(), "it has a mistake");
 }
 
 #[test]
@@ -506,7 +511,7 @@ fn a_command_with_variables_is_offered_as_one_that_expands_them() {
     let text = "[unit.a]\nexec = [\"printf\", \"<%s>\", \"a $HOME_OF_A \\\"`$$ ${X} \\\\\", \"it's $1\", \"\"]\n";
     let line = lint(&files(&[text]))[0].suggestion.clone().expect("a suggestion");
     let exec = good(&[&format!("[unit.a]\n{}\n", line.strip_prefix("write ").expect("a line"))]).units[0].exec.clone();
-    let said =
+    let message =
         Command::new(&exec[0]).args(&exec[1..]).env("HOME_OF_A", "b  c").env("X", "*").output().expect("it runs");
-    assert_eq!(String::from_utf8_lossy(&said.stdout), "<a b  c \"`$$ * \\><it's $1><>");
+    assert_eq!(String::from_utf8_lossy(&message.stdout), "<a b  c \"`$$ * \\><it's $1><>");
 }

@@ -12,7 +12,7 @@ fn text() -> String {
 
 #[test]
 fn it_is_good() {
-    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
+    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let name = |id: clusteros_init::unit::UnitId| table.units[id.index()].name.as_str();
     let order: Vec<&str> = table.order().into_iter().map(name).collect();
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
@@ -21,7 +21,7 @@ fn it_is_good() {
 /// `gossipd` does not need the cluster key.
 #[test]
 fn gossip_does_not_inherit_the_key_of_the_cluster() {
-    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|mistakes| panic!("{mistakes:#?}"));
+    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let gossip = table.units.iter().find(|unit| unit.name == "gossip").expect("the unit");
     assert!(gossip.attributes.clear_env && !gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
 }
@@ -45,11 +45,11 @@ fn damaged_bytes_never_panic() {
                 assert_eq!(table.order().len(), table.units.len(), "round {round}");
                 good += 1;
             }
-            Err(mistakes) => {
-                assert!(!mistakes.is_empty(), "round {round}: refused without a reason");
-                for mistake in mistakes {
-                    assert!((1..=lines).contains(&mistake.line) && mistake.column >= 1, "round {round}: {mistake}");
-                    assert!(!mistake.to_string().contains('\n'), "round {round}: {mistake}");
+            Err(errors) => {
+                assert!(!errors.is_empty(), "round {round}: refused without a reason");
+                for error in errors {
+                    assert!((1..=lines).contains(&error.line) && error.column >= 1, "round {round}: {error}");
+                    assert!(!error.to_string().contains('\n'), "round {round}: {error}");
                 }
                 bad += 1;
             }

@@ -173,7 +173,7 @@ fn what_was_written_reads_back_equal() {
         let back: Status = serde_json::from_str(&status.to_json()).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(back, status);
     }
-    // Unknown members, as a newer version may write them, are ignored.
+    // Unknown JSON fields, which a newer version may write, are ignored.
     let text = status(&[], None).to_json().replacen('{', "{\"new\":{\"x\":[1]},", 1);
     assert!(serde_json::from_str::<Status>(&text).is_ok());
 }

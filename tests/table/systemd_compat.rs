@@ -10,12 +10,12 @@ use crate::golden::{assert_golden, golden};
 /// Runs a command line. Returns it with its output and exit code, as in a terminal session. A `_` in `line`
 /// is a space within a word.
 fn session(root: &str, line: &str) -> String {
-    let mut words = line.split(' ').map(|word| word.replace('_', " "));
-    let program = words.next().unwrap_or_default();
+    let mut arguments = line.split(' ').map(|word| word.replace('_', " "));
+    let program = arguments.next().unwrap_or_default();
     let output = Command::new(env!("CARGO_BIN_EXE_initctl"))
         .arg0(format!("/usr/bin/{program}"))
         .arg(format!("--root={root}"))
-        .args(words)
+        .args(arguments)
         .stdin(Stdio::null())
         .output()
         .unwrap_or_else(|e| panic!("unable to run {program}: {e}"));

@@ -28,7 +28,7 @@ const MAX_FULLY_CHECKED_NODES: usize = 100;
 /// The start of the simulation, in seconds since 1970.
 pub const START_UNIX_SECS: u64 = 1_800_000_000;
 
-/// Minimum interval between turns while the membership keeps changing.
+/// The minimum interval between reconcile passes while the membership keeps changing.
 pub const TURN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port of every gossip.
@@ -45,7 +45,7 @@ pub struct Agent {
     /// Number of moves to another mesh address.
     pub moves: usize,
     pub is_running: bool,
-    /// Counts the reconcilers of this machine. The answers to an earlier one are dropped.
+    /// Incremented at each restart of the reconciler. Answers to an earlier run are dropped.
     pub run: u64,
     /// Whether the agent is connected to its gossip.
     pub is_connected: bool,
@@ -58,11 +58,11 @@ pub struct Agent {
     pub reply: Option<Reply>,
     /// The value of `run` when the last command arrived.
     pub commanded_run: Option<u64>,
-    /// The number of its statements in the last note of the journal.
+    /// The number of its membership statements at the last journal entry.
     pub noted: Option<usize>,
-    /// A thief's agent ignores every statement about the expulsion of this node id.
+    /// If the node is stolen: the node id whose expulsion its agent ignores.
     pub ignores: Option<String>,
-    /// A thief's agent reports that it keeps the old key for older nodes, so that the others wait for it.
+    /// Whether a stolen node falsely reports that it keeps the old key for older nodes, so that the others wait for it.
     pub stalls: bool,
 }
 
@@ -108,8 +108,8 @@ impl Disk {
         Disk { keyring, own, ring, seeds, stored: None, expelled, configured, join, is_older: false }
     }
 
-    /// A copy of this disk in a machine called `name`. Under another name the node is neither settled nor has a first
-    /// record.
+    /// A copy of this disk in a machine called `name`. Under a different name, the node's address is not settled and it
+    /// has no first record.
     pub fn copy(&self, name: &Name) -> Disk {
         let mut copy = self.clone();
         if copy.own.name != name.to_string() {
@@ -193,8 +193,8 @@ impl Agent {
         gossip_tags(self.reconciler.tags())
     }
 
-    /// Checks that a comparison of all peers finds nothing to do for those that `operations` have just changed. For
-    /// other peers another endpoint may be due.
+    /// Checks that a full diff finds nothing left to do for the peers that `operations` have just changed. Other peers
+    /// may be due for their next endpoint.
     fn assert_complete(&self, operations: &[Operation], now: Now) {
         let members = self.reconciler.members().map_or(0, <[_]>::len);
         if members > MAX_FULLY_CHECKED_NODES {
@@ -214,7 +214,7 @@ impl Agent {
 impl Cluster {
     /// Passes an event to the agent `at` if it runs, and performs the actions that follow.
     pub(super) fn handle(&mut self, at: usize, event: Event) {
-        // A new reconciler has its first turn before its first event.
+        // A new reconciler has pending actions before its first event.
         self.drain(at);
         if self.runs(at) {
             self.agents[at].reconciler.handle(clocks(self.world.now), event);
@@ -359,7 +359,8 @@ impl Cluster {
             // Probes get no answer, so the reconciler tries the endpoints in turn.
             Action::Log(_) | Action::Probe(_) => {}
             Action::SubnetFull => panic!("node {at}: there are more addresses than nodes"),
-            // A simulated machine keeps its address, its clock and its link while it runs, and none is of 7fafa6c.
+            // A simulated machine never changes its address, clock or link while it runs, and none runs version
+            // 7fafa6c.
             Action::Advertise(_) | Action::WakePeers | Action::ReviveLink | Action::FetchExpelled(_) => {
                 panic!("node {at} has no reason for {action:?}")
             }

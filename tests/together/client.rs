@@ -18,7 +18,7 @@ pub struct Call {
     purpose: Purpose,
 }
 
-/// The purpose of a request. It decides which event is made of the answer.
+/// The purpose of a request, which determines the event for its response.
 #[derive(Clone, Copy)]
 pub enum Purpose {
     SetKey(KeyUse),
@@ -65,10 +65,10 @@ impl Cluster {
         if !fields.is_empty() {
             out.fields(fields);
         }
-        link.inspect(|link| self.world.say(at, *link, &out.into_bytes()));
+        link.inspect(|link| self.world.client_send(at, *link, &out.into_bytes()));
     }
 
-    /// Has the gossip of `at` send one of Serf's steps to every member.
+    /// Makes the gossip of `at` broadcast one of Serf's key commands.
     pub(super) fn broadcast(&mut self, at: usize, purpose: Purpose, step: KeyStep, key: &Secret) {
         self.call(at, purpose, &format!("{}-key", step.word()), &mut [("Key", &key.text().as_str())]);
     }
@@ -91,7 +91,7 @@ impl Cluster {
                 events.extend(call.purpose.failed());
                 continue;
             };
-            let objects = split(self.world.told(at, link));
+            let objects = split(self.world.client_received(at, link));
             let mut answer = objects.iter().map(|object| Value::of(object)).skip(1);
             match answer.next() {
                 Some(header) => {
@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Closes an RPC connection.
     pub(super) fn hang_up(&mut self, at: usize, link: ConnectionId) {
-        self.world.told.remove(&(at, link));
+        self.world.client_received.remove(&(at, link));
         self.world.handle(at, node::Event::Disconnected { conn_id: link, why: None, refused: false });
     }
 }

@@ -39,7 +39,7 @@ pub struct Cost {
     pub dropped: usize,
     pub netlink: usize,
     /// The bytes that gossip sent until then.
-    pub said: u64,
+    pub sent_bytes: u64,
 }
 
 /// The simulated cluster.
@@ -64,12 +64,12 @@ pub struct Cluster {
     copies: Vec<(usize, usize)>,
     /// The direct requests and responses that are under way.
     pub(super) in_flight: Vec<InFlight>,
-    /// What has happened since the oracles last looked; `None` without oracles.
+    /// The events since the oracles' last check; `None` without oracles.
     pub(super) journal: Option<Vec<Note>>,
     /// The bug to inject into the agents.
     pub(super) regression: Option<Regression>,
     profile: Profile,
-    /// Minimum interval between turns of the agents.
+    /// The minimum interval between reconcile passes of the agents.
     pace: Duration,
 }
 
@@ -200,7 +200,7 @@ impl Cluster {
     /// Ends the gossip of a node without a leave.
     pub(super) fn stop_gossip(&mut self, at: usize) {
         self.world.kill(at);
-        self.world.told.retain(|(host, _), _| *host != at);
+        self.world.client_received.retain(|(host, _), _| *host != at);
         self.agents[at].calls.iter_mut().for_each(|call| call.link = None);
     }
 
@@ -273,8 +273,8 @@ impl Cluster {
         self.settle(began);
     }
 
-    /// Slows gossip down to one probe in ten seconds. This simulates days ten times as fast, and does not delay the
-    /// return of lost nodes.
+    /// Slows gossip down to one probe in ten seconds. This makes long simulations ten times as fast, and does not delay
+    /// the return of failed nodes.
     pub fn with_slow_gossip(mut self) -> Cluster {
         let (probe_interval, push_pull_interval) = (Duration::from_secs(10), Duration::from_secs(300));
         self.profile = Profile { probe_interval, push_pull_interval, ..LAN };
@@ -331,7 +331,7 @@ impl Cluster {
                 homes[moved]
             );
             let operator = homes[self.rng.below(nodes)];
-            // Gossip also knows no lost member on a node that has restarted alone.
+            // A node that has restarted in isolation does not know any failed member either.
             let node = self.world.hosts[operator].node.as_ref().expect("it runs");
             let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
             assert!(forgotten || hours < 24, "gossip forgets after a day");
@@ -384,7 +384,7 @@ impl Cluster {
         running.map(|agent| agent.reconciler.own().keyring.to_string()).collect()
     }
 
-    /// Simulates time in which little happens, with fewer turns of the agents.
+    /// Simulates a quiet period, with fewer reconcile passes to save time.
     fn rest(&mut self, span: Duration) {
         // Each poll of an absent node costs a key exchange, so the agents skip most of them until the last minutes.
         let coarse_span = span.saturating_sub(10 * MINUTE);
@@ -483,8 +483,8 @@ impl Cluster {
         });
     }
 
-    /// Up to three other nodes among the first `through`. With a single one that is down, the node would be alone until
-    /// its next try.
+    /// Up to three other nodes among the first `through`. With a single seed that is down, the node would stay isolated
+    /// until its next retry.
     fn seeds(&mut self, at: usize, through: Option<usize>) -> Vec<String> {
         let Some(others) = through.filter(|others| *others > 0) else { return Vec::new() };
         let first = self.rng.below(others);
@@ -513,7 +513,7 @@ impl Cluster {
         }
     }
 
-    /// Passes to the agent `at` what has happened since its last turn. `reads`: it reads the membership in any case.
+    /// Passes pending events to the agent `at`. With `reads`, it reads the membership even if that is unchanged.
     fn turn(&mut self, at: usize, reads: bool) {
         if !self.runs(at) {
             return;
@@ -551,8 +551,8 @@ impl Cluster {
                 let mutual = ends.is_some_and(|(one, other)| one.psk == other.psk);
                 let known = here.device.reaches(&b, there.port()) || there.device.reaches(&a, here.port());
                 if sides[one].is_some() && sides[one] == sides[other] && mutual && known {
-                    here.device.hear(&b, there.port(), now);
-                    there.device.hear(&a, here.port(), now);
+                    here.device.receive_packet(&b, there.port(), now);
+                    there.device.receive_packet(&a, here.port(), now);
                 }
             }
         }
@@ -565,8 +565,8 @@ impl Cluster {
         self.handle(at, reconciler::Event::Members(self.member_caches[at].members.clone()));
     }
 
-    /// Waits until [`Cluster::first_error`] finds no error, and checks that it stays so. `began` is the start of the
-    /// change, for the result.
+    /// Waits until [`Cluster::first_error`] finds no error, and checks that none appears later. The returned cost is
+    /// measured from `began`.
     fn settle(&mut self, began: Time) -> Cost {
         let limit = self.world.now + SETTLE_TIMEOUT;
         while let Some(first_error) = self.first_error() {
@@ -574,7 +574,7 @@ impl Cluster {
             self.pass(TURN_INTERVAL);
         }
         let took = self.world.now.since(began);
-        let said = self.world.hosts.iter().map(|host| host.said).sum();
+        let sent_bytes = self.world.hosts.iter().map(|host| host.sent_bytes).sum();
         // WireGuard completes a handshake as soon as an endpoint is right. Without that the agent would try the next
         // endpoint.
         self.handshake();
@@ -586,7 +586,7 @@ impl Cluster {
             operations: sum(|agent| agent.device.operations),
             dropped: sum(|agent| agent.device.dropped),
             netlink: sum(|agent| agent.device.bytes),
-            said,
+            sent_bytes,
         }
     }
 
@@ -595,7 +595,7 @@ impl Cluster {
         for agent in &mut self.agents {
             (agent.device.operations, agent.device.dropped, agent.device.bytes) = (0, 0, 0);
         }
-        self.world.hosts.iter_mut().for_each(|host| host.said = 0);
+        self.world.hosts.iter_mut().for_each(|host| host.sent_bytes = 0);
     }
 
     /// The first error, if there is any. Gossip must show the right members, no address may be held twice, and every
@@ -622,8 +622,8 @@ impl Cluster {
             }
             for other in present.iter().filter(|other| *other != at) {
                 let seen = node.serf().member(&self.names[*other]).map(|member| member.status);
-                // Serf's rule: a node that returned on the other side of a cut, where its leave intent never arrived,
-                // has not refuted the intent on this side. It counts as alive.
+                // As in Serf, a node counts as alive if it rejoined across a partition that its leave intent never
+                // crossed, and so has never refuted that intent.
                 let right = match self.world.hosts[*other].node {
                     Some(_) => matches!(seen, Some(Status::Alive | Status::Leaving)),
                     None => seen == Some(Status::Failed),

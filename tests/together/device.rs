@@ -30,7 +30,7 @@ impl Device {
     }
 
     /// A packet from a peer arrives from this port; `now` is in seconds since 1970.
-    pub fn hear(&mut self, key: &WgKey, port: u16, now: u64) {
+    pub fn receive_packet(&mut self, key: &WgKey, port: u16, now: u64) {
         if let Some(at) = self.index(key) {
             let peer = &mut self.seen.peers[at];
             peer.handshake = Some(now);

@@ -25,7 +25,7 @@ impl Figures {
             per_node(cost.operations as f64),
             cost.dropped,
             per_node(cost.netlink as f64),
-            per_node(cost.said as f64) / 1000.0,
+            per_node(cost.sent_bytes as f64) / 1000.0,
         );
     }
 }

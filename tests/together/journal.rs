@@ -1,5 +1,5 @@
-//! The journal that the simulated agents write for the oracles. It has raw statements and messages, and no conclusion
-//! of the ledger, which is under test.
+//! The journal that the simulated agents write for the oracles (the invariant checks). It holds raw statements and
+//! messages, but nothing derived by the ledger, which is under test.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::cluster::Cluster;
 
 /// An entry of the journal. The number is that of the machine.
 pub enum Note {
-    /// The agent has other statements in its memory than before.
+    /// The set of statements in the agent's memory has changed.
     Holds(usize, Held),
     /// The agent has written `membership.json`.
     Wrote(usize, Box<Stored>),

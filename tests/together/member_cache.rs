@@ -34,7 +34,7 @@ impl MemberCache {
                     self.read.insert(at, Arc::clone(&member.record));
                 }
             }
-            self.members[at].status = Status::parse(member.status.word());
+            self.members[at].status = Status::parse(member.status.as_str());
             count = at + 1;
         }
         self.members.truncate(count);
@@ -56,6 +56,6 @@ fn shown(read: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Membe
         addr: member.socket().map_or(Ipv4Addr::UNSPECIFIED.into(), |socket| socket.ip()),
         port: member.port,
         tags,
-        status: Status::parse(member.status.word()),
+        status: Status::parse(member.status.as_str()),
     }
 }

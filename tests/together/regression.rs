@@ -12,7 +12,7 @@ use super::journal::{expelled_by, open};
 pub enum Regression {
     /// The new key goes out by Serf's `install-key`, under the old key.
     InstallUnderOldKey,
-    /// Only the process that has taken a command drives the change.
+    /// Only the process that received a command carries out the key change.
     StopsWithCaller,
     /// A peer stays on the device, as during the roster's grace period.
     GracePeriod,

@@ -94,8 +94,8 @@ fn vectors() -> Vec<Vector> {
     lines.map(vector).collect()
 }
 
-/// The layers of a test vector after decryption and decompression, each with whether it is still encrypted. Without
-/// these, changed bits would only test the authentication.
+/// The layers of a test vector after decryption and decompression, each with a flag for whether it is still encrypted.
+/// Flipping bits in the outer layer alone would only test the authentication.
 fn layers_of(vector: &Vector) -> Vec<(Vec<u8>, bool)> {
     let mut layers = vec![(vector.bytes.clone(), true)];
     let mut bytes = vector.bytes.clone();
@@ -153,8 +153,7 @@ fn random_input_takes_memory_in_proportion_to_its_size() {
         let bytes = generator.bytes(&real.bytes);
         let layers = Layers { keyring: generator.one_of(4).then_some(&ring), ..PLAIN };
         let ((), peak) = peak(|| read_all(&bytes, &layers));
-        // Allows for the tables of the decompression, and for bytes on the wire that become empty values, which need
-        // much more memory.
+        // The bound allows for the decompression tables, and for single bytes that decode to much larger empty values.
         let bound = 160 * 1024 + bytes.len() * 200;
         assert!(peak <= bound, "WIRE_SEED={round}: {} bytes took {peak}", bytes.len());
         max = max.max(peak as f64 / bound as f64);

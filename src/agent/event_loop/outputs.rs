@@ -75,7 +75,7 @@ impl Agent<'_> {
         let (local, roster, targets) = (reconciler.local(), reconciler.roster(), reconciler.targets());
         let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
         document.since(&history.peer_since);
-        document.news = Freshness { heard: history.heard, silent: history.silent_since };
+        document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
         document.overlap.clone_from(&self.outputs.overlap);
         document.trouble = self.trouble();
         document.membership = reconciler.membership().status();

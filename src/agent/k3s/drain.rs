@@ -136,8 +136,8 @@ pub(super) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String,
 pub fn forget_node(paths: &Paths, name: &str) -> Result<bool, Failure> {
     let Some(kubectl) = Kubectl::find(paths)? else { return Ok(false) };
     let node = name.to_ascii_lowercase();
-    let words = ["delete", "node", &node, "--ignore-not-found", "--wait=false"].map(str::to_owned);
-    kubectl.run(&words, Instant::now() + KUBECTL_TIMEOUT).map(|_| true).map_err(|cause| Failure {
+    let arguments = ["delete", "node", &node, "--ignore-not-found", "--wait=false"].map(str::to_owned);
+    kubectl.run(&arguments, Instant::now() + KUBECTL_TIMEOUT).map(|_| true).map_err(|cause| Failure {
         code: 1,
         text: format!("unable to take {node} out of Kubernetes: {cause}; type: k3s kubectl delete node {node}"),
     })
@@ -182,20 +182,20 @@ impl Kubectl {
 
     /// Runs kubectl and returns its output. Kills it at the time `until`. The error is the last line of its error
     /// output.
-    pub(super) fn run(&self, words: &[String], until: Instant) -> Result<String, String> {
+    pub(super) fn run(&self, arguments: &[String], until: Instant) -> Result<String, String> {
         let mut command = Command::new(&self.binary);
-        command.arg("kubectl").args(words).env("KUBECONFIG", &self.credentials);
+        command.arg("kubectl").args(arguments).env("KUBECONFIG", &self.credentials);
         start::prepare_environment(&mut command);
         let output = subprocess::output(&mut command, "", until)
             .map_err(|error| format!("{}: {error}", self.binary.display()))?;
         let Some(Output { status, out, err }) = output else {
-            return Err(format!("kubectl {} was not done in time", words[0]));
+            return Err(format!("kubectl {} was not done in time", arguments[0]));
         };
         if status.success() {
             return Ok(out);
         }
         let last = err.lines().rev().find(|line| !line.trim().is_empty());
-        Err(last.map_or_else(|| format!("kubectl {} ended with {status}", words[0]), |line| line.trim().to_owned()))
+        Err(last.map_or_else(|| format!("kubectl {} ended with {status}", arguments[0]), |line| line.trim().to_owned()))
     }
 
     /// Returns what a failed drain of `node` has achieved. kubectl also fails if the cluster has replaced all pods but

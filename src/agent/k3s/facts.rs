@@ -233,8 +233,8 @@ mod tests {
     fn a_module_whose_links_can_be_made_is_there() {
         let known = modules();
         for (name, options) in [("veth", ""), ("vxlan", "id 1 dstport 8472"), ("bridge", "")] {
-            let words = format!("ip link add test type {name} {options}");
-            let made = Command::new("unshare").args(["--net", "sh", "-c", &words]).output();
+            let command_line = format!("ip link add test type {name} {options}");
+            let made = Command::new("unshare").args(["--net", "sh", "-c", &command_line]).output();
             if made.is_ok_and(|made| made.status.success()) {
                 assert!(known.contains(name), "{name}");
             } else {

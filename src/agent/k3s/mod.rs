@@ -338,8 +338,8 @@ fn extra(config: &Config, role: Role) -> &ExtraConfig {
 /// The findings to ignore: those in node.yaml, and for this start those in the environment.
 fn ignored(config: &Config) -> BTreeSet<String> {
     let variable = std::env::var(IGNORE_VARIABLE).unwrap_or_default();
-    let words = variable.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
-    config.k3s.ignore.iter().cloned().chain(words).collect()
+    let names = variable.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
+    config.k3s.ignore.iter().cloned().chain(names).collect()
 }
 
 /// Prints the findings, as JSON if `json`. Fails if one of them prevents k3s from starting.

@@ -26,7 +26,7 @@ fn kubectl(paths: &Paths) -> Result<Kubectl, String> {
 /// uncordoned again unless it was cordoned before.
 pub fn drain_remote(paths: &Paths, node: &str, within: Duration) -> Result<bool, String> {
     let kubectl = kubectl(paths)?;
-    let run = |words: &[String]| kubectl.run(words, Instant::now() + KUBECTL_TIMEOUT);
+    let run = |arguments: &[String]| kubectl.run(arguments, Instant::now() + KUBECTL_TIMEOUT);
     let (others, is_cordoned) = drain::schedulable_others(node, &run(&drain::list_nodes())?);
     if others == 0 {
         return Ok(false);
@@ -60,8 +60,8 @@ pub fn uncordon_drained(paths: &Paths) -> Result<(), String> {
 
 fn uncordon_and_unmark(kubectl: &Kubectl, node: &str) -> Result<(), String> {
     // The marker is removed last: if this fails, the next run repeats it.
-    for words in [drain::uncordon(node), drain::annotate(node, false)] {
-        kubectl.run(&words, Instant::now() + KUBECTL_TIMEOUT)?;
+    for arguments in [drain::uncordon(node), drain::annotate(node, false)] {
+        kubectl.run(&arguments, Instant::now() + KUBECTL_TIMEOUT)?;
     }
     Ok(())
 }

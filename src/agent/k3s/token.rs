@@ -28,7 +28,7 @@ pub fn server_token(paths: &Paths) -> Option<Token> {
 }
 
 /// The token in `k3s.token_file`; `None` if node.yaml names no file. A file that cannot be used is an error: with the
-/// derived token in its place, k3s would fail later and not name the cause.
+/// derived token instead, k3s would fail later and not name the cause.
 pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
     let Some(named) = config.k3s.token_file.as_deref().filter(|named| !named.as_os_str().is_empty()) else {
         return Ok(None);

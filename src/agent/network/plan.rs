@@ -104,12 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn the_only_card_needs_no_cable_and_no_name() {
+    fn the_only_card_needs_no_carrier_and_no_name() {
         assert_eq!(summary(&[Selector::WithCarrier], "eth0 docker0-"), "eth0:0");
     }
 
     #[test]
-    fn of_several_cards_the_one_with_the_cable_is_meant() {
+    fn of_several_cards_the_one_with_a_carrier_is_chosen() {
         let with_carrier = [Selector::WithCarrier];
         assert_eq!(summary(&with_carrier, "eth0 eth1"), "eth0:waits eth1:waits");
         assert_eq!(summary(&with_carrier, "eth0 eth1+"), "eth0:dhcp eth1:0");

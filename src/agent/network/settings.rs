@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cable_needs_no_name() {
+    fn a_single_interface_needs_no_name() {
         let read = Settings::read(
             "cluster:\n  auth_key: x\nnetwork:\n  address: 192.168.1.10/24\n  gateway: 192.168.1.1\n  dns: [1.1.1.1, 9.9.9.9]\n  ntp: pool.example.org\n",
         );

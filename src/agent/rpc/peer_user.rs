@@ -27,7 +27,7 @@ fn owner(table: &str, local: SocketAddrV4, remote: SocketAddrV4) -> Option<u32> 
     let mapped = format!("{:024X}", u32::from_ne_bytes([0, 0, 0xff, 0xff]));
     let is = |found: &str, at| found.strip_prefix(&mapped).unwrap_or(found) == written(at);
     let mut lines = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let line = lines.find(|words| matches!(words[..], [_, from, to, ..] if is(from, local) && is(to, remote)))?;
+    let line = lines.find(|fields| matches!(fields[..], [_, from, to, ..] if is(from, local) && is(to, remote)))?;
     line.get(7)?.parse().ok()
 }
 

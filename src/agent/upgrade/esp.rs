@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_takes_the_place_of_the_oldest_system() {
+    fn an_upgrade_replaces_the_oldest_system() {
         let all = ["1.conf", "2.conf", "3+0-3.conf"].map(|name| format!("{ENTRY_DIRECTORY}/clusteros-{name}"));
         let mut all: Vec<&str> = all.iter().map(String::as_str).collect();
         let other = format!("{ENTRY_DIRECTORY}/debian.conf");

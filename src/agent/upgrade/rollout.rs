@@ -88,12 +88,12 @@ fn lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.rollout_lock();
     let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
     let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             // The agent holds a shared lock for a moment while it answers another node's query.
-            Err(TryLockError::WouldBlock) if begun.elapsed() < Duration::from_secs(1) => {
+            Err(TryLockError::WouldBlock) if started.elapsed() < Duration::from_secs(1) => {
                 sleep(Duration::from_millis(50));
             }
             Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
@@ -183,11 +183,11 @@ impl Rollout<'_> {
 
     /// Makes the plan, once every node is healthy.
     fn plan(&self, can_drain: bool, without: &[String]) -> Result<Plan, Failure> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match Plan::new(&self.own.name, &self.members()?, &self.version, can_drain, without) {
                 Ok(plan) => return Ok(plan),
-                Err(obstacle) if !obstacle.is_transient || begun.elapsed() >= OBSTACLE_TIMEOUT => {
+                Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
                     return Err(failed(&format!("{} (nothing was changed)", obstacle.text)));
                 }
                 Err(_) => sleep(POLL_INTERVAL),
@@ -225,7 +225,7 @@ impl Rollout<'_> {
 
     /// Polls the report of `node` until the step is done. Fails with the cause if the step fails, or after `limit`.
     fn wait(&self, node: &str, limit: Duration, progress: impl Fn(&Report) -> Progress) -> Result<(), String> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&progress) {
                 Some(Progress::Done) => return Ok(()),
@@ -233,7 +233,7 @@ impl Rollout<'_> {
                 Some(Progress::Wait(cause)) => cause,
                 None => "it does not answer".to_owned(),
             };
-            if begun.elapsed() >= limit {
+            if started.elapsed() >= limit {
                 let minutes = limit.as_secs() / 60;
                 return Err(format!("after {minutes} min {cause} (its screen and 'node-agent status' there say more)"));
             }
@@ -247,21 +247,21 @@ impl Rollout<'_> {
         let print_step = |text: &str, since: Instant| {
             print_line(&format!("{node}: {text} ({} s)", since.elapsed().as_secs())).map_err(|failure| failure.text)
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let install = || RemoteAction::Install { version: version.clone(), url: url.to_owned() };
         // Retry, because the answer may have been lost. The request is idempotent.
         let asked = (0..3).find_map(|_| self.ask(node, install()));
         asked.ok_or("it does not answer")?;
         self.wait(node, INSTALL_TIMEOUT, Report::installed)?;
-        print_step(&format!("{version} is installed"), begun)?;
+        print_step(&format!("{version} is installed"), started)?;
         if let Some(kubernetes_name) = kubernetes_name {
-            let begun = Instant::now();
+            let started = Instant::now();
             let moved = k3s::drain_remote(self.paths, kubernetes_name, DRAIN_TIMEOUT)
                 .map_err(|cause| format!("unable to move its pods to other nodes: {cause}; it was not rebooted"))?;
             let text = if moved { "its pods are on other nodes" } else { "no other node takes its pods" };
-            print_step(text, begun)?;
+            print_step(text, started)?;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         // No answer is not an error: the node may already be rebooting.
         if let Some(Phase::Refused(cause)) = self.ask(node, RemoteAction::Restart).map(|report| report.phase) {
             return Err(cause);
@@ -270,19 +270,19 @@ impl Rollout<'_> {
         if kubernetes_name.is_some() {
             k3s::uncordon_drained(self.paths).map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
         }
-        print_step(&format!("it runs {version}, and is healthy"), begun)
+        print_step(&format!("it runs {version}, and is healthy"), started)
     }
 
     /// Upgrades this node. Its reboot ends this process.
     fn upgrade_own(&self, verified: &VerifiedUpgrade) -> Result<(), Failure> {
         let name = &self.own.name;
         verified.install(self.paths)?;
-        let begun = Instant::now();
+        let started = Instant::now();
         while k3s::is_server(self.paths)?
             && let Err(failure) = k3s::drain(self.paths)
             && failure.code != k3s::EXIT_PODS_TERMINATING
         {
-            if begun.elapsed() >= DRAIN_TIMEOUT {
+            if started.elapsed() >= DRAIN_TIMEOUT {
                 k3s::uncordon(self.paths)?;
                 return Err(failure);
             }

@@ -103,7 +103,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
             info!("{} upgrades this node to {version}", coordinator(&run));
             *held = Task { run: run.clone(), phase: Phase::Installing };
             let (paths, task) = (paths.clone(), Arc::clone(task));
-            let begun = thread::Builder::new().spawn(move || {
+            let spawned = thread::Builder::new().spawn(move || {
                 let phase = match install(&paths, &version, &url) {
                     Ok(()) => Phase::Installed,
                     Err(failure) => {
@@ -113,7 +113,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
                 };
                 *lock_task(&task) = Task { run, phase };
             });
-            if let Err(error) = begun {
+            if let Err(error) = spawned {
                 held.phase = Phase::Refused(format!("unable to begin: {error}"));
             }
             held.phase.clone()

@@ -221,7 +221,7 @@ impl Changes {
     }
 
     /// Also watches the underlay link `name`, with its addresses and routes. Replaces the link of an earlier call.
-    pub fn also(&mut self, name: &str) {
+    pub fn watch_underlay(&mut self, name: &str) {
         self.names.truncate(1);
         self.names.push(name.to_owned());
     }

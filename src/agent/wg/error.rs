@@ -100,7 +100,7 @@ impl std::error::Error for Error {
 fn plain(cause: &io::Error) -> String {
     let text = cause.to_string();
     match text.split_once(" (os error") {
-        Some((words, _)) => words.to_owned(),
+        Some((message, _)) => message.to_owned(),
         None => text,
     }
 }

@@ -5,9 +5,9 @@ use super::link::Links;
 use super::{Device, Settings, configure_link, owned};
 use crate::mesh::peers::{Observed, WgKey};
 
-/// Restores the link's key, port, mark, addresses, MTU, routes and its state `up`, but not its peers. Returns the names
-/// of what was wrong. A link with neither our mark nor our key is not ours: nothing is changed, and an error is
-/// returned. [`Error::Absent`] if the link is being taken down. `own` is the public key.
+/// Restores the interface's private key, port, alias, addresses, MTU, routes and up state, but not its peers. Returns
+/// the names of the restored settings. Fails without a change if the interface has neither our alias nor our key, and
+/// with [`Error::Absent`] if it is being removed. `own` is this node's public key.
 pub async fn repair(
     settings: &Settings,
     own: WgKey,

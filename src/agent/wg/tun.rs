@@ -51,17 +51,17 @@ struct Shared {
     device: Arc<AsyncDevice>,
     merged: Mutex<MergedPacket>,
     /// Signals that `merged` contains a packet.
-    begun: Notify,
+    pending: Notify,
 }
 
 impl Writer {
     fn new(device: Arc<AsyncDevice>) -> Writer {
-        let shared = Arc::new(Shared { device, merged: Mutex::default(), begun: Notify::new() });
+        let shared = Arc::new(Shared { device, merged: Mutex::default(), pending: Notify::new() });
         let flushed = Arc::clone(&shared);
         // This task runs when the sending task has no more packets.
         let flush = tokio::spawn(async move {
             loop {
-                flushed.begun.notified().await;
+                flushed.pending.notified().await;
                 // If the error persists, the next packet reports it.
                 let _ = flushed.write(&mut *flushed.merged.lock().await).await;
             }
@@ -94,13 +94,13 @@ impl IpSend for Writer {
         let mut merged = self.shared.merged.lock().await;
         if merged.add(&packet) {
             if merged.count() == 1 {
-                self.shared.begun.notify_one();
+                self.shared.pending.notify_one();
             }
             return Ok(());
         }
         let written = self.shared.write(&mut merged).await;
         merged.add(&packet);
-        self.shared.begun.notify_one();
+        self.shared.pending.notify_one();
         // A packet that the kernel refuses is dropped, as on any link.
         written.or_else(|error| if is_gone(&error) { Err(error) } else { Ok(()) })
     }

@@ -65,7 +65,7 @@ mod tests {
     use super::Condition;
 
     #[test]
-    fn a_node_is_ready_or_it_is_said_why_not() {
+    fn a_node_is_ready_or_the_reason_is_reported() {
         let ready = Condition::parse("True|KubeletReady: kubelet is posting ready status\n").expect("a state");
         assert_eq!((ready.problem(), ready.text().as_str()), (None, "Ready"));
         let not = Condition::parse("False|KubeletNotReady: cni plugin not initialized").expect("a state");

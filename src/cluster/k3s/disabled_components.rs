@@ -30,12 +30,12 @@ pub fn differing(node: &str, own: &BTreeSet<String>, answer: &str) -> Vec<String
         format!("[{}]", names.join(", "))
     };
     let server = |line: &str| {
-        let (name, words) = line.split_once('|')?;
-        let words: Vec<String> = serde_json::from_str(words).ok()?;
-        let is_other = name != node && words.first().is_some_and(|word| word == "server");
+        let (name, arguments) = line.split_once('|')?;
+        let arguments: Vec<String> = serde_json::from_str(arguments).ok()?;
+        let is_other = name != node && arguments.first().is_some_and(|word| word == "server");
         // k3s writes `--disable=traefik` as two words.
         let values =
-            words.windows(2).filter(|pair| pair[0] == "--disable").flat_map(|pair| named(&pair[1].as_str().into()));
+            arguments.windows(2).filter(|pair| pair[0] == "--disable").flat_map(|pair| named(&pair[1].as_str().into()));
         let theirs: BTreeSet<String> = values.collect();
         (is_other && theirs != *own).then(|| {
             format!(
@@ -60,9 +60,9 @@ mod tests {
         assert_eq!(named(&json!("servicelb, traefik")), own);
         let answer = "node1|[\"server\"]\nnode2|[\"server\",\"--disable\",\"servicelb,traefik\",\"--debug\",\"true\"]\n\
                       node3|[\"server\",\"--disable\",\"traefik\"]\nnode4|[\"agent\"]\nnode5|\n";
-        let said = differing("node1", &own, answer);
-        assert_eq!(said.len(), 1, "{said:?}");
+        let messages = differing("node1", &own, answer);
+        assert_eq!(messages.len(), 1, "{messages:?}");
         let line = "node3 has disable: [traefik], and this server disable: [servicelb, traefik]; ";
-        assert!(said[0].starts_with(line), "{said:?}");
+        assert!(messages[0].starts_with(line), "{messages:?}");
     }
 }

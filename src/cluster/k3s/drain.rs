@@ -174,13 +174,16 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_is_told_the_limit() {
-        let words = drain("node1", Removal::Deleted, Duration::from_secs(3)).join(" ");
-        assert!(words.starts_with("drain node1 --") && words.ends_with(" --timeout=3000ms"), "{words}");
-        assert!(!words.contains("--force"), "it deletes pods that no controller creates again: {words}");
-        assert!(words.contains(" --disable-eviction"), "{words}");
-        let words = drain("node1", Removal::Evicted, Duration::from_secs(3)).join(" ");
-        assert!(!words.contains("eviction"), "{words}");
+    fn kubectl_gets_the_timeout() {
+        let command_line = drain("node1", Removal::Deleted, Duration::from_secs(3)).join(" ");
+        assert!(
+            command_line.starts_with("drain node1 --") && command_line.ends_with(" --timeout=3000ms"),
+            "{command_line}"
+        );
+        assert!(!command_line.contains("--force"), "it deletes pods that no controller creates again: {command_line}");
+        assert!(command_line.contains(" --disable-eviction"), "{command_line}");
+        let command_line = drain("node1", Removal::Evicted, Duration::from_secs(3)).join(" ");
+        assert!(!command_line.contains("eviction"), "{command_line}");
     }
 
     #[test]

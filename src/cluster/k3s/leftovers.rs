@@ -82,8 +82,8 @@ pub fn rules(saved: &str) -> String {
         let rules: Vec<(&str, &str)> =
             table.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')).collect();
         let target = |rule: &str| {
-            let mut words = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
-            words.nth(1).unwrap_or_default().to_owned()
+            let mut arguments = rule.split(' ').skip_while(|word| !matches!(*word, "-j" | "-g"));
+            arguments.nth(1).unwrap_or_default().to_owned()
         };
         let of_cni: BTreeSet<String> =
             rules.iter().filter(|(_, rule)| rule.contains(CNI_NETWORK)).map(|(_, rule)| target(rule)).collect();

@@ -33,7 +33,7 @@ pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[Strin
     if enabled == Some(false) {
         return Ok(None);
     }
-    let named = |words: &[&str]| roles.iter().find(|role| words.contains(&role.to_ascii_lowercase().as_str()));
+    let named = |names: &[&str]| roles.iter().find(|role| names.contains(&role.to_ascii_lowercase().as_str()));
     match (named(SERVER_ROLES), named(AGENT_ROLES)) {
         (Some(server), Some(agent)) => Err(format!("NODE_ROLES says both {server} and {agent}")),
         (None, Some(agent)) if bootstrap => {

@@ -76,7 +76,7 @@ impl Membership {
     fn state(&mut self, body: Body) -> bool {
         let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
         if merged.changed {
-            self.tell_of(&merged);
+            self.log_new_barriers(&merged);
             self.ledger_changed();
             self.push_to_all();
         }
@@ -92,7 +92,7 @@ impl Membership {
         }
         let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
         if merged.changed {
-            self.tell_of(&merged);
+            self.log_new_barriers(&merged);
             self.ledger_changed();
             for digest in &merged.voided {
                 self.uphold(digest);
@@ -163,8 +163,8 @@ impl Membership {
         earlier.any(|(_, barrier)| barrier.expels(node) || supersedes(barrier))
     }
 
-    /// Logs the barriers that have begun to count.
-    fn tell_of(&mut self, merged: &Merged) {
+    /// Logs the barriers that have taken effect.
+    fn log_new_barriers(&mut self, merged: &Merged) {
         let mut lines = Vec::new();
         for barrier in merged.new.iter().filter_map(|digest| self.ledger.barrier(digest)) {
             for Expulsion { by, name, node_id, .. } in &barrier.expels {

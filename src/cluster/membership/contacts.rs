@@ -47,7 +47,7 @@ pub(super) struct Contacts {
     polls: (u64, usize),
     /// When the next exchange with any living member is due, when the last one began, and how many there were.
     sync_due_ms: Option<u64>,
-    sync_begun_ms: Option<u64>,
+    sync_started_ms: Option<u64>,
     syncs: usize,
     /// Whether any member has answered since the start.
     pub synced: bool,
@@ -105,7 +105,7 @@ impl Contacts {
     /// Schedules an exchange because a node has become alive in gossip: it may know statements that this node lacks.
     pub fn met(&mut self, now_ms: u64) {
         self.met_ms.get_or_insert(now_ms);
-        let due_ms = self.sync_begun_ms.map_or(now_ms, |begun_ms| begun_ms + BUSY_SYNC_MS);
+        let due_ms = self.sync_started_ms.map_or(now_ms, |started_ms| started_ms + BUSY_SYNC_MS);
         self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
     }
 
@@ -202,7 +202,7 @@ impl Membership {
         self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
         self.reached(self.now.boot_ms + pause_ms);
         if let Some(key) = keys.get(index) {
-            (self.contacts.sync_begun_ms, self.contacts.syncs) = (Some(self.now.boot_ms), self.contacts.syncs + 1);
+            (self.contacts.sync_started_ms, self.contacts.syncs) = (Some(self.now.boot_ms), self.contacts.syncs + 1);
             self.contacts.peers.entry(*key).or_default().push = true;
         }
     }
@@ -225,13 +225,13 @@ impl Membership {
             let replaced = alive.is_none() && address.is_some_and(|at| living.contains(&at) || Some(at) == own);
             let mut max_backoff_ms = MAX_BACKOFF_MS;
             let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
-                let told = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
+                let notified = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
                 if self.now.unix_ms > expelled.at.saturating_mul(1000).saturating_add(DAY_MS)
                     && contact.dispute.is_none()
                 {
                     max_backoff_ms = HOUR_MS;
                 }
-                (!told && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
+                (!notified && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
             } else if let Some(sighting) = alive {
                 let behind = sighting.direct && target.is_some_and(|key| !sighting.uses(key));
                 // The owner may have ended the dispute, and only an exchange shows that.

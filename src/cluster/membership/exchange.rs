@@ -102,15 +102,15 @@ impl Membership {
         self.contacts.synced |= report.is_some();
         self.take(from, statements, report);
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
-        let told_all = follow_up || member.is_none() || self.ledger.counted().is_subset(&theirs);
+        let sent_all = follow_up || member.is_none() || self.ledger.counted().is_subset(&theirs);
         if let Some(contact) = self.contacts.peers.get_mut(&from) {
-            contact.outcome = told_all.then_some(Ok(()));
+            contact.outcome = sent_all.then_some(Ok(()));
         }
         let Some(node) = member else { return };
         if self.stored.addresses.insert(node.clone(), address) != Some(address) {
             self.storage.outdated = true;
         }
-        if !told_all {
+        if !sent_all {
             self.request(from, address, Some(&theirs));
         }
         // Gossip messages between the two nodes were dropped while their keys differed. A join resynchronizes them at

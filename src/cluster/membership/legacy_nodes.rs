@@ -121,7 +121,7 @@ impl Membership {
             return true;
         }
         // An older node answers its last order under the new key.
-        if self.rollout.heard.as_ref() != Some(key.id()) {
+        if self.rollout.accepted.as_ref() != Some(key.id()) {
             self.set_key(KeyUse::Hear, key);
             return true;
         }
@@ -188,10 +188,10 @@ impl Membership {
             self.lagging(key).into_iter().filter_map(|(name, sighting)| Some((name.clone(), wireguard(sighting)?)));
         let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
         let done = |name: &String| self.older.orders.get(name).and_then(|delivery| delivery.done);
-        let all_hear = self.older.cut_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
-        let step = if all_hear { OrderStep::Alone } else { OrderStep::Hear };
+        let all_accept = self.older.cut_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
+        let step = if all_accept { OrderStep::Alone } else { OrderStep::Hear };
         let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
-        if all_hear {
+        if all_accept {
             let cut_ms = *self.older.cut_ms.get_or_insert(self.now.boot_ms);
             if open.is_empty() || self.reached(cut_ms + STRAGGLER_MS) {
                 return false;

@@ -216,7 +216,7 @@ impl Membership {
     pub fn next(&mut self, now: Now) -> Option<Action> {
         self.now = now;
         loop {
-            // A statement is on the disk before any other node hears of it, and before gossip saves its key.
+            // A statement is on the disk before any other node receives it, and before gossip saves its key.
             let may_retry = self.storage.failure.as_ref().is_none_or(|(_, at_ms)| now.boot_ms >= at_ms + RETRY_MS);
             if self.storage.outdated && may_retry {
                 self.storage.outdated = false;

@@ -54,7 +54,7 @@ pub(super) struct Rollout {
     /// Why the last request has failed.
     pub failure: Option<String>,
     /// The key that gossip accepts for decryption besides its own.
-    pub heard: Option<KeyId>,
+    pub accepted: Option<KeyId>,
 }
 
 impl Membership {
@@ -129,7 +129,7 @@ impl Membership {
     /// Forgets the keys that were only in gossip's memory: it may have restarted, and then has only the keys of its
     /// file.
     pub(super) fn gossip_lost(&mut self) {
-        (self.rollout.unsaved, self.rollout.heard) = (None, None);
+        (self.rollout.unsaved, self.rollout.accepted) = (None, None);
     }
 
     /// Takes the next step towards the key of the cluster.
@@ -270,10 +270,10 @@ impl Membership {
         let Some((step, key)) = self.rollout.setting.take() else { return };
         self.rollout.failure = None;
         match (step, result) {
-            (KeyUse::Hear, KeySet::Done) => return self.rollout.heard = Some(key.id().clone()),
+            (KeyUse::Hear, KeySet::Done) => return self.rollout.accepted = Some(key.id().clone()),
             (_, KeySet::Failed(cause)) | (KeyUse::Hear, KeySet::Unsaved(cause)) => self.rollout.failure = Some(cause),
             (_, KeySet::Done) if self.storage.failure.is_none() => {
-                (self.saved_ring, self.rollout.unsaved, self.rollout.heard) = (vec![key], None, None);
+                (self.saved_ring, self.rollout.unsaved, self.rollout.accepted) = (vec![key], None, None);
                 return self.ring_changed();
             }
             (_, unsaved) => {
@@ -281,7 +281,7 @@ impl Membership {
                 if let Some(cause) = cause.as_ref().filter(|_| self.rollout.unsaved.is_none()) {
                     self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
                 }
-                (self.rollout.unsaved, self.rollout.unsaved_cause, self.rollout.heard) = (Some(key), cause, None);
+                (self.rollout.unsaved, self.rollout.unsaved_cause, self.rollout.accepted) = (Some(key), cause, None);
                 self.sightings.values_mut().for_each(Sighting::recheck);
             }
         }

@@ -77,7 +77,7 @@ impl Node {
         self.0.ledger.statements().map(|(_, one)| one.clone()).collect()
     }
 
-    fn hear(&mut self, other: &Node) {
+    fn receive_from(&mut self, other: &Node) {
         self.0.merge(other.statements(), None);
     }
 
@@ -101,7 +101,7 @@ fn four() -> [Node; 4] {
 }
 
 #[test]
-fn only_a_member_is_told_the_key() {
+fn only_a_member_receives_the_key() {
     let [mut one, two, three, _] = four();
     let fresh = Node::new(5, &[3]);
     assert_eq!(one.expel("node3"), Ok(1));
@@ -156,7 +156,7 @@ fn concurrent_barriers_leave_no_key_to_use() {
     let [mut one, mut two, ..] = four();
     one.expel("node3").unwrap();
     two.expel("node4").unwrap();
-    one.hear(&two);
+    one.receive_from(&two);
     assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
     assert_eq!(one.0.status().exposed_to, ["node3", "node4"]);
 }
@@ -167,11 +167,11 @@ fn an_expulsion_by_an_expelled_node_counts_only_if_a_witness_had_it_first() {
         let [mut one, _, mut three, mut four] = four();
         one.at(20_000).expel("node3").unwrap();
         three.at(witnessed_ms).expel("node2").unwrap();
-        four.at(witnessed_ms).hear(&three);
-        one.at(40_000).hear(&four);
+        four.at(witnessed_ms).receive_from(&three);
+        one.at(40_000).receive_from(&four);
         assert_eq!(one.members(), ["node1", "node2", "node4"]);
-        four.at(40_000).hear(&one);
-        one.hear(&four);
+        four.at(40_000).receive_from(&one);
+        one.receive_from(&four);
         assert_eq!((one.members(), four.members()), (members.clone(), members));
     }
 }
@@ -181,25 +181,25 @@ fn a_late_expulsion_is_not_upheld_by_a_witness_that_was_spared_the_earlier_barri
     let [mut one, mut two, mut three, mut four, mut five] =
         [1, 2, 3, 4, 5].map(|seed| Node::new(seed, &[1, 2, 3, 4, 5]));
     one.at(20_000).expel("node3").unwrap();
-    two.at(21_000).hear(&one);
+    two.at(21_000).receive_from(&one);
     two.rotate();
     // The witness gets the rotation without the expulsion that it comes after.
     let is_rotation = |one: &Statement| matches!(&one.body, Body::Barrier(barrier) if barrier.expels.is_empty());
     four.at(25_000).0.merge(two.statements().into_iter().filter(is_rotation).collect(), None);
     three.at(30_000).expel("node2").unwrap();
-    four.at(30_000).hear(&three);
+    four.at(30_000).receive_from(&three);
     // A node that was away expels node3 again. The witness had node3's statement before that one, and upholds it.
     five.at(35_000).expel("node3").unwrap();
-    four.at(40_000).hear(&five);
+    four.at(40_000).receive_from(&five);
     assert_eq!(four.members(), ["node1", "node4", "node5"]);
-    one.at(50_000).hear(&four);
-    four.at(50_000).hear(&one);
+    one.at(50_000).receive_from(&four);
+    four.at(50_000).receive_from(&one);
     let members = vec!["node1", "node2", "node4", "node5"];
     assert_eq!((one.members(), four.members()), (members.clone(), members));
 }
 
 #[test]
-fn a_circle_of_expulsions_ends_the_same_in_every_order() {
+fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
     let [mut one, mut two, mut three, _] = four();
     one.at(20_000).expel("node2").unwrap();
     two.at(21_000).expel("node3").unwrap();
@@ -221,7 +221,7 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_takes_no_one_along() {
     let mut new = Node::new(5, &[]);
     new.rotate();
     let mut one = Node::new(1, &[2, 5]);
-    one.hear(&new);
+    one.receive_from(&new);
     assert_eq!((one.members(), one.0.status().standing), (vec!["node1", "node2", "node5"], Standing::Member));
 }
 
@@ -241,7 +241,7 @@ fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
 fn the_statements_of_a_former_cluster_do_not_follow_a_node() {
     let [mut one, _, mut three, _] = four();
     one.rotate();
-    three.hear(&one);
+    three.receive_from(&one);
     one.0.saved_ring = vec![key(9)];
     one.0.reset();
     one.meet(&[1, 2], &key(9));
@@ -273,7 +273,7 @@ fn an_expulsion_exposes_a_key_that_was_only_installed_or_came_through_gossip() {
 }
 
 #[test]
-fn a_copy_of_a_living_member_does_not_take_its_place() {
+fn a_copy_of_a_living_member_does_not_replace_it() {
     let mut one = Node::new(1, &[2]);
     let copy = Record { generation: 11, ..record(&identity(2), "copy") };
     one.0.set_members(one.0.now, Some(&[shown(1, &key(7)), shown(2, &key(7)), member(&copy, &identity(2))]));

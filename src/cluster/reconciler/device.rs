@@ -56,7 +56,7 @@ impl Reconciler {
         if now_ms < self.device.schedule.due_ms && self.device.is_open {
             return;
         }
-        self.turn.check_begun_ms = Some(now_ms);
+        self.turn.check_started_ms = Some(now_ms);
         // k3s may have joined its cluster since the last check.
         self.actions.push_back(Action::ReadK3sTag);
         if self.device.revive_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
@@ -136,14 +136,14 @@ impl Reconciler {
     /// Schedules the next check at the end of a turn.
     pub(super) fn schedule_check(&mut self) {
         let Device { schedule, peering, revive_ms, .. } = &mut self.device;
-        match self.turn.check_begun_ms {
-            Some(begun_ms) => {
+        match self.turn.check_started_ms {
+            Some(started_ms) => {
                 let max_interval_ms = match self.turn.device_failed {
                     true => MAX_RETRY_MS,
                     false if peering.has_pending_attempts() => MAX_ATTEMPT_INTERVAL_MS,
                     false => MAX_INTERVAL_MS,
                 };
-                schedule.after_check(begun_ms, self.now.boot_ms, max_interval_ms);
+                schedule.after_check(started_ms, self.now.boot_ms, max_interval_ms);
             }
             None => schedule.after_update(self.now.boot_ms),
         }

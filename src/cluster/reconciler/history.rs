@@ -14,7 +14,7 @@ use crate::mesh::peers::Observed;
 #[derive(Debug, Default)]
 pub struct History {
     /// When gossip last sent the membership, in seconds since boot.
-    pub heard: Option<u64>,
+    pub last_reply: Option<u64>,
     /// Since when gossip has not answered, in seconds since boot; `None` if it answers.
     pub silent_since: Option<u64>,
     /// Since when no other node has answered, in seconds since boot; `None` if one answers.
@@ -40,7 +40,7 @@ impl History {
         let since = |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.unix_secs()));
         self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
         self.alone_since = alone.then(|| self.alone_since.unwrap_or(now.boot_secs()));
-        (self.heard, self.silent_since) = (Some(now.boot_secs()), None);
+        (self.last_reply, self.silent_since) = (Some(now.boot_secs()), None);
     }
 
     /// Records the state of the tunnels to the members that gossip has lost since the last check of the device.

@@ -104,7 +104,7 @@ struct Pending {
 struct Turn {
     new_members: bool,
     /// When the check of the device began, in milliseconds since boot; `None` if this turn has none.
-    check_begun_ms: Option<u64>,
+    check_started_ms: Option<u64>,
     device_failed: bool,
 }
 

@@ -59,7 +59,7 @@ impl Reconciler {
     pub(super) fn follow_members(&mut self) -> Step {
         let (new_keys, new_members) = (std::mem::take(&mut self.pending.keys), self.turn.new_members);
         let Some(members) = self.members.take() else { return Step::Record };
-        if let (None, true, Some(known)) = (self.history.heard, self.device.is_open, &self.device.known) {
+        if let (None, true, Some(known)) = (self.history.last_reply, self.device.is_open, &self.device.known) {
             self.roster.inherit(known);
         }
         if new_keys || new_members {

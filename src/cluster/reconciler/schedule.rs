@@ -44,9 +44,9 @@ impl Schedule {
         self.shorten(is_open);
     }
 
-    /// Schedules the next check after one that has lasted from `begun_ms` to `now_ms`.
-    pub(super) fn after_check(&mut self, begun_ms: u64, now_ms: u64, max_interval_ms: u64) {
-        let cost_ms = now_ms.saturating_sub(begun_ms);
+    /// Schedules the next check after one that has lasted from `started_ms` to `now_ms`.
+    pub(super) fn after_check(&mut self, started_ms: u64, now_ms: u64, max_interval_ms: u64) {
+        let cost_ms = now_ms.saturating_sub(started_ms);
         self.cooldown_end_ms = now_ms + (cost_ms * COOLDOWN_FACTOR).min(max_interval_ms);
         self.due_ms = now_ms + (cost_ms * IDLE_COOLDOWN_FACTOR).min(max_interval_ms).max(self.interval_ms);
         self.interval_ms = (self.interval_ms * 2).min(max_interval_ms);

@@ -55,23 +55,23 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
         ("health", "probe", health.as_ref().map(|health| &health.probe.argv)),
     ];
     for (key, own, command) in commands {
-        let Some(words) = command.filter(|words| !words.iter().any(|word| is_shell(word))) else { continue };
-        let text = match (words.iter().find_map(|word| variable(word)), operator(words)) {
+        let Some(argv) = command.filter(|argv| !argv.iter().any(|word| is_shell(word))) else { continue };
+        let text = match (argv.iter().find_map(|word| variable(word)), operator(argv)) {
             (Some(variable), _) => format!("{own} of unit {name} has {variable} in it, and no shell expands it"),
             (None, Some(operator)) => {
                 format!("{own} of unit {name} has {operator:?} in it, which is an argument where there is no shell")
             }
             (None, None) => continue,
         };
-        let next = match words.as_slice() {
+        let next = match argv.as_slice() {
             // Suggest the command without `&`: PID 1 does not wait for a service, and loses one that goes into the
             // background.
-            [words @ .., last]
-                if last == "&" && operator(words).is_none() && words.iter().all(|word| variable(word).is_none()) =>
+            [argv @ .., last]
+                if last == "&" && operator(argv).is_none() && argv.iter().all(|word| variable(word).is_none()) =>
             {
-                words.iter().map(|word| literal(word)).collect::<Vec<_>>().join(", ")
+                argv.iter().map(|word| literal(word)).collect::<Vec<_>>().join(", ")
             }
-            _ => ["sh", "-c", &script(words)].map(literal).join(", "),
+            _ => ["sh", "-c", &script(argv)].map(literal).join(", "),
         };
         found.push(RawDiagnostic {
             position: position(key),
@@ -93,10 +93,10 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
 fn check_unsplit_command(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
     let Unit { name, exec, .. } = &draft.unit;
     let [line] = exec.as_slice() else { return };
-    if let Some(words) = shell_line_to_argv(line).filter(|_| line.trim().contains(' ') && variable(line).is_none()) {
+    if let Some(argv) = shell_line_to_argv(line).filter(|_| line.trim().contains(' ') && variable(line).is_none()) {
         let text = format!("exec of unit {name} is one program with blanks in its name, and no shell splits it");
         let position = draft.key_positions.get("exec").copied().unwrap_or(draft.name_position);
-        found.push(RawDiagnostic { position, text, suggestion: Some(format!("write exec = [{}]", words.join(", "))) });
+        found.push(RawDiagnostic { position, text, suggestion: Some(format!("write exec = [{}]", argv.join(", "))) });
     }
 }
 
@@ -129,23 +129,22 @@ fn variable_length(text: &str) -> Option<usize> {
 const SEPARATORS: [&str; 5] = ["&", "&&", ";", "|", "||"];
 const REDIRECTIONS: [&str; 8] = ["&>", "2>", "2>&1", "2>>", "<", ">", ">&2", ">>"];
 
-/// The first of these operators among the arguments of `words`.
-fn operator(words: &[String]) -> Option<&str> {
+/// The first of these operators among the arguments of `argv`.
+fn operator(argv: &[String]) -> Option<&str> {
     // `find` ends the command of its -exec with `;`.
-    let find =
-        |word: &str| word == ";" && words.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
+    let find = |word: &str| word == ";" && argv.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
     let known = |word: &&str| (SEPARATORS.contains(word) || REDIRECTIONS.contains(word)) && !find(word);
-    words.iter().skip(1).map(String::as_str).find(known)
+    argv.iter().skip(1).map(String::as_str).find(known)
 }
 
-/// A shell script that runs `words` with their variables expanded. If it is a single command, `exec` replaces the
+/// A shell script that runs `argv` with their variables expanded. If it is a single command, `exec` replaces the
 /// shell.
-fn script(words: &[String]) -> String {
-    let has_separator = words.iter().any(|word| SEPARATORS.contains(&word.as_str()));
+fn script(argv: &[String]) -> String {
+    let has_separator = argv.iter().any(|word| SEPARATORS.contains(&word.as_str()));
     let bare = |word: &str| SEPARATORS.contains(&word) || REDIRECTIONS.contains(&word);
-    let words = words.iter().map(|word| if bare(word) { word.clone() } else { quoted(word) });
+    let argv = argv.iter().map(|word| if bare(word) { word.clone() } else { quoted(word) });
     let exec = (!has_separator).then(|| "exec".to_owned());
-    exec.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+    exec.into_iter().chain(argv).collect::<Vec<_>>().join(" ")
 }
 
 /// Quotes `word` for a shell. Variables in it are still expanded.

@@ -87,12 +87,12 @@ pub(in crate::ctl) const OPTIONS: &[Flag] = &[
     Flag::new(&["--version"], "print the version"),
 ];
 
-/// Runs `journalctl` with the arguments `words`. Returns the exit code.
-pub(super) fn run(words: &mut dyn Iterator<Item = OsString>) -> u8 {
-    let words: Vec<OsString> = words.collect();
+/// Runs `journalctl` with `arguments`. Returns the exit code.
+pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
+    let arguments: Vec<OsString> = arguments.collect();
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    report_as_systemd(match Invocation::parse(&words, now) {
+    report_as_systemd(match Invocation::parse(&arguments, now) {
         Ok(Invocation::Help) => print_ok(&help::journalctl()),
         Ok(Invocation::Version) => print_ok(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (journalctl)\n")),
         Ok(Invocation::Logs { options, boot }) => show(options, boot),
@@ -113,13 +113,13 @@ enum Invocation {
 }
 
 impl Invocation {
-    /// Parses `words`. `now` is the time in milliseconds since 1970. The error is a whole sentence.
-    fn parse(words: &[OsString], now: u64) -> Result<Invocation, String> {
+    /// Parses `arguments`. `now` is the time in milliseconds since 1970. The error is a whole sentence.
+    fn parse(arguments: &[OsString], now: u64) -> Result<Invocation, String> {
         let usage_error = |mistake: String| {
             format!("unable to read the command line: {mistake}; \"journalctl --help\" lists what there is")
         };
-        let args = Args::parse(OPTIONS, "journalctl", words.iter().cloned());
-        let args = args.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, words) {
+        let args = Args::parse(OPTIONS, "journalctl", arguments.iter().cloned());
+        let args = args.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
             Some((name, instead)) => format!("unable to take {name}: it is not here; {instead}"),
             None => usage_error(mistake),
         })?;
@@ -225,8 +225,8 @@ mod tests {
     const NOW_MS: u64 = 1_795_411_991_500;
 
     fn parse(text: &str) -> Result<Invocation, String> {
-        let words: Vec<OsString> = text.split_whitespace().map(|word| word.replace('_', " ").into()).collect();
-        Invocation::parse(&words, NOW_MS)
+        let arguments: Vec<OsString> = text.split_whitespace().map(|word| word.replace('_', " ").into()).collect();
+        Invocation::parse(&arguments, NOW_MS)
     }
 
     fn logs(text: &str) -> LogOptions {

@@ -14,18 +14,18 @@ use std::path::Path;
 use env_logger::Target;
 use log::LevelFilter;
 
-/// Runs the command line `words` if `program` is `systemctl` or `journalctl`, and returns the exit code. `None` for any
-/// other program.
-pub(super) fn run(program: &OsStr, words: &mut dyn Iterator<Item = OsString>) -> Option<u8> {
+/// Runs the command line `arguments` if `program` is `systemctl` or `journalctl`, and returns the exit code. `None` for
+/// any other program.
+pub(super) fn run(program: &OsStr, arguments: &mut dyn Iterator<Item = OsString>) -> Option<u8> {
     let start = |name| crate::logging::init(name, Target::Stderr, LevelFilter::Info);
     match Path::new(program).file_name()?.to_str()? {
         "systemctl" => {
             start("systemctl");
-            Some(systemctl::run(words))
+            Some(systemctl::run(arguments))
         }
         "journalctl" => {
             start("journalctl");
-            Some(journalctl::run(words))
+            Some(journalctl::run(arguments))
         }
         _ => None,
     }

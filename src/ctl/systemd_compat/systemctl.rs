@@ -225,26 +225,26 @@ fn split_list(names: &str) -> Vec<String> {
 /// The output of `--version`.
 const VERSION: &str = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (systemctl)\n");
 
-/// Runs `systemctl` with the arguments `words`. Returns the exit code.
-pub(super) fn run(words: &mut dyn Iterator<Item = OsString>) -> u8 {
-    let words: Vec<OsString> = words.collect();
-    report(match PROGRAM.parse(words.iter().cloned()) {
+/// Runs `systemctl` with `arguments`. Returns the exit code.
+pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
+    let arguments: Vec<OsString> = arguments.collect();
+    report(match PROGRAM.parse(arguments.iter().cloned()) {
         Ok(Invocation::Help(_)) => print_ok(&help::systemctl()),
         Ok(Invocation::Version) => print_ok(VERSION),
         Ok(Invocation::Command(name, args)) => {
             SystemctlOptions::from_args(&name, &args).and_then(|read| dispatch(&name, &read))
         }
         // As in systemd, the help and the version need no valid command.
-        Err(_) if contains_option(&words, &["--help", "-h"]) => print_ok(&help::systemctl()),
-        Err(_) if contains_option(&words, &["--version"]) => print_ok(VERSION),
-        Err(mistake) => Err(unsupported_error(&words).unwrap_or_else(|| usage_error(mistake))),
+        Err(_) if contains_option(&arguments, &["--help", "-h"]) => print_ok(&help::systemctl()),
+        Err(_) if contains_option(&arguments, &["--version"]) => print_ok(VERSION),
+        Err(mistake) => Err(unsupported_error(&arguments).unwrap_or_else(|| usage_error(mistake))),
     })
 }
 
-/// Whether one of `options` is among `words`.
-fn contains_option(words: &[OsString], options: &[&str]) -> bool {
-    let mut words = words.iter().take_while(|word| *word != "--");
-    words.any(|word| options.iter().any(|option| word == option))
+/// Whether one of `options` is among `arguments`.
+fn contains_option(arguments: &[OsString], options: &[&str]) -> bool {
+    let mut arguments = arguments.iter().take_while(|argument| *argument != "--");
+    arguments.any(|argument| options.iter().any(|option| argument == option))
 }
 
 /// Logs the error of `result`, if any. Returns the exit code of systemctl: any failure gives [`FAILURE`].
@@ -278,9 +278,9 @@ fn dispatch(name: &str, options: &SystemctlOptions) -> CommandResult {
     }
 }
 
-/// The error that a command or an option in `words` is not implemented here, if systemd has it.
-fn unsupported_error(words: &[OsString]) -> Option<Error> {
-    let mut operands = unsupported::without_options(words, OPTIONS);
+/// The error that a command or an option in `arguments` is not implemented here, if systemd has it.
+fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
+    let mut operands = unsupported::without_options(arguments, OPTIONS);
     // Report the command first: its options have no meaning without it.
     let verb = operands.next().and_then(|verb| {
         let object = operands.next().map(|unit| format!(" {unit}")).unwrap_or_default();
@@ -288,7 +288,7 @@ fn unsupported_error(words: &[OsString]) -> Option<Error> {
         Some(format!("unable to {verb}{object}: that is not here; {instead}"))
     });
     let option = || {
-        let (name, instead) = unsupported::option(unsupported::OPTIONS, words)?;
+        let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
         Some(format!("unable to take {name}: it is not here; {instead}"))
     };
     verb.or_else(option).map(|text| Error::new(FAILURE, text))

@@ -156,12 +156,12 @@ pub(super) fn is_enabled(options: &SystemctlOptions) -> CommandResult {
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
     let units = select_units(&status, options);
-    let words: Vec<&str> =
+    let states: Vec<&str> =
         units.iter().map(|(_, unit)| unit.map_or("not-found", |unit| running_table.origin(&unit.name).state)).collect();
-    print_unless_quiet(options, &words.iter().map(|word| format!("{word}\n")).collect::<String>())?;
+    print_unless_quiet(options, &states.iter().map(|enablement| format!("{enablement}\n")).collect::<String>())?;
     Ok(match () {
-        () if words.iter().any(|word| !["disabled", "not-found"].contains(word)) => OK,
-        () if words.iter().all(|word| *word == "not-found") => NO_SUCH_UNIT,
+        () if states.iter().any(|enablement| !["disabled", "not-found"].contains(enablement)) => OK,
+        () if states.iter().all(|enablement| *enablement == "not-found") => NO_SUCH_UNIT,
         () => FAILURE,
     })
 }

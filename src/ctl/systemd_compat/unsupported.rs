@@ -121,15 +121,15 @@ const OPTIONS_WITH_VALUE: [&str; 12] = [
 ];
 
 /// The words of a systemctl command line without the options and their values. `known` are the options that exist here.
-pub(super) fn without_options<'a>(words: &'a [OsString], known: &[Flag]) -> impl Iterator<Item = &'a str> {
-    let has_value = |word: &str| {
-        OPTIONS_WITH_VALUE.contains(&word)
-            || known.iter().any(|flag| matches!(flag.value, Value::Required(..)) && flag.names.contains(&word))
+pub(super) fn without_options<'a>(arguments: &'a [OsString], known: &[Flag]) -> impl Iterator<Item = &'a str> {
+    let has_value = |argument: &str| {
+        OPTIONS_WITH_VALUE.contains(&argument)
+            || known.iter().any(|flag| matches!(flag.value, Value::Required(..)) && flag.names.contains(&argument))
     };
     let mut value = false;
-    words.iter().filter_map(|word| word.to_str()).filter(move |word| {
-        let is_operand = !value && !word.starts_with('-');
-        value = has_value(word);
+    arguments.iter().filter_map(|argument| argument.to_str()).filter(move |argument| {
+        let is_operand = !value && !argument.starts_with('-');
+        value = has_value(argument);
         is_operand
     })
 }
@@ -139,11 +139,11 @@ pub(super) fn instead(missing: Unsupported, name: &str) -> Option<&'static str> 
     missing.iter().find(|(names, _)| names.contains(&name)).map(|(_, instead)| *instead)
 }
 
-/// The first missing option among `words`, and what to use instead.
-pub(super) fn option(missing: Unsupported, words: &[OsString]) -> Option<(String, &'static str)> {
-    let words = words.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
-    words.filter(|word| word.starts_with('-')).find_map(|word| {
-        let name = word.split('=').next().unwrap_or_default();
+/// The first missing option among `arguments`, and what to use instead.
+pub(super) fn option(missing: Unsupported, arguments: &[OsString]) -> Option<(String, &'static str)> {
+    let arguments = arguments.iter().filter_map(|argument| argument.to_str()).take_while(|argument| *argument != "--");
+    arguments.filter(|argument| argument.starts_with('-')).find_map(|argument| {
+        let name = argument.split('=').next().unwrap_or_default();
         let short = if name.starts_with("--") { name } else { name.get(..2).unwrap_or(name) };
         [name, short].into_iter().find_map(|name| Some((name.to_owned(), instead(missing, name)?)))
     })

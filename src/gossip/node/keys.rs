@@ -14,14 +14,14 @@ const OWN_KEYS_OPERATION: u64 = u64::MAX;
 impl Node {
     /// Applies a cluster-wide key operation to the local keyring. A changed keyring is saved before the response is
     /// sent.
-    pub(super) fn change_keys(&mut self, now: Time, key: u64, change: KeyChange) {
+    pub(super) fn change_keys(&mut self, now: Time, operation_id: u64, change: KeyChange) {
         let outcome = match &mut self.keyring {
             Some(ring) => {
                 if let KeyChange::Install(bytes) = &change
                     && let Ok(new) = Key::new(bytes)
                     && !ring.keys().any(|installed| *installed == new)
                 {
-                    self.unsaved_keys.insert(key, new);
+                    self.unsaved_keys.insert(operation_id, new);
                 }
                 apply_change(ring, change, &mut self.unlisted_keys)
             }
@@ -30,11 +30,11 @@ impl Node {
         match (&outcome, &self.keyring) {
             (KeyOutcome::Done, Some(ring)) => {
                 let keys = listed(ring, &self.unlisted_keys).map(Key::base64).collect();
-                self.actions.push_back(Action::Keyring { key, keys });
+                self.actions.push_back(Action::Keyring { key: operation_id, keys });
             }
             _ => {
-                self.unsaved_keys.remove(&key);
-                self.serf.key_changed(now, key, outcome);
+                self.unsaved_keys.remove(&operation_id);
+                self.serf.key_changed(now, operation_id, outcome);
             }
         }
     }
@@ -42,17 +42,17 @@ impl Node {
     /// Responds to a key operation after the keyring file was written, or the write failed. A new key that could not be
     /// saved is removed from memory: otherwise the cluster could switch to a key that this node loses at its next
     /// start. `serf agent` keeps such a key. All other changes stay in memory here, too.
-    pub(super) fn keys_saved(&mut self, now: Time, key: u64, why: Option<String>) {
-        if key == OWN_KEYS_OPERATION {
-            return self.own_keys_saved(why);
+    pub(super) fn keys_saved(&mut self, now: Time, operation_id: u64, write_error: Option<String>) {
+        if operation_id == OWN_KEYS_OPERATION {
+            return self.own_keys_saved(write_error);
         }
-        let new = self.unsaved_keys.remove(&key);
-        if let (Some(ring), Some(new), true) = (&mut self.keyring, new, why.is_some()) {
+        let new = self.unsaved_keys.remove(&operation_id);
+        if let (Some(ring), Some(new), true) = (&mut self.keyring, new, write_error.is_some()) {
             // Fails only for the primary key, which must stay because this node encrypts with it.
             let _ = ring.remove(new.bytes());
         }
-        let failed = |why| KeyOutcome::Failed(format!("Failed to write keyring file: {why}"));
-        self.serf.key_changed(now, key, why.map_or(KeyOutcome::Done, failed));
+        let failed = |write_error| KeyOutcome::Failed(format!("Failed to write keyring file: {write_error}"));
+        self.serf.key_changed(now, operation_id, write_error.map_or(KeyOutcome::Done, failed));
     }
 
     /// Changes only the local keyring, for a client. `None` if the response is deferred until the keys are saved.
@@ -93,21 +93,21 @@ impl Node {
 
     /// Answers the client of [`Node::change_own_keys`] after the write of the keyring file. If the write failed, the
     /// change is rolled back, unless it was a switch.
-    fn own_keys_saved(&mut self, why: Option<String>) {
+    fn own_keys_saved(&mut self, write_error: Option<String>) {
         let Some((conn_id, fallback, unlisted_keys)) = self.own_keys.take() else { return };
-        let answer = match why {
+        let answer = match write_error {
             None => NodeResponse::Done,
-            Some(why) => {
+            Some(write_error) => {
                 (self.keyring, self.unlisted_keys) = (Some(fallback), unlisted_keys);
-                NodeResponse::Refused(format!("Failed to write keyring file: {why}"))
+                NodeResponse::Refused(format!("Failed to write keyring file: {write_error}"))
             }
         };
         self.answer_deferred(conn_id, answer);
     }
 
     /// Answers the client whose cluster-wide key operation has finished.
-    pub(super) fn keys_reported(&mut self, key: u64, report: KeyReport) {
-        let Some(conn_id) = self.key_requests.remove(&key) else { return };
+    pub(super) fn keys_reported(&mut self, operation_id: u64, report: KeyReport) {
+        let Some(conn_id) = self.key_requests.remove(&operation_id) else { return };
         if !report.error.is_empty() {
             self.log(Level::Err, format!("agent: keys: {}", report.error));
         }

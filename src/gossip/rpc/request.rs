@@ -64,23 +64,23 @@ pub enum NodeRequest {
     Event(NewEvent),
     /// Mark a failed member as left.
     ForceLeave(ForceLeave),
-    /// Join the cluster. Response: [`NodeResponse::Joined`](super::Answer::Joined).
+    /// Join the cluster. Response: [`NodeResponse::Joined`](super::NodeResponse::Joined).
     Join(Join),
-    /// List the members that pass the filter. Response: [`NodeResponse::Members`](super::Answer::Members).
+    /// List the members that pass the filter. Response: [`NodeResponse::Members`](super::NodeResponse::Members).
     Members(MemberFilter),
     /// Change the node's own tags.
     Tags(TagChange),
     /// Advertise this address to the other members. Serf does not have this request.
     Advertise(IpAddr),
-    /// Statistics. Response: [`NodeResponse::Stats`](super::Answer::Stats).
+    /// Statistics. Response: [`NodeResponse::Stats`](super::NodeResponse::Stats).
     Stats,
-    /// The network coordinate of a member. Response: [`NodeResponse::Coordinate`](super::Answer::Coordinate).
+    /// The network coordinate of a member. Response: [`NodeResponse::Coordinate`](super::NodeResponse::Coordinate).
     Coordinate(Name),
-    /// The last lines of the log. Response: [`NodeResponse::Lines`](super::Answer::Lines).
+    /// The last lines of the log. Response: [`NodeResponse::Lines`](super::NodeResponse::Lines).
     Lines,
     /// Leave the cluster, and exit. The response comes once the node has left.
     Leave,
-    /// Send a query to the members. Response: [`NodeResponse::QuerySent`](super::Answer::Asked).
+    /// Send a query to the members. Response: [`NodeResponse::QuerySent`](super::NodeResponse::QuerySent).
     Query(QueryParams),
     /// Respond to a query.
     Respond {
@@ -89,7 +89,7 @@ pub enum NodeRequest {
         /// The response.
         payload: Vec<u8>,
     },
-    /// Change or list the keys of the whole cluster. Response: [`NodeResponse::Keys`](super::Answer::Keys).
+    /// Change or list the keys of the whole cluster. Response: [`NodeResponse::Keys`](super::NodeResponse::Keys).
     Keys(KeyOperation),
     /// Change the keyring of this node alone. Serf does not have this request.
     OwnKey(OwnKey, Key),

@@ -423,13 +423,13 @@ mod tests {
         let secret = Secret::new(Zeroizing::new(b"open sesame".to_vec()));
         let mut session = Session::new(secret);
         session.receive(&request("handshake", 1, Some(&Fields([("Version", &RPC_VERSION)]))));
-        for (word, told) in [("open", "Invalid"), ("open sesam", "Invalid"), ("open sesame", "")] {
+        for (word, expected_error) in [("open", "Invalid"), ("open sesam", "Invalid"), ("open sesame", "")] {
             session.receive(&request("stats", 2, None));
             assert!(session.next(Time::ZERO).is_none(), "{word}");
             assert!(take_output(&mut session).contains("Authentication required"));
             session.receive(&request("auth", 3, Some(&Fields([("AuthKey", &word)]))));
             assert!(session.next(Time::ZERO).is_none());
-            assert_eq!(take_output(&mut session).contains("Invalid"), told == "Invalid", "{word}");
+            assert_eq!(take_output(&mut session).contains("Invalid"), expected_error == "Invalid", "{word}");
         }
         session.receive(&request("stats", 4, None));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));

@@ -182,8 +182,8 @@ mod tests {
         conflict(&mut serf, "me");
         assert_eq!(queued(&mut serf).len(), 1);
         let line = "serf: Node name conflicts with another node at 10.0.0.66:7946. Names must be unique! (Resolution enabled: true)";
-        let told = lines(&mut serf);
-        assert_eq!(told.iter().filter(|text| *text == line).count(), 1, "{told:?}");
+        let output = lines(&mut serf);
+        assert_eq!(output.iter().filter(|text| *text == line).count(), 1, "{output:?}");
     }
 
     #[test]

@@ -157,7 +157,7 @@ mod tests {
         receive(serf, at(1), SerfMessage::Response(response));
     }
 
-    fn says(response: KeyResponse) -> Vec<u8> {
+    fn payload_of(response: KeyResponse) -> Vec<u8> {
         SerfMessage::KeyResponse(response).encode()
     }
 
@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(drain(&mut serf), [Output::Ring { key: 1, change }]);
         serf.key_changed(at(0), 1, KeyOutcome::Done);
         assert_eq!(drain(&mut serf), []);
-        answer(&mut serf, &query, "a", says(KeyResponse { result: true, ..KeyResponse::default() }));
+        answer(&mut serf, &query, "a", payload_of(KeyResponse { result: true, ..KeyResponse::default() }));
         assert_eq!(report(&mut serf), KeyReport { nodes: 2, responses: 2, ..KeyReport::default() });
     }
 
@@ -227,7 +227,7 @@ mod tests {
         serf.keys(at(0), KeyOperation::Remove(KEY.to_vec().into())).expect("a query");
         let query = asked(&mut serf);
         let message: Name = "Removing the primary key is not allowed".into();
-        answer(&mut serf, &query, "a", says(KeyResponse { message: message.clone(), ..KeyResponse::default() }));
+        answer(&mut serf, &query, "a", payload_of(KeyResponse { message: message.clone(), ..KeyResponse::default() }));
         answer(&mut serf, &query, "b", vec![6, 0xc0]);
         let report = report(&mut serf);
         assert_eq!((report.error.as_str(), report.keys), ("3/3 nodes reported failure", None));
@@ -259,7 +259,7 @@ mod tests {
         let keys = Some(vec![key("one")]);
         let message = key("truncated key list response, showing first 1 of 2 keys");
         let list = KeyResponse { result: true, keys, message: message.clone(), primary: key("one") };
-        answer(&mut serf, &query, "a", says(list));
+        answer(&mut serf, &query, "a", payload_of(list));
         let report = report(&mut serf);
         let counts = report.keys.expect("keys");
         assert_eq!((counts.get(&key("one")), counts.get(&key("two"))), (Some(&2), Some(&1)));

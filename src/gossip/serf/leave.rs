@@ -34,7 +34,7 @@ impl Leave {
 }
 
 impl Serf {
-    /// Whether the node has not begun to leave.
+    /// Whether the node has not started to leave.
     pub fn is_staying(&self) -> bool {
         self.leave == Leave::No
     }

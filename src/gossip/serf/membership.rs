@@ -380,8 +380,8 @@ mod tests {
         receive(&mut serf, at(0), leave("a", 1, true));
         receive(&mut serf, at(0), leave("b", 1, false));
         receive(&mut serf, at(0), leave("b", 2, true));
-        let told = ["member-failed a", "member-failed b", "member-leave a", "member-reap a", "member-leave b"];
-        assert_eq!(events(&mut serf), [&told[..], &["member-reap b"]].concat());
+        let expected = ["member-failed a", "member-failed b", "member-leave a", "member-reap a", "member-leave b"];
+        assert_eq!(events(&mut serf), [&expected[..], &["member-reap b"]].concat());
         assert_eq!((status(&serf, "a"), status(&serf, "b"), serf.stats().members), (None, None, 2));
         // A member that is alive has the broadcast timeout and the propagation delay to leave: 6 s.
         receive(&mut serf, at(0), leave("c", 1, true));

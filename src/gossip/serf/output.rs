@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn refusals_have_the_texts_of_serf() {
-        let words = [
+        let cases = [
             (Refusal::Feature, "Feature not supported"),
             (Refusal::EventBefore(512), "user event exceeds configured limit of 512 bytes before encoding"),
             (Refusal::EventAfter(512), "encoded user event exceeds configured limit of 512 bytes after encoding"),
@@ -222,7 +222,7 @@ mod tests {
             (Refusal::Tags(512), "Encoded length of tags exceeds limit of 512 bytes"),
             (Refusal::Base64(4), "illegal base64 data at input byte 4"),
         ];
-        words.iter().for_each(|(refusal, words)| assert_eq!(refusal.to_string(), *words));
+        cases.iter().for_each(|(refusal, cases)| assert_eq!(refusal.to_string(), *cases));
     }
 
     #[test]

@@ -270,14 +270,17 @@ mod tests {
         for (from, flags) in [("a", 1), ("a", 1), ("a", 0), ("a", 0), ("b", 0), ("b", 1)] {
             receive(&mut serf, at(1), response(&query, from, flags));
         }
-        let says = |from: &str| Reply::Response(from.into(), b"42".to_vec());
-        assert_eq!(replies(&mut serf), [Reply::Ack("a".into()), says("a"), says("b"), Reply::Ack("b".into())]);
+        let response_from = |from: &str| Reply::Response(from.into(), b"42".to_vec());
+        assert_eq!(
+            replies(&mut serf),
+            [Reply::Ack("a".into()), response_from("a"), response_from("b"), Reply::Ack("b".into())]
+        );
         assert_eq!(serf.deadline(), Some(at(3200)));
         serf.tick(at(3200));
         assert_eq!(drain(&mut serf), [Output::Reply { key, reply: Reply::Done }]);
         receive(&mut serf, at(3201), response(&query, "c", 0));
-        let told = lines(&mut serf);
-        assert_eq!(told, [format!("serf: reply for non-running query (LTime: 1, ID: {}) From: c", query.id)]);
+        let output = lines(&mut serf);
+        assert_eq!(output, [format!("serf: reply for non-running query (LTime: 1, ID: {}) From: c", query.id)]);
     }
 
     #[test]

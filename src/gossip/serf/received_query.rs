@@ -349,9 +349,9 @@ mod tests {
     #[test]
     fn a_query_with_too_many_filters_is_ignored() {
         let mut serf = serf(&["a"]);
-        for (id, count, told) in [(1, 64, 1), (2, 65, 0)] {
+        for (id, count, expected) in [(1, 64, 1), (2, 65, 0)] {
             let filters = Filters(vec![Filter::Nodes(vec!["me".into()]); count]);
-            assert_eq!(ask(&mut serf, Query { filters, ..query(id) }).len(), told, "{count}");
+            assert_eq!(ask(&mut serf, Query { filters, ..query(id) }).len(), expected, "{count}");
         }
     }
 

@@ -136,9 +136,9 @@ fn every_event_reaches_every_node_once() {
         let mut cluster = Cluster::new(8, seed, 5);
         for event in 0..60 {
             let index = cluster.rng.below(8);
-            let told =
+            let sent =
                 cluster.nodes[index].user_event(cluster.now, format!("e{event}").as_str().into(), vec![1; 100], false);
-            assert_eq!(told, Ok(()));
+            assert_eq!(sent, Ok(()));
             cluster.rounds(2);
         }
         cluster.rounds(600);

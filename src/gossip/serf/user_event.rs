@@ -115,8 +115,8 @@ mod tests {
         receive(&mut serf, at(0), SerfMessage::Event(event(600, "new")));
         receive(&mut serf, at(0), SerfMessage::Event(event(88, "old")));
         receive(&mut serf, at(0), SerfMessage::Event(event(89, "late")));
-        let told = lines(&mut serf);
-        assert!(told.contains(&"serf: received old event old from time 88 (current: 601)".to_owned()), "{told:?}");
+        let output = lines(&mut serf);
+        assert!(output.contains(&"serf: received old event old from time 88 (current: 601)".to_owned()), "{output:?}");
         assert_eq!(queued(&mut serf).len(), 2);
     }
 
@@ -141,19 +141,19 @@ mod tests {
     #[test]
     fn a_user_event_has_a_size_limit() {
         let mut serf = serf(&[]);
-        let mut tell = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
-        assert_eq!(tell(512), Err(Refusal::EventBefore(512)));
-        assert_eq!(tell(511), Err(Refusal::EventAfter(512)));
+        let mut send_event = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
+        assert_eq!(send_event(512), Err(Refusal::EventBefore(512)));
+        assert_eq!(send_event(511), Err(Refusal::EventAfter(512)));
         // Type, map, four names, a bool, a time, the name, the length of the payload.
         let frame = 1 + 1 + 3 + 1 + 6 + 1 + 5 + 2 + 8 + 3;
-        assert_eq!(tell(512 - frame + 1), Err(Refusal::EventAfter(512)));
-        assert_eq!(tell(512 - frame), Ok(()));
+        assert_eq!(send_event(512 - frame + 1), Err(Refusal::EventAfter(512)));
+        assert_eq!(send_event(512 - frame), Ok(()));
         assert_eq!(serf.stats().event_time, 2);
 
         let mut serf = serf_with(Config { event_size: 100_000, ..config() }, &[]);
-        let mut tell = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
-        assert_eq!(tell(9 * 1024), Err(Refusal::EventSane(9 * 1024)));
-        assert_eq!(tell(9 * 1024 - 100), Ok(()));
+        let mut send_event = |size: usize| serf.user_event(at(0), "n".into(), vec![b'x'; size], true);
+        assert_eq!(send_event(9 * 1024), Err(Refusal::EventSane(9 * 1024)));
+        assert_eq!(send_event(9 * 1024 - 100), Ok(()));
     }
 
     #[test]

@@ -43,7 +43,7 @@ mod tests {
     use super::Awareness;
 
     #[test]
-    fn the_score_is_clamped_2_3() {
+    fn the_score_is_clamped() {
         let mut awareness = Awareness::new(8);
         awareness.improve();
         assert_eq!(awareness.score(), 0);

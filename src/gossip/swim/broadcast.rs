@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_grows_with_the_digits_of_the_cluster_2_6() {
+    fn the_limit_grows_with_the_digits_of_the_cluster() {
         for members in 1..20_000_usize {
             let formula = (members as f64 + 1.0).log10().ceil();
             assert_eq!(f64::from(digits(members)), formula, "{members}");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_removed_at_the_retransmit_limit_2_6() {
+    fn a_message_is_removed_at_the_retransmit_limit() {
         let mut queue = Queue::default();
         let ticket = queue.push(None, b"a".to_vec());
         for _ in 0..3 {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_sent_goes_first_then_the_largest_then_the_newest_2_6() {
+    fn the_least_sent_goes_first_then_the_largest_then_the_newest() {
         let mut queue = Queue::default();
         queue.push(None, b"long, but sent".to_vec());
         queue.take(2, 100, 9);
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_takes_what_fits_with_its_overhead_2_6() {
+    fn a_packet_takes_what_fits_with_its_overhead() {
         let mut queue = Queue::default();
         for message in ["12345678", "1234", "123"] {
             queue.push(None, message.into());
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broadcast_replaces_an_older_one_about_the_member_2_6() {
+    fn a_broadcast_replaces_an_older_one_about_the_member() {
         let mut queue = Queue::default();
         let first = queue.push(Some("x".into()), b"suspect".to_vec());
         queue.push(Some("y".into()), b"other".to_vec());

@@ -164,7 +164,7 @@ mod tests {
     use crate::gossip::wire::message::{Alive, Message, Ping, PingSource};
 
     /// Counts the datagrams to `b` that contain only the dead notice about `b`.
-    fn told(actions: &[(crate::unit::Time, Action)]) -> usize {
+    fn count_notices(actions: &[(crate::unit::Time, Action)]) -> usize {
         let to_b = |action: &Action| {
             matches!(action, Action::Send { to, parts, .. }
                 if *to == address_of("b") && parts.len() == 1 && Message::decode(&parts[0]) == Ok(dead("b", 1, "me")))
@@ -179,8 +179,8 @@ mod tests {
         fixture.reset();
         assert_eq!(fixture.deadline(), Some(fixture.now), "at once");
         // Three nodes together send three datagrams in each interval, so this node sends one.
-        assert_eq!(told(&fixture.pass(LAN.gossip_to_the_dead)), 31);
-        assert_eq!(told(&fixture.pass(LAN.gossip_to_the_dead)), 0);
+        assert_eq!(count_notices(&fixture.pass(LAN.gossip_to_the_dead)), 31);
+        assert_eq!(count_notices(&fixture.pass(LAN.gossip_to_the_dead)), 0);
         assert_eq!(fixture.swim.dead_notices.deadline(), None);
     }
 
@@ -216,7 +216,7 @@ mod tests {
         fixture.receive(dead("b", 1, "x"));
         fixture.receive(Message::Alive(alive("b", 2)));
         fixture.reset();
-        assert_eq!(told(&fixture.pass(Duration::from_secs(5))), 0);
+        assert_eq!(count_notices(&fixture.pass(Duration::from_secs(5))), 0);
     }
 
     #[test]
@@ -283,8 +283,8 @@ mod tests {
         };
         fixture.receive_from(elsewhere, ping("b"));
         let answer = fixture.sent();
-        assert!(matches!(&answer[..], [(to, ack), (there, told)] if *to == elsewhere && *there == elsewhere
-            && matches!(ack[..], [Message::Ack(_)]) && told[..] == [dead("b", 1, "me")]));
+        assert!(matches!(&answer[..], [(to, ack), (there, notice)] if *to == elsewhere && *there == elsewhere
+            && matches!(ack[..], [Message::Ack(_)]) && notice[..] == [dead("b", 1, "me")]));
         for other in ["c", "x"] {
             fixture.receive_from(elsewhere, ping(other));
             assert_eq!(fixture.sent().len(), 1, "the answer alone");
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_member_is_told_of_its_former_leave() {
+    fn a_restarted_member_is_notified_of_its_former_leave() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 3, "b"));
         fixture.pass(Duration::from_secs(600));

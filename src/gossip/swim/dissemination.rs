@@ -11,9 +11,8 @@ use crate::gossip::wire::crypt::ENCRYPTION_OVERHEAD_BYTES;
 use crate::gossip::wire::message::{Message, kind};
 use crate::gossip::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHEAD_BYTES};
 
-/// If more messages than this are queued, those that were sent at least once are dropped for new ones, as in Serf's own
-/// queues. In a cluster of this size all of them are sent once in 10 s, and a suspicion lasts 14 s: a message that
-/// waits longer would be stale.
+/// Above this queue length, messages that were sent at least once are dropped, as in Serf. With 4096 members, sending
+/// 4096 messages once takes 10 s and a suspicion lasts 14 s, so a longer queue would hold stale messages.
 const MAX_QUEUE_DEPTH: usize = 4096;
 
 impl Swim {
@@ -23,12 +22,14 @@ impl Swim {
             return;
         }
         let (now, profile) = (cx.now, self.config.profile);
-        let hears = |state, since| match state {
+        let receives_gossip = |state, since| match state {
             State::Alive | State::Suspect => true,
             State::Dead => now.since(since) <= profile.gossip_to_the_dead,
             State::Left => false,
         };
-        for slot in self.table.pick(profile.gossip_nodes, cx.rng, |_, member| hears(member.state, member.since)) {
+        for slot in
+            self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since))
+        {
             let Some(member) = self.table.get(slot) else { continue };
             let (to, node_pmax) = (member.socket(), member.protocol_max());
             let parts = self.fill(cx, Vec::new());
@@ -60,9 +61,9 @@ impl Swim {
 
     /// Fills a datagram: after `parts` come memberlist's queued broadcasts, then those of the delegate.
     pub(super) fn fill(&mut self, cx: &mut Context, mut parts: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-        let around = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
+        let overhead = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
         let used =
-            |parts: &[Vec<u8>]| around + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
+            |parts: &[Vec<u8>]| overhead + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
         let limit = retransmit_limit(self.config.profile.retransmit_multiplier, self.table.len_without_left());
         let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broadcast_is_gossiped_up_to_the_retransmit_limit_2_6() {
+    fn a_broadcast_is_gossiped_up_to_the_retransmit_limit() {
         let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
         fixture.receive(Message::Alive(alive("f", 1)));
         let mut times = 0;
@@ -142,14 +143,14 @@ mod tests {
     #[test]
     fn a_full_queue_drops_only_sent_broadcasts() {
         let mut fixture = Fixture::among(&["b"]);
-        let tell = |fixture: &mut Fixture, number: usize| {
+        let enqueue = |fixture: &mut Fixture, number: usize| {
             fixture.swim.broadcast(&Name::from(number.to_string().as_str()), &dead("x", 1, "y"));
         };
-        (0..MAX_QUEUE_DEPTH + 50).for_each(|number| tell(&mut fixture, number));
+        (0..MAX_QUEUE_DEPTH + 50).for_each(|number| enqueue(&mut fixture, number));
         assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH + 50, "no member was told any of it");
         let sent: usize = (0..2).flat_map(|_| sizes(&gossip(&mut fixture))).sum();
         assert!(sent > 2000, "{sent} bytes, of which each has 31");
-        tell(&mut fixture, MAX_QUEUE_DEPTH + 50);
+        enqueue(&mut fixture, MAX_QUEUE_DEPTH + 50);
         assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH);
     }
 
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_members_get_gossip_for_a_while_and_left_ones_none_2_6() {
+    fn dead_members_get_gossip_for_a_while_and_left_ones_none() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 1, "x"));
         fixture.receive(dead("c", 1, "c"));
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_holds_1400_bytes_and_29_less_if_encrypted_1_2() {
+    fn a_datagram_holds_1400_bytes_and_29_less_if_encrypted() {
         for (encrypted, max_bytes) in [(false, 1400), (true, 1371)] {
             let mut fixture = Fixture::with(Config { encrypted, ..Config::default() });
             for name in 'a'..='y' {

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_is_broadcast_until_every_member_can_know_2_8() {
+    fn a_leave_is_broadcast_until_every_member_can_know() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.handle(Event::Leave { within: WITHIN });
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_ends_at_its_deadline_2_8() {
+    fn a_leave_ends_at_its_deadline() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::Leave { within: Duration::from_millis(1) });
         assert_eq!(departed(&fixture.actions()), [false; 0]);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_node_leaves_at_once_2_8() {
+    fn a_lone_node_leaves_at_once() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(dead("b", 1, "x"));
         fixture.handle(Event::Leave { within: WITHIN });
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_ends_when_the_last_other_member_leaves_2_8() {
+    fn a_leave_ends_when_the_last_other_member_leaves() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.handle(Event::Leave { within: WITHIN });
         fixture.receive(dead("b", 1, "b"));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaving_node_does_not_refute_accusations_2_5() {
+    fn a_leaving_node_does_not_refute_accusations() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::Leave { within: WITHIN });
         let me = fixture.swim.me().map(|me| me.addr.clone()).expect("it knows");

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn each_round_probes_every_other_member_once_2_2() {
+    fn each_round_probes_every_other_member_once() {
         let (mut table, mut rng) = (table(20, 100), SplitMix64(1));
         let gone = table.find(&"7".into()).expect("it is there");
         table.change(gone, |member| member.state = State::Left);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn members_gone_for_long_are_forgotten_with_the_next_round_2_2() {
+    fn members_gone_for_long_are_forgotten_with_the_next_round() {
         let (mut table, mut rng) = (table(3, 100), SplitMix64(1));
         for (name, state) in [("1", State::Dead), ("2", State::Left)] {
             let slot = table.find(&name.into()).expect("it is there");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_for_a_probe_target_ends_without_one_2_2() {
+    fn the_search_for_a_probe_target_ends_without_one() {
         let (mut table, mut rng) = (table(1, 100), SplitMix64(1));
         let slot = table.find(&"1".into()).expect("it is there");
         table.change(slot, |member| member.state = State::Dead);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_picked_at_random_2_6() {
+    fn members_are_picked_at_random() {
         for others in [10, 500] {
             let (table, mut rng) = (table(others, 1000), SplitMix64(1));
             let mut times = vec![0; others + 1];

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_is_answered_to_its_source_1_3() {
+    fn a_ping_is_answered_to_its_source() {
         let mut fixture = Fixture::among(&["b"]);
         let there: SocketAddr = "192.0.2.7:77".parse().expect("an address");
         for (node, source, to) in [
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ack_of_an_indirect_ping_is_forwarded_1_3() {
+    fn the_ack_of_an_indirect_ping_is_forwarded() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(indirect(7));
         let sent = fixture.sent();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nack_is_sent_if_requested_1_3() {
+    fn a_nack_is_sent_if_requested() {
         for nack in [true, false] {
             let mut fixture = Fixture::among(&["b", "c"]);
             let Message::IndirectPing(ping) = indirect(7) else { unreachable!() };
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn port_0_stands_for_the_own_port_1_3() {
+    fn port_0_stands_for_the_own_port() {
         let mut fixture = Fixture::among(&["b", "c"]);
         let Message::IndirectPing(ping) = indirect(7) else { unreachable!() };
         fixture.receive(Message::IndirectPing(IndirectPing { port: 0, ..ping.clone() }));

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_is_pinged_in_turn_one_an_interval_2_2() {
+    fn every_member_is_pinged_in_turn_one_an_interval() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let mut pinged = Vec::new();
         for _ in 0..3 {
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_names_its_source_1_3() {
+    fn a_ping_names_its_source() {
         let mut fixture = Fixture::among(&["b"]);
         let sent = fixture.pass(millis(1000));
         let Some((_, Action::Send { to, node_pmax, parts })) = sent.first() else { panic!("a ping: {sent:?}") };
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_is_asked_through_others_and_over_a_stream_2_2() {
+    fn a_silent_node_is_asked_through_others_and_over_a_stream() {
         let mut fixture = Fixture::among(&["b", "c", "d", "e", "f"]);
         let (to, seq) = until_ping(&mut fixture);
         let start = fixture.now;
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_answers_no_probe_is_suspected_2_2() {
+    fn a_member_that_answers_no_probe_is_suspected() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let (to, seq) = until_ping(&mut fixture);
         let (asked, _) = indirect(&mut fixture);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_probe_without_helpers_counts_against_this_node_2_3() {
+    fn a_failed_probe_without_helpers_counts_against_this_node() {
         let mut fixture = Fixture::among(&["b"]);
         until_ping(&mut fixture);
         let (asked, _) = indirect(&mut fixture);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn old_nodes_send_no_nacks_and_know_no_stream_pings_2_2() {
+    fn old_nodes_send_no_nacks_and_know_no_stream_pings() {
         let mut fixture = Fixture::among(&[]);
         for name in ["b", "c"] {
             fixture.receive(Message::Alive(Alive { vsn: vec![1, 2, 2, 2, 5, 5], ..alive(name, 1) }));
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_acks_only_over_tcp_stays_alive_2_2() {
+    fn a_member_that_acks_only_over_tcp_stays_alive() {
         let mut fixture = Fixture::among(&["b", "c"]);
         until_ping(&mut fixture);
         let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_to_a_suspect_carries_the_suspicion_2_2() {
+    fn a_ping_to_a_suspect_carries_the_suspicion() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(suspect("b", 4, "c"));
         fixture.reset();
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn missed_ticks_are_skipped_2_2() {
+    fn missed_ticks_are_skipped() {
         let mut fixture = Fixture::among(&["b", "c"]);
         let (_, seq) = until_ping(&mut fixture);
         let first = fixture.now;

@@ -116,7 +116,7 @@ mod tests {
     use super::{LAN, LOCAL, WAN};
 
     #[test]
-    fn the_interval_of_push_pull_grows_with_the_cluster_2_7() {
+    fn the_interval_of_push_pull_grows_with_the_cluster() {
         for (nodes, times) in [(1, 1), (32, 1), (33, 2), (64, 2), (65, 3), (128, 3), (129, 4), (1000, 6), (10_000, 10)]
         {
             assert_eq!(LAN.push_pull_every(nodes), LAN.push_pull_interval * times, "{nodes}");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_lasts_longer_in_a_larger_cluster_2_4() {
+    fn a_suspicion_lasts_longer_in_a_larger_cluster() {
         for (nodes, min) in [(0, 4_000), (1, 4_000), (10, 4_000), (11, 4_164), (100, 8_000), (1000, 12_000)] {
             assert_eq!(LAN.suspicion_min(nodes), Duration::from_millis(min), "{nodes}");
             assert_eq!(LAN.suspicion_max(nodes), Duration::from_millis(min * 6), "{nodes}");
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn few_nodes_cannot_confirm_2_4() {
+    fn few_nodes_cannot_confirm() {
         assert_eq!([2, 3, 4, 100].map(|nodes| LAN.confirmations(nodes)), [0, 0, 2, 2]);
         assert_eq!([4, 5, 6].map(|nodes| WAN.confirmations(nodes)), [0, 0, 4]);
         assert_eq!([2, 3].map(|nodes| LOCAL.confirmations(nodes)), [0, 1]);

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_local_state_has_members_of_every_status_1_4() {
+    fn the_local_state_has_members_of_every_status() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         fixture.receive(suspect("b", 1, "x"));
         fixture.receive(dead("c", 1, "x"));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_member_of_a_merged_state_is_only_suspected_2_5() {
+    fn a_dead_member_of_a_merged_state_is_only_suspected() {
         use push_pull::State::{Alive, Dead, Left, Other, Suspect};
         let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
         let nodes = [("b", Dead), ("c", Suspect), ("d", Left), ("e", Other(9)), ("f", Alive), ("g", Dead), ("h", Left)];
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_merged_state_of_this_node_is_refuted_2_5() {
+    fn a_wrong_merged_state_of_this_node_is_refuted() {
         use push_pull::State::{Alive, Dead, Left, Suspect};
         for (state, incarnation) in [(Alive, 5), (Dead, 3), (Suspect, 3), (Left, 3)] {
             let mut fixture = Fixture::among(&["b"]);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn incompatible_versions_block_a_merge_1_5() {
+    fn incompatible_versions_block_a_merge() {
         let mut fixture = Fixture::among(&["b"]);
         let with = |name, state, vsn: [u8; 6]| NodeState { vsn: vsn.to_vec(), ..node(name, 1, state) };
         let future = with("f", push_pull::State::Alive, [3, 7, 5, 2, 5, 5]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_pull_starts_every_interval_2_7() {
+    fn a_push_pull_starts_every_interval() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("c", 1, "c"));
         fixture.swim.probe_at = fixture.now + Duration::from_secs(1000);

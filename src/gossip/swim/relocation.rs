@@ -77,8 +77,9 @@ impl Swim {
     /// Changes the address and announces the new one, once the broadcast about the old one has been sent often enough.
     pub(super) fn advance_relocation(&mut self, cx: &mut Context) {
         let Some(pending) = &self.relocation.under_way else { return };
-        let told = self.was_disseminated(pending.ticket) || pending.until <= cx.now || self.table.present_others() == 0;
-        let Some(pending) = self.relocation.under_way.take_if(|_| told) else { return };
+        let announced =
+            self.was_disseminated(pending.ticket) || pending.until <= cx.now || self.table.present_others() == 0;
+        let Some(pending) = self.relocation.under_way.take_if(|_| announced) else { return };
         if let Some((addr, port)) = self.me().map(|me| (me.addr.clone(), me.port)) {
             self.relocation.former.insert(0, (addr, port));
             self.relocation.former.truncate(MAX_FORMER_ADDRESSES);
@@ -137,17 +138,17 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_hears_both_messages_follows_a_relocation_at_once() {
+    fn a_member_that_receives_both_messages_follows_a_relocation_at_once() {
         let mut other = Fixture::among(&["b"]);
-        other.receive(mine_of_b(2, THERE));
+        other.receive(alive_of_b(2, THERE));
         assert_eq!(other.notices(), [("conflict", "b".into())]);
         other.receive(dead("b", 1, "b"));
-        other.receive(mine_of_b(2, THERE));
+        other.receive(alive_of_b(2, THERE));
         assert_eq!(other.notices(), [("left", "b".into()), ("joined", "b".into())]);
         assert_eq!(other.swim.member(&"b".into()).map(|b| b.addr.0.clone()), Some(THERE.to_vec()));
     }
 
-    fn mine_of_b(incarnation: u32, addr: [u8; 4]) -> Message {
+    fn alive_of_b(incarnation: u32, addr: [u8; 4]) -> Message {
         Message::Alive(Alive { addr: Addr(addr.to_vec()), ..alive("b", incarnation) })
     }
 

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn each_confirmation_shortens_the_timeout_2_4() {
+    fn each_confirmation_shortens_the_timeout() {
         let mut suspicion = suspicion(3);
         let mut seen = vec![millis(&suspicion)];
         for from in ["b", "c", "d"] {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_and_wanted_confirmations_count_2_4() {
+    fn only_new_and_wanted_confirmations_count() {
         let mut suspicion = suspicion(2);
         assert!(!suspicion.confirm(&"a".into()));
         assert!(suspicion.confirm(&"b".into()));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_without_other_members_is_short_2_4() {
+    fn a_suspicion_without_other_members_is_short() {
         let mut suspicion = suspicion(0);
         assert!(!suspicion.confirm(&"b".into()));
         assert_eq!(millis(&suspicion), 4_000);

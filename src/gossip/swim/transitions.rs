@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_with_itself_2_5() {
+    fn a_node_begins_with_itself() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
         assert_eq!(fixture.queued(), [Message::Alive(mine(1, b"mine"))]);
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_member_joins_and_is_broadcast_2_5() {
+    fn an_unknown_member_joins_and_is_broadcast() {
         let mut fixture = Fixture::among(&[]);
         fixture.receive(Message::Alive(alive("b", 3)));
         assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
@@ -409,8 +409,8 @@ mod tests {
         let mut fixture = Fixture::among(&[]);
         let mapped = Addr([&[0; 10][..], &[0xff, 0xff, 10, 9, 8, 7]].concat());
         fixture.receive(Message::Alive(Alive { addr: mapped.clone(), ..alive("b", 1) }));
-        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
-        assert_eq!(told.addr, mapped);
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!(forwarded.addr, mapped);
         // The same address in its IPv4 form counts as a different one.
         fixture.receive(Message::Alive(Alive { addr: Addr(vec![10, 9, 8, 7]), ..alive("b", 2) }));
         assert_eq!(fixture.notices(), [("joined", "b".into()), ("conflict", "b".into())]);
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_higher_incarnation_updates_a_member_2_5() {
+    fn only_a_higher_incarnation_updates_a_member() {
         let mut fixture = Fixture::among(&["b"]);
         for (incarnation, meta, notices) in [(1, "new", 0), (2, "tags", 0), (3, "new", 1), (2, "tags", 0)] {
             let meta = meta.as_bytes().to_vec();
@@ -426,12 +426,12 @@ mod tests {
             assert_eq!(fixture.notices().len(), notices, "{incarnation}");
         }
         assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
-        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
-        assert_eq!((told.incarnation, told.meta), (3, b"new".to_vec()));
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!((forwarded.incarnation, forwarded.meta), (3, b"new".to_vec()));
     }
 
     #[test]
-    fn a_name_with_another_address_is_a_conflict_2_5() {
+    fn a_name_with_another_address_is_a_conflict() {
         let mut fixture = Fixture::among(&["b", "c"]);
         let elsewhere = |incarnation| Message::Alive(Alive { port: 1, ..alive("b", incarnation) });
         fixture.receive(elsewhere(9));
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_the_dead_can_be_reclaimed_after_a_time_2_5() {
+    fn the_name_of_the_dead_can_be_reclaimed_after_a_time() {
         let profile = Profile { reclaim: Some(secs(5)), ..LAN };
         let mut fixture = Fixture::with(Config { profile, ..Config::default() });
         fixture.receive(Message::Alive(alive("b", 4)));
@@ -475,8 +475,8 @@ mod tests {
         assert!(matches!(fixture.warnings()[..], [Warning::Unusable { .. }]));
         // The versions of a known member stay.
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
-        let Some(Message::Alive(told)) = fixture.queued().pop() else { panic!("it is told on") };
-        assert_eq!((told.incarnation, told.vsn), (2, VSN.to_vec()));
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        assert_eq!((forwarded.incarnation, forwarded.vsn), (2, VSN.to_vec()));
         for vsn in [vec![1], vec![0, 5, 2, 2, 5, 5], vec![3, 2, 2, 2, 5, 5]] {
             fixture.receive(Message::Alive(Alive { vsn, ..alive("b", 3) }));
         }
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_messages_about_this_node_are_refuted_2_5() {
+    fn wrong_messages_about_this_node_are_refuted() {
         for (message, incarnation) in [
             (Message::Alive(mine(1, b"mine")), None),
             (Message::Alive(mine(0, b"other")), None),
@@ -542,9 +542,12 @@ mod tests {
             let mut fixture = Fixture::among(&["b"]);
             fixture.receive(message.clone());
             assert_eq!(fixture.state("me"), Some((State::Alive, incarnation.unwrap_or(1))), "{message:?}");
-            let told: Vec<_> =
+            let refutations: Vec<_> =
                 incarnation.map(|incarnation| Message::Alive(mine(incarnation, b"mine"))).into_iter().collect();
-            assert_eq!((fixture.queued(), fixture.swim.health_score()), (told, u32::from(incarnation.is_some())));
+            assert_eq!(
+                (fixture.queued(), fixture.swim.health_score()),
+                (refutations, u32::from(incarnation.is_some()))
+            );
             assert_eq!(fixture.notices(), []);
         }
     }
@@ -589,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_that_does_not_refute_is_dead_2_4_2_5() {
+    fn a_suspect_that_does_not_refute_is_dead() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         fixture.receive(suspect("b", 0, "c"));
         fixture.receive(suspect("x", 1, "c"));
@@ -610,12 +613,12 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_shortens_a_suspicion_and_is_forwarded_once_2_4() {
+    fn a_confirmation_shortens_a_suspicion_and_is_forwarded_once() {
         let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
-        for (from, told) in [("c", true), ("c", false), ("d", true), ("d", false), ("e", true), ("f", false)] {
+        for (from, forwarded) in [("c", true), ("c", false), ("d", true), ("d", false), ("e", true), ("f", false)] {
             fixture.swim.queue = Default::default();
             fixture.receive(suspect("b", 1, from));
-            assert_eq!(fixture.queued().len(), usize::from(told), "{from}");
+            assert_eq!(fixture.queued().len(), usize::from(forwarded), "{from}");
         }
         fixture.now = fixture.now + secs(4);
         fixture.handle(Event::Tick);
@@ -623,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refutation_ends_a_suspicion_2_5() {
+    fn a_refutation_ends_a_suspicion() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         fixture.receive(suspect("b", 1, "c"));
         fixture.receive(Message::Alive(alive("b", 1)));
@@ -636,7 +639,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_and_the_left_2_5() {
+    fn the_dead_and_the_left() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 0, "c"));
         fixture.receive(dead("x", 1, "c"));
@@ -662,7 +665,7 @@ mod tests {
     }
 
     #[test]
-    fn other_tags_are_another_incarnation_2_5() {
+    fn other_tags_are_another_incarnation() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::UpdateMeta(b"new".to_vec()));
         assert_eq!(fixture.queued(), [Message::Alive(mine(2, b"new"))]);

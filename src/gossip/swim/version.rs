@@ -85,7 +85,7 @@ mod tests {
     const USUAL: [u8; 6] = [1, 5, 2, 2, 5, 5];
 
     #[test]
-    fn versions_are_six_and_in_order_2_5() {
+    fn versions_are_six_and_in_order() {
         assert_eq!(versions(&USUAL), Some(USUAL));
         for bad in [&[][..], &[1, 5, 2], &[0, 5, 2, 2, 5, 5], &[1, 0, 2, 2, 5, 5], &[3, 2, 2, 2, 5, 5], &[1; 7]] {
             assert_eq!(versions(bad), None, "{bad:?}");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn living_members_decide_the_common_versions_1_5() {
+    fn living_members_decide_the_common_versions() {
         let mut common = VersionRange::default();
         common.narrow(&USUAL);
         common.narrow(&[1, 3, 2, 2, 4, 4]);

@@ -193,9 +193,9 @@ impl<'a> Codec<'a> {
 
     /// A command as a list of words; left out if there is none.
     pub fn command(&mut self, key: &str, command: &mut Option<Vec<String>>) {
-        let mut words = command.take().unwrap_or_default();
-        self.scalars(key, "word", &mut words);
-        *command = Some(words).filter(|words| !words.is_empty());
+        let mut argv = command.take().unwrap_or_default();
+        self.scalars(key, "word", &mut argv);
+        *command = Some(argv).filter(|argv| !argv.is_empty());
     }
 
     /// Writes or reads a list. `visit` does that for each item.

@@ -99,7 +99,7 @@ record! {
     Options { seed: required "seed", budget: required "budget", goal: required "goal", }
     ShutdownProgress {
         goal: required "goal",
-        begun: required "begun",
+        started: required "begun",
         until: required "until",
         hurried: defaulted "hurried",
         forced: defaulted "forced",
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_unit_keeps_its_name_while_it_has_a_place() {
+    fn a_forgotten_unit_keeps_its_name_while_it_has_a_slot() {
         let now = Time::from_nanos(9);
         let units = ["web", "old", "top"].map(|name| Unit::new(name, vec!["x".to_owned()]));
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
@@ -426,8 +426,8 @@ mod tests {
         ] {
             assert!(text.contains(from), "{from} is not in {text}");
             let changed = text.replacen(from, to, 1);
-            let said = read(&changed).map(|mut machine| written(&mut machine)).unwrap_err();
-            assert!(said.starts_with(why), "{from:?} to {to:?}: {said}");
+            let error = read(&changed).map(|mut machine| written(&mut machine)).unwrap_err();
+            assert!(error.starts_with(why), "{from:?} to {to:?}: {error}");
         }
         assert!(read("").is_err() && read("\0").is_err() && read("[unit]").is_err());
     }

@@ -1,5 +1,5 @@
-//! Counts the system calls of PID 1 for each event, by tracing a real PID 1, and its idle wake-ups. It does so
-//! once with the kernel reaping orphans, and once with PID 1's event loop.
+//! Counts the system calls of PID 1 per event, by tracing a real PID 1, and its idle wake-ups. Measures both modes of
+//! reaping orphans: by the kernel, and by PID 1's event loop.
 //!
 //! Each event is sent after all effects of the one before have ended. So the figures do not depend on the speed of the
 //! machine, except those of events that come in bursts.
@@ -69,8 +69,8 @@ struct Traced<'a> {
     units: usize,
 }
 
-/// A unit that leaves orphans on request. `one` leaves one that exits at once. `many` leaves [`BURST_ORPHANS`], which
-/// live until `end`. It writes a line after each request.
+/// The script of a unit that creates orphans on request. The request `one` creates an orphan that exits at once. `many`
+/// creates [`BURST_ORPHANS`] orphans, which live until the request `end`. The script writes a line after each request.
 const ORPHAN_MAKER: &str = "mkfifo @/storm; exec 3<>@/storm; n=0; while read word <&3; do case $word in \
     one) (true &);; \
     many) setsid sh -c 'echo $$ > @/group; i=0; while [ $i -lt BURST ]; do (sleep 1000 &); i=$((i+1)); done';; \
@@ -153,12 +153,13 @@ impl<'a> Traced<'a> {
         figures.push(self.average_calls("restart", |unit| self.restart(unit)));
         let mut figures: Vec<_> =
             figures.into_iter().map(|(what, calls)| (format!("{what}-{}", self.units), calls)).collect();
-        // These do not depend on the size of the table.
+        // The following figures do not depend on the number of units.
         if self.units == 10 {
             let signal = self.average_calls("signal", |_| kill(self.node.pid, WINCH));
             let orphans = match self.reaper {
                 "loop" => [self.average_calls("orphan-lone", |_| self.make_orphans("one")), self.burst()],
-                // The kernel reports orphans to a traced process. So this is measured without the tracer.
+                // A traced process is always notified of its orphans' exits, so the tracer must be detached for this
+                // figure.
                 _ => self.wakeups_per_orphan(),
             };
             figures.extend(orphans.into_iter().chain([signal]).map(|(what, calls)| (what.to_owned(), calls)));
@@ -211,14 +212,14 @@ impl<'a> Traced<'a> {
     }
 
     /// Sends a request to the unit that leaves orphans, and waits until it is done.
-    fn make_orphans(&self, word: &str) {
-        let said = || self.node.read("said").lines().count();
-        let before = said();
-        std::fs::write(self.node.dir.join("storm"), format!("{word}\n")).expect("the storm");
-        wait_until("the storm", SOON, || said() > before);
+    fn make_orphans(&self, request: &str) {
+        let reply_count = || self.node.read("said").lines().count();
+        let before = reply_count();
+        std::fs::write(self.node.dir.join("storm"), format!("{request}\n")).expect("the storm");
+        wait_until("the storm", SOON, || reply_count() > before);
     }
 
-    /// The calls for each orphan if many exit at the same time. PID 1 is stopped until all of them have.
+    /// Counts the system calls per orphan when many exit at once. PID 1 is stopped until all of them have exited.
     fn burst(&self) -> (&'static str, f64) {
         let before = children(self.node.pid).len();
         self.make_orphans("many");

@@ -21,7 +21,7 @@ pub fn skip_reason() -> Option<&'static str> {
 pub fn count(modules: &Path) -> Result<Figures, String> {
     let list = run(Command::new(modules))?.0;
     let scenario =
-        |line: &str| Some((line.split_count_run(' ')?.0.to_owned(), line.split_count_run(' ')?.1.parse::<u32>().ok()?));
+        |line: &str| Some((line.split_once(' ')?.0.to_owned(), line.split_once(' ')?.1.parse::<u32>().ok()?));
     let scenarios = Mutex::new(list.lines().rev().filter_map(scenario).collect::<Vec<_>>());
     let next = || scenarios.lock().map_or(None, |mut left| left.pop());
     let counted = || -> Result<Figures, String> {

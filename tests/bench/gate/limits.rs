@@ -47,15 +47,15 @@ impl Limits {
     pub fn parse(text: &str) -> Result<Limits, String> {
         let mut read = Limits::default();
         for (number, line) in text.lines().enumerate().map(|(number, line)| (number + 1, line)) {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            match words.as_slice() {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            match fields.as_slice() {
                 ["compiler", version] => read.compiler = (*version).to_owned(),
                 [] => {}
                 [first, ..] if first.starts_with('#') => read.head.push(line.to_owned()),
                 [name, value, more, source @ ..] if !source.is_empty() => {
-                    let number_of = |word: &str| {
-                        word.parse::<f64>().map_err(|_| {
-                            format!("unable to read {FILE}:{number}: {word} is not a number; a line is FIGURE VALUE MORE% SOURCE")
+                    let number_of = |field: &str| {
+                        field.parse::<f64>().map_err(|_| {
+                            format!("unable to read {FILE}:{number}: {field} is not a number; a line is FIGURE VALUE MORE% SOURCE")
                         })
                     };
                     let tolerance = number_of(more.trim_end_matches('%'))?;

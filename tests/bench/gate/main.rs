@@ -93,10 +93,10 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
     ];
     let (mut tally, mut measured) = (Tally::default(), Figures::new());
     let results = std::thread::scope(|scope| {
-        let begun = groups.map(|(group, skip_reason, measure)| {
+        let started = groups.map(|(group, skip_reason, measure)| {
             (group, skip_reason, skip_reason.is_none().then(|| scope.spawn(move || measure(paths))))
         });
-        begun.map(|(group, skip_reason, thread)| (group, skip_reason, thread.map(|thread| thread.join())))
+        started.map(|(group, skip_reason, thread)| (group, skip_reason, thread.map(|thread| thread.join())))
     });
     for (group, skip_reason, result) in results {
         let Some(figures) = result else {

@@ -42,10 +42,10 @@ impl Tracer {
         let counted = calls.clone();
         // Only the thread that attaches can trace. It exits with the process.
         std::thread::spawn(move || {
-            let begun = seize(pid);
-            let failed = begun.is_err();
+            let attach_result = seize(pid);
+            let failed = attach_result.is_err();
             // The caller waits for this message.
-            let _ = ready.send(begun);
+            let _ = ready.send(attach_result);
             if !failed && let Err(errno) = follow(pid, &counted, &notify_stopped, &released) {
                 eprintln!("gate: error: unable to continue tracing {pid}: {errno}");
             }
@@ -95,7 +95,7 @@ fn follow(
                 if inside.take().is_some() {
                     restarted = RESTART_ERRNOS.contains(&registers.rax.cast_signed());
                 } else if registers.rax.cast_signed() == -i64::from(libc::ENOSYS) {
-                    // At the entry of a call, this register has `ENOSYS`.
+                    // On entry to a system call, `rax` holds `-ENOSYS`.
                     let call = registers.orig_rax.cast_signed();
                     inside = Some(call);
                     if !std::mem::take(&mut restarted)

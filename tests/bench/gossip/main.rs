@@ -30,7 +30,8 @@ use noise::Noise;
 use report::{Report, Role, Series};
 use trial::{Outcome, Program, trial};
 
-/// A row of the table: its name with the unit, whether it is a size and not a time, and its value in a trial.
+/// A row of the table: its label with the unit, whether it is a size rather than a time, and the function that extracts
+/// its value from a trial.
 type Row = (&'static str, bool, fn(&Outcome) -> f64);
 
 const ROWS: &[Row] = &[

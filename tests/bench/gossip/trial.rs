@@ -85,7 +85,7 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
     let all = |client: &mut Client| client.members().values().filter(|status| *status == "alive").count() == nodes;
     let converged = poll_all(&mut clients, began, Duration::from_millis(1), all);
 
-    // The gossip about the joins must die down first.
+    // Waits for the gossip traffic of the joins to subside.
     std::thread::sleep(Duration::from_secs(5));
     let pids: Vec<_> = agents.iter().map(|agent| agent.child.id()).collect();
     let used = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
@@ -127,9 +127,9 @@ fn start(program: &Program, node: usize, directory: &Path) -> Agent {
     let file = directory.join(format!("{}-{node}.json", program.name));
     fs::write(&file, configuration.to_string()).expect("a configuration");
     let log = File::create(file.with_extension("log")).expect("a log");
-    let (program, words) = program.command.split_first().expect("a program");
+    let (program, arguments) = program.command.split_first().expect("a program");
     let mut command = Command::new(program);
-    command.args(words).arg(format!("-config-file={}", file.display()));
+    command.args(arguments).arg(format!("-config-file={}", file.display()));
     command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
     Agent { child: command.spawn().expect("it starts"), client: None, gossip, rpc }
 }

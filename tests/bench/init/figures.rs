@@ -95,7 +95,7 @@ fn time_to_stop(run: &Run, count: usize) -> Option<f64> {
     (run.stamps(Event::Terminated).len() >= count).then(|| millis(at, ended))
 }
 
-/// Measures the start of a command that exits at once, and the whole life of the init with it.
+/// Measures the time to start a command that exits at once, and the total run time of the init.
 fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let mut samples = Vec::new();
     for has_config in [false, true] {
@@ -211,8 +211,8 @@ fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
         let done = run.wait(Event::Done, 1).is_some();
         let left = zombies(run.init);
         let done = done && wait_until(|| zombies(run.init) == 0);
-        // PID 1 has slept if it had few context switches and left no zombie. CPU time does not show that for
-        // single orphans, since it may include the start of the init.
+        // PID 1 counts as asleep if it had few context switches and left no zombie. CPU time is no good indicator for
+        // single orphans, since it may include the startup of the init.
         let slept = if task.starts_with("lone") {
             left == 0
                 && context_switches(run.init).checked_sub(before.0).is_some_and(|woken| woken < u64::from(count) / 2)

@@ -4,10 +4,10 @@
 use std::process::{Child, Command, exit};
 
 fn main() {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let (Some((count, words)), true) = (words.split_first(), words.len() > 1) else { exit(64) };
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let (Some((count, arguments)), true) = (arguments.split_first(), arguments.len() > 1) else { exit(64) };
     let count: usize = count.parse().unwrap_or(0);
-    let start = || Command::new(&words[0]).args(&words[1..]).spawn().expect("a process");
+    let start = || Command::new(&arguments[0]).args(&arguments[1..]).spawn().expect("a process");
     let children: Vec<Child> = (0..count.max(1)).map(|_| start()).collect();
     let mut status = 0;
     for mut child in children {

@@ -66,10 +66,10 @@ fn read(file: &Path) -> Result<Report, String> {
     Ok(report)
 }
 
-/// The figures and inits that `words` names, and ours. If no figure or no init is named, all are selected.
-fn select(words: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
+/// The figures and inits that `selection` names, and ours. If no figure or no init is named, all are selected.
+fn select(selection: &str) -> Result<(Vec<&'static Figure>, Vec<Peer>), String> {
     let (mut figures, mut inits) = (Vec::new(), Vec::new());
-    for word in words.split_whitespace() {
+    for word in selection.split_whitespace() {
         let figure = FIGURES.iter().find(|figure| figure.name == word);
         let init = ALL.into_iter().find(|peer| peer.name() == word);
         figures.extend(figure);
@@ -143,7 +143,7 @@ fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> 
             threads.into_iter().map(|thread| thread.join().expect("a measurement")).collect()
         })
     };
-    // The variant differs only in how it reaps orphans.
+    // `OursLooping` differs from `Ours` only in how it reaps orphans.
     let applies = |peer: &Peer| *peer != Peer::OursLooping || ["orphans", "calls"].contains(&figure.name);
     let mut order: Vec<Peer> = inits.iter().copied().filter(applies).collect();
     let (mut samples, mut noise, mut spent) = (Vec::new(), Noise::default(), [Duration::ZERO; ALL.len()]);
@@ -157,7 +157,7 @@ fn run_rounds(figure: &Figure, rounds: usize, paths: &Paths, inits: &[Peer]) -> 
             }
             samples.extend(new.into_iter().map(|sample| (peer, sample)));
         }
-        // In the first rounds, only an init that runs into a timeout in each of them drops out.
+        // During the first `MIN_ROUNDS`, an init is dropped only if it has timed out in every round.
         let budget = if round < MIN_ROUNDS { rig::TIMEOUT.mul_f64(round as f64) } else { TIME_BUDGET };
         order.retain(|peer| spent[*peer as usize] < budget);
         if !order.is_empty() {

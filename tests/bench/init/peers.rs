@@ -50,7 +50,8 @@ pub const ALL: [Peer; 13] = [
 /// The directories of a run.
 #[derive(Clone)]
 pub struct Paths {
-    /// The programs of the benchmark: the floors, the rig and the service.
+    /// The directory of the benchmark's own programs: the minimal inits (`floor`), the launcher (`rig`) and the
+    /// service.
     pub bin: PathBuf,
     /// Our release programs.
     pub ours: PathBuf,
@@ -75,7 +76,7 @@ impl Paths {
         drop(fs::remove_dir_all(&self.dir));
         fs::create_dir_all(self.etc()).expect("a directory");
         for name in ["group", "ld.so.cache", "nsswitch.conf", "passwd"] {
-            // Programs do not need a file that the host lacks.
+            // A file that the host lacks is not needed to run programs, so errors are ignored.
             let _ = fs::copy(Path::new("/etc").join(name), self.etc().join(name));
         }
     }
@@ -89,8 +90,8 @@ impl Paths {
 
     /// The command line of the measured service. `svc.c` lists the tasks.
     fn service(&self, task: &str) -> Vec<String> {
-        let words = [self.bin.join("svc").display().to_string(), self.file().display().to_string()];
-        words.into_iter().chain(task.split_whitespace().map(str::to_owned)).collect()
+        let arguments = [self.bin.join("svc").display().to_string(), self.file().display().to_string()];
+        arguments.into_iter().chain(task.split_whitespace().map(str::to_owned)).collect()
     }
 }
 
@@ -144,7 +145,7 @@ impl Peer {
         }
     }
 
-    /// The programs that run as long as a service does. The first one is PID 1.
+    /// The programs that keep running while a service runs. The first one is PID 1.
     pub fn programs(self, paths: &Paths) -> Vec<PathBuf> {
         let helper = match self {
             Ours | OursLooping => Some(paths.ours.join("logd")),
@@ -255,8 +256,8 @@ impl Peer {
                     );
                 }
                 fs::write(&file, text).expect("its configuration");
-                let words = ["-n", "-c"].map(str::to_owned).into_iter().chain([file.display().to_string()]);
-                Some(std::iter::once(program).chain(words).collect())
+                let arguments = ["-n", "-c"].map(str::to_owned).into_iter().chain([file.display().to_string()]);
+                Some(std::iter::once(program).chain(arguments).collect())
             }
             Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit => None,
         }
@@ -265,17 +266,17 @@ impl Peer {
     /// The command that makes the init with the pid `init` send HUP to its first service; `None` if it has none.
     pub fn control(self, paths: &Paths, init: i32) -> Option<Vec<String>> {
         let service = paths.dir.join("services/s0").display().to_string();
-        let words = |words: &[&str]| Some(words.iter().map(|word| (*word).to_owned()).collect());
+        let argv = |argv: &[&str]| Some(argv.iter().map(|word| (*word).to_owned()).collect());
         match self {
             Ours | OursLooping => {
                 let initctl = paths.ours.join("initctl").display().to_string();
-                words(&[&initctl, "reload", "--pid", &init.to_string(), "s0"])
+                argv(&[&initctl, "reload", "--pid", &init.to_string(), "s0"])
             }
-            S6 => words(&["s6-svc", "-h", &service]),
-            Runit => words(&["sv", "hup", &service]),
+            S6 => argv(&["s6-svc", "-h", &service]),
+            Runit => argv(&["sv", "hup", &service]),
             Supervisor => {
                 let file = paths.dir.join("supervisord.conf").display().to_string();
-                words(&["supervisorctl", "-c", &file, "signal", "HUP", "s0"])
+                argv(&["supervisorctl", "-c", &file, "signal", "HUP", "s0"])
             }
             Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit | Busybox | Horust => None,
         }

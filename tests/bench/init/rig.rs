@@ -53,16 +53,16 @@ pub fn now() -> u64 {
 }
 
 impl Run {
-    /// Runs `words` as PID 1. `bin` is the directory of the rig, and `file` receives the time stamps.
-    pub fn start(bin: &Path, file: &Path, words: &[String]) -> Run {
-        // The file is written completely. The first process would otherwise spend time to allocate its blocks.
+    /// Runs `argv` as PID 1. `bin` is the directory of the rig, and `file` receives the time stamps.
+    pub fn start(bin: &Path, file: &Path, argv: &[String]) -> Run {
+        // Preallocates the file. Otherwise the first measured process would spend time allocating its blocks.
         fs::write(file, vec![0; FILE_BYTES]).expect("the file of the stamps");
         let mut command = Command::new(bin.join("rig"));
-        command.arg(file).args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.arg(file).args(argv).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut rig = command.spawn().expect("the rig");
         let mut line = String::new();
         BufReader::new(rig.stdout.take().expect("piped")).read_line(&mut line).expect("its first line");
-        // 0, 1 and negative numbers would address other processes.
+        // kill(2) with a pid of 1 or less would signal other processes.
         let init = line.trim().parse().ok().filter(|pid| *pid > 1).expect("the pid of an init");
         Run { rig, init, file: file.to_owned() }
     }

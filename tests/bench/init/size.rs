@@ -18,7 +18,7 @@ fn libraries(program: &Path) -> Vec<PathBuf> {
 /// The size of the program that is PID 1, and the total with its helpers and their shared libraries.
 pub fn size(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let programs = peer.programs(paths);
-    // The size of a script says nothing: its code is in the interpreter and in modules.
+    // The size of a script is meaningless: most of its code is in the interpreter and in modules.
     if fs::read(&programs[0]).is_ok_and(|bytes| bytes.starts_with(b"#!")) {
         return Vec::new();
     }

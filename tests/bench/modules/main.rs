@@ -46,9 +46,9 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
     let mut out = std::io::stdout();
-    let [name, count] = words.as_slice() else {
+    let [name, count] = arguments.as_slice() else {
         let names = SCENARIOS.iter().map(|(name, count, _)| format!("{name} {count}\n"));
         return exit_code(out.write_all(names.collect::<String>().as_bytes()));
     };

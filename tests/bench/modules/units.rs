@@ -53,7 +53,7 @@ impl Node {
         node
     }
 
-    /// The next unit, in another order than that of the table.
+    /// Selects the next unit. Units are not visited in table order.
     fn next_unit(&mut self) -> usize {
         self.at = (self.at + 7) % self.mains.len();
         self.at
@@ -95,7 +95,7 @@ impl Node {
     fn restart(&mut self) {
         let at = self.next_unit();
         let old = self.mains[at];
-        // After an hour the backoff is as short as for the first failure.
+        // After an hour of uptime the backoff is reset to its initial value.
         self.now = self.now + Duration::from_secs(3600);
         let how = ExitReason::Signal { signal: Signal(9), core: false };
         while let Some(deadline) = self.handle(Event::Exited { pid: Pid(self.mains[at]), how }) {

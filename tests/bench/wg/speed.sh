@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Measures TCP through WireGuard in user space between two network namespaces. The programs take turns. It prints the
-# samples as JSON (tests/bench/report.rs); `tests/bench/run speed` makes a table of them. It needs root and an idle host.
+# Measures TCP throughput through userspace WireGuard between two network namespaces, alternating between the programs.
+# It prints the samples as JSON (see tests/bench/report.rs); `tests/bench/run speed` makes a table of them. It needs
+# root and an idle host.
 #
 #   tests/bench/wg/speed.sh NAME=PROGRAM...    PROGRAM is a node-agent or wireguard-go; the first one is ours
 #
@@ -36,15 +37,15 @@ for at in 0 1; do
     wg genkey >"$dir/key$at"
 done
 
-# The CPU time of both WireGuard processes, in clock ticks.
+# Prints the total CPU time of both WireGuard processes, in clock ticks.
 cpu_ticks() { for pid in "${pids[@]}"; do cut -d ' ' -f 14,15 "/proc/$pid/stat"; done | awk '{ sum += $1 + $2 } END { print sum }'; }
 
-# NAMESPACE NAME: whether the device NAME answers.
+# `device_answers NAMESPACE NAME` succeeds if the WireGuard device NAME answers `wg show`.
 device_answers() { ip netns exec "$1" wg show "$2" >/dev/null 2>&1; }
-# Whether iperf3 listens.
+# Succeeds if the iperf3 server is listening.
 listens() { [ -n "$(ip netns exec "${ends[1]}" ss -Hltn 'sport = :5201')" ]; }
 
-# PROGRAM INDEX NAME: creates the device NAME in the namespace with this index.
+# `start_device PROGRAM INDEX NAME` starts PROGRAM in namespace INDEX (0 or 1), and waits for its device NAME.
 start_device() {
     local root=$dir/$3
     if [[ $1 == *wireguard-go ]]; then
@@ -60,7 +61,7 @@ start_device() {
     within 20 device_answers "${ends[$2]}" "$3" || { cat "$root.log" >&2; exit 1; }
 }
 
-# NAME PROGRAM ROLE: measures one transfer.
+# `run NAME PROGRAM ROLE` measures one transfer through PROGRAM, and prints the samples labelled with NAME and ROLE.
 run() {
     local name=$1 program=$2 role=$3 at other before ticks result
     for at in 0 1; do start_device "$program" "$at" "w$$n$at"; done

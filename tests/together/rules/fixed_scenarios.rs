@@ -12,18 +12,20 @@ use crate::{MINUTE, seed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn run_scenario(nodes: usize, story: impl FnOnce(&mut Scenario) -> Outcome) {
-    Scenario::run(seed(), nodes, story).unwrap();
+fn run_scenario(nodes: usize, script: impl FnOnce(&mut Scenario) -> Outcome) {
+    Scenario::run(seed(), nodes, script).unwrap();
 }
 
 fn has_tunnel(scenario: &Scenario, at: usize, other: usize) -> bool {
     scenario.cluster.agents[at].device.peer(&scenario.cluster.agents[other].key).is_some()
 }
 
-/// Waits until the node `at` says that it is expelled.
+/// Waits until the node `at` reports that it is expelled.
 fn await_notice(scenario: &mut Scenario, at: usize, limit: Duration) -> Outcome {
-    let is_told = |scenario: &Scenario| matches!(scenario.status(at).standing, Standing::Expelled { .. });
-    scenario.within(5, limit, |scenario| (!is_told(scenario)).then(|| format!("n{at} has not heard of its expulsion")))
+    let knows_expulsion = |scenario: &Scenario| matches!(scenario.status(at).standing, Standing::Expelled { .. });
+    scenario.within(5, limit, |scenario| {
+        (!knows_expulsion(scenario)).then(|| format!("n{at} has not heard of its expulsion"))
+    })
 }
 
 #[test]
@@ -31,7 +33,7 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
     let seed = seed();
     for (expels, victim) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
         let crashes = |points: &usize| {
-            let story = |scenario: &mut Scenario| {
+            let script = |scenario: &mut Scenario| {
                 scenario.steal(3, false);
                 scenario.record_step(format!("n{victim} will crash after {points} crash points"));
                 scenario.cluster.world.hosts[victim].crash_in = Some(*points);
@@ -48,7 +50,7 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
                 scenario.await_one_key(&[0, 1, 2])?;
                 scenario.conclude().map(|()| has_crashed)
             };
-            Scenario::run(seed, 4, story).unwrap()
+            Scenario::run(seed, 4, script).unwrap()
         };
         // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list.
         assert!((0..).take_while(crashes).count() >= 2 * (3 + usize::from(expels)));
@@ -298,7 +300,7 @@ fn a_thief_cannot_have_an_absent_node_uphold_its_expulsions() {
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(fresh, 1)?);
         scenario.pass(5 * SECOND)?;
-        // The rotation voids the statement of the fresh identity, and the absent node signs it again.
+        // The rotation voids the new identity's statement, and the absent node signs it again.
         scenario.approach(3, 2);
         scenario.pass(MINUTE)?;
         let is_upheld = |one: &Barrier| one.author == *scenario.id(2) && one.expels == [scenario.id(1).clone()];

@@ -12,9 +12,9 @@
 //! `RULES_RUNS=2000` is the long form of the random scenarios.
 
 mod fixed_scenarios;
+mod injected_bugs;
 mod oracle;
 mod random;
-mod regressions;
 mod scenario;
 mod steps;
 mod thief;

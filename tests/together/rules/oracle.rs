@@ -23,21 +23,21 @@ pub struct Oracle {
     pub held: BTreeMap<usize, Held>,
     /// All barriers that any node has signed, by digest.
     pub barriers: BTreeMap<String, Barrier>,
-    /// The *cuts*: the owner's barriers after which no identity of a thief is a member. The key is the index of the
-    /// thief and the digest. The value has the thief's identities that the barrier knows; that barrier or an earlier
-    /// one expels each of them.
+    /// The *cuts*: the owner's barriers (expulsions or rotations) after which none of a thief's identities is a member.
+    /// Maps the thief's index and the barrier's digest to those identities of the thief that the barrier knows. Each is
+    /// expelled by that barrier or an earlier one.
     cuts: BTreeMap<(usize, String), Vec<NodeId>>,
-    /// For each barrier, the owner's expulsions that had left the first thief no identity when it was signed.
+    /// For each barrier: the owner's earlier expulsions that had removed the first thief's last identity.
     signed_after: BTreeMap<String, BTreeSet<String>>,
     /// The digests of all statements that name a key.
     key_statements: BTreeSet<String>,
-    /// For each key id, the digests of the barriers that the first node to choose it held.
+    /// For each key id: the digests of the barriers that its author held when it chose the key.
     pub chosen_after: BTreeMap<String, BTreeSet<String>>,
-    /// The keys that a thief must never read: its index and the key id, with the machine that has chosen the key.
+    /// The keys that a thief must never learn. Maps the thief's index and the key id to the machine that chose the key.
     pub forbidden: BTreeMap<(usize, String), usize>,
-    /// Since when a machine has a tunnel that it should have closed.
+    /// For each machine with a tunnel that it should have closed: since when.
     open_since: BTreeMap<usize, Time>,
-    /// The key that a machine used when a thief last read its gossip, if its status showed no problem then.
+    /// The key that a machine used when a thief last decrypted its gossip, if the machine's status was healthy then.
     overheard: BTreeMap<(usize, usize), Option<Fingerprint>>,
 }
 
@@ -49,7 +49,7 @@ impl Oracle {
         cuts.any(|known| known.iter().all(is_expelled))
     }
 
-    /// The owner's expulsions that leave the first thief no identity. Only that thief gives commands.
+    /// The owner's expulsions that remove the first thief's last identity. Only that thief runs commands.
     pub fn final_expulsions(&self) -> impl Iterator<Item = &String> {
         let cuts = self.cuts.keys().filter(|(thief, _)| *thief == 0).map(|(_, digest)| digest);
         cuts.filter(|digest| !self.barriers[*digest].expels.is_empty())
@@ -87,7 +87,7 @@ impl Scenario {
         self.keepers.clone().into_iter().try_for_each(|at| self.check_tunnels(at).and(self.check_members(at)))
     }
 
-    /// Records the statements of a machine. A statement that no node has held before is that machine's own.
+    /// Records the statements of a machine. The first machine to hold a statement is its author.
     fn note_held(&mut self, at: usize, held: Held) {
         for barrier in &held.barriers {
             if self.oracle.barriers.insert(barrier.digest.clone(), barrier.clone()).is_some() {
@@ -95,7 +95,7 @@ impl Scenario {
             }
             let earlier = self.oracle.final_expulsions().cloned().collect();
             self.oracle.signed_after.insert(barrier.digest.clone(), earlier);
-            // A keeper signs the expulsion of another one only as the witness of a thief's statement.
+            // A keeper signs the expulsion of another keeper only as the witness of a thief's statement.
             let is_command = self.keepers.iter().all(|keeper| !barrier.expels.contains(self.id(*keeper)));
             for (index, thief) in self.thieves.iter().enumerate().filter(|_| is_command && self.keepers.contains(&at)) {
                 let is_out = |node: &NodeId| !barrier.knows.contains(node) || self.is_expelled_in(&held, node);
@@ -144,7 +144,7 @@ impl Scenario {
             .any(|one| one.expels.contains(self.id(other)) && !self.is_owners(one) && !is_late(one))
     }
 
-    /// Rule 1: a thief has no key that a node has chosen with the knowledge of its expulsion.
+    /// Rule 1: a thief never learns a key that a node chose after it knew of the thief's expulsion.
     fn check_secrecy(&self) -> Outcome {
         for ((thief, id), chooser) in &self.oracle.forbidden {
             if let Some((key, source)) = self.thieves[*thief].stolen_keys.get(id) {
@@ -156,7 +156,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Rule 2: the status of a node fails while an expelled thief reads its gossip. The thief has just done so.
+    /// Rule 2: a node's status must fail while an expelled thief can decrypt its gossip. Called when the thief has just
+    /// done so.
     fn check_status(&mut self, at: usize, thief: usize) -> Outcome {
         if !self.keepers.contains(&at) || !self.is_up(at) || !self.oracle.knows_cut(at, thief) {
             return Ok(());
@@ -193,7 +194,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Rule 5: no keeper refuses another one because of a statement by a thief that it knows was expelled before.
+    /// Rule 5: no keeper rejects another keeper because of a statement whose author it knows was already expelled.
     fn check_members(&self, at: usize) -> Outcome {
         if self.thieves.is_empty() || !self.is_up(at) {
             return Ok(());

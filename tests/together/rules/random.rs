@@ -36,13 +36,13 @@ fn the_rules_hold_in_random_stories() {
 struct RandomScenario<'a> {
     scenario: &'a mut Scenario,
     rng: SplitMix64,
-    /// The keepers on which the owner gives commands, and the one that the thief expels. They differ, because two
-    /// nodes that expel each other need the owner.
+    /// The keepers on which the owner runs commands, and the keeper that the thief expels. They are distinct, because a
+    /// mutual expulsion needs manual resolution.
     commanders: Vec<usize>,
     target: usize,
     /// The last key that the thief has installed.
     planted_key: Option<Secret>,
-    /// Whether the thief has given a command by which a member can split the cluster.
+    /// Whether the thief has run a command that can split the cluster.
     has_interfered: bool,
 }
 
@@ -158,7 +158,7 @@ impl<'a> RandomScenario<'a> {
     fn attack(&mut self) -> Outcome {
         let machines = self.scenario.thieves[0].machines.clone();
         let (at, keeper) = (self.pick(&machines), self.keeper());
-        // The thief prefers a node that has not heard of its expulsion.
+        // The thief prefers a node that does not know of its expulsion yet.
         let unaware = self.scenario.keepers.iter().copied().filter(|at| !self.scenario.oracle.knows_cut(*at, 0));
         let victim = self.pick(&unaware.chain([keeper]).collect::<Vec<_>>());
         match (self.rng.below(9), self.planted_key.clone()) {
@@ -179,7 +179,7 @@ impl<'a> RandomScenario<'a> {
         Ok(())
     }
 
-    /// Whether a barrier by the machine `at` would leave no keeper out. Otherwise it would begin a dispute.
+    /// Whether the machine `at` knows every keeper. A barrier that omits one would start a dispute.
     fn knows_keepers(&self, at: usize) -> bool {
         let nodes = self.scenario.cluster.agents[at].reconciler.membership().progress().nodes;
         self.commanders
@@ -188,7 +188,7 @@ impl<'a> RandomScenario<'a> {
             .all(|at| nodes.iter().any(|one| one.node_id == *self.scenario.id(*at)))
     }
 
-    /// Whether the expulsion of the first thief is on a keeper's disk. Until then its own expulsions count.
+    /// Whether the first thief's expulsion is on a keeper's disk. Until then, expulsions by the thief are valid.
     fn is_expelled_for_good(&self) -> bool {
         let mut files =
             self.scenario.keepers.iter().filter_map(|at| self.scenario.cluster.agents[*at].disk.stored.as_ref());

@@ -43,27 +43,27 @@ impl Debug for Violation {
 #[derive(Clone, Copy)]
 pub struct Newcomer {
     pub at: usize,
-    /// The node whose key in use it was given.
+    /// The node whose primary key it was configured with.
     pub inviter: usize,
 }
 
 pub struct Scenario {
     seed: u64,
     pub cluster: Cluster,
-    /// The first nodes of the cluster that the owner keeps. All of them know each other.
+    /// The initial nodes that are not stolen. All of them know each other.
     pub keepers: Vec<usize>,
     pub newcomers: Vec<Newcomer>,
     pub thieves: Vec<Thief>,
     pub oracle: Oracle,
-    /// The keys that keepers have used, the first one first.
+    /// The keys that keepers have used, oldest first.
     pub used: Vec<Secret>,
-    story: Vec<(Time, String)>,
+    steps: Vec<(Time, String)>,
     log: VecDeque<(Time, String)>,
 }
 
 impl Scenario {
-    /// Runs `story` on a new cluster of `nodes`. The text of a violation ends with the seed and the history.
-    pub fn run<T>(seed: u64, nodes: usize, story: impl FnOnce(&mut Scenario) -> Outcome<T>) -> Outcome<T> {
+    /// Runs `script` on a new cluster of `nodes`. The text of a violation ends with the seed and the history.
+    pub fn run<T>(seed: u64, nodes: usize, script: impl FnOnce(&mut Scenario) -> Outcome<T>) -> Outcome<T> {
         let mut cluster = Cluster::new(seed, 20);
         cluster.start_all(nodes);
         (cluster.journal, cluster.world.tap) = (Some(Vec::new()), Some(Vec::new()));
@@ -76,16 +76,16 @@ impl Scenario {
             newcomers: Vec::new(),
             thieves: Vec::new(),
             oracle: Oracle::default(),
-            story: Vec::new(),
+            steps: Vec::new(),
             log: VecDeque::new(),
         };
         scenario.record_step(format!("{nodes} nodes are together"));
-        story(&mut scenario).map_err(|Violation { rule, text }| Violation::of(rule, text + "\n" + &scenario.history()))
+        script(&mut scenario).map_err(|Violation { rule, text }| Violation::of(rule, text + "\n" + &scenario.history()))
     }
 
     /// Adds a step to the history.
     pub fn record_step(&mut self, text: String) {
-        self.story.push((self.cluster.world.now, text));
+        self.steps.push((self.cluster.world.now, text));
     }
 
     /// Adds a line of a node's log to the history.
@@ -97,7 +97,7 @@ impl Scenario {
     }
 
     fn history(&self) -> String {
-        let mut lines: Vec<&(Time, String)> = self.story.iter().chain(&self.log).collect();
+        let mut lines: Vec<&(Time, String)> = self.steps.iter().chain(&self.log).collect();
         lines.sort_by_key(|(time, _)| *time);
         let seconds = |time: Time| time.since(Time::ZERO).as_secs_f64();
         let lines: String = lines.iter().map(|(time, text)| format!("{:7.1} {text}\n", seconds(*time))).collect();
@@ -138,7 +138,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Waits until `obstacle` finds none. An obstacle that outlasts `limit` violates `rule`.
+    /// Waits until `obstacle` returns `None`. If that takes longer than `limit`, `rule` is violated.
     pub fn within(&mut self, rule: u8, limit: Duration, obstacle: impl Fn(&mut Scenario) -> Option<String>) -> Outcome {
         let end = self.cluster.world.now + limit;
         while let Some(text) = obstacle(self) {
@@ -174,8 +174,9 @@ impl Scenario {
         }
         let keepers = self.keepers.clone();
         self.within(3, MINUTE, |scenario| {
-            let is_told = |at: &usize| (0..scenario.thieves.len()).all(|thief| scenario.oracle.knows_cut(*at, thief));
-            let uninformed = keepers.iter().find(|at| !is_told(at));
+            let knows_expulsions =
+                |at: &usize| (0..scenario.thieves.len()).all(|thief| scenario.oracle.knows_cut(*at, thief));
+            let uninformed = keepers.iter().find(|at| !knows_expulsions(at));
             scenario.key_obstacle(&keepers).or(uninformed.map(|at| format!("n{at} has not heard of an expulsion")))
         })?;
         for index in 0..self.newcomers.len() {
@@ -194,8 +195,8 @@ impl Scenario {
         }
     }
 
-    /// Waits until a newcomer has the key of the cluster. If a barrier has left it out, or the key has changed
-    /// before it met a member, it has to say so, and the owner invites it again.
+    /// Waits until a newcomer has the cluster's key. If a barrier has omitted it, or the key changed before it met a
+    /// member, it must report that, and the owner invites it again.
     fn admit(&mut self, index: usize) -> Outcome {
         let (Newcomer { at, inviter }, keeper) = (self.newcomers[index], self.keepers[0]);
         let (node, key) = (self.id(at), &self.cluster.agents[at].disk.configured);
@@ -205,19 +206,20 @@ impl Scenario {
             barriers.any(|one| !one.knows.contains(node) && before.is_none_or(|before| !before.contains(&one.digest)));
         let knows = |one: usize, other: usize| self.oracle.held[&one].joined.contains(self.id(other).as_str());
         let has_met = self.keepers.iter().any(|keeper| knows(*keeper, at) && knows(at, *keeper));
-        // A node with a failing disk can forget a key that it has handed out. No node can tell about that key then.
+        // A node with a failing disk can forget a key that it has handed out. No node can then recognize that key as
+        // superseded.
         let is_named = *key == self.used[0] || self.oracle.held[&inviter].names(key);
-        // A node that sees other members ignores a barrier that knows none of its cluster, apart from the author.
+        // A node with peers ignores a barrier that lists no member of its cluster except the author.
         let founders = self.keepers.iter().chain(self.thieves.iter().map(|thief| &thief.machines[0]));
         let knows_cluster = founders.filter(|founder| knows(at, **founder)).count() > 1;
         let is_alone = |scenario: &Scenario| scenario.cluster.agents[at].device.seen.peers.is_empty();
-        let can_tell = |scenario: &Scenario| is_named && (knows_cluster || is_alone(scenario));
+        let can_detect = |scenario: &Scenario| is_named && (knows_cluster || is_alone(scenario));
         let obstacle = |scenario: &mut Scenario| scenario.key_obstacle(&[keeper, at]);
         if is_omitted || !has_met {
             let is_superseded =
                 |scenario: &Scenario| matches!(scenario.status(at).standing, Standing::Superseded { .. });
             self.within(4, 2 * MINUTE, |scenario| {
-                obstacle(scenario).filter(|_| can_tell(scenario) && !is_superseded(scenario))
+                obstacle(scenario).filter(|_| can_detect(scenario) && !is_superseded(scenario))
             })?;
             if obstacle(self).is_some() {
                 let key = self.key(keeper);

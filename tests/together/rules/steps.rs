@@ -47,7 +47,7 @@ impl Scenario {
         Ok(reply.outcome.is_ok())
     }
 
-    /// Expels the identities of a thief that `expel` lists as members, until a keeper knows that none is left.
+    /// Expels every identity of a thief that `expel` lists as a member, until a keeper knows that none is left.
     pub fn cut_off(&mut self, thief: usize) -> Outcome {
         let (owner, end) = (self.keepers[0], self.cluster.world.now + MINUTE);
         while !self.keepers.iter().any(|at| self.oracle.knows_cut(*at, thief)) {
@@ -57,7 +57,8 @@ impl Scenario {
             let nodes = self.cluster.agents[owner].reconciler.membership().progress().nodes;
             let is_listed = |at: &&usize| nodes.iter().any(|node| node.node_id == *self.id(**at));
             let Some(other) = self.thieves[thief].machines.iter().find(is_listed).copied() else {
-                // Concurrent expulsions have each taken a part of the identities. A rotation comes after all of them.
+                // Concurrent expulsions have each removed only some of the identities. A rotation is ordered after all
+                // of them.
                 self.rotate(owner)?;
                 self.pass(10 * TURN_INTERVAL)?;
                 continue;
@@ -102,7 +103,7 @@ impl Scenario {
         }
     }
 
-    /// Starts the agent and the gossip of a machine, as far as they do not run.
+    /// Starts the agent and the gossip of a machine, unless they are running.
     pub fn boot(&mut self, at: usize) {
         let (has_agent, has_gossip) = (self.cluster.runs(at), self.cluster.world.hosts[at].node.is_some());
         if !has_agent {
@@ -149,7 +150,8 @@ impl Scenario {
         self.record_step(format!("n{at} is stolen; it ignores its expulsion: {is_deaf}"));
     }
 
-    /// The first thief starts a fresh identity beside the node `near`, with that node's key if it has read it.
+    /// The first thief starts a new identity in the partition of the node `near`, with that node's key if the thief
+    /// knows it.
     pub fn take_fresh_identity(&mut self, near: usize) -> usize {
         let (wanted, stolen_keys) = (self.key(near), &self.thieves[0].stolen_keys);
         let any = stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");

@@ -1,4 +1,5 @@
-//! The holder of a stolen node. It taps the whole network, also across partitions, and keeps every key that it reads.
+//! The attacker who holds a stolen node. It captures all network traffic, even across partitions, and keeps every key
+//! that it finds.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ pub struct Thief {
     pub stolen_keys: BTreeMap<String, (Secret, &'static str)>,
     /// The same keys, to decrypt gossip.
     ring: Keyring,
-    /// The datagrams that none of its keys has opened. It tries them again with each new key.
+    /// The datagrams that it could not decrypt. It retries them with each new key.
     recorded: Vec<Vec<u8>>,
     has_new_key: bool,
 }
@@ -50,7 +51,8 @@ impl Thief {
             Value::String(text) => Key::from_base64(text).iter().for_each(|key| self.keep(key.bytes(), source)),
             Value::Array(items) => items.iter().for_each(|item| self.read_json(item, source)),
             Value::Object(fields) => {
-                // The WireGuard keys in statements look like cluster keys. Digests and nonces have no padding.
+                // Skips the WireGuard keys in statements, which look like cluster keys. Digests and nonces cannot be
+                // mistaken for keys: they have no base64 padding.
                 let private = fields.iter().filter(|(name, _)| *name != "statements");
                 private.for_each(|(_, item)| self.read_json(item, source));
             }

@@ -275,10 +275,12 @@ mod tests {
 
     #[test]
     fn a_reply_survives_a_round_trip() {
-        let told = "Remote state is encrypted and encryption is not configured";
-        for reply in
-            [Reply::Ack(Ack { seq: 8, payload: Vec::new() }), Reply::PushPull(state(2)), Reply::Error(Name::from(told))]
-        {
+        let error_text = "Remote state is encrypted and encryption is not configured";
+        for reply in [
+            Reply::Ack(Ack { seq: 8, payload: Vec::new() }),
+            Reply::PushPull(state(2)),
+            Reply::Error(Name::from(error_text)),
+        ] {
             let stream = reply.encode(&PLAIN, &mut SplitMix64(1));
             assert_eq!(Incoming::<Reply>::new().feed(&stream, &PLAIN), Ok(Some(reply)));
         }
@@ -308,8 +310,8 @@ mod tests {
         assert_eq!(fed(&sent(&PLAIN), 1, &keyed), Err(Refusal::Plain));
         assert_eq!(fed(&sent(&keyed), 1, &PLAIN), Err(Refusal::Encrypted));
         assert_eq!(fed(&sent(&foreign), 1, &keyed), Err(Refusal::Key));
-        assert!(Refusal::Plain.answer().is_some_and(|told| told.ends_with("is not encrypted")));
-        assert!(Refusal::Encrypted.answer().is_some_and(|told| told.ends_with("is not configured")));
+        assert!(Refusal::Plain.answer().is_some_and(|error_text| error_text.ends_with("is not encrypted")));
+        assert!(Refusal::Encrypted.answer().is_some_and(|error_text| error_text.ends_with("is not configured")));
         assert_eq!(Refusal::Key.answer(), None);
         assert_eq!(fed(&[b"\xf4\x04blue", &sent(&PLAIN)[..]].concat(), 1, &PLAIN), Err(Refusal::Label));
         // The length is authenticated.

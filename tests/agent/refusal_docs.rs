@@ -1,4 +1,4 @@
-//! Tests that the table of refusals in the docs has exactly the messages of the programs.
+//! Tests that the table of refusals in the documentation lists exactly the messages that the programs print.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -51,9 +51,9 @@ fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
 #[test]
 fn the_docs_have_every_refusal() {
     let refusals = variants(include_str!("../../src/cluster/member.rs"), "Refusal");
-    let flaws = variants(include_str!("../../src/mesh/record.rs"), "RecordError");
+    let record_errors = variants(include_str!("../../src/mesh/record.rs"), "RecordError");
     let named: BTreeSet<&str> = all().iter().map(|(name, _)| *name).chain(["Record"]).collect();
-    assert_eq!(named, refusals.union(&flaws).copied().collect(), "a refusal is missing in this test");
+    assert_eq!(named, refusals.union(&record_errors).copied().collect(), "a refusal is missing in this test");
 
     let (_, rest) = PAGE.split_once("| what it says | when |").expect("the table");
     let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
@@ -70,10 +70,10 @@ fn the_docs_have_every_refusal() {
         assert_eq!(cells.iter().filter(has).count(), 1, "{name}: {result}");
     }
     for row in &cells {
-        let says = |(_, refusal): &(&str, Refusal)| {
+        let matches_message = |(_, refusal): &(&str, Refusal)| {
             let result = refusal.to_string();
             row[0].split("...").all(|part| result.contains(part))
         };
-        assert!(all().iter().any(says), "nothing says {:?}", row[0]);
+        assert!(all().iter().any(matches_message), "nothing says {:?}", row[0]);
     }
 }

@@ -10,18 +10,18 @@ use crate::seed;
 /// Time for a change of the key to reach all connected nodes.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
 
-fn assert_found(regression: Regression, rule: u8, story: fn(&mut Scenario) -> Outcome) {
+fn assert_found(regression: Regression, rule: u8, script: fn(&mut Scenario) -> Outcome) {
     let seed = seed();
-    Scenario::run(seed, 5, story).unwrap();
+    Scenario::run(seed, 5, script).unwrap();
     let regressed = Scenario::run(seed, 5, |scenario| {
         scenario.cluster.regression = Some(regression);
-        story(scenario)
+        script(scenario)
     });
     let violation = regressed.expect_err("the oracles notice the fault");
     assert_eq!(violation.rule, rule, "{violation:?}");
 }
 
-/// The node 3 is away while the node 4 is expelled. The node that has taken the command reboots before it is back.
+/// Node 0 expels node 4 while node 3 is partitioned. Node 0 then loses power, and boots again when the partition heals.
 fn expel_during_an_absence(scenario: &mut Scenario) -> Outcome {
     scenario.steal(4, false);
     scenario.partition(&[3], 1);

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The checks that run in the guest of tests/image/machine.sh: a node with k3s in a container that has all it needs, and
-# in containers that lack one thing each. The checks then follow the remedy that the node names.
+# Tests the preflight checks for k3s, inside the guest of tests/image/machine.sh. A node runs in a container that meets
+# all requirements of k3s, and in containers that each lack one. The tests then apply the remedy that the node's error
+# message recommends.
 set -uo pipefail
 
 # shellcheck source=tests/kit/check.sh
@@ -10,15 +11,16 @@ set -uo pipefail
 
 image=cluster-os-node:k3s
 key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
-# As the guide starts a node, without the rights that k3s wants. Containers have no network here, and no service that
-# runs healthchecks.
+# These are the `podman run` flags from the guide, without the privileges that k3s needs. This guest has no container
+# network and no service that runs healthchecks.
 words=(
     --systemd=false --pids-limit=-1 --network none --no-healthcheck --device /dev/net/tun --tmpfs /run:exec --tmpfs /tmp:exec
     -v node1-var:/var -v /lib/modules:/lib/modules:ro --stop-timeout 60
     -e "CLUSTER_AUTH_KEY=$key" -e NODE_BOOTSTRAP=true -e NODE_K3S_ENABLED=true -e NODE_ADVERTISE=192.0.2.1
 )
 all=(--cgroupns=private --privileged)
-# The least privileges with which k3s starts, if the host has its sysctls: NET_ADMIN, writable cgroups, and /dev/kmsg.
+# Together, these are the minimal privileges for k3s if the host has already set its sysctls: NET_ADMIN, writable
+# cgroups, and /dev/kmsg.
 mesh=(--cap-add NET_ADMIN)
 cgroups=(--cgroupns=private --security-opt unmask=/sys/fs/cgroup)
 log=(--device /dev/kmsg --cap-add SYSLOG)
@@ -33,7 +35,7 @@ kill_node() {
     rm -f /run/node1.pid /var/log/node1
 } 2>/dev/null
 
-# FLAG...: the node, which keeps its volume from one start to the next
+# `start FLAG...` replaces the container node1 with one that has these extra flags. Its /var volume persists.
 start() {
     kill_node
     echo "podman run $*"
@@ -44,7 +46,7 @@ on() { podman exec node1 "$@"; }
 lines() { sed 's/^[^ ]* std[a-z]* [FP] //' /var/log/node1; }
 says() { lines | grep -E -- "$1"; }
 refusal='node-agent: error: unable to start k3s: '
-# TEXT...: whether the log has one of them. This is polled, so it starts no process.
+# `said TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell builtins.
 said() {
     local lines='' text
     read -r -d '' lines </var/log/node1
@@ -55,8 +57,8 @@ begun() { said 'k3s stand-in is up and running'; }
 over() { said "$refusal" 'k3s stand-in is up and running'; }
 failed_for_good() { said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'; }
 
-# FINDING FLAG...: in a container with these flags, k3s is refused for that one reason, and not retried. The log line is
-# left in $told.
+# `refused FINDING FLAG...` starts a container with these flags. It checks that node-agent refuses to start k3s, with
+# FINDING as the only reason, and that PID 1 does not retry. The error line is stored in $told.
 told=
 refused() {
     local finding=$1
@@ -70,7 +72,7 @@ refused() {
     within 20 failed_for_good || because "it is not over for good: $(lines | tail -n 1)"
 }
 
-# FLAG...: k3s starts in a container with these flags.
+# `taken FLAG...` checks that k3s starts in a container with these flags.
 taken() {
     start "$@" || because "it does not start" || return
     within 120 over
@@ -78,7 +80,7 @@ taken() {
     says 'K3S: condition'
 }
 
-# WORDS: the remedy has this text.
+# `advised TEXT` checks that the error message in $told contains TEXT.
 advised() { [[ $told == *"$1"* ]] || because "it does not say '$1', but $told"; }
 
 # --- a container that has everything -------------------------------------------------------------------------------
@@ -91,7 +93,7 @@ green() {
     says 'preflight '
     open=$(says 'preflight .*: ok$' | wc -l)
     [ "$open" = 8 ] || because "not all gates are open: $(says 'preflight ' | grep -v ': ok$' | head -n 1)" || return
-    # As in a container with a network.
+    # A container with a network would have a default route, so one is added.
     on ip route add default dev lo || because "there is no default route to be had" || return
     on sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check || because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
     cat /tmp/check
@@ -99,7 +101,8 @@ green() {
     [ "$(tail -n 1 /tmp/check)" = active ] || because "k3s is $(tail -n 1 /tmp/check)"
 }
 
-# Pods outlive k3s, and leave nothing when they are stopped. The stopped node leaves nothing on the host.
+# Checks that pods outlive k3s, that stopping the unit k3s-pods removes all traces of them, and that the stopped node
+# leaves nothing on the host.
 nothing_is_left() {
     podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 || return
     # shellcheck disable=SC2016 # the node's shell expands it
@@ -120,7 +123,8 @@ nothing_is_left() {
 
 # --- containers that lack one thing --------------------------------------------------------------------------------
 
-# Without the device, an empty file is enough for kubelet. Here the device exists, and cannot be opened.
+# If /dev/kmsg is missing, an empty file satisfies kubelet. Here it exists, but dmesg_restrict denies opening it without
+# CAP_SYSLOG.
 kmsg() {
     sysctl -w kernel.dmesg_restrict=1
     refused kmsg "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg || return
@@ -168,7 +172,7 @@ data_dir() {
     taken "${all[@]}" -v node1-k3s:/var/lib/rancher/k3s -v node1-kubelet:/var/lib/kubelet -v node1-cni:/var/lib/cni -v node1-log:/var/log
 }
 
-# A name that Kubernetes would not take is refused before, by the unit identity.
+# The unit `identity` rejects a node name that is invalid in Kubernetes, before k3s starts.
 node_name() {
     start "${all[@]}" -e NODE_NAME=node_1 || return
     within 60 said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' || because "it says: $(lines | tail -n 3)" || return
@@ -200,7 +204,7 @@ wg0() {
 drawn=$(printf '%s\n' cgroup-namespace evacuated kmsg kernel-sysctls controllers data-dir node-name node-password wg0 | sample 2)
 check_if_drawn() { [[ $'\n'$drawn$'\n' != *$'\n'$1$'\n'* ]] || check "$@"; }
 
-# What these two advise is what `green` starts it with.
+# The next two checks do not try their remedy: `green` already runs with the recommended flags.
 check_if_drawn cgroup-namespace cgroup_namespace
 check_if_drawn evacuated evacuated
 check green green
