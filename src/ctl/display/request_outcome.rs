@@ -16,8 +16,8 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// The progress of the request `operation` for `unit` according to `status`. `before` is the number of requests that the
-/// unit had received when this one was sent.
+/// The progress of the request `operation` for `unit` according to `status`. `before` is the number of requests that
+/// the unit had received when this one was sent.
 pub fn outcome(operation: Operation, unit: &str, before: u64, status: &Status) -> Outcome {
     let Some(unit) = status.units.iter().find(|known| known.name == unit) else {
         return Outcome::Failed("it was removed from the unit table; ask again".to_owned());
