@@ -3,9 +3,9 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 quick_groups=(style unit sample ns lab)
-slow_groups=(mesh rest build fuzz sim upgrade disk image boot lossy)
+slow_groups=(mesh rest build gate fuzz sim upgrade disk image boot lossy)
 # These groups run most of their tests only as root.
-root_groups=(ns lab mesh rest build upgrade disk image boot lossy)
+root_groups=(ns lab mesh rest build gate upgrade disk image boot lossy)
 # These groups boot Debian's kernel for amd64.
 guest_groups=(upgrade disk boot lossy)
 
@@ -24,7 +24,8 @@ declare -A packages=(
     [lab]="$network serf:serf iptables:iptables jq:jq $static_busybox"
     [mesh]="$network serf:serf iptables-restore:iptables nft:nftables sysctl:procps"
     [rest]=$network
-    [build]="$namespaces readelf:binutils valgrind:valgrind script:bsdutils python3:python3"
+    [build]="$namespaces readelf:binutils script:bsdutils python3:python3"
+    [gate]="$namespaces valgrind:valgrind"
     [fuzz]='c++:g++'
     [sim]=''
     [image]="$network jq:jq $static_busybox dockerd:docker.io docker:^docker(\.io|-cli)$ podman:podman runc:runc
@@ -40,11 +41,11 @@ docker compose version >/dev/null 2>&1 || packages[image]+=' docker-compose:^doc
 # NAME ARGUMENT...: a step of `cargo test`.
 tests() { libtest "$1" cargo test --locked --no-fail-fast "${@:2}"; }
 
-# COMMAND...: runs it on what the other tests leave of the processors, since those have timeouts. Where the kernel
-# shares the processors between sessions (autogroup), the priority of the session counts.
-when_idle() {
+# NICE COMMAND...: runs it at that niceness, since the other tests have timeouts. Where the kernel shares the processors
+# between sessions (autogroup), the niceness of the session counts.
+niced() {
     # shellcheck disable=SC2016 # the inner shell expands it
-    setsid --wait sh -c '{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec chrt --idle 0 "$@"' sh "$@" &
+    setsid --wait sh -c '{ echo "$1" >/proc/self/autogroup; } 2>/dev/null; exec nice -n "$@"' sh "$@" &
     # A new session is outside of the process group that a timeout or Ctrl-C ends.
     # shellcheck disable=SC2064 # the pid of now is meant
     trap "kill -- -$! 2>/dev/null; exit 143" TERM
@@ -115,7 +116,7 @@ group_rest() { REST_MINUTES=10 tests rest --test mesh -- rest::; }
 
 # Builds the release programs, unless LAB_BIN names some.
 release_programs() {
-    [ -n "${LAB_BIN:-}" ] || one release when_idle cargo build --locked --release --bins || return
+    [ -n "${LAB_BIN:-}" ] || one release niced 8 cargo build --locked --release --bins || return
     export LAB_BIN=${LAB_BIN:-$release}
 }
 
@@ -126,19 +127,24 @@ group_build() {
     script footprint tests/footprint.sh "$LAB_BIN"
     # Only a release build starts a command before libc is initialised.
     RELEASED=$LAB_BIN/clusteros-init tests early --test ns -- command:: wrap:: signals:: ending::
+}
+
+group_gate() {
+    release_programs || return
     # In the usual directory it would replace the program that other tests run.
-    one pid1-alone when_idle cargo build --locked --no-default-features --bin clusteros-init --target-dir "$target/pid1-alone"
-    one ctl-alone when_idle cargo check --locked --no-default-features --features ctl --tests --target-dir "$target/pid1-alone"
+    one pid1-alone niced 19 cargo build --locked --no-default-features --bin clusteros-init --target-dir "$target/pid1-alone"
+    one ctl-alone niced 19 cargo check --locked --no-default-features --features ctl --tests --target-dir "$target/pid1-alone"
+    one modules niced 19 cargo build --locked --release --example bench-modules
     script gate tests/bench/gate/run "$LAB_BIN"
 }
 
-group_fuzz() { FUZZ_PROFILE=dev script fuzz when_idle tests/fuzz/run.sh; }
+group_fuzz() { FUZZ_PROFILE=dev script fuzz niced 19 tests/fuzz/run.sh; }
 
 group_sim() {
     # A larger cache of freed memory saves 4 % of the time.
     export GLIBC_TUNABLES=glibc.malloc.tcache_count=127
     export SIM_LIVES=${SIM_LIVES:-100000} SIM_FIRST=${SIM_FIRST:-$seed} SWIM_SEED=${SWIM_SEED:-$seed} RULES_RUNS=${RULES_RUNS:-10}
-    libtest sim when_idle cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh \
+    libtest sim niced 19 cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh \
         --test sim --test swim --test together
 }
 
@@ -203,8 +209,9 @@ run_slow() {
     run rest &
     run mesh &
     mesh=$!
-    run build
     { run sim; run fuzz; } &
+    run build
+    run gate &
     wait "$mesh"
     # Its three machines leave no time for others.
     run upgrade

@@ -2,7 +2,7 @@
 # Runs the tests. tests/README.md describes the groups.
 #
 #   tests/run.sh             the quick groups: style unit sample ns lab
-#   tests/run.sh slow        all others: mesh rest build fuzz sim upgrade disk image boot lossy
+#   tests/run.sh slow        all others: mesh rest build gate fuzz sim upgrade disk image boot lossy
 #   tests/run.sh GROUP...    only these, in this order
 #   NEED=all tests/run.sh    a test that cannot run here fails instead of being skipped
 #

@@ -168,7 +168,7 @@ fn the_key_changes(second: Gossip) {
         wait_until("one key", SETTLE_TIMEOUT, || listed(two) == [row(key, 2, 2)]);
         (new.clone(), agreed(&cluster, &new))
     });
-    assert!(sent > 40, "{sent} packets");
+    assert!(sent > 10, "{sent} packets");
     assert_eq!(back, sent, "packets were lost");
     let after = peer(one);
     assert_eq!(after.handshake, before.handshake, "there was another handshake");

@@ -125,7 +125,10 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gone() {
     need!("a_node_that_was_off_returns_at_another_address", no_wireguard());
     let mut cluster = Cluster::new(2);
-    let away = cluster.power_off(2);
+    let (name, away) = (cluster.name(2).to_owned(), cluster.power_off(2));
+    // While gossip has it alive at its old address, its return is a name conflict, which ends its gossipd. PID 1 would
+    // restart that, but there is none here.
+    wait_until("gossip sees it down", SETTLE_TIMEOUT, || peer(&cluster[1], &name)["status"] != "alive");
     cluster.run(1, &["keys", "rotate"]);
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);

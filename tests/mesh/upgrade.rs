@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::kit::{self, within};
 use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::router::{Router, connected};
+use crate::router::{Router, connected, peer};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 
 /// The timeout of a rollout, which reboots every machine.
@@ -136,12 +136,15 @@ impl Machine {
         !system.expect("the system").starts_with("panic")
     }
 
-    /// Reboots the machine, if it has asked for that.
-    fn follow(&mut self) -> bool {
+    /// Reboots the machine, if it has asked for that. `witness` must see it down first: a real boot takes seconds, in
+    /// which gossip stops repeating the queries that the machine has already answered.
+    fn follow(&mut self, witness: &Machine) -> bool {
         if fs::remove_file(self.root.join("reboot")).is_err() {
             return false;
         }
         let node = self.running.take().expect("it runs").end();
+        let is_down = || peer(witness.running(), &self.name)["status"] != "alive";
+        kit::wait_until("gossip sees the machine down", SETTLE_TIMEOUT, is_down);
         self.start(node);
         true
     }
@@ -172,10 +175,10 @@ fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Op
             return true;
         }
         let (own, others) = machines.split_first_mut().expect("machines");
-        for other in others {
-            other.follow();
+        for other in others.iter_mut() {
+            other.follow(own);
         }
-        own.follow()
+        own.follow(&others[0])
     });
     drop((command.kill(), command.wait()));
     let output = fs::read_to_string(log).expect("its log");
