@@ -117,7 +117,8 @@ alone() {
     same_node || return
     said=$(inside cat /run/disk)
     [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return
-    said=$(inside initctl status own) && grep -qE '^own: .*\<up for ' <<<"$said" ||
+    # The shell's serial port is a terminal, so the state has colour.
+    said=$(inside initctl status own) && grep -qE '^own: (.\[[0-9]+m)?up(.\[0m)? for ' <<<"$said" ||
         because "a unit of the partition config is not up: $said" || return
     said=$(inside ip -4 -o address show scope global)
     [[ $said == *"eth0.20 "*" 10.99.20.7/24 "* && $said != *" eth0 "* ]] || because "its addresses are: $said" || return
