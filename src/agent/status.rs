@@ -416,7 +416,7 @@ mod tests {
             node.mesh(false, 0).unwrap_err(),
             "no verified peer is alive: unable to join 10.0.0.1: no route to host"
         );
-        // A node without other nodes is healthy if it begins the cluster, or if it does not search for any.
+        // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
         assert!(node.mesh(true, 0).is_ok());
         node.asking.clear();
         assert!(node.mesh(false, 0).is_ok());

@@ -34,7 +34,7 @@ pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
     }
     observed.peers.retain(|peer| !gone.contains(&peer.key));
     for peer in &mut observed.peers {
-        // Each network belongs to one peer: the last one that gets it.
+        // An allowed IP belongs to one peer only: assigning it to a peer removes it from the previous one.
         peer.allowed.retain(|network| moved.get(network).is_none_or(|key| *key == peer.key));
         for operation in updates.get(&peer.key).into_iter().flatten() {
             let Operation::Update { endpoint, allowed, keepalive, psk, .. } = operation else { continue };
@@ -57,9 +57,9 @@ fn new_peer(spec: &PeerSpec) -> ObservedPeer {
     ObservedPeer { key, endpoint, allowed, keepalive, psk, handshake: None, rx: 0, tx: 0 }
 }
 
-/// Whether the device must be read again before these operations, because one of them depends on a session being dead.
-/// The cached state is older than `now` (in seconds since 1970), and the session may have been renewed since. A session
-/// that was alive then needs no new read.
+/// Whether the device must be re-read before `operations` are applied: they change the endpoint of a peer with no live
+/// session in the cache, or remove and re-add a peer. The peer may have completed a handshake since the last read.
+/// `now` is Unix time in seconds.
 pub fn needs_fresh_read(observed: &Observed, operations: &[Operation], now: u64) -> bool {
     let moved: BTreeSet<&WgKey> = operations
         .iter()
@@ -105,9 +105,9 @@ pub fn carry_over_handshakes(before: &Observed, observed: &mut Observed) {
     }
 }
 
-/// Operations that restore endpoints which changed between two reads although no packet from the peer arrived. Only
-/// another program on this host can have changed them. If a packet did arrive, the peer has moved, and the endpoint
-/// stays.
+/// Operations that revert endpoints which another local program changed between two reads. If the peer's rx counter or
+/// handshake time changed too, the peer has roamed, and its endpoint stays. This is exact for kernel WireGuard;
+/// userspace implementations do not count keepalives.
 ///
 /// This is exact for the kernel, which counts every received packet. Implementations in user space do not count packets
 /// without data.

@@ -87,8 +87,8 @@ impl Node {
         }
         if peer == CompatInit::DumbInit {
             let passed = self.wrap.passes(SIGTERM);
-            // As PID 1, this program terminates every process group at shutdown and waits for it. So the signal is
-            // needed only if it is not PID 1.
+            // dumb-init sends SIGTERM to the command's process group when the command exits. Do so only when not PID 1:
+            // as PID 1, the shutdown terminates every process group anyway.
             if let Some(signal) = passed.filter(|_| self.leaves_orphans() && self.wrap.recipient() == Recipient::Group)
             {
                 let _ = self.reaping.signal_group(pid, signal.0, true);

@@ -64,7 +64,8 @@ pub struct SpawnRecord {
 pub const PANIC: u64 = 1000;
 /// The number of faults that are recorded.
 pub const RECORDED_FAULTS: usize = 4;
-/// The maximum length of the answer of a trial run.
+/// Maximum length of the result of a trial run: before a re-exec, a child runs the new binary to check that it can load
+/// the snapshot.
 const MAX_ANSWER_BYTES: usize = 1024;
 /// Identifies a snapshot file: `ci-snap`, and the version of the layout.
 const MAGIC: u64 = u64::from_be_bytes(*b"ci-snap\x02");
@@ -77,7 +78,7 @@ const MAX_PART_BYTES: usize = (1 << 26) - (1 << 12);
 /// The first page of the store in which faults are recorded; null before [`SnapshotFile::arm`] is called.
 static ARMED_HEADER: AtomicPtr<Header> = AtomicPtr::new(std::ptr::null_mut());
 
-/// The memory file, and what was last written to it.
+/// The memfd, and the location and checksums of the last snapshot in it.
 pub struct SnapshotFile {
     file: File,
     /// The mapping of the first page. It exists as long as this store, or for ever if the store is armed.
@@ -114,7 +115,7 @@ impl SnapshotFile {
     /// # Errors
     /// `EBADF` or `EINVAL` if it is not a store; `EPROTO` if its layout is that of another version.
     pub fn adopt(number: RawFd) -> Result<SnapshotFile, Errno> {
-        // SAFETY: reads facts about a descriptor, and changes a flag of it.
+        // SAFETY: all zeroes is a valid `stat`; `fstat` writes only to `found`; `F_SETFD` only sets `FD_CLOEXEC`.
         unsafe {
             let mut found: libc::stat = std::mem::zeroed();
             retry(|| check(libc::fstat(number, &raw mut found).into()))?;
@@ -249,13 +250,14 @@ impl SnapshotFile {
         &self.header().spawn_record
     }
 
-    /// Where the number of the pidfd of that process is written. It has none if the number is not above 0.
+    /// The slot in which the kernel stores the pidfd of the process in [`Self::spawn_record`]. A value of 0 or less
+    /// means no pidfd.
     pub fn spawn_pidfd(&self) -> &AtomicI32 {
         &self.header().spawn_pidfd
     }
 
-    /// The process that a program was creating when it crashed, if it had saved the snapshot `number` last. Returns the
-    /// key of the process, and its record.
+    /// The key and the record of a spawn that began after snapshot `number`, and so is missing from it; `None` if there
+    /// was none.
     pub fn unfinished_spawn(&self, number: u64) -> Option<(u64, &SpawnRecord)> {
         let after = self.header().spawn_after.load(Ordering::Acquire);
         (after == number).then(|| (self.header().spawn_key.load(Ordering::Relaxed), &self.header().spawn_record))
@@ -302,7 +304,7 @@ impl SnapshotFile {
     /// Reads `length` bytes at the offset `at`; `None` if they cannot be read.
     fn read(&self, length: u64, at: u64) -> Option<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(length).ok().filter(|length| *length <= MAX_PART_BYTES)?];
-        // Repeat it once if it fails, because no other code tries it again.
+        // Retry a failed read once: no caller retries.
         let mut read = || self.file.read_exact_at(&mut bytes, at);
         read().or_else(|_| read()).ok()?;
         Some(bytes)

@@ -71,7 +71,7 @@ impl Cluster {
         self.agents.iter().any(|agent| agent.program == Program::Ours)
     }
 
-    /// The switch of an agent: 0 or 1.
+    /// The side of the partition that the agent `name` is on: bridge 0 or 1.
     fn side(&self, name: &str) -> usize {
         self.agents.iter().position(|agent| agent.name == name).expect("one of them") % 2
     }

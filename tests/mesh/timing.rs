@@ -1,7 +1,8 @@
 //! Measures `keys rotate` and `expel` on real nodes, from the start of the command to its end. The result is a Markdown
 //! table. A normal test run only checks that it works.
 //!
-//! `BENCH_NODES` is the number of nodes that stay (2, at most 50), and `BENCH_ROUNDS` the number of rounds (1).
+//! `BENCH_NODES`: the number of nodes that are never expelled (default 2, at most 50). `BENCH_ROUNDS`: the number of
+//! rounds (default 1); each expels one extra node.
 
 use std::time::{Duration, Instant};
 

@@ -70,7 +70,7 @@ fn status_fails_for_an_unhealthy_node() {
     let (code, out, _) = initctl(&["status", "--pid", &node.pid.to_string()]);
     assert_eq!(code, Some(1), "{out}");
     assert!(out.contains("b is waiting for a (backoff)"), "{out}");
-    // `grep` finds the whole reason.
+    // The failure reason is neither truncated nor wrapped, so `grep` finds the full path on the unit's line.
     assert!(out.lines().any(|line| line.starts_with("a ") && line.contains(&program)), "{out}");
 }
 

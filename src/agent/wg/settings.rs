@@ -46,15 +46,16 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     }
     check_overlap(&node)?;
     clock::restore(paths);
-    // The rules precede the address. A host whose interface belongs to another program is left as it is.
+    // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
     if runtime()?.block_on(super::presence(&settings)).ok() != Some(Presence::Foreign) {
         firewall::load(paths, &node);
     }
     super::up(&settings, userspace)
 }
 
-/// Fails if another network of this host, or one of k3s, overlaps the mesh. A settled node only logs a warning if it
-/// loses no more than the nodes behind the overlap.
+/// Fails if a network of this host or of k3s overlaps the mesh subnet. A node with an established mesh address
+/// (`settled`) only warns if every overlapping host network is more specific than the mesh: only peers in those ranges
+/// become unreachable.
 fn check_overlap(node: &Node) -> Result<(), Failure> {
     let Networking { interface, .. } = &node.config.networking;
     let mesh = node.subnet;

@@ -86,9 +86,9 @@ pub enum Fix {
     },
     /// Bind-mounts one file over another.
     Bind {
-        /// The file to show.
+        /// The source of the bind mount.
         from: &'static str,
-        /// The file to cover.
+        /// The mount point.
         over: &'static str,
     },
     /// Remounts a read-only mount as writable.

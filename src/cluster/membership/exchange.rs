@@ -81,8 +81,8 @@ impl Membership {
             Some(Request::Probe { target, address, probe }) => {
                 let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
                 if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
-                    // Any node that has had the key can answer. So a node that sees other members trusts only signed
-                    // statements.
+                    // Any former holder of the key can answer a probe. So only a node that is alone takes the answer as
+                    // a sign that its key is superseded; other nodes wait for signed statements.
                     if self.is_alone() {
                         self.contacts.superseded = Some((target, self.now.boot_ms));
                     }
@@ -121,7 +121,8 @@ impl Membership {
         }
     }
 
-    /// Merges what the node with the key `from` has sent. Returns the joins by which it says that it is a member.
+    /// Merges the statements and the report from the peer with the WireGuard key `from`. Returns up to two of the
+    /// peer's own `Join` statements, unverified.
     fn take(&mut self, from: WgKey, statements: Vec<Statement>, report: Option<Report>) -> Vec<Statement> {
         let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
@@ -152,17 +153,18 @@ impl Membership {
         {
             self.log(Level::Warn, dispute.to_string());
         }
-        // An expelled node alone must not make this node doubt its own statements.
+        // Only a dispute with a current member sets `contested`; an expelled node must not be able to set it.
         if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
             self.storage.outdated |= !std::mem::replace(&mut self.stored.contested, true);
         }
         joins
     }
 
-    /// The dispute, if the refused barrier `theirs` and one that counts here shut out each other's authors.
+    /// Returns a `Dispute` if the peer's rejected `Barrier` (a statement that restricts membership) and a valid local
+    /// one each exclude a signer of the other.
     fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
-        // An expelled node can omit any identity from its barriers. So its barrier is a dispute only if it explicitly
-        // expels a signer of ours.
+        // Omitting a signer counts as excluding it only if the peer is a member, since an expelled node can omit any
+        // identity. Otherwise each barrier must explicitly expel a signer of the other.
         let shuts_out = |one: &Barrier, other: &Barrier| {
             let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
             signers.any(|node| one.expels(node) || member && one.omits(node))
@@ -185,13 +187,13 @@ impl Membership {
         })
     }
 
-    /// The statements that count here, and are not among `theirs`.
+    /// The valid statements of the local ledger whose digests are not in `theirs`.
     fn missing(&self, theirs: &BTreeSet<Digest>) -> Vec<Statement> {
         self.ledger.statements().filter(|(digest, _)| !theirs.contains(digest)).map(|(_, one)| one.clone()).collect()
     }
 
-    /// The statements that show the node with the key `to` why it is out. Empty unless it has had a key of the cluster,
-    /// by the ledger or by one of its `joins`.
+    /// The statements that prove to the peer `to` that it is excluded from the cluster. Empty for a member, and unless
+    /// the ledger or one of `joins` shows that the peer once held a cluster key.
     fn notice(&self, to: WgKey, joins: &[Statement]) -> Vec<Statement> {
         if self.ledger.member_with(to).is_some() {
             return Vec::new();
@@ -206,7 +208,7 @@ impl Membership {
         barrier.map(|barrier| self.ledger.proof(barrier)).unwrap_or_default()
     }
 
-    /// This node's join, even if it is void.
+    /// This node's `Join` statement, even if a barrier has invalidated it.
     fn own_join(&self) -> Option<Statement> {
         let mut all = self.ledger.entries().map(|(_, entry)| &entry.statement);
         let void = || all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id()));

@@ -1,4 +1,4 @@
-//! Tests of whole turns, with a fake host that answers from memory.
+//! Tests complete reconciliation passes against an in-memory fake of the host and its WireGuard device.
 
 use std::net::IpAddr;
 use std::sync::Arc;

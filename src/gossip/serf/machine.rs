@@ -160,7 +160,8 @@ impl Serf {
         Ok(())
     }
 
-    /// Changes this node's address. Its queries carry the new one, and the vote on its name uses it.
+    /// Changes this node's address. Later queries carry the new address, and name conflict resolution compares the
+    /// responses with it.
     pub fn relocate(&mut self, to: Addr) {
         self.config.addr = to.clone();
         self.out.push_back(Output::Relocate(to));

@@ -142,7 +142,7 @@ impl Cipher {
 /// The first byte of an encrypted message, which tells whether it is padded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Version {
-    /// Padded to whole blocks; only the oldest members send this.
+    /// Encryption version 0: PKCS#7 padding to whole AES blocks. Accepted for compatibility; `gossipd` never sends it.
     Padded = 0,
     /// Without padding.
     Plain = 1,

@@ -14,7 +14,8 @@ use crate::cluster::Cluster;
 use crate::journal::{key_id, open};
 
 pub struct Thief {
-    /// The stolen machine, and then those with its fresh identities.
+    /// Indices of the attacker's machines: first the stolen one, then those on which the attacker has created new
+    /// identities.
     pub machines: Vec<usize>,
     /// Its keys by their ids, each with the source from which it has read the key.
     pub stolen_keys: BTreeMap<String, (Secret, &'static str)>,
