@@ -194,13 +194,16 @@ run_quick() {
     compile --test logd || return
     LAB_BIN=${LAB_BIN:-${release%/*}/debug} run lab &
     run style
-    if compile && compile --test node --test sim --test swim --test together \
-        --test ns --test chaos --test faults --test cgroup --test peers --test steady; then
-        run ns &
-        run unit
-        run sample
+    if ! { compile && compile --test node --test sim --test swim --test together \
+        --test ns --test chaos --test faults --test cgroup --test peers --test steady; }; then
+        wait
+        return 1
     fi
+    run unit
+    run sample
+    # The lab checks by their inode numbers that its namespaces are gone, and new namespaces would reuse those numbers.
     wait
+    run ns
 }
 
 run_slow() {
