@@ -24,10 +24,11 @@ fn table(sandbox: &Sandbox) -> String {
     let units: String = sections.map(|section| format!("[unit.{section}\nlog = \"inherit\"\n\n")).collect();
     assert_eq!(units.matches("[unit.").count(), 3, "{units}");
     let units = units.replace("[\"node-agent\"", &program).replace(&format!("wants = {program}]\n"), "");
+    // The listing omits the cgroups of units, since PID 1 starts the next stop command before it has removed them.
     format!(
         "[unit.wg0]\ntype = \"oneshot\"\nexec = [\"true\"]\nlog = \"inherit\"\n\
          stop = [\"sh\", \"-c\", \"exec >@/last; echo reason $CLUSTEROS_STOP; ip -o link; cat /proc/self/mountinfo; \
-         ls /sys/fs/cgroup; cat /proc/[0-9]*/comm\"]\n\n{units}"
+         ls /sys/fs/cgroup | grep -vF .service; cat /proc/[0-9]*/comm\"]\n\n{units}"
     )
 }
 
