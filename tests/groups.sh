@@ -214,6 +214,8 @@ run_slow() {
     mesh=$!
     { run sim; run fuzz; } &
     run build
+    # Another `cargo build` would wait for the lock that the group gate holds.
+    [ ! -x "$release/node-agent" ] || export LAB_BIN=${LAB_BIN:-$release}
     run gate &
     wait "$mesh"
     # Its three machines leave no time for others.

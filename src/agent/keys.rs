@@ -18,10 +18,11 @@ use super::membership::{self, control};
 use super::paths::Paths;
 use super::rpc::codec::KeyAnswer;
 use super::rpc::{Client, Error};
-use super::{Failure, config, files, keyring, print_json, print_text, runtime, serf_config};
+use super::{Failure, config, expelled, files, keyring, print_json, print_text, runtime, serf_config};
 pub(super) use crate::cluster::KeyStep as Step;
+use crate::cluster::member::claimed_id;
 use crate::cluster::membership::{Command, Progress, Secret, Stored};
-use crate::cluster::{KeyCounts, KeyDistribution, Obstacle};
+use crate::cluster::{KeyCounts, KeyDistribution, Member, Obstacle, Status};
 use crate::mesh::Keyring;
 use crate::mesh::keyring::{Fingerprint, MAX_KEYS};
 
@@ -168,7 +169,11 @@ impl Session {
         let own = keyring::read(&path)?;
         let own =
             own.ok_or_else(|| self.failed(&format!("there is no {}", path.display()), "run 'node-agent init'"))?;
-        let members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
+        let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
+        // Gossip lists an expelled node as failed or left until it has pruned it. Such a node misses no key.
+        let expelled = expelled::Reader::new(&self.paths).read().unwrap_or_default();
+        let is_expelled = |member: &Member| claimed_id(member).is_some_and(|id| expelled.of(&id).is_some());
+        members.retain(|member| member.status == Status::Alive || !is_expelled(member));
         Ok((KeyDistribution::new(count, &own, &members), keys))
     }
 
