@@ -35,6 +35,8 @@ for program in clusteros-init logd initctl gossipd node-agent; do
     [ -x "$bin/$program" ] || fail "unable to find $program in $bin: no such program; run cargo build --release"
     install -m 755 "$bin/$program" "$out/usr/bin/$program"
 done
+# Only the disk image runs it, and the other images delete it.
+[ ! -x "$bin/applianced" ] || install -m 755 "$bin/applianced" "$out/usr/bin/applianced"
 for habit in systemctl journalctl; do
     ln "$out/usr/bin/initctl" "$out/usr/bin/$habit"
 done

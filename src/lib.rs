@@ -5,6 +5,10 @@
 
 #[cfg(feature = "agent")]
 pub mod agent;
+#[cfg(feature = "agent")]
+pub mod appliance;
+#[cfg(feature = "appliance")]
+pub mod applianced;
 mod boot;
 #[cfg(any(feature = "agent", feature = "ctl", feature = "gossip"))]
 pub mod cli;

@@ -1,6 +1,7 @@
 //! `node-agent`: manages the node's identity and configuration files, the WireGuard link, and its peers, which are the
 //! members of gossip. [`crate::mesh`] and [`crate::cluster`] make the decisions; this module performs them.
 
+pub(crate) mod appliance_status;
 mod auth_key;
 mod call;
 mod clock;
@@ -12,7 +13,7 @@ mod environment;
 mod event_loop;
 mod expel;
 mod expelled;
-mod files;
+pub(crate) mod files;
 mod firewall;
 pub mod gossip;
 mod gossip_diagnostics;
@@ -224,7 +225,7 @@ fn random(bytes: &mut [u8; 32]) -> Result<(), Failure> {
 }
 
 /// The tokio runtime for one command.
-fn runtime() -> Result<Runtime, Failure> {
+pub(crate) fn runtime() -> Result<Runtime, Failure> {
     let made = Builder::new_current_thread().enable_all().build();
     made.map_err(|error| Failure::internal(format!("unable to start: {error}; nothing was changed")))
 }

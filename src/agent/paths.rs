@@ -74,6 +74,11 @@ impl Paths {
         self.root.join("run/cluster-os/firewall.json")
     }
 
+    /// The status document of a disk appliance.
+    pub fn appliance_json(&self) -> PathBuf {
+        self.root.join("run/cluster-os/appliance.json")
+    }
+
     /// Contains the device of the ESP, if this machine is a disk appliance. `/init` writes it.
     pub fn esp(&self) -> PathBuf {
         self.root.join("run/esp")

@@ -1,10 +1,13 @@
 //! The upgrade status of a machine, as the line that `node-agent status`, the console and other nodes read. The line is
 //! stored and parsed again, also by other versions, so its wording must not change.
 
+use serde::{Deserialize, Serialize};
+
 use super::Version;
 
 /// The upgrade status of the running image.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum UpgradeStatus {
     /// The image is marked good.
     Good,

@@ -2,11 +2,25 @@
 
 use super::source::{Finding, Source, finding, rust};
 
-const PURE: &[&str] =
-    &["unit", "boot", "control", "logs", "jobs", "cli", "mesh", "cluster", "gossip", "upgrade", "text", "rng"];
+const PURE: &[&str] = &[
+    "unit",
+    "boot",
+    "control",
+    "logs",
+    "jobs",
+    "cli",
+    "mesh",
+    "cluster",
+    "gossip",
+    "upgrade",
+    "text",
+    "rng",
+    "appliance",
+    "config",
+];
 /// Directories without I/O inside a module that otherwise does I/O.
 const PURE_DIRECTORIES: &[&str] = &["src/ctl/display/", "src/ctl/picture/"];
-const SHELL: &[&str] = &["pid1", "logd", "agent", "ctl", "gossipd"];
+const SHELL: &[&str] = &["pid1", "logd", "agent", "ctl", "gossipd", "applianced"];
 /// The modules that are neither pure nor I/O shells: system calls (`sys`), log output (`logging`), and the crate roots.
 const OTHER: &[&str] = &["sys", "logging", "lib", "bin", "build"];
 /// The modules of PID 1, which must not depend on clusters or networks.
@@ -60,7 +74,9 @@ fn misuses(source: &Source) -> Vec<Finding> {
             not("not in a pure module");
         }
         let shell = |shell: &&&str| **shell != module && below(&path, &format!("crate::{shell}"));
-        if module != "bin" && SHELL.iter().any(|name| shell(&name)) {
+        // A machine is a node, so applianced shares the agent's files, netlink client and report.
+        let is_shared = module == "applianced" && below(&path, "crate::agent");
+        if module != "bin" && !is_shared && SHELL.iter().any(|name| shell(&name)) {
             not("no module uses a shell module");
         }
         let knows = |modules: &[&str]| modules.iter().any(|other| below(&path, &format!("crate::{other}")));

@@ -1,0 +1,3 @@
+//! The decisions of a machine that boots from `clusteros.img`. The module is pure: [`crate::applianced`] performs them.
+
+pub mod status;

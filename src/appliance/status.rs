@@ -1,0 +1,102 @@
+//! The status document of a machine, `/run/cluster-os/appliance.json`. The boot creates it, and each part of
+//! `applianced` updates its own fields. The console, `node-agent status` and `upgrade --all` read it.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::upgrade::UpgradeStatus;
+
+/// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ApplianceStatus {
+    /// The machine's own disks; `None` if the boot did not find its disk.
+    pub disks: Option<Disks>,
+    /// Why `/var` is in memory, with a remedy; `None` if it is on the data partition.
+    pub in_memory: Option<String>,
+    /// Whether the boot loader counts this boot as an attempt of a new image.
+    pub is_trial_boot: bool,
+    /// Whether PID 1 was told to start k3s.
+    pub runs_k3s: bool,
+    /// The state of the running image; `None` until the unit `upgrade` has read the boot entries.
+    pub upgrade: Option<UpgradeStatus>,
+    /// The fingerprint of the SSH host key, if SSH is enabled.
+    pub ssh_fingerprint: Option<String>,
+    /// What the owner should know, in the order in which it was found.
+    pub problems: Vec<Problem>,
+}
+
+/// The devices of a machine's own disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Disks {
+    /// The disk from which the firmware has booted.
+    pub boot: PathBuf,
+    /// The disk with the node. It differs from `boot` after an install, until the stick is removed.
+    pub node: PathBuf,
+    /// The EFI system partition of `node`.
+    pub esp: PathBuf,
+    /// The partition `config` of `node`.
+    pub config: PathBuf,
+    /// The data partition of `node`.
+    pub data: PathBuf,
+}
+
+/// The part of the appliance that has reported a problem, and that withdraws it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Subsystem {
+    /// Finding, checking and mounting the disk.
+    Disk,
+    /// The move from a stick to a disk.
+    Install,
+    /// `node.yaml` and `units.d`.
+    Config,
+    /// Addresses, routes and name servers.
+    Network,
+    /// The system clock.
+    Clock,
+    /// SSH and the console.
+    Login,
+}
+
+/// Whether a problem makes the node unhealthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The node is healthy, and the problem is only shown.
+    Warning,
+    /// `node-agent status --check` fails.
+    Error,
+}
+
+/// A problem of the machine.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Problem {
+    /// Who has reported it.
+    pub subsystem: Subsystem,
+    /// Whether it makes the node unhealthy.
+    pub severity: Severity,
+    /// Cause and remedy, for people. No program parses it.
+    pub text: String,
+}
+
+impl Problem {
+    /// A problem that makes the node unhealthy.
+    pub fn error(subsystem: Subsystem, text: impl Into<String>) -> Problem {
+        Problem { subsystem, severity: Severity::Error, text: text.into() }
+    }
+
+    /// A problem that is only shown.
+    pub fn warning(subsystem: Subsystem, text: impl Into<String>) -> Problem {
+        Problem { subsystem, severity: Severity::Warning, text: text.into() }
+    }
+}
+
+impl ApplianceStatus {
+    /// Replaces the problems of one subsystem.
+    pub fn set_problems(&mut self, subsystem: Subsystem, problems: impl IntoIterator<Item = Problem>) {
+        self.problems.retain(|problem| problem.subsystem != subsystem);
+        self.problems.extend(problems);
+    }
+}

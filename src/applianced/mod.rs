@@ -1,0 +1,64 @@
+//! `applianced`: performs the decisions of [`crate::appliance`] on a machine that boots from `clusteros.img`. It is
+//! `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
+
+// BOOT
+
+// CONFIG
+
+// CONSOLE
+
+// NETWORK
+
+// UPGRADE
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::process::ExitCode;
+
+use log::{LevelFilter, error};
+
+use crate::agent::paths::Paths;
+use crate::agent::{EXIT_USAGE, Failure};
+
+/// Runs a command. `arguments` begins with the program's name, which is the command if the program is called through a
+/// link, such as `/init`.
+pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let mut arguments: Vec<String> = arguments.map(|argument| argument.to_string_lossy().into_owned()).collect();
+    if let Some(first) = arguments.first_mut() {
+        *first = Path::new(first).file_name().unwrap_or_default().to_string_lossy().into_owned();
+    }
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
+    // The owner types these commands as those of node-agent, and reads their messages.
+    let is_typed = matches!(words, ["config" | "install" | "upgrade", ..]);
+    let program = if is_typed { "node-agent" } else { "applianced" };
+    crate::logging::init(program, env_logger::Target::Stderr, LevelFilter::Info);
+    match run(&Paths::new("/".into()), words) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            error!("{}", failure.text);
+            ExitCode::from(failure.code)
+        }
+    }
+}
+
+fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
+    let _ = paths;
+    match words {
+        // BOOT
+
+        // CONFIG
+
+        // CONSOLE
+
+        // NETWORK
+
+        // UPGRADE
+        ["--version"] => crate::agent::print_text(concat!("applianced ", env!("CARGO_PKG_VERSION"), "\n")),
+        _ => Err(Failure {
+            code: EXIT_USAGE,
+            text: "unable to read the command line: only the appliance calls this program; run 'node-agent help'"
+                .to_owned(),
+        }),
+    }
+}
