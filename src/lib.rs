@@ -14,6 +14,8 @@ mod boot;
 pub mod cli;
 #[cfg(feature = "mesh")]
 pub mod cluster;
+#[cfg(feature = "agent")]
+pub mod config;
 pub mod control;
 #[cfg(feature = "ctl")]
 pub mod ctl;

@@ -1,8 +1,8 @@
 //! Checks which options and operands of a `node-agent` command can be combined.
 
 use super::commands::PROGRAM;
-use super::config;
 use crate::cli::Args;
+use crate::config;
 
 /// Rejects combinations that the command does not support. An option that would be ignored is an error: the user would
 /// expect it to have an effect.
@@ -11,7 +11,10 @@ pub(super) fn fits(name: &str, args: &Args) -> Result<(), String> {
     let options: Vec<&str> = flags.iter().map(|flag| flag.names[0]).filter(|option| args.has(option)).collect();
     match (name, options.as_slice()) {
         ("keys", _) => keys_fit(args),
-        ("join", _) => args.operand_strings().iter().try_for_each(|target| config::target(target)),
+        ("join", _) => args
+            .operand_strings()
+            .iter()
+            .try_for_each(|target| config::value::target(target).map(drop).map_err(|invalid| invalid.to_string())),
         ("upgrade", ["--confirm"]) if !args.operands.is_empty() => Err("--confirm takes no file".to_owned()),
         ("upgrade", ["--without"]) => Err("--without is for --all".to_owned()),
         ("upgrade", [] | ["--all"] | ["--all", "--without"]) if args.operands.is_empty() => {

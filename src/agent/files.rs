@@ -33,13 +33,23 @@ pub enum Location {
 
 /// Reads a file as text; `None` if it does not exist. Does not follow a symbolic link in the last path component.
 pub fn read(path: &Path) -> io::Result<Option<Zeroizing<String>>> {
-    let Some(file) = open(path)? else { return Ok(None) };
-    let mut bytes = Zeroizing::new(Vec::new());
-    if file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_FILE_BYTES {
-        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
-    }
+    let Some(bytes) = read_bytes(path)? else { return Ok(None) };
     let text = text::decode(&bytes).map_err(|foreign| io::Error::new(ErrorKind::InvalidData, foreign))?;
     Ok(Some(Zeroizing::new(text.into_owned())))
+}
+
+/// Like [`read`], for a file in any encoding.
+pub fn read_bytes(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    open(path)?.map(read_limited).transpose()
+}
+
+/// Reads a stream to its end. Fails with `FileTooLarge` at 1 MiB.
+pub fn read_limited(stream: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    if stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_FILE_BYTES {
+        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
+    }
+    Ok(bytes)
 }
 
 /// Opens a file for reading; `None` if it does not exist. Fails unless it is a regular file.
@@ -123,12 +133,17 @@ fn in_place(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
 
 /// Replaces a file atomically, with mode 0600 (`secret`) or 0644. Creates its directory if needed.
 pub fn replace(path: &Path, text: &str, secret: bool, location: Location) -> io::Result<()> {
-    write(path, text, secret, location, |temp_path| fs::rename(temp_path, path))
+    replace_bytes(path, text.as_bytes(), secret, location)
+}
+
+/// Like [`replace`], for a file in any encoding.
+pub fn replace_bytes(path: &Path, bytes: &[u8], secret: bool, location: Location) -> io::Result<()> {
+    write(path, bytes, secret, location, |temp_path| fs::rename(temp_path, path))
 }
 
 /// Creates a file with a secret. Fails with `AlreadyExists`, without a change, if the file exists.
 pub fn create(path: &Path, text: &str) -> io::Result<()> {
-    write(path, text, true, Location::State, |temp_path| {
+    write(path, text.as_bytes(), true, Location::State, |temp_path| {
         match renameat2(AT_FDCWD, temp_path, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
             // The file system does not support this flag. Not atomic: another process may create the file in between.
             Err(nix::Error::EINVAL | nix::Error::ENOSYS) if !path.exists() => fs::rename(temp_path, path),
@@ -156,7 +171,7 @@ pub fn restrict_permissions(path: &Path) -> io::Result<bool> {
 /// Writes a temporary file next to `path`, then calls `name` to move it there.
 fn write(
     path: &Path,
-    text: &str,
+    bytes: &[u8],
     secret: bool,
     location: Location,
     name: impl FnOnce(&Path) -> io::Result<()>,
@@ -179,7 +194,7 @@ fn write(
             .mode(mode)
             .custom_flags(libc::O_NOFOLLOW)
             .open(&temp_path)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         // The umask may have removed permissions.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         if is_persistent {

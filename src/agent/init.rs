@@ -14,12 +14,14 @@ use zeroize::Zeroizing;
 use super::files::{self, Location};
 use super::node::{self, Node};
 use super::paths::Paths;
-use super::{Failure, disk_health, k3s, keyring, print_json, print_text, random, seeds, serf_config, underlay};
-use crate::agent::config::Config;
-use crate::agent::environment::{Change, misspelt};
+use super::{
+    Failure, config_file, disk_health, k3s, keyring, print_json, print_text, random, seeds, serf_config, underlay,
+};
 use crate::cluster::Member;
 pub(super) use crate::cluster::reconciler::socket;
 use crate::cluster::reconciler::{Discovery, OwnRecord};
+use crate::config::Config;
+use crate::config::environment::{Change, misspelt};
 use crate::mesh::{Identity, Subnet, ula};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does a link that has just come up.
@@ -175,10 +177,10 @@ pub(super) fn discovery(node: &Node) -> Discovery {
     Discovery {
         join: config.discovery.bootstrap_peers.clone(),
         port: config.discovery.bind_port,
-        advertise: config.discovery.advertise.as_deref().and_then(|text| text.parse().ok()),
+        advertise: config.discovery.advertise,
         is_pinned: has_fixed_address(config, node.subnet),
         has_ipv6: can_send_to(config, Ipv6Addr::UNSPECIFIED.into()),
-        endpoints: node::configured_endpoints(config),
+        endpoints: config.networking.endpoints.clone(),
     }
 }
 
@@ -226,7 +228,7 @@ pub(super) fn restrict_secret_file(path: &Path, secret: &str) {
 /// Whether node.yaml contained a key before the environment was applied.
 fn has_key(config: &Config, changes: &[Change]) -> bool {
     let from_environment = changes.iter().any(|change| change.key == "cluster.auth_key");
-    let of_gossip = config.discovery.encrypt_key.as_deref().is_some_and(|key| !key.is_empty());
+    let of_gossip = config.discovery.encrypt_key.is_some();
     of_gossip || config.cluster.auth_key.is_some() && !from_environment
 }
 
@@ -240,6 +242,9 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
     }
     if exists && changes.is_empty() {
         return;
+    }
+    if config_file::read(paths).is_ok_and(|file| file.is_some_and(|file| file.is_partial)) {
+        return warn!("{} has a syntax error, and is not updated; run 'node-agent config'", path.display());
     }
     let written = config.text().and_then(|text| {
         files::replace(&path, &text, true, Location::Configuration).map_err(|error| error.to_string())
@@ -274,7 +279,7 @@ fn await_address(node: &Node) {
 /// none: gossip would not start, or would announce an unreachable address. The supervisor then tries again, because an
 /// interface may get its address late.
 fn advertised(node: &Node) -> Result<IpAddr, Failure> {
-    let configured = node.config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
+    let configured = node.config.discovery.advertise;
     if let Some(address) = configured.filter(|address| node.subnet.contains(*address)) {
         warn!("unable to announce {address}: it is inside the mesh's own subnet {}; choosing another one", node.subnet);
     } else if let Some(address) = configured {
@@ -294,10 +299,9 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
 /// The address at which other nodes can reach this node: configured, bound by gossip, or detected. `None` if no
 /// interface has one yet.
 pub(super) fn reachable(config: &Config, subnet: Subnet) -> Option<IpAddr> {
-    let advertise = config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
+    let advertise = config.discovery.advertise;
     // Gossip listens on this address only.
-    let bind = config.discovery.bind_addr.parse().ok();
-    let bind = bind.filter(|bind: &IpAddr| !bind.is_unspecified() && !bind.is_loopback());
+    let bind = Some(config.discovery.bind_addr).filter(|bind: &IpAddr| !bind.is_unspecified() && !bind.is_loopback());
     let found = || underlay::announced(&peers(config), &config.networking.interface, subnet);
     advertise.into_iter().chain(bind).find(|address| !subnet.contains(*address)).or_else(found)
 }
@@ -319,14 +323,13 @@ fn peers(config: &Config) -> Vec<SocketAddr> {
 
 /// Whether gossip can send to `address`. It cannot send to IPv6 if it listens only on IPv4.
 fn can_send_to(config: &Config, address: IpAddr) -> bool {
-    address.is_ipv4() || config.discovery.bind_addr.parse().is_ok_and(|bind: IpAddr| bind.is_ipv6())
+    address.is_ipv4() || config.discovery.bind_addr.is_ipv6()
 }
 
 /// Whether the configuration sets the address to announce, or the one on which gossip listens.
 pub(super) fn has_fixed_address(config: &Config, subnet: Subnet) -> bool {
-    let advertise = config.discovery.advertise.as_deref().and_then(|text| text.parse().ok());
-    let bind: Option<IpAddr> = config.discovery.bind_addr.parse().ok();
-    advertise.is_some_and(|address| !subnet.contains(address)) || bind.is_some_and(|bind| !bind.is_unspecified())
+    let is_announced = config.discovery.advertise.is_some_and(|address| !subnet.contains(address));
+    is_announced || !config.discovery.bind_addr.is_unspecified()
 }
 
 /// The error for a file that cannot be written, with advice that fits the cause.
@@ -350,7 +353,7 @@ mod tests {
             ["10.0.0.1", "10.0.0.2:7946", "10.0.0.1:7947", "node1", "[fd00::1]:7946"].map(str::to_owned).to_vec();
         // Gossip that listens only on IPv4 cannot join the IPv6 address.
         assert_eq!(peers(&config).len(), 3);
-        config.discovery.bind_addr = "::".to_owned();
+        config.discovery.bind_addr = "::".parse().unwrap();
         assert_eq!(peers(&config).len(), 4);
     }
 }

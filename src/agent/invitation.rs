@@ -1,16 +1,15 @@
 //! The configuration with which a new node joins this cluster, and its two forms: node.yaml and variables.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::Ipv6Addr;
 
 use serde::Serialize;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::auth_key::AuthKey;
-use super::config::Config;
 use crate::cluster::k3s::configuration::ExtraConfig;
 use crate::cluster::k3s::{Role, cluster_settings};
-use crate::mesh::Subnet;
+use crate::config::Config;
+use crate::config::auth_key::AuthKey;
 
 const HEADER: &str = "\
 # /etc/cluster-os/node.yaml for a new node of the cluster, written by 'node-agent invite'.
@@ -71,7 +70,7 @@ impl Invitation {
     /// `has_k3s`.
     pub(super) fn new(config: &Config, key: &AuthKey, targets: Vec<String>, has_k3s: bool) -> Invitation {
         // Gossip reaches an IPv6 address only if it listens on IPv6.
-        let has_ipv6 = config.discovery.bind_addr.parse().is_ok_and(|bind: IpAddr| bind.is_ipv6());
+        let has_ipv6 = config.discovery.bind_addr.is_ipv6();
         let server = cluster_settings::settings(&config.k3s.server);
         Invitation {
             cluster: Cluster { auth_key: key.text() },
@@ -82,7 +81,7 @@ impl Invitation {
                 bind_port: config.discovery.bind_port,
             },
             networking: Networking {
-                subnet: config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT).to_string(),
+                subnet: config.networking.subnet.to_string(),
                 listen_port: config.networking.listen_port,
             },
             roles: has_k3s.then_some(Roles { k3s: true, enabled: [Role::Agent] }),
@@ -133,7 +132,8 @@ impl Invitation {
 #[cfg(test)]
 mod tests {
     use super::{Config, Invitation};
-    use crate::agent::environment::apply;
+    use crate::config::NodeYaml;
+    use crate::config::environment::apply;
     use crate::golden::assert_golden;
 
     /// A node.yaml with every kind of key that belongs to one node, and with secrets besides the cluster key.
@@ -156,9 +156,9 @@ k3s:
 ";
 
     fn invitation(text: &str, has_k3s: bool) -> Invitation {
-        let config = Config::parse(text).unwrap();
+        let config = NodeYaml::parse(text.as_bytes()).config;
         let targets = ["192.0.2.1:7000", "[2001:db8::2]:7946"].map(str::to_owned).to_vec();
-        Invitation::new(&config, &config.auth_key().unwrap().unwrap(), targets, has_k3s)
+        Invitation::new(&config, config.cluster.auth_key.as_ref().unwrap(), targets, has_k3s)
     }
 
     #[test]
@@ -168,8 +168,8 @@ k3s:
         assert!(!yaml.contains("own"), "{}", *yaml);
         assert_golden("node-agent-invite.yaml", &yaml);
         assert_golden("node-agent-invite.env", &invitation.variables());
-        let (new, own) = (Config::parse(&yaml).unwrap(), Config::parse(OWN).unwrap());
-        assert_eq!(new.mistakes(), Vec::<String>::new());
+        let (new, own) = (NodeYaml::parse(yaml.as_bytes()).config, NodeYaml::parse(OWN.as_bytes()).config);
+        assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
         assert_eq!((&new.firewall, &new.k3s.server["cluster-domain"]), (&own.firewall, &"no".into()));
     }
 
@@ -184,7 +184,7 @@ k3s:
             let (variables, mut config) = (invitation.variables(), Config::default());
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             apply(&mut config, |name| value(name).map(str::to_owned)).unwrap();
-            let mut expected = Config::parse(&invitation.yaml().unwrap()).unwrap();
+            let mut expected = NodeYaml::parse(invitation.yaml().unwrap().as_bytes()).config;
             expected.discovery.bind_addr = Config::default().discovery.bind_addr;
             (expected.firewall, expected.k3s) = Default::default();
             assert_eq!(config.text(), expected.text());

@@ -8,8 +8,6 @@ use log::warn;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use super::auth_key::AuthKey;
-use super::config::{self, Config};
 use super::invitation::Invitation;
 use super::leave::Gossip;
 use super::membership::control;
@@ -19,7 +17,8 @@ use super::rpc::Client;
 use super::{Failure, files, init, k3s, node, print_text, runtime, seeds};
 use crate::cluster::membership::{Command, Standing};
 use crate::cluster::{Member, Status};
-use crate::mesh::Subnet;
+use crate::config::auth_key::AuthKey;
+use crate::config::{self, Config};
 
 /// Maximum number of addresses in an invitation. The new node needs only one that answers.
 const MAX_TARGETS: usize = 4;
@@ -102,7 +101,7 @@ fn auth_key(paths: &Paths, config: &Config, has_k3s: bool) -> Result<AuthKey, Fa
              'k3s token rotate' name the new token in k3s.token_file, and invite again"
         );
     }
-    Ok(AuthKey::for_invitation(config.auth_key().map_err(|cause| refusal(&cause))?, gossip_key, token))
+    Ok(AuthKey::for_invitation(config.cluster.auth_key.clone(), gossip_key, token))
 }
 
 /// The primary key of the keyring.
@@ -112,7 +111,7 @@ fn key_in_use(paths: &Paths) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = files::read(&path).map_err(|error| node::unreadable(&path, &error, elsewhere))?;
     let text = text.ok_or_else(|| failed("no such file; run 'node-agent init' first"))?;
     let keys: Vec<Zeroizing<String>> = serde_json::from_str(&text).unwrap_or_default();
-    let key = keys.first().and_then(|key| config::gossip_key(key).ok());
+    let key = keys.first().and_then(|key| config::value::gossip_key(key).ok());
     key.ok_or_else(|| failed(&format!("not a list of keys in base64; {elsewhere}")))
 }
 
@@ -124,7 +123,7 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         None => Vec::new(),
     };
     if all.is_empty() {
-        let subnet = config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT);
+        let subnet = config.networking.subnet;
         all.extend(init::reachable(config, subnet).map(|own| SocketAddr::new(own, port).to_string()));
     }
     if all.len() < 2 {

@@ -7,7 +7,6 @@ use log::info;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::config::GOSSIP_PORT;
 use super::gossip_diagnostics::failed_joins;
 use super::leave::Gossip;
 use super::membership::control;
@@ -16,6 +15,7 @@ use super::rpc::{Client, Error};
 use super::{Failure, init, node, print_json, print_text, runtime, underlay};
 use crate::cluster::Status;
 use crate::cluster::membership::Command;
+use crate::config::GOSSIP_PORT;
 
 /// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.

@@ -14,11 +14,11 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use zeroize::Zeroizing;
 
-use super::config::{self, Config};
 use super::files::{self, Location};
 use super::paths::Paths;
 use super::{Failure, expelled, init, membership, node, serf_config};
 use crate::cluster::membership::{Configured, Secret, Stored};
+use crate::config::{self, Config};
 use crate::mesh::Keyring;
 
 /// Advice for a damaged keyring.
@@ -52,7 +52,7 @@ fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
     };
     let texts: Vec<Zeroizing<String>> = serde_json::from_str(text).map_err(kind)?;
     let key = |(at, text): (usize, &Zeroizing<String>)| {
-        config::gossip_key(text).map_err(|cause| format!("key {}: {cause}", at + 1))
+        config::value::gossip_key(text).map_err(|cause| format!("key {}: {cause}", at + 1))
     };
     let keys: Vec<Zeroizing<Vec<u8>>> = texts.iter().enumerate().map(key).collect::<Result<_, _>>()?;
     if keys.is_empty() {

@@ -18,11 +18,12 @@ use super::membership::{self, control};
 use super::paths::Paths;
 use super::rpc::codec::KeyAnswer;
 use super::rpc::{Client, Error};
-use super::{Failure, config, expelled, files, keyring, print_json, print_text, runtime, serf_config};
+use super::{Failure, expelled, files, keyring, print_json, print_text, runtime};
 pub(super) use crate::cluster::KeyStep as Step;
 use crate::cluster::member::claimed_id;
 use crate::cluster::membership::{Command, Progress, Secret, Stored};
 use crate::cluster::{KeyCounts, KeyDistribution, Member, Obstacle, Status};
+use crate::config;
 use crate::mesh::Keyring;
 use crate::mesh::keyring::{Fingerprint, MAX_KEYS};
 
@@ -83,8 +84,8 @@ impl KeyArgument {
         if let Ok(name) = text.parse() {
             return Ok(KeyArgument::ByFingerprint(name));
         }
-        let bytes = config::bytes(text);
-        let key = bytes.ok().and_then(|bytes| Key::of(&serf_config::to_gossip_key(bytes)));
+        let bytes = config::value::bytes(text);
+        let key = bytes.ok().and_then(|bytes| Key::of(&config::auth_key::to_gossip_key(bytes)));
         key.map(KeyArgument::Complete).ok_or("neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one")
     }
 }
@@ -159,7 +160,7 @@ impl Session {
         let mut count = KeyCounts { nodes: answer.nodes, answered: answer.answered, ..KeyCounts::default() };
         let mut keys = Vec::new();
         for (text, nodes) in answer.keys {
-            let key = config::gossip_key(&text).ok().and_then(|bytes| Key::of(&bytes));
+            let key = config::value::gossip_key(&text).ok().and_then(|bytes| Key::of(&bytes));
             if let Some(key) = key {
                 count.held.insert(key.name, nodes);
                 keys.push(key);

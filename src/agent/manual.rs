@@ -1,8 +1,8 @@
 //! The man page of `node-agent`, generated from the table of commands.
 
 use super::commands::PROGRAM;
-use super::environment::VARIABLES;
 use crate::cli::roff::Roff;
+use crate::config::environment::VARIABLES;
 
 /// Environment variables without a corresponding key in node.yaml.
 const OTHERS: [(&str, &str); 3] = [

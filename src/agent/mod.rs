@@ -2,14 +2,12 @@
 //! members of gossip. [`crate::mesh`] and [`crate::cluster`] make the decisions; this module performs them.
 
 pub(crate) mod appliance_status;
-mod auth_key;
 mod call;
 mod clock;
 mod commands;
-pub mod config;
-mod config_check;
+pub(crate) mod config_check;
+pub(crate) mod config_file;
 mod disk_health;
-mod environment;
 mod event_loop;
 mod expel;
 mod expelled;
@@ -29,7 +27,6 @@ mod key_change;
 mod keyring;
 mod keys;
 mod leave;
-mod login;
 mod manual;
 mod membership;
 mod network;
@@ -49,7 +46,6 @@ mod tunnel_state;
 mod underlay;
 mod upgrade;
 pub mod wg;
-mod yaml;
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;

@@ -11,12 +11,12 @@ use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::Failure;
-use super::config::{self, Config};
-use super::environment::{self, Change};
 use super::files::{self, Location};
 use super::paths::Paths;
-use super::{expelled, init, k3s as service, keyring, serf_config};
+use super::{config_file, expelled, init, k3s as service, keyring, serf_config};
 use crate::cluster::reconciler::{Now, OwnRecord, endpoints};
+use crate::config::environment::Change;
+use crate::config::{self, Config, Part};
 use crate::mesh::address::address;
 use crate::mesh::record::Tags;
 use crate::mesh::{Expelled, Identity, Keyring, Subnet, ula};
@@ -94,7 +94,7 @@ impl Node {
         name: String,
         stored: Option<StoredState>,
     ) -> Result<Node, Failure> {
-        let subnet = config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT);
+        let subnet = config.networking.subnet;
         // A file of an older version has no first generation, so its record counts as the first.
         let first = stored
             .as_ref()
@@ -113,7 +113,7 @@ impl Node {
         let keyring_origin = keyring_source(paths).filter(|_| !holds).unwrap_or(configured);
         let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
         let host = init::reachable(&config, subnet);
-        let endpoints = match endpoints(&configured_endpoints(&config), host, config.networking.listen_port, subnet) {
+        let endpoints = match endpoints(&config.networking.endpoints, host, config.networking.listen_port, subnet) {
             // No address was found: an interface may get its address late, or lose it for a moment. Uses the stored
             // endpoints.
             found if found.is_empty() => stored.as_ref().map(|stored| stored.endpoints.clone()).unwrap_or_default(),
@@ -257,29 +257,20 @@ fn current_boot_id() -> Option<u32> {
     u32::from_str_radix(text.get(..8)?, 16).ok()
 }
 
-/// The endpoints of WireGuard that the configuration names.
-pub(super) fn configured_endpoints(config: &Config) -> Vec<SocketAddr> {
-    config.networking.endpoints.iter().filter_map(|text| config::endpoint(text).ok()).collect()
-}
-
 /// Reads the configuration: node.yaml if it exists, overridden by the environment. Also returns what the environment
 /// changed.
 pub(super) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
-    let path = paths.node_yaml();
-    let text = files::read(&path).map_err(|error| unreadable(&path, &error, "correct it and start the node again"))?;
-    let wrong = |mistakes: &[String]| Failure::configuration(config::error_message(&path, mistakes));
-    let mut config = match &text {
-        Some(text) => Config::parse(text).map_err(|cause| wrong(&[cause]))?,
-        None => Config::default(),
-    };
-    let changes = environment::apply(&mut config, |variable| std::env::var(variable).ok()).map_err(|mistakes| {
+    let mut file = config_file::read(paths)?.unwrap_or_default();
+    let changes = file.apply_environment(|variable| std::env::var(variable).ok()).map_err(|mistakes| {
         Failure::configuration(format!(
             "unable to use the environment: {}; correct it and start the node again",
             mistakes.join("; ")
         ))
     })?;
-    let mistakes = config.mistakes();
-    if mistakes.is_empty() { Ok((config, changes)) } else { Err(wrong(&mistakes)) }
+    match file.mistakes_in(Part::Node).as_slice() {
+        [] => Ok((file.config, changes)),
+        mistakes => Err(config_file::unusable(paths, mistakes)),
+    }
 }
 
 /// Reads the identity; `None` if there is no file. A damaged file is an error and is not changed.
@@ -328,9 +319,9 @@ pub(super) fn name(config: &Config) -> Result<String, Failure> {
         return Ok(name.clone());
     }
     let host = nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-    match config::name(&host) {
-        Ok(()) if host != "localhost" => Ok(host),
-        Ok(()) => Err(Failure::configuration(
+    match config::value::name(&host) {
+        Ok(_) if host != "localhost" => Ok(host),
+        Ok(_) => Err(Failure::configuration(
             "unable to name this node: the host name is localhost, which is not unique; set NODE_NAME",
         )),
         Err(cause) => {

@@ -4,15 +4,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use blake2::Blake2b;
-use blake2::digest::Digest;
-use blake2::digest::consts::U32;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::config::{self, Config};
 use super::files;
 use super::paths::Paths;
+use crate::config::Config;
+use crate::config::value::KEY_ADVICE;
 use crate::mesh::Keyring;
 use crate::mesh::keyring::derive_hex;
 use crate::mesh::record::Tags;
@@ -31,12 +29,10 @@ pub fn text(
     tags: &Tags,
 ) -> Result<Zeroizing<String>, String> {
     let port = config.discovery.bind_port;
-    let bind: IpAddr =
-        config.discovery.bind_addr.parse().map_err(|_| "discovery.bind_addr is not an address".to_owned())?;
     let password = rpc_password(config)?;
     let file = File {
         node_name: name,
-        bind: SocketAddr::new(bind, port).to_string(),
+        bind: SocketAddr::new(config.discovery.bind_addr, port).to_string(),
         advertise: advertise.map(|address| SocketAddr::new(address, port).to_string()),
         keyring_file: keyring,
         retry_join: join,
@@ -62,25 +58,9 @@ pub(super) fn name(paths: &Paths) -> Option<String> {
     serde_json::from_str(&text).ok().map(|Named { node_name }| node_name)
 }
 
-/// The gossip key: `discovery.encrypt_key` if it is set, otherwise that of `cluster.auth_key`. The error names the
-/// missing or invalid key.
+/// The gossip key of [`Config::gossip_key`]. The error names the missing key.
 pub fn gossip_key(config: &Config) -> Result<Zeroizing<Vec<u8>>, String> {
-    if let Some(key) = config.discovery.encrypt_key.as_deref().filter(|key| !key.is_empty()) {
-        return config::gossip_key(key).map_err(|cause| format!("discovery.encrypt_key: {cause}"));
-    }
-    let key = config.auth_key()?.ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {}", config::KEY_ADVICE))?;
-    Ok(key.gossip_key())
-}
-
-/// Converts a key to a gossip key: unchanged up to 32 bytes, otherwise its BLAKE2b-256 hash after a label.
-pub fn to_gossip_key(key: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
-    if key.len() <= 32 {
-        return key;
-    }
-    let mut hash = Blake2b::<U32>::new();
-    hash.update(b"clusteros-init gossip key 1\0");
-    hash.update(&*key);
-    Zeroizing::new(hash.finalize().to_vec())
+    config.gossip_key().ok_or_else(|| format!("CLUSTER_AUTH_KEY is not set; {KEY_ADVICE}"))
 }
 
 /// A keyring with the configured key only; empty if there is none.
@@ -122,15 +102,14 @@ struct File<'a> {
 #[cfg(test)]
 mod tests {
     use super::{gossip_key, rpc_password, text};
-    use crate::agent::config::Config;
+    use crate::config::Config;
+    use crate::config::auth_key::AuthKey;
     use crate::mesh::record::Tags;
-    use base64::Engine;
-    use base64::engine::general_purpose::STANDARD;
     use std::path::Path;
 
     fn config(key: &[u8]) -> Config {
         let mut config = Config::default();
-        config.cluster.auth_key = Some(STANDARD.encode(key));
+        config.cluster.auth_key = Some(AuthKey::Cluster(key.to_vec().into()));
         config
     }
 
@@ -142,7 +121,7 @@ mod tests {
         assert_ne!(long.as_slice(), [7; 32]);
         assert_ne!(long, gossip_key(&config(&[7; 34])).unwrap());
         let mut own = config(&[7; 32]);
-        own.discovery.encrypt_key = Some(STANDARD.encode([9; 16]));
+        own.discovery.encrypt_key = Some(vec![9; 16].into());
         assert_eq!(gossip_key(&own).unwrap().as_slice(), [9; 16]);
         assert_eq!(
             gossip_key(&Config::default()).unwrap_err(),

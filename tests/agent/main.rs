@@ -145,16 +145,16 @@ fn what_is_missing_or_wrong_is_said_with_what_to_do() {
 
     node.write(YAML, "discovery:\n  bind_prot: 7946\n");
     let result = node.init(&[]);
-    let expected = "node-agent: error: unable to use /etc/cluster-os/node.yaml: line 2, column 3: unknown field `bind_prot`, \
+    let expected = "node-agent: error: unable to use /etc/cluster-os/node.yaml: line 2: discovery.bind_prot: unknown key, \
                     expected one of bind_addr, bind_port, advertise, bootstrap_peers, lan, bootstrap, expect, node_name, encrypt_key; \
-                    correct it and start the node again\n";
+                    write bind_port if that is meant; correct it and start the node again\n";
     assert_eq!((result.code, result.err.as_str()), (Some(78), expected));
     assert_eq!(node.text(YAML), "discovery:\n  bind_prot: 7946\n");
 
     node.write(YAML, "cluster:\n  auth_key: c2hvcnQ=\n");
     let result = node.run(&["init"], &[("NODE_NAME", "node1")]);
     let expected = format!(
-        "node-agent: error: unable to use /etc/cluster-os/node.yaml: cluster.auth_key: 5 bytes, and at least 32 are needed; \
+        "node-agent: error: unable to use /etc/cluster-os/node.yaml: line 2: cluster.auth_key: 5 bytes, and at least 32 are needed; \
          {KEY_ADVICE}; correct it and start the node again\n"
     );
     assert_eq!((result.code, result.err), (Some(78), expected));

@@ -3,10 +3,10 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use clusteros_init::agent::config::Config;
 use clusteros_init::agent::k3s::exposure;
 use clusteros_init::agent::paths::Paths;
 use clusteros_init::cluster::k3s::exposure::ApiPort;
+use clusteros_init::config::NodeYaml;
 use clusteros_init::mesh::record::Tags;
 
 use super::start::peers;
@@ -101,7 +101,7 @@ fn an_expulsion_is_assessed_only_on_a_cluster_with_k3s() {
     let root = kit::directory("k3s-exposure");
     let paths = Paths::new(root.clone());
     let assess = |yaml: &str, tags: &Tags| {
-        let found = exposure(&paths, &Config::parse(yaml).expect("YAML"), "node3", Some(tags), false);
+        let found = exposure(&paths, &NodeYaml::parse(yaml.as_bytes()).config, "node3", Some(tags), false);
         found.map(|found| (found.api_port, found.other_servers))
     };
     let (agent, server) = (Tags::new(), Tags::from([("k3s".to_owned(), "server".to_owned())]));

@@ -5,7 +5,6 @@
 
 mod expression;
 mod nftables;
-mod section;
 mod status;
 mod watcher;
 
@@ -13,15 +12,17 @@ use std::io;
 
 use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 
-pub use section::Section;
+pub use status::open_ports;
 pub use status::{Mesh, Status};
 pub use watcher::Watcher;
 
-use super::config::Config;
+use super::config_file;
 use super::node::Node;
 use super::paths::Paths;
-use super::{files, wg};
+use super::wg;
 use crate::cluster::k3s::ranges::Ranges;
+use crate::config::firewall::Firewall;
+use crate::config::{Config, Part};
 use crate::logging::reason;
 use crate::mesh::Subnet;
 use crate::mesh::firewall::rule::Chain;
@@ -32,7 +33,7 @@ use nftables::Nftables;
 pub fn load(paths: &Paths, node: &Node) {
     let host =
         Host { host_networks: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
-    let plan = Plan::new(&configured(paths).unwrap_or_else(|| Section::read("")), &host);
+    let plan = Plan::new(&configured(paths).unwrap_or_default(), &host);
     let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
         Ok(nftables) => plan.apply(&nftables),
         // Without CAP_NET_ADMIN the interface cannot be created either, and that error names the remedy.
@@ -57,10 +58,21 @@ fn delete(nftables: &Nftables) -> io::Result<()> {
     nftables.delete(Family::Inet).and(nftables.delete(Family::ARP))
 }
 
+/// `firewall:` of node.yaml, with the texts of its mistakes for the status.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Section {
+    firewall: Firewall,
+    mistakes: Vec<String>,
+}
+
 /// The section as it is in node.yaml now; `None` if the file cannot be used, as in the middle of an edit.
 fn configured(paths: &Paths) -> Option<Section> {
-    let text = files::read(&paths.node_yaml()).ok()??;
-    (!text.trim().is_empty() && Config::parse(&text).is_ok()).then(|| Section::read(&text))
+    let mut file = config_file::read(paths).ok()??;
+    // A variable may override a key that has a mistake.
+    file.apply_environment(|variable| std::env::var(variable).ok()).ok()?;
+    let mistakes = file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect();
+    let is_usable = !file.is_empty && file.mistakes_in(Part::Node).is_empty();
+    is_usable.then_some(Section { firewall: file.firewall, mistakes })
 }
 
 /// The facts about this node, without the addresses and routes of its host.
@@ -111,7 +123,7 @@ struct Outcome {
 
 impl Plan {
     fn new(section: &Section, host: &Host) -> Plan {
-        let tables = section.policy.as_ref().map(|policy| Tables {
+        let tables = section.firewall.policy.as_ref().map(|policy| Tables {
             inet: firewall::chains(policy, host),
             mesh_only: firewall::chains(&Policy { allow: None, ..policy.clone() }, host),
             arp: firewall::arp_chain(policy, host),
@@ -154,7 +166,7 @@ impl Plan {
     }
 
     fn status(&self, mesh: Mesh) -> Status {
-        let Section { policy, mistakes } = self.section.clone();
+        let Section { firewall: Firewall { policy }, mistakes } = self.section.clone();
         let allow = policy.and_then(|policy| policy.allow);
         Status { mesh, allow, ports_closed: false, cause: None, mistakes, rules: 0 }
     }

@@ -93,7 +93,7 @@ impl Status {
 }
 
 /// The ports that a list leaves open, as a clause.
-pub(super) fn open_ports(allow: &[Ports]) -> String {
+pub fn open_ports(allow: &[Ports]) -> String {
     let listed: String = allow.iter().map(|ports| format!("{ports}, ")).collect();
     format!("open ports: {listed}gossip, WireGuard")
 }

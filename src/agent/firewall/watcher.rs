@@ -30,7 +30,7 @@ pub struct Watcher(JoinHandle<()>);
 impl Watcher {
     /// Starts the task. Must be called inside a tokio runtime.
     pub fn spawn(paths: &Paths, node: &Node) -> Watcher {
-        let section = configured(paths).unwrap_or_else(|| Section::read(""));
+        let section = configured(paths).unwrap_or_default();
         let task = Task { paths: paths.clone(), link: Settings::of(node), host: host(node), section };
         Watcher(tokio::spawn(task.run()))
     }

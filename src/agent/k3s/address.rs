@@ -5,12 +5,12 @@ use std::path::Path;
 
 use log::{info, warn};
 
-use crate::agent::config::Config;
 use crate::agent::files::{self, Location};
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
 use crate::agent::supervisor;
 use crate::cluster::k3s::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
+use crate::config::Config;
 
 /// The stored address; `None` if k3s was not started yet.
 pub(super) fn stored_address(paths: &Paths) -> Option<Ipv4Addr> {

@@ -1,11 +1,11 @@
 //! Collects what this node knows of the cluster's k3s, so that `expel` can say what an expelled node still holds.
 
 use super::{is_in_cluster, role_of};
-use crate::agent::config::Config;
 use crate::agent::paths::Paths;
 use crate::agent::report::Document;
 use crate::cluster::k3s::exposure::Exposure;
 use crate::cluster::k3s::{Role, TAG};
+use crate::config::Config;
 use crate::mesh::record::Tags;
 
 /// What the expelled node `name` still holds of Kubernetes; `None` if the cluster does not run k3s.

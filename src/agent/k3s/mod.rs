@@ -33,7 +33,6 @@ use std::path::{Path, PathBuf};
 
 use log::{error, info, warn};
 
-use super::config::{Config, Discovery};
 use super::node::{self, Node};
 use super::paths::Paths;
 use super::report::Document;
@@ -50,6 +49,7 @@ use crate::cluster::k3s::ranges::{Range, Ranges};
 use crate::cluster::k3s::role::{self, Role};
 use crate::cluster::k3s::version::Version;
 use crate::cluster::k3s::{environment, table};
+use crate::config::{Config, Discovery};
 use crate::mesh::Subnet;
 use crate::unit::suggest::nearest;
 
@@ -170,7 +170,7 @@ impl Plan {
             mistakes = configuration::mistakes(role, extra, &subprocess::stdout_of(binary, &[role.word(), "--help"]));
         }
         let text = |key: &str| extra.get(key).and_then(|value| value.as_str());
-        let mesh = config.networking.subnet.parse().unwrap_or(Subnet::DEFAULT);
+        let mesh = config.networking.subnet;
         let ranges = Ranges::choose(mesh, text("cluster-cidr"), text("service-cidr"));
         let ignored = ignored(&config);
         mistakes.extend(ranges.as_ref().err().map(|cause| format!("k3s.{}.{cause}", role.word())));

@@ -12,11 +12,12 @@ use crate::agent::files::{self, Location};
 use crate::agent::init::unwritable;
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
-use crate::agent::{Failure, config, notify};
+use crate::agent::{Failure, notify};
 use crate::cluster::k3s::configuration::{self, HEADER, Inputs};
 use crate::cluster::k3s::environment;
 use crate::cluster::k3s::facts::Facts;
 use crate::cluster::k3s::role::{Role, Start};
+use crate::config;
 
 const CONFIG_PATH: &str = "/etc/rancher/k3s/config.yaml";
 /// Under /run, so that node-agent writes the token to no disk.
@@ -119,7 +120,7 @@ fn write_token(paths: &Paths, plan: &Plan) -> Result<(), Failure> {
             Some(_) => {
                 "the join key has none; take one from 'node-agent invite' on a server, or set k3s.token_file".to_owned()
             }
-            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::KEY_ADVICE),
+            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::value::KEY_ADVICE),
         };
         Failure::configuration(format!("unable to make the token of k3s: {cause}"))
     })?;

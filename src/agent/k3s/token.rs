@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::is_temporary;
-use crate::agent::config::Config;
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, files};
 use crate::cluster::k3s::token::Token;
+use crate::config::Config;
 
 /// k3s on a server writes its token here at each start, and at `k3s token rotate`.
 const SERVER_TOKEN_PATH: &str = "/var/lib/rancher/k3s/server/token";
@@ -18,8 +18,7 @@ pub fn token(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
     if let Some(token) = in_file(paths, config)? {
         return Ok(Some(token));
     }
-    let failed = |cause| Failure::configuration(format!("unable to make the token of k3s: {cause}"));
-    Ok(config.auth_key().map_err(failed)?.and_then(|key| key.token()))
+    Ok(config.cluster.auth_key.as_ref().and_then(|key| key.token()))
 }
 
 /// The token that k3s last used on this server; `None` on other nodes.

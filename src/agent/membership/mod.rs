@@ -34,7 +34,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         }
     };
     // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
-    let hidden = node.config.auth_key().ok().flatten().map(|key| key.gossip_key());
+    let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
     let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
     let mut seed = Zeroizing::new([0; 32]);

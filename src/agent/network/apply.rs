@@ -7,12 +7,13 @@ use std::time::Duration;
 use log::{error, info, warn};
 
 use super::plan::{Assignment, Interface, assignments};
-use super::settings::{LinkSettings, Selector, Settings};
 use super::{failed, refused};
 use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::wg::{Link, Links};
-use crate::agent::{Failure, config, print_text};
+use crate::agent::{Failure, config_file, print_text};
+use crate::config::Part;
+use crate::config::network::{LinkSettings, Selector, Settings};
 
 /// After the first NIC has carrier, the others get this long to detect theirs. Gigabit Ethernet takes about 3 s to
 /// negotiate.
@@ -23,7 +24,7 @@ const BASE_METRIC: u32 = 100;
 /// Sets the addresses, routes and name servers. After an error in the file all links use DHCP. With `dhcp`, prints the
 /// links that need DHCP, one per line, and does not log an error in the file a second time.
 pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result<(), Failure> {
-    let settings = read(&paths.node_yaml(), !dhcp);
+    let settings = read(paths, !dhcp);
     if !dhcp && settings == Settings::default() {
         return Ok(());
     }
@@ -75,14 +76,14 @@ fn write_servers(path: &Path, text: String) -> Result<(), Failure> {
 }
 
 /// Reads the settings. Returns the defaults if the section is missing or invalid.
-fn read(path: &Path, logged: bool) -> Settings {
-    let found = match files::read(path) {
-        Ok(text) => Settings::read(&text.unwrap_or_default()),
-        Err(error) => Err(vec![error.to_string()]),
-    };
-    found.unwrap_or_else(|mistakes| {
+fn read(paths: &Paths, logged: bool) -> Settings {
+    let found = config_file::read(paths).map(Option::unwrap_or_default).and_then(|file| {
+        let mistakes = file.mistakes_in(Part::Network);
+        if mistakes.is_empty() { Ok(file.network) } else { Err(config_file::unusable(paths, &mistakes)) }
+    });
+    found.unwrap_or_else(|failure| {
         if logged {
-            error!("{}", config::error_message(path, &mistakes));
+            error!("{}", failure.text);
             warn!("the links get their addresses by DHCP until then");
         }
         Settings::default()

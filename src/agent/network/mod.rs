@@ -3,7 +3,6 @@
 
 mod apply;
 mod plan;
-mod settings;
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -11,8 +10,6 @@ use std::time::Duration;
 
 use log::info;
 use tokio::time::timeout;
-
-pub use settings::Settings;
 
 use super::paths::Paths;
 use super::wg::{Changes, Error, Link, Links};

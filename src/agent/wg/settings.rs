@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use zeroize::Zeroizing;
 
 use super::{Link, Presence};
-use crate::agent::config::Networking;
 use crate::agent::node::Node;
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, clock, firewall, hosts, init, k3s, runtime, underlay};
+use crate::config::Networking;
 use crate::mesh::overlap;
 use crate::mesh::peers::WgKey;
 use crate::unit::stop_env::{REASON_VARIABLE, Reason};

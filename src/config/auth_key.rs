@@ -6,10 +6,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use blake2::Blake2b;
+use blake2::digest::consts::U32;
+use serde::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::{config, serf_config};
+use super::{Invalid, value};
 use crate::cluster::k3s::token::Token;
 
 /// The prefix of a join key. The dot is not in base64, so an older node refuses the key instead of misreading it.
@@ -38,24 +41,23 @@ pub enum AuthKey {
 impl AuthKey {
     /// Parses either form. Ignores white space, because terminals and mail wrap long lines. The error contains no part
     /// of the text.
-    pub fn parse(text: &str) -> Result<AuthKey, String> {
-        let word = config::without_white_space(text);
+    pub fn parse(text: &str) -> Result<AuthKey, Invalid> {
+        let word = value::without_white_space(text);
         if let Some(body) = word.strip_prefix(PREFIX) {
-            return decode(body).ok_or_else(|| format!("the join key is cut off or mistyped; {DAMAGED_KEY_ADVICE}"));
+            return decode(body).ok_or_else(|| Invalid::new("the join key is cut off or mistyped", DAMAGED_KEY_ADVICE));
         }
         // Without this check the rest of a join key could pass as base64, and the node would bootstrap another cluster.
         let has_body = (0..=PREFIX.len() + 1).filter_map(|start| word.get(start..)).any(|body| decode(body).is_some());
         if has_body || word.contains(PREFIX) {
-            return Err(format!(
-                "a join key begins with '{PREFIX}', and has no quotes around it; {DAMAGED_KEY_ADVICE}"
-            ));
+            let cause = format!("a join key begins with '{PREFIX}', and has no quotes around it");
+            return Err(Invalid::new(cause, DAMAGED_KEY_ADVICE));
         }
         let version =
             word.strip_prefix(UNVERSIONED_PREFIX).and_then(|rest| rest.split_once('.')).map(|(version, _)| version);
         if version.is_some_and(|version| version.parse::<u32>().is_ok()) {
-            return Err("the join key is of a newer version of node-agent; upgrade this node".to_owned());
+            return Err(Invalid::new("the join key is of a newer version of node-agent", "upgrade this node"));
         }
-        config::cluster_key(text).map(AuthKey::Cluster)
+        value::cluster_key(text).map(AuthKey::Cluster)
     }
 
     /// Returns the key that grants a new node `gossip_key` and `token`. This is the configured key as long as both
@@ -72,7 +74,7 @@ impl AuthKey {
     /// The initial gossip key.
     pub fn gossip_key(&self) -> Zeroizing<Vec<u8>> {
         match self {
-            AuthKey::Cluster(key) => serf_config::to_gossip_key(key.clone()),
+            AuthKey::Cluster(key) => to_gossip_key(key.clone()),
             AuthKey::Join { gossip_key, .. } => gossip_key.clone(),
         }
     }
@@ -99,6 +101,23 @@ impl AuthKey {
             }
         }
     }
+}
+
+impl Serialize for AuthKey {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&self.text())
+    }
+}
+
+/// Converts a key to a gossip key: unchanged up to 32 bytes, otherwise its BLAKE2b-256 hash after a label.
+pub fn to_gossip_key(key: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
+    if key.len() <= 32 {
+        return key;
+    }
+    let mut hash = Blake2b::<U32>::new();
+    hash.update(b"clusteros-init gossip key 1\0");
+    hash.update(&*key);
+    Zeroizing::new(hash.finalize().to_vec())
 }
 
 /// Decodes the part of a join key after [`PREFIX`]; `None` if it is damaged.
@@ -129,7 +148,7 @@ mod tests {
     }
 
     fn cause(text: &str) -> String {
-        AuthKey::parse(text).err().unwrap_or_else(|| panic!("{text} was accepted"))
+        AuthKey::parse(text).err().unwrap_or_else(|| panic!("{text} was accepted")).to_string()
     }
 
     #[test]

@@ -1,18 +1,21 @@
 //! `login:` of node.yaml: the logins that a disk appliance allows. Without this section no login is possible.
-//!
-//! The section is parsed separately, so that an error elsewhere in the file does not lock the operator out.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Deserialize;
-use serde_saphyr::Spanned;
 use zeroize::Zeroizing;
 
-use super::config::read;
-use super::yaml::{lines, or_default};
+use super::Invalid;
+use super::reader::{Field, Reader};
+use crate::text;
 
 /// Advice for a password that is not a hash.
-const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";
+pub(super) const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";
+
+/// The key that holds the SSH keys.
+pub(super) const KEYS: &str = "ssh_authorized_keys";
+
+/// The values of `rounds=` that crypt(3) leaves as they are. It clamps any other, so the hash could never match.
+const ROUNDS: std::ops::RangeInclusive<u32> = 1000..=999_999_999;
 
 /// The types of SSH keys that dropbear accepts. It also accepts ssh-dss, which is broken.
 const SSH_KEY_TYPES: &[&str] = &[
@@ -26,7 +29,7 @@ const SSH_KEY_TYPES: &[&str] = &[
 ];
 
 /// The logins that node.yaml allows.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Login {
     /// SSH keys, each as `TYPE BASE64 COMMENT`.
     pub keys: Vec<String>,
@@ -34,62 +37,29 @@ pub struct Login {
     pub password_hash: Option<Zeroizing<String>>,
 }
 
-/// The only section of node.yaml that is parsed here.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct LoginOnly {
-    #[serde(deserialize_with = "or_default")]
-    login: LoginKeys,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct LoginKeys {
-    #[serde(deserialize_with = "lines")]
-    ssh_authorized_keys: Vec<String>,
-    password_hash: Option<Spanned<Zeroizing<String>>>,
-}
-
 impl Login {
-    /// Parses the section from the text of node.yaml. Returns the valid logins, and each error with its line number but
-    /// without the value, which may be a secret.
-    pub fn read(text: &str) -> (Login, Vec<String>) {
-        let mut login = Login::default();
-        if text.trim().is_empty() {
-            return (login, Vec::new());
-        }
-        let keys = match read::<LoginOnly>(text) {
-            Ok(file) => file.login,
-            Err(cause) if cause.contains("unknown field `password`,") => {
-                return (login, vec![format!("{cause}; {HASH_ADVICE}")]);
-            }
-            Err(cause) => return (login, vec![cause]),
-        };
-        let mut mistakes = Vec::new();
-        // Search for each key after the previous one, so that its line number is right even if two share a line.
-        let mut end = text.find("ssh_authorized_keys").unwrap_or(0);
-        for key in keys.ssh_authorized_keys {
-            end = text[end..].find(&key).map_or(end, |start| end + start + key.len());
-            match public_key(&key) {
-                Ok(key) => login.keys.push(key),
-                Err(cause) => {
-                    let line = text[..end].matches('\n').count() + 1;
-                    mistakes.push(format!("line {line}: login.ssh_authorized_keys: {cause}"));
+    /// Returns the valid logins. An unknown key allows none, because it may be meant to restrict them.
+    pub(super) fn read(reader: &mut Reader, section: &Field) -> Login {
+        let before = reader.count();
+        let fields = reader.fields(section, &[KEYS, "password_hash"]);
+        let has_unknown_key = reader.count() > before;
+        let mut keys = Vec::new();
+        for item in fields.get(KEYS).items() {
+            // The lines of a block scalar follow the line of its key.
+            let first = item.node.map(|node| node.line);
+            for (offset, line) in reader.text(&item).unwrap_or_default().lines().map(str::trim).enumerate() {
+                if !line.is_empty() && !line.starts_with('#') {
+                    let field = Field { line: first.map(|first| first + offset), ..item.clone() };
+                    keys.extend(reader.check(&field, public_key(line)));
                 }
             }
         }
-        match keys.password_hash {
-            Some(hash) if hash.value.is_empty() => {}
-            Some(hash) => match password_hash(&hash.value) {
-                Ok(()) => login.password_hash = Some(hash.value),
-                Err(cause) => {
-                    let line = hash.referenced.line();
-                    mistakes.push(format!("line {line}: login.password_hash: {cause}; {HASH_ADVICE}"));
-                }
-            },
-            None => {}
-        }
-        (login, mistakes)
+        let password_hash = reader.unless_empty(&fields.get("password_hash"), |text| {
+            password_hash(text)
+                .map(|()| Zeroizing::new(text.to_owned()))
+                .map_err(|cause| Invalid::new(cause, HASH_ADVICE))
+        });
+        if has_unknown_key { Login::default() } else { Login { keys, password_hash } }
     }
 
     /// Describes the allowed logins, one per line, without secrets.
@@ -109,27 +79,64 @@ impl Login {
 
 /// Validates a line of `authorized_keys`, and returns it with normalized white space. A line that dropbear would skip
 /// is an error.
-fn public_key(line: &str) -> Result<String, String> {
+fn public_key(line: &str) -> Result<String, Invalid> {
     if line.contains("PRIVATE KEY") {
-        return Err("this is a private key; write the line in the file that ends with .pub".to_owned());
+        return Err(Invalid::new("this is a private key", "write the line in the file that ends with .pub"));
     }
     let fields: Vec<&str> = line.split_whitespace().collect();
     let kind = fields.first().copied().unwrap_or_default();
     if !SSH_KEY_TYPES.contains(&kind) {
         return Err(match SSH_KEY_TYPES.iter().find(|kind| fields.contains(kind)) {
-            Some(kind) => format!("options in front of the key are not supported; begin with {kind}"),
-            None => format!(
-                "not a public key such as 'ssh-ed25519 AAAA... name'; its type must be one of {}",
-                SSH_KEY_TYPES.join(", ")
+            Some(kind) => Invalid::new("options in front of the key are not supported", format!("begin with {kind}")),
+            None => Invalid::new(
+                "not a public key such as 'ssh-ed25519 AAAA... name'",
+                format!("its type must be one of {}", SSH_KEY_TYPES.join(", ")),
             ),
         });
     }
     let blob = fields.get(1).and_then(|text| STANDARD.decode(text).ok());
     if blob.is_some_and(|blob| is_valid_blob(&blob, kind)) {
-        Ok(fields.join(" "))
+        Ok(text::printable(&fields.join(" ")))
     } else {
-        Err("the key is damaged or not complete; copy the whole line".to_owned())
+        Err(Invalid::new("the key is damaged or not complete", "copy the whole line"))
     }
+}
+
+/// Doubles the backslash of `DOMAIN\user` in the comment of an SSH key in double quotes. Windows writes such comments,
+/// and YAML would take the backslash for the start of an escape sequence.
+pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
+    let begins_key = |text: &str| SSH_KEY_TYPES.iter().any(|kind| text.starts_with(kind));
+    // Allocated at full size: a buffer that grows would leave an unwiped copy of the secrets in memory.
+    let mut escaped = Zeroizing::new(String::with_capacity(text.len() + text.matches('\\').count()));
+    // The number of the key's fields that have ended; `None` outside of a key.
+    let mut fields: Option<usize> = None;
+    let mut previous = '\n';
+    let mut letters = text.chars();
+    while let Some(letter) = letters.next() {
+        let rest = letters.as_str();
+        escaped.push(letter);
+        match (letter, fields) {
+            ('"', None) if begins_key(rest) => fields = Some(0),
+            ('"' | '\n', Some(_)) => fields = None,
+            (' ', Some(count)) if previous != ' ' => fields = Some(count + 1),
+            ('\\', Some(_)) if rest.strip_prefix('n').is_some_and(begins_key) => fields = Some(0),
+            ('\\', Some(2..)) if previous != ' ' && begins_user_name(rest) => escaped.push('\\'),
+            ('\\', Some(_)) => escaped.extend(letters.next()),
+            _ => {}
+        }
+        previous = letter;
+    }
+    escaped
+}
+
+/// Whether the text behind a backslash is a name, and not an escape sequence that a program has written.
+fn begins_user_name(text: &str) -> bool {
+    let word = text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default();
+    let is_code = |prefix, digits| {
+        let code = word.strip_prefix(prefix).and_then(|code| code.get(..digits));
+        code.is_some_and(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))
+    };
+    !matches!(word, "" | "n" | "r" | "t") && !is_code('x', 2) && !is_code('u', 4) && !is_code('U', 8)
 }
 
 /// Whether the blob is a sequence of length-prefixed fields (RFC 4253, section 6.6) whose first is the key type.
@@ -140,7 +147,7 @@ fn is_valid_blob(mut blob: &[u8], kind: &str) -> bool {
         fields.push(field);
         blob = rest;
     }
-    blob.is_empty() && fields.len() > 1 && fields[0] == kind.as_bytes()
+    blob.is_empty() && fields.len() > 1 && fields.first() == Some(&kind.as_bytes())
 }
 
 /// Validates a SHA-512 or SHA-256 crypt(3) hash. These are the kinds that busybox supports.
@@ -149,8 +156,15 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
     let parts: Vec<&str> = text.split('$').collect();
     let (kind, salt, hash) = match parts.as_slice() {
         ["", kind, salt, hash] => (*kind, *salt, *hash),
-        ["", kind, rounds, salt, hash] if rounds.starts_with("rounds=") => (*kind, *salt, *hash),
-        ["", "y" | "gy" | "7" | "2a" | "2b" | "2y" | "1", ..] => return Err("hashes of this kind are not supported"),
+        ["", kind, rounds, salt, hash] if rounds.starts_with("rounds=") => {
+            let digits = rounds.strip_prefix("rounds=").filter(|digits| !digits.starts_with('0'));
+            if !digits.and_then(text::number).is_some_and(|count| ROUNDS.contains(&count)) {
+                return Err("rounds= is not a number from 1000 to 999999999");
+            }
+            (*kind, *salt, *hash)
+        }
+        ["", "y" | "gy", ..] => return Err("yescrypt hashes are not supported"),
+        ["", "7" | "2a" | "2b" | "2y" | "1", ..] => return Err("hashes of this kind are not supported"),
         _ => return Err("not the hash of a password"),
     };
     let length = match kind {
@@ -168,13 +182,19 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::{Login, password_hash};
+    use crate::config::{NodeYaml, Part};
+
+    fn read(text: &str) -> (Login, Vec<String>) {
+        let file = NodeYaml::parse(text.as_bytes());
+        (file.login.clone(), file.mistakes_in(Part::Login).iter().map(ToString::to_string).collect())
+    }
 
     const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGtQTFVwGzYzXWwGvZdUOyNn5rJqhQc5rCzTRQbSCcbX";
     const HASH: &str =
         "$6$3skIwDgRETTG1PPU$LSMnRptY6fYgQhbx5ztFeslg0.jiUtJIer1TdmS5rE/xCozTiJAmGBvbKt/7v.U8P.M8S4dO.UpCEdMdcjuO/.";
 
     fn output(section: &str) -> String {
-        let (login, mistakes) = Login::read(&format!("login:\n  {section}\n"));
+        let (login, mistakes) = read(&format!("login:\n  {section}\n"));
         login.described() + &mistakes.join("\n")
     }
 
@@ -188,7 +208,7 @@ mod tests {
             "login:\n  ssh_authorized_keys:\n  password_hash:\n",
             "roles: {}\n",
         ] {
-            let (login, mistakes) = Login::read(text);
+            let (login, mistakes) = read(text);
             assert_eq!((login.described(), mistakes), (String::new(), Vec::new()), "{text}");
         }
     }
@@ -207,8 +227,7 @@ mod tests {
 
     #[test]
     fn a_mistake_elsewhere_does_not_lock_out() {
-        let (login, mistakes) =
-            Login::read(&format!("discovery: {{bind_prot: 1}}\nlogin: {{password_hash: {HASH}}}\n"));
+        let (login, mistakes) = read(&format!("discovery: {{bind_prot: 1}}\nlogin: {{password_hash: {HASH}}}\n"));
         assert_eq!((login.password_hash.as_deref().map(String::as_str), mistakes), (Some(HASH), Vec::new()));
         assert_eq!(login.described(), "login on the screen and the serial port: by password\n");
     }
@@ -220,7 +239,7 @@ mod tests {
         for (section, expected) in [
             (
                 "password: hunter2".to_owned(),
-                "line 2, column 3: unknown field `password`, expected one of ssh_authorized_keys, password_hash; write password_hash \
+                "line 2: login.password: unknown key, expected ssh_authorized_keys or password_hash; write password_hash \
                  with what 'openssl passwd -6' prints"
                     .to_owned(),
             ),
@@ -231,7 +250,8 @@ mod tests {
             ),
             (
                 "ssh_authorised_keys: x".to_owned(),
-                "line 2, column 3: unknown field `ssh_authorised_keys`, expected one of ssh_authorized_keys, password_hash"
+                "line 2: login.ssh_authorised_keys: unknown key, expected ssh_authorized_keys or password_hash; write \
+                 ssh_authorized_keys if that is meant"
                     .to_owned(),
             ),
             (
@@ -259,6 +279,31 @@ mod tests {
         ] {
             assert_eq!(output(&section), expected);
         }
+    }
+
+    #[test]
+    fn the_comment_of_a_key_may_have_a_windows_name() {
+        for user in ["user", "nick", "tom", "admin", "xaver", "Ute", "robert", "0815", "jörg"] {
+            let key = format!("{KEY} DESKTOP\\{user}@DESKTOP-1");
+            for written in [format!("[\"{key}\"]"), format!("['{key}']"), format!("[{key}]"), format!("{key:?}")] {
+                let (login, mistakes) = read(&format!("login:\n  ssh_authorized_keys: {written}\n"));
+                assert_eq!((login.keys, mistakes), (vec![key.clone()], Vec::new()), "{written}");
+            }
+        }
+        let (login, _) = read(&format!(r#"login: {{ssh_authorized_keys: "{KEY} j\u00f6rg\r\n{KEY} \"b\"\n"}}"#));
+        assert_eq!(login.keys, [format!("{KEY} jörg"), format!("{KEY} \"b\"")]);
+    }
+
+    #[test]
+    fn rounds_are_a_number_that_crypt_keeps() {
+        for rounds in ["", "999", "01000", "+1000", "1000000000", "1:x\\nother", "5000 "] {
+            let hash = HASH.replace("$6$", &format!("$6$rounds={rounds}$"));
+            let expected = "line 2: login.password_hash: rounds= is not a number from 1000 to 999999999; write \
+                            password_hash with what 'openssl passwd -6' prints";
+            assert_eq!(output(&format!("password_hash: \"{hash}\"")), expected);
+        }
+        let yescrypt = output("password_hash: $y$j9T$abc$def");
+        assert!(yescrypt.contains("yescrypt") && yescrypt.contains("'openssl passwd -6'"), "{yescrypt}");
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! The environment variables that configure a node, as ClusterOS names them, and the keys of node.yaml that they set.
 
 use super::auth_key::AuthKey;
-use super::config::{self, Config};
-use super::yaml;
+use super::{Config, Invalid, value};
 use crate::mesh::Subnet;
 use crate::unit::suggest::nearest;
 
@@ -47,7 +46,7 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
             continue;
         };
         let before = config.clone();
-        match set(config, variable, key, value) {
+        match set(config, variable, key, &value) {
             Err(cause) => mistakes.push(format!("{variable}: {cause}")),
             Ok(()) if *config != before => changes.push(Change { variable, key }),
             Ok(()) => {}
@@ -70,52 +69,40 @@ pub fn misspelt(names: impl Iterator<Item = String>) -> Vec<(String, &'static st
 }
 
 /// Validates the value of one variable, and sets its key in `config`.
-fn set(config: &mut Config, variable: &str, key: &str, value: String) -> Result<(), String> {
+fn set(config: &mut Config, variable: &str, key: &str, text: &str) -> Result<(), Invalid> {
     match variable {
-        "NODE_NAME" => {
-            config::name(&value)?;
-            config.discovery.node_name = Some(value);
-        }
-        "NODE_BOOTSTRAP" => config.discovery.bootstrap = Some(boolean(&value)?),
+        "NODE_NAME" => config.discovery.node_name = Some(value::name(text)?),
+        "NODE_BOOTSTRAP" => config.discovery.bootstrap = Some(boolean(text)?),
         "NODE_EXPECT" => {
-            let count = value.parse().map_err(|_| format!("{value:?} is not a number of servers"))?;
-            config::expect(count)?;
-            config.discovery.expect = Some(count);
+            let count = text.parse().map_err(|_| format!("{text:?} is not a number of servers"))?;
+            config.discovery.expect = Some(value::expected_servers(count)?);
         }
-        "NODE_K3S_ENABLED" => config.roles.k3s = Some(boolean(&value)?),
+        "NODE_K3S_ENABLED" => config.roles.k3s = Some(boolean(text)?),
         "NODE_JOIN" if key == LAN_KEY => {
-            config.discovery.lan = yaml::parts(&value).iter().any(|word| word == "lan").then_some(true);
+            config.discovery.lan = value::parts(text).iter().any(|word| word == "lan").then_some(true);
         }
         "NODE_JOIN" => {
-            let targets: Vec<_> = yaml::parts(&value).into_iter().filter(|word| word != "lan").collect();
-            targets.iter().try_for_each(|target| config::target(target))?;
-            config.discovery.bootstrap_peers = targets;
+            let targets = value::parts(text).into_iter().filter(|word| word != "lan");
+            config.discovery.bootstrap_peers = targets.map(|word| value::target(&word)).collect::<Result<_, _>>()?;
         }
-        "NODE_ROLES" => config.roles.enabled = yaml::parts(&value),
-        "SERF_BIND_PORT" => config.discovery.bind_port = port(&value)?,
-        "WIREGUARD_PORT" => config.networking.listen_port = port(&value)?,
-        "CLUSTER_AUTH_KEY" => {
-            AuthKey::parse(&value)?;
-            config.cluster.auth_key = Some(value);
-        }
-        "NODE_ADVERTISE" => {
-            config::advertise(&value)?;
-            config.discovery.advertise = Some(value);
-        }
+        "NODE_ROLES" => config.roles.enabled = value::parts(text),
+        "SERF_BIND_PORT" => config.discovery.bind_port = port(text)?,
+        "WIREGUARD_PORT" => config.networking.listen_port = port(text)?,
+        "CLUSTER_AUTH_KEY" => config.cluster.auth_key = Some(AuthKey::parse(text)?),
+        "NODE_ADVERTISE" => config.discovery.advertise = Some(value::advertise(text)?),
         "NODE_SUBNET" => {
-            value.parse::<Subnet>().map_err(|cause| format!("{value:?} is {cause}"))?;
-            config.networking.subnet = value;
+            config.networking.subnet = text.parse::<Subnet>().map_err(|cause| format!("{text:?} is {cause}"))?;
         }
         _ => {}
     }
     Ok(())
 }
 
-fn boolean(value: &str) -> Result<bool, String> {
+fn boolean(value: &str) -> Result<bool, Invalid> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Ok(true),
         "false" | "0" | "no" | "off" => Ok(false),
-        _ => Err(format!("{value:?} is neither true nor false")),
+        _ => Err(format!("{value:?} is neither true nor false").into()),
     }
 }
 
@@ -126,7 +113,7 @@ fn port(value: &str) -> Result<u16, String> {
 #[cfg(test)]
 mod tests {
     use super::{Change, apply, misspelt};
-    use crate::agent::config::Config;
+    use crate::config::Config;
 
     const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 

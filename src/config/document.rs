@@ -1,0 +1,318 @@
+//! Turns the bytes of node.yaml into a tree with line numbers. A syntax error costs only its top-level section.
+
+use std::borrow::Cow;
+use std::fmt::{self, Formatter};
+
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::Value;
+use serde_saphyr::{Error, NonFiniteFloatPolicy, Spanned};
+use zeroize::Zeroizing;
+
+use super::{Invalid, Mistake, SECTIONS, login};
+use crate::text::{self, Encoding};
+
+/// Maximum number of top-level keys of a file with a syntax error. The file is parsed once for each.
+const MAX_RECOVERED_SECTIONS: usize = 40;
+
+/// A value of the file.
+pub(super) struct Node {
+    /// Its first line, from 1.
+    pub line: usize,
+    pub kind: Kind,
+}
+
+pub(super) enum Kind {
+    Null,
+    /// The text as it is written, and its value if YAML takes it for a number or a boolean.
+    Scalar(Zeroizing<String>, Option<Value>),
+    List(Vec<Node>),
+    Map(Vec<Entry>),
+}
+
+/// A key with its value.
+pub(super) struct Entry {
+    pub key: String,
+    /// The line of the key.
+    pub line: usize,
+    pub value: Node,
+}
+
+impl Node {
+    /// The entries of a map; none for any other value.
+    pub fn entries(&self) -> &[Entry] {
+        match &self.kind {
+            Kind::Map(entries) => entries,
+            _ => &[],
+        }
+    }
+
+    /// The value without its lines.
+    pub fn to_value(&self) -> Value {
+        match &self.kind {
+            Kind::Null => Value::Null,
+            Kind::Scalar(text, typed) => typed.clone().unwrap_or_else(|| text.as_str().into()),
+            Kind::List(items) => items.iter().map(Node::to_value).collect(),
+            Kind::Map(entries) => entries.iter().map(|entry| (entry.key.clone(), entry.value.to_value())).collect(),
+        }
+    }
+
+    /// The first line on which a key or a value has a byte that was not UTF-8.
+    fn undecoded_line(&self) -> Option<usize> {
+        let is_undecoded = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+        match &self.kind {
+            Kind::Null => None,
+            Kind::Scalar(text, _) => is_undecoded(text).then_some(self.line),
+            Kind::List(items) => items.iter().find_map(Node::undecoded_line),
+            // The comment of an SSH key is a comment, too.
+            Kind::Map(entries) => (entries.iter().filter(|entry| entry.key != login::KEYS))
+                .find_map(|entry| is_undecoded(&entry.key).then_some(entry.line).or(entry.value.undecoded_line())),
+        }
+    }
+}
+
+/// The readable sections of a file.
+pub(super) struct Document {
+    pub root: Node,
+    /// The known sections that are missing in `root` because of a syntax error.
+    pub unreadable: Vec<&'static str>,
+    pub mistakes: Vec<Mistake>,
+}
+
+impl Document {
+    pub fn parse(bytes: &[u8]) -> Document {
+        let (decoded, is_lossy) = decode(bytes);
+        let text = login::escape_backslashes(&decoded);
+        let mut document = match tree(&text) {
+            Ok(root) => Document { root, unreadable: Vec::new(), mistakes: Vec::new() },
+            Err(error) => Document::recover(&text, &error),
+        };
+        for Entry { key, value, .. } in document.root.entries().iter().filter(|_| is_lossy) {
+            if let (Some(line), true) = (value.undecoded_line(), SECTIONS.contains(&key.as_str())) {
+                let invalid = Invalid::new("a value has a byte of another encoding", "save the file as UTF-8");
+                document.mistakes.push(Mistake::new(Some(line), key, invalid));
+            }
+        }
+        document
+    }
+
+    /// Parses a text with a syntax error section by section. Each section is parsed behind the good ones before it,
+    /// whose anchors it may use, and a bad one is replaced by empty lines.
+    fn recover(text: &str, error: &Error) -> Document {
+        let empty = || Node { line: 1, kind: Kind::Null };
+        let mut document = Document { root: empty(), unreadable: Vec::new(), mistakes: Vec::new() };
+        let chunks = chunks(text);
+        if chunks.len() > MAX_RECOVERED_SECTIONS {
+            document.unreadable = SECTIONS.to_vec();
+            document.mistakes.push(syntax_mistake(text, "", error, 1, usize::MAX));
+            return document;
+        }
+        let mut good = Zeroizing::new(String::with_capacity(text.len()));
+        for chunk in chunks {
+            let (length, first) = (good.len(), good.matches('\n').count() + 1);
+            good.push_str(chunk);
+            // A stray word parses as a scalar, which no key could follow.
+            let parsed =
+                tree(&good).map(|root| Some(root).filter(|root| matches!(root.kind, Kind::Null | Kind::Map(_))));
+            let name = chunk.lines().next().filter(|line| !line.starts_with([' ', '\t'])).and_then(section_of);
+            let (key, last) = (name.unwrap_or_default(), first + chunk.lines().count().saturating_sub(1));
+            match parsed {
+                Ok(Some(root)) => {
+                    document.root = root;
+                    continue;
+                }
+                Ok(None) => {
+                    let line = first + chunk.lines().position(has_content).unwrap_or_default();
+                    let invalid = Invalid::new("not a key with a value", "write 'KEY: VALUE', or # before a comment");
+                    document.mistakes.push(Mistake::new(Some(line), key, invalid));
+                }
+                Err(error) => document.mistakes.push(syntax_mistake(text, key, &error, first, last)),
+            }
+            document.unreadable.extend(name);
+            // A header that is indented by mistake must not make its section count as absent.
+            for (line, hidden) in (first..).zip(chunk.lines()).filter_map(|(at, line)| Some((at, section_of(line)?))) {
+                let is_role = name == Some("roles") && hidden == "k3s";
+                if !is_role && !document.unreadable.contains(&hidden) {
+                    document.unreadable.push(hidden);
+                    let invalid = Invalid::new("the section is left out", "begin its first line without a blank");
+                    document.mistakes.push(Mistake::new(Some(line), hidden, invalid));
+                }
+            }
+            good.truncate(length);
+            good.extend(chunk.matches('\n'));
+        }
+        // Of a section that is there twice, neither is known to be the intended one.
+        if let Kind::Map(entries) = &mut document.root.kind {
+            entries.retain(|entry| !document.unreadable.contains(&entry.key.as_str()));
+        }
+        document
+    }
+}
+
+/// Decodes a file. Also returns whether it has bytes that are not UTF-8, which become U+FFFD.
+fn decode(bytes: &[u8]) -> (Zeroizing<String>, bool) {
+    if let Ok(text) = text::decode(bytes) {
+        return (Zeroizing::new(text.into_owned()), false);
+    }
+    let mark = match text::encoding(bytes) {
+        (Encoding::Utf8, mark) => mark,
+        _ => 0,
+    };
+    let lossy = Zeroizing::new(String::from_utf8_lossy(bytes.get(mark..).unwrap_or_default()).into_owned());
+    (Zeroizing::new(text::decode(lossy.as_bytes()).map(Cow::into_owned).unwrap_or_default()), true)
+}
+
+fn has_content(line: &str) -> bool {
+    !line.trim().is_empty() && !line.trim_start().starts_with('#')
+}
+
+/// Splits a text before each line that begins a top-level key. A second YAML document is one chunk, so that none of
+/// its sections is used.
+fn chunks(text: &str) -> Vec<&str> {
+    let (mut starts, mut offset, mut has_keys) = (vec![0], 0, false);
+    for line in text.split_inclusive('\n') {
+        let is_marker = line.starts_with("---") || line.starts_with("...");
+        let is_key = has_content(line) && !is_marker && !line.starts_with([' ', '\t', '-', ']', '}', ',', '%']);
+        if (is_key || is_marker && has_keys) && offset > 0 {
+            starts.push(offset);
+        }
+        if is_marker && has_keys {
+            break;
+        }
+        has_keys |= is_key;
+        offset += line.len();
+    }
+    let ends = starts.iter().skip(1).copied().chain([text.len()]);
+    starts.iter().zip(ends).filter_map(|(start, end)| text.get(*start..end)).collect()
+}
+
+/// The known section whose name is the first word of a line.
+fn section_of(line: &str) -> Option<&'static str> {
+    let word = line.trim_start().trim_start_matches(['"', '\'']).split([':', '"', '\'', ' ', '\t']).next()?;
+    SECTIONS.into_iter().find(|section| *section == word)
+}
+
+/// The mistake for an error of the YAML parser in the lines from `first` to `last`.
+fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usize) -> Mistake {
+    let error = error.without_snippet();
+    let line = error.location().map_or(first, |location| location.line() as usize).max(first).min(last);
+    let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+    // The parser reports a tab at the value before it, which might continue in the next line.
+    let lines = (1..=last).zip(text.lines()).skip(line.saturating_sub(1)).filter(|(_, line)| has_content(line));
+    if let Some((line, _)) = lines.take(2).find(|(_, line)| line.trim_start_matches(' ').starts_with('\t')) {
+        let invalid = Invalid::new("the line is indented with a tab", "write spaces in its place");
+        return Mistake::new(Some(line), key, invalid);
+    }
+    let invalid = match error {
+        Error::DuplicateMappingKey { .. } => Invalid::new("this key is there twice", "merge the two, or remove one"),
+        Error::MultipleDocuments { .. } => Invalid::new("a second YAML document begins", "remove the line ---"),
+        _ => {
+            // The library appends the position to its message.
+            let message = error.to_string().replace('\n', " ");
+            let message = message.strip_prefix("error: ").unwrap_or(&message);
+            let cause = message.rsplit_once(" at line ").map_or(message, |(cause, _)| cause);
+            let remedy = match text::lookalike(written) {
+                Some(advice) => advice,
+                None if written.contains('\\') => "put a value with a backslash in single quotes",
+                None => "check the indentation, the colons, the quotes and the brackets here and in the line before",
+            };
+            Invalid::new(cause, remedy)
+        }
+    };
+    Mistake::new(Some(line), key, invalid)
+}
+
+/// Parses a text as YAML.
+fn tree(text: &str) -> Result<Node, Error> {
+    let options =
+        serde_saphyr::options! { with_snippet: false, non_finite_float_policy: NonFiniteFloatPolicy::PassThrough };
+    if !text.lines().any(has_content) {
+        return Ok(Node { line: 1, kind: Kind::Null });
+    }
+    serde_saphyr::from_str_with_options(text, options).map(|raw| located(raw, text))
+}
+
+/// A value as the library returns it.
+enum Raw {
+    Null,
+    Text(Zeroizing<String>),
+    Typed(Value),
+    List(Vec<Spanned<Raw>>),
+    Map(Vec<(Spanned<String>, Spanned<Raw>)>),
+}
+
+/// Converts a value. The spelling of a number or a boolean is taken from `source`: a node may be named `007` or `no`.
+fn located(raw: Spanned<Raw>, source: &str) -> Node {
+    let kind = match raw.value {
+        Raw::Null => Kind::Null,
+        Raw::Text(text) => Kind::Scalar(text, None),
+        Raw::Typed(value) => {
+            let span = raw.defined.span();
+            let range = span.byte_offset().zip(span.byte_len()).map(|(at, length)| at as usize..(at + length) as usize);
+            let written = range.and_then(|range| source.get(range)).map_or_else(|| value.to_string(), str::to_owned);
+            // JSON has no infinity, which `3e4567` is to YAML.
+            Kind::Scalar(Zeroizing::new(written), Some(value).filter(|value| !value.is_null()))
+        }
+        Raw::List(items) => Kind::List(items.into_iter().map(|item| located(item, source)).collect()),
+        Raw::Map(entries) => {
+            let entry = |(key, value): (Spanned<String>, _)| Entry {
+                line: key.referenced.line() as usize,
+                key: key.value,
+                value: located(value, source),
+            };
+            Kind::Map(entries.into_iter().map(entry).collect())
+        }
+    };
+    Node { line: raw.referenced.line() as usize, kind }
+}
+
+impl<'de> Deserialize<'de> for Raw {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Raw, D::Error> {
+        from.deserialize_any(RawVisitor)
+    }
+}
+
+struct RawVisitor;
+
+impl<'de> Visitor<'de> for RawVisitor {
+    type Value = Raw;
+
+    fn expecting(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        out.write_str("a value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Raw, E> {
+        Ok(Raw::Null)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.into()))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.into()))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.into()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Raw, E> {
+        Ok(Raw::Typed(value.into()))
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Raw, E> {
+        Ok(Raw::Text(Zeroizing::new(text.to_owned())))
+    }
+
+    fn visit_string<E>(self, text: String) -> Result<Raw, E> {
+        Ok(Raw::Text(Zeroizing::new(text)))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Raw, A::Error> {
+        std::iter::from_fn(|| all.next_element().transpose()).collect::<Result<_, _>>().map(Raw::List)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut all: A) -> Result<Raw, A::Error> {
+        std::iter::from_fn(|| all.next_entry().transpose()).collect::<Result<_, _>>().map(Raw::Map)
+    }
+}

@@ -1,0 +1,102 @@
+//! The mistakes of node.yaml, as data.
+
+use std::fmt::{self, Display, Formatter};
+
+use crate::text;
+
+/// Why a value is refused. It never contains a secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invalid {
+    /// What is wrong.
+    pub cause: String,
+    /// What to write; `None` if the cause already names the valid values.
+    pub remedy: Option<String>,
+}
+
+impl Invalid {
+    /// A cause with its remedy.
+    pub fn new(cause: impl Into<String>, remedy: impl Into<String>) -> Invalid {
+        Invalid { cause: cause.into(), remedy: Some(remedy.into()) }
+    }
+}
+
+impl From<String> for Invalid {
+    fn from(cause: String) -> Invalid {
+        Invalid { cause, remedy: None }
+    }
+}
+
+impl From<&str> for Invalid {
+    fn from(cause: &str) -> Invalid {
+        cause.to_owned().into()
+    }
+}
+
+impl Display for Invalid {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        out.write_str(&text::printable(&self.cause))?;
+        self.remedy.iter().try_for_each(|remedy| write!(out, "; {}", text::printable(remedy)))
+    }
+}
+
+/// The parts of node.yaml that are valid or invalid independently of each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// `network:`
+    Network,
+    /// `login:`
+    Login,
+    /// `firewall:`
+    Firewall,
+    /// Everything else, including unknown sections, which may be misspelt ones of the node.
+    Node,
+}
+
+/// A mistake in node.yaml. As text it is `line N: KEY: CAUSE; REMEDY`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mistake {
+    /// The part that it invalidates.
+    pub part: Part,
+    /// The line, from 1; `None` if the mistake is that something is missing.
+    pub line: Option<usize>,
+    /// The path of the key, such as `discovery.bind_port`; empty if the mistake is in no section.
+    pub key: String,
+    /// The cause and the remedy.
+    pub invalid: Invalid,
+}
+
+impl Mistake {
+    pub(super) fn new(line: Option<usize>, key: &str, invalid: Invalid) -> Mistake {
+        let part = match key.split('.').next() {
+            Some("network") => Part::Network,
+            Some("login") => Part::Login,
+            Some("firewall") => Part::Firewall,
+            _ => Part::Node,
+        };
+        Mistake { part, line, key: key.to_owned(), invalid }
+    }
+}
+
+impl Display for Mistake {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        if let Some(line) = self.line {
+            write!(out, "line {line}: ")?;
+        }
+        if !self.key.is_empty() {
+            write!(out, "{}: ", text::printable(&self.key))?;
+        }
+        self.invalid.fmt(out)
+    }
+}
+
+/// Maximum number of mistakes in one message.
+const MAX_REPORTED: usize = 20;
+
+/// The mistakes as one line.
+pub fn joined(mistakes: &[Mistake]) -> String {
+    let mut texts: Vec<String> = mistakes.iter().take(MAX_REPORTED).map(ToString::to_string).collect();
+    if mistakes.len() > MAX_REPORTED {
+        texts.push(format!("and {} more", mistakes.len() - MAX_REPORTED));
+    }
+    texts.join("; ")
+}

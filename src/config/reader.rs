@@ -1,0 +1,212 @@
+//! Reads typed values from the tree of node.yaml, and collects a mistake for each value that does not fit.
+//!
+//! A key without a value counts as absent, and one value stands for a list of one.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::document::{Entry, Kind, Node};
+use super::{Invalid, Mistake, value};
+use crate::text;
+use crate::unit::suggest::nearest;
+
+/// The keys of `network:` that people write below `networking:`.
+const LINK_KEYS: [&str; 7] = ["address", "gateway", "dns", "vlan", "ntp", "links", "routes"];
+/// An unknown key that is longer than this is not quoted: it may be a secret that has lost its key.
+const MAX_QUOTED_KEY_BYTES: usize = 21;
+
+/// A key of the file, which may be absent.
+#[derive(Clone)]
+pub(super) struct Field<'a> {
+    /// The path, such as `discovery.bind_port`.
+    pub key: String,
+    pub line: Option<usize>,
+    /// The value; `None` if the key is absent or has none.
+    pub node: Option<&'a Node>,
+}
+
+impl<'a> Field<'a> {
+    pub fn root(node: &'a Node) -> Field<'a> {
+        Field { key: String::new(), line: None, node: None }.item(node)
+    }
+
+    /// The key `name` below this one.
+    pub fn child(&self, name: &str) -> Field<'a> {
+        let entry = self.entries().iter().find(|entry| entry.key == name);
+        Field {
+            key: if self.key.is_empty() { name.to_owned() } else { format!("{}.{name}", self.key) },
+            line: entry.map(|entry| entry.line),
+            node: entry.map(|entry| &entry.value).filter(|node| !matches!(node.kind, Kind::Null)),
+        }
+    }
+
+    /// The items of a list, or the value itself if it is no list.
+    pub fn items(&self) -> Vec<Field<'a>> {
+        match self.node.map(|node| &node.kind) {
+            None => Vec::new(),
+            Some(Kind::List(items)) => items.iter().map(|item| self.item(item)).collect(),
+            Some(_) => vec![self.clone()],
+        }
+    }
+
+    fn item(&self, node: &'a Node) -> Field<'a> {
+        let value = Some(node).filter(|node| !matches!(node.kind, Kind::Null));
+        Field { key: self.key.clone(), line: Some(node.line), node: value }
+    }
+
+    pub fn entries(&self) -> &'a [Entry] {
+        self.node.map(Node::entries).unwrap_or_default()
+    }
+
+    /// The text of a scalar.
+    pub fn scalar(&self) -> Option<&'a str> {
+        match &self.node?.kind {
+            Kind::Scalar(text, _) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// The value as it is, for a key that is only passed on.
+    pub fn to_value(&self) -> Option<Value> {
+        self.node.map(Node::to_value)
+    }
+}
+
+/// A map whose keys have been checked.
+pub(super) struct Fields<'a>(Field<'a>);
+
+impl<'a> Fields<'a> {
+    pub fn get(&self, name: &str) -> Field<'a> {
+        self.0.child(name)
+    }
+}
+
+/// Collects the mistakes of a file.
+pub(super) struct Reader {
+    mistakes: Vec<Mistake>,
+}
+
+impl Reader {
+    pub fn new(mistakes: Vec<Mistake>) -> Reader {
+        Reader { mistakes }
+    }
+
+    pub fn finish(mut self) -> Vec<Mistake> {
+        self.mistakes.sort_by_key(|mistake| mistake.line);
+        self.mistakes
+    }
+
+    /// The number of mistakes so far.
+    pub fn count(&self) -> usize {
+        self.mistakes.len()
+    }
+
+    /// Records a mistake. If the value has a character that only looks like one of the syntax, that is the remedy.
+    pub fn report(&mut self, field: &Field, invalid: impl Into<Invalid>) {
+        let mut invalid = invalid.into();
+        invalid.remedy = field.scalar().and_then(text::lookalike).map(str::to_owned).or(invalid.remedy);
+        self.mistakes.push(Mistake::new(field.line, &field.key, invalid));
+    }
+
+    /// Returns the value of a result, or records its error.
+    pub fn check<T>(&mut self, field: &Field, result: Result<T, Invalid>) -> Option<T> {
+        result.map_err(|invalid| self.report(field, invalid)).ok()
+    }
+
+    /// The entries of a map with any keys.
+    pub fn map<'a>(&mut self, field: &Field<'a>) -> &'a [Entry] {
+        if field.node.is_some_and(|node| !matches!(node.kind, Kind::Map(_))) {
+            self.report(
+                field,
+                Invalid::new("not keys with values", "write 'KEY: VALUE', with a space after the colon"),
+            );
+        }
+        field.entries()
+    }
+
+    /// A map that may have only the keys `known`.
+    pub fn fields<'a>(&mut self, field: &Field<'a>, known: &[&str]) -> Fields<'a> {
+        for Entry { key, line, .. } in self.map(field).iter().filter(|entry| !known.contains(&entry.key.as_str())) {
+            let expected = match known {
+                [first, second] => format!("unknown key, expected {first} or {second}"),
+                _ => format!("unknown key, expected one of {}", known.join(", ")),
+            };
+            let remedy = match (field.key.as_str(), key.as_str()) {
+                ("networking", key) if LINK_KEYS.contains(&key) => {
+                    "the addresses of the machine itself are in 'network:'".to_owned()
+                }
+                ("login", "password") => super::login::HASH_ADVICE.to_owned(),
+                _ if key.contains(':') => "write a space after the colon".to_owned(),
+                _ => (text::lookalike(key).map(str::to_owned))
+                    .or_else(|| {
+                        nearest(key, known.iter().copied()).map(|near| format!("write {near} if that is meant"))
+                    })
+                    .unwrap_or_else(|| "check its spelling and its indentation".to_owned()),
+            };
+            let is_word = key.len() <= MAX_QUOTED_KEY_BYTES && !key.contains([':', '$', '=', '.']);
+            let path = if is_word { field.child(key).key } else { field.key.clone() };
+            self.mistakes.push(Mistake::new(Some(*line), &path, Invalid::new(expected, remedy)));
+        }
+        Fields(field.clone())
+    }
+
+    pub fn text<'a>(&mut self, field: &Field<'a>) -> Option<&'a str> {
+        if field.node.is_some() && field.scalar().is_none() {
+            self.report(field, Invalid::new("not a text", "write one value, without brackets"));
+        }
+        field.scalar()
+    }
+
+    pub fn string(&mut self, field: &Field) -> Option<String> {
+        self.text(field).map(str::to_owned)
+    }
+
+    /// A text that `parse` converts.
+    pub fn parsed<T>(&mut self, field: &Field, parse: impl FnOnce(&str) -> Result<T, Invalid>) -> Option<T> {
+        let text = self.text(field)?;
+        self.check(field, parse(text))
+    }
+
+    /// Like [`Reader::parsed`], for a key whose empty text stands for the default.
+    pub fn unless_empty<T>(&mut self, field: &Field, parse: impl FnOnce(&str) -> Result<T, Invalid>) -> Option<T> {
+        if field.scalar() == Some("") { None } else { self.parsed(field, parse) }
+    }
+
+    pub fn boolean(&mut self, field: &Field) -> Option<bool> {
+        self.typed(field, "neither true nor false")
+    }
+
+    /// A whole number that `parse` converts.
+    pub fn number<T>(&mut self, field: &Field, parse: impl FnOnce(u64) -> Result<T, Invalid>) -> Option<T> {
+        let number = self.typed(field, "not a whole number")?;
+        self.check(field, parse(number))
+    }
+
+    /// A scalar in any of YAML's spellings for `T`, with or without quotes.
+    fn typed<T: DeserializeOwned>(&mut self, field: &Field, cause: &str) -> Option<T> {
+        let value = field.node?;
+        let parsed = match &value.kind {
+            Kind::Scalar(text, typed) => (typed.clone().and_then(|value| serde_json::from_value(value).ok()))
+                .or_else(|| serde_saphyr::from_str(text).ok().filter(|_| !text.trim().is_empty())),
+            _ => None,
+        };
+        self.check(field, parsed.ok_or_else(|| cause.into()))
+    }
+
+    /// The valid items of a list, which may also be one text with commas or spaces.
+    pub fn list<T>(&mut self, field: &Field, mut parse: impl FnMut(&str) -> Result<T, Invalid>) -> Vec<T> {
+        let mut valid = Vec::new();
+        for item in field.items() {
+            let texts = match (field.scalar(), item.scalar()) {
+                (Some(text), _) => value::parts(text),
+                (None, Some(text)) => vec![text.to_owned()],
+                (None, None) => {
+                    self.report(&item, Invalid::new("not a list of texts", "write one such as [first, second]"));
+                    continue;
+                }
+            };
+            valid.extend(texts.iter().filter_map(|text| self.check(&item, parse(text))));
+        }
+        valid
+    }
+}
