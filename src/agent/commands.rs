@@ -77,6 +77,14 @@ the disks. It restarts the machine and moves the node then. The stick can become
         ..EMPTY_COMMAND
     },
     Command {
+        names: &["new-identity"],
+        brief: "make a copy of a machine's disk a node of its own",
+        text: "\
+For a cloned virtual machine. Replaces the identity, the SSH host key and the generated name, sets the data of k3s aside, and \
+reboots. The cluster's keys stay. The old files are kept in /var/lib/cluster-os/copied-ID.",
+        ..EMPTY_COMMAND
+    },
+    Command {
         names: &["start"],
         brief: "keep the peers of wg0 up to date",
         text: "\
@@ -118,7 +126,7 @@ NODE_K3S_IGNORE=NAME,... overrides requirements.",
     Command {
         names: &["status"],
         brief: "show this node, gossip and the peers",
-        text: "Shows the last report of `node-agent start`, with the present state of wg0. For a node that is alone it shows the addresses that are tried.",
+        text: "Shows the last report of `node-agent start`, with the present state of wg0. For a node that is alone it shows the addresses that are tried. On a machine it also shows the problems of its disk, configuration and network.",
         options: &[
             Flag::new(&["--check"], "print in one line whether this node is in the mesh; exit 1 if not"),
             JSON,

@@ -17,7 +17,7 @@ use super::supervisor;
 use crate::cluster::reconciler::{Event, socket};
 use crate::cluster::{Member, k3s, membership};
 use crate::mesh::expelled;
-use crate::mesh::record::{FIRST_TAG, TAGS, Tags};
+use crate::mesh::record::{FIRST_TAG, SOFTWARE_TAG, TAGS, Tags};
 
 /// Bounds of the exponential backoff for reconnecting to gossip. A restart of gossip takes a few hundred milliseconds.
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -119,7 +119,7 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
     let tags = own.tags.borrow().clone();
     let gone: Vec<&str> = TAGS
         .into_iter()
-        .chain([FIRST_TAG, k3s::TAG, membership::TAG, expelled::TAG])
+        .chain([FIRST_TAG, SOFTWARE_TAG, k3s::TAG, membership::TAG, expelled::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {

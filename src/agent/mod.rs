@@ -7,7 +7,7 @@ mod clock;
 mod commands;
 pub(crate) mod config_check;
 pub(crate) mod config_file;
-mod disk_health;
+pub(crate) mod disk_health;
 mod event_loop;
 mod expel;
 mod expelled;
@@ -30,19 +30,21 @@ mod leave;
 mod manual;
 mod membership;
 mod network;
-mod node;
+mod new_identity;
+pub(crate) mod node;
 mod notify;
 pub mod paths;
 mod picture;
-mod report;
+pub(crate) mod problems;
+pub(crate) mod report;
 mod rotation;
 pub mod rpc;
 mod seeds;
 mod serf_config;
 mod staleness;
-mod status;
+pub(crate) mod status;
 mod supervisor;
-mod tunnel_state;
+pub(crate) mod tunnel_state;
 mod underlay;
 mod upgrade;
 pub mod wg;
@@ -124,6 +126,7 @@ fn run(line: Invocation) -> Result<(), Failure> {
     let json = args.has("--json");
     match name {
         "init" => init::init(paths),
+        "new-identity" => new_identity::new_identity(paths),
         "info" => init::info(paths, json),
         "config" if args.has("--name") => config_check::check(paths, Query::Name),
         "config" if args.has("--k3s") => config_check::check(paths, Query::K3s),
@@ -212,7 +215,7 @@ fn print_json(document: &impl Serialize) -> Result<(), Failure> {
 }
 
 /// Fills `bytes` with random ones for a key. It returns no key, because a move would leave a copy in memory.
-fn random(bytes: &mut [u8; 32]) -> Result<(), Failure> {
+pub(crate) fn random(bytes: &mut [u8; 32]) -> Result<(), Failure> {
     getrandom::fill(bytes).map_err(|error| {
         Failure::internal(format!(
             "unable to make a key: the kernel gives no random bytes: {error}; nothing was changed"

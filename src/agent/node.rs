@@ -58,6 +58,8 @@ pub struct Node {
     pub expelled: Expelled,
     /// Fingerprint of the configured key from which the keyring was made.
     keyring_origin: String,
+    /// The version that this node announces.
+    version: String,
 }
 
 impl Node {
@@ -136,6 +138,7 @@ impl Node {
             keyring,
             expelled,
             keyring_origin,
+            version: version(paths),
             config,
             identity: Arc::new(identity),
         };
@@ -183,6 +186,7 @@ impl Node {
             first: self.first,
             keyring: self.keyring.clone(),
             expelled: self.expelled.clone(),
+            version: Some(self.version.clone()),
         }
     }
 
@@ -251,6 +255,13 @@ pub(super) fn unsettle(paths: &Paths) -> std::io::Result<()> {
     files::replace(&path, &(serde_json::to_string_pretty(&claim)? + "\n"), false, Location::State)
 }
 
+/// The version of the image on a disk appliance, otherwise that of the programs.
+pub(crate) fn version(paths: &Paths) -> String {
+    let file = paths.appliance_json().exists().then(|| paths.resolve(Path::new("/etc/os-release")));
+    let text = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+    text.lines().find_map(|line| line.strip_prefix("VERSION_ID=")).unwrap_or(env!("CARGO_PKG_VERSION")).to_owned()
+}
+
 /// Identifies the boot of the host, by the kernel's random boot id. `None` without `/proc`.
 fn current_boot_id() -> Option<u32> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -259,7 +270,7 @@ fn current_boot_id() -> Option<u32> {
 
 /// Reads the configuration: node.yaml if it exists, overridden by the environment. Also returns what the environment
 /// changed.
-pub(super) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
+pub(crate) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
     let mut file = config_file::read(paths)?.unwrap_or_default();
     let changes = file.apply_environment(|variable| std::env::var(variable).ok()).map_err(|mistakes| {
         Failure::configuration(format!(
@@ -274,7 +285,7 @@ pub(super) fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Fail
 }
 
 /// Reads the identity; `None` if there is no file. A damaged file is an error and is not changed.
-pub(super) fn identity(path: &Path) -> Result<Option<Identity>, Failure> {
+pub(crate) fn identity(path: &Path) -> Result<Option<Identity>, Failure> {
     let Some(text) = files::read(path).map_err(|error| unreadable(path, &error, DAMAGE_ADVICE))? else {
         return Ok(None);
     };
@@ -304,12 +315,12 @@ pub(super) fn clocks() -> Now {
 }
 
 /// Seconds since 1970; 0 if the clock shows an earlier time.
-pub(super) fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |span| span.as_secs())
 }
 
 /// Seconds since boot, including suspend. Setting the clock has no effect.
-pub(super) fn since_boot() -> u64 {
+pub(crate) fn since_boot() -> u64 {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
 }
 

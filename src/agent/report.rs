@@ -20,7 +20,7 @@ use crate::mesh::WgKey;
 use crate::mesh::endpoints::has_live_session;
 use crate::mesh::overlap::Overlap;
 use crate::mesh::peers::{Observed, ObservedPeer};
-use crate::mesh::record::Tags;
+use crate::mesh::record::{self, Tags};
 
 /// The version of the document.
 pub const VERSION: u32 = 1;
@@ -48,6 +48,9 @@ pub struct Document {
     /// Problems of this node, each with advice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trouble: Vec<String>,
+    /// Problems of a machine that leave the node healthy. The commands add them from the status document.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Possible reasons why gossip cannot reach other nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<String>,
@@ -147,6 +150,9 @@ pub struct Peer {
     /// Its k3s tag: `server`, or its state in the election of the first server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub k3s: Option<String>,
+    /// The version of its image if it is a disk appliance, otherwise that of its programs. Older nodes announce none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// Bytes received.
     pub rx: u64,
     /// Bytes sent.
@@ -194,6 +200,7 @@ impl Document {
                 key: Some(peer.record().key.to_string()),
                 verified: true,
                 k3s: k3s_tag(&peer.record().name),
+                version: tags.get(peer.record().name.as_str()).and_then(|tags| record::announced_version(tags)),
                 ..Peer::new(&peer.record().name, peer.status())
             })
             .collect();
@@ -225,6 +232,7 @@ impl Document {
             searching: false,
             peers,
             trouble: Vec::new(),
+            warnings: Vec::new(),
             reasons: Vec::new(),
             news: Freshness::default(),
             membership: membership::Status::default(),
@@ -371,6 +379,7 @@ pub(super) mod tests {
             connected: true,
             handshake: Some(1000),
             k3s: None,
+            version: None,
             rx: 1536,
             tx: 42,
         };
@@ -406,6 +415,7 @@ pub(super) mod tests {
                 refused,
             ],
             trouble: Vec::new(),
+            warnings: Vec::new(),
             reasons: Vec::new(),
             news: Freshness::default(),
             expelled_by: None,

@@ -4,11 +4,13 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use log::warn;
+use serde::Serialize;
 use tokio::time::timeout;
 
 use super::leave::Gossip;
 use super::paths::Paths;
 use super::picture::{self, Mesh};
+use super::problems::Problems;
 use super::report::{Document, Peer, VERSION, expelled};
 use super::rpc::{self, Client};
 use super::tunnel_state::{State, format_secs};
@@ -36,7 +38,10 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     let now = node::now();
     let document = match view {
         View::Peers => current_report(paths, now)?,
-        View::Status => with_kubernetes(paths, now, false)?,
+        View::Status => match with_kubernetes(paths, now, false) {
+            Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
+            document => document?,
+        },
     };
     if json {
         return print_json(&document);
@@ -49,6 +54,34 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
         View::Peers => peers(&document, now),
         View::Status => status(&document, now, since_boot),
     })
+}
+
+/// Prints what is known of a machine whose node has not come up, under the keys of the [`Document`].
+fn show_machine(paths: &Paths, json: bool) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Machine {
+        version: u32,
+        trouble: Vec<String>,
+        warnings: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        system: Option<String>,
+    }
+    let (problems, system) = (Problems::read(paths), system(paths));
+    let (trouble, warnings) = (problems.all_errors(), problems.warnings);
+    if json {
+        return print_json(&Machine { version: VERSION, trouble, warnings, system });
+    }
+    print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
+}
+
+/// A line for each text, behind the label.
+fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> String {
+    texts.into_iter().map(|text| format!("{label:10} {}\n", printable(text))).collect()
+}
+
+/// The version and upgrade status of the image, on a disk appliance.
+pub(crate) fn system(paths: &Paths) -> Option<String> {
+    upgrade::state(paths)
 }
 
 /// Prints the cluster as seen by this node, as an SVG image.
@@ -71,10 +104,17 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
 
 /// The line of [`check`].
 pub fn health(paths: &Paths) -> Result<String, Failure> {
-    if let Some(trouble) = disk_health::trouble(paths) {
-        return Err(Failure { code: 1, text: format!("unable to use the disk: {trouble}") });
+    let problems = Problems::read(paths);
+    problems.check()?;
+    let warnings: String = problems.warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
+    match with_kubernetes(paths, node::now(), true).and_then(|document| assess(paths, &document)) {
+        Ok(text) => Ok(text + &warnings),
+        Err(Failure { code, text }) => Err(Failure { code, text: text + &warnings }),
     }
-    let document = with_kubernetes(paths, node::now(), true)?;
+}
+
+/// The state of the node in `document` as one line. Fails if the node is not healthy.
+pub(crate) fn assess(paths: &Paths, document: &Document) -> Result<String, Failure> {
     let (config, _) = node::configuration(paths)?;
     let text = document
         .mesh(config.discovery.bootstrap == Some(true), node::since_boot())
@@ -100,20 +140,22 @@ pub fn health(paths: &Paths) -> Result<String, Failure> {
 
 /// Like [`current_report`], with the state of this node in Kubernetes, which may be up to a minute old if `recent`.
 /// Both are read at the same time.
-fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<Document, Failure> {
+pub(crate) fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<Document, Failure> {
     std::thread::scope(|scope| {
         let condition = scope.spawn(|| k3s::condition(paths, recent));
         let document = current_report(paths, now);
         let kubernetes = condition.join().unwrap_or_default();
         let firewall = firewall::Status::present(paths);
-        document.map(|document| Document { kubernetes, firewall, system: upgrade::state(paths), ..document })
+        document.map(|document| Document { kubernetes, firewall, system: system(paths), ..document })
     })
 }
 
 /// Reads the last report, and adds the present state of gossip and of the device.
 fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     let mut document = read(paths)?;
-    document.trouble.extend(disk_health::trouble(paths));
+    let problems = Problems::read(paths);
+    document.trouble.extend(problems.all_errors());
+    document.warnings = problems.warnings;
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     match runtime.block_on(observe(&mut document, now)) {
@@ -171,7 +213,11 @@ async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
 fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
     let failed = |cause: String| {
-        let next = disk_health::trouble(paths).unwrap_or_else(|| "is 'node-agent start' running?".to_owned());
+        let next = disk_health::trouble(paths).unwrap_or_else(|| {
+            let is_machine = paths.appliance_json().exists();
+            if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
+                .to_owned()
+        });
         Failure { code: 1, text: format!("unable to read {}: {cause}; {next}", path.display()) }
     };
     let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
@@ -219,28 +265,28 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
     if let Some(condition) = &document.kubernetes {
         text.push_str(&format!("kubernetes {}\n", printable(&condition.text())));
     }
-    for trouble in &document.trouble {
-        text.push_str(&format!("wrong      {}\n", printable(trouble)));
+    text.push_str(&labelled("wrong", &document.trouble));
+    text.push_str(&labelled("warning", &document.warnings));
+    for (label, note) in notes(document, since_boot) {
+        text.push_str(&labelled(label, [&note]));
     }
-    for note in document.membership.notes() {
-        text.push_str(&format!("note       {}\n", printable(&note)));
-    }
-    for reason in &document.reasons {
-        text.push_str(&format!("because    {}\n", printable(reason)));
-    }
-    if let Some(clash) = &document.overlap {
-        text.push_str(&format!("overlap    {clash}\n"));
-    }
-    if let Some(by) = &document.expelled_by {
-        text.push_str(&format!("expelled   {}\n", expelled(by)));
-    } else if document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
-        text.push_str(&format!("alone      {}\n", search(document, since_boot)));
-    }
+    text.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
     if !document.peers.is_empty() {
         text.push('\n');
         text.push_str(&peers(document, now));
     }
     text
+}
+
+/// The explanations in `document`, by their label.
+pub(crate) fn notes(document: &Document, since_boot: u64) -> Vec<(&'static str, String)> {
+    let mut notes: Vec<_> = document.membership.notes().into_iter().map(|note| ("note", note)).collect();
+    notes.extend(document.reasons.iter().map(|reason| ("because", reason.clone())));
+    notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
+    if document.expelled_by.is_none() && document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2) {
+        notes.push(("alone", search(document, since_boot)));
+    }
+    notes
 }
 
 /// What this node does to find others while it is alone.
@@ -334,6 +380,14 @@ mod tests {
         node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
         let text = status(&node, 1012, 0);
         assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
+    }
+
+    #[test]
+    fn a_warning_is_shown_and_leaves_the_node_healthy() {
+        let mut node = document();
+        node.warnings = vec!["a\u{1b} stick".to_owned()];
+        assert!(status(&node, 1012, 0).contains("1 refused\nwarning    a? stick\n"));
+        assert!(node.mesh(false, 0).is_ok());
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub enum Subsystem {
     Clock,
     /// SSH and the console.
     Login,
+    /// The SSH host key.
+    Ssh,
 }
 
 /// Whether a problem makes the node unhealthy.

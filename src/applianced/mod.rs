@@ -5,7 +5,13 @@
 
 // CONFIG
 
-// CONSOLE
+mod console;
+mod kernel;
+mod new_identity;
+mod power;
+mod ssh;
+mod supervisor;
+mod watchdog;
 
 // NETWORK
 
@@ -30,7 +36,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
     // The owner types these commands as those of node-agent, and reads their messages.
-    let is_typed = matches!(words, ["config" | "install" | "upgrade", ..]);
+    let is_typed = matches!(words, ["config" | "install" | "new-identity" | "upgrade", ..]);
     let program = if is_typed { "node-agent" } else { "applianced" };
     crate::logging::init(program, env_logger::Target::Stderr, LevelFilter::Info);
     match run(&Paths::new("/".into()), words) {
@@ -48,8 +54,16 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         // BOOT
 
         // CONFIG
-
-        // CONSOLE
+        ["screen"] => console::screen::run(paths),
+        ["screen", "--stop"] => console::screen::stop(),
+        ["serial"] => console::serial::run(paths),
+        ["ssh"] => ssh::run(paths),
+        ["kernel"] => kernel::run(),
+        ["watchdog"] => watchdog::run(),
+        ["watchdog", "--stop"] => watchdog::stop(),
+        ["watchdog", "--if-disabled"] => watchdog::disarm_if_disabled(),
+        ["new-identity"] => new_identity::run(paths),
+        [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
 
         // NETWORK
 

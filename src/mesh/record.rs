@@ -24,6 +24,10 @@ pub const TAGS: [&str; 13] = ["v", "id", "wg", "ip", "port", "gen", "keys", "st"
 /// The tag for [`Record::first`]. It is not signed, because nodes of version 4729dd7 do not know it.
 pub const FIRST_TAG: &str = "first";
 
+/// The tag with the version of a node's software. It is only shown to people, and is not signed, because older nodes
+/// would refuse a signature that covers it.
+pub const SOFTWARE_TAG: &str = "ver";
+
 /// The value of the tag `st` of a settled node.
 const SETTLED: &str = "1";
 
@@ -67,6 +71,12 @@ pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
     // The header of a msgpack map has two bytes more from 16 pairs on.
     let header = if tags.len() < 15 { 0 } else { 2 };
     encoded_size(tags) + header + string_size(key) + string_size(value) < 512
+}
+
+/// The value of [`SOFTWARE_TAG`], if it looks like a version.
+pub fn announced_version(tags: &Tags) -> Option<String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-+~".contains(&byte);
+    tags.get(SOFTWARE_TAG).filter(|text| (1..=64).contains(&text.len()) && text.bytes().all(is_plain)).cloned()
 }
 
 /// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map with a header of one byte.

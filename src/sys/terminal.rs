@@ -25,7 +25,7 @@ pub fn detach(fd: RawFd) -> SignalSet {
 }
 
 /// The number of columns and rows of the terminal `fd`; `None` if it is not a terminal, or does not report them.
-#[cfg(feature = "ctl")]
+#[cfg(any(feature = "appliance", feature = "ctl"))]
 pub fn size(fd: impl std::os::fd::AsFd) -> Option<(usize, usize)> {
     use std::os::fd::AsRawFd;
 

@@ -102,6 +102,7 @@ impl Disk {
             first: None,
             keyring: keyring(&ring),
             expelled: Expelled::default(),
+            version: None,
         };
         let (configured, expelled) = (primary(&ring), Expelled::default());
         let (keyring, seeds, join) = (own.keyring.clone(), Vec::new(), Vec::new());

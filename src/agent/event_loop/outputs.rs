@@ -11,7 +11,7 @@ use crate::agent::hosts::HostsFile;
 use crate::agent::report::Document;
 use crate::agent::staleness::Freshness;
 use crate::agent::wg::{self, Mode};
-use crate::agent::{node, notify, underlay};
+use crate::agent::{new_identity, node, notify, underlay};
 use crate::cluster::{Member, Original, Status};
 use crate::mesh::keyring::Fingerprint;
 use crate::mesh::overlap::Overlap;
@@ -113,6 +113,12 @@ impl Agent<'_> {
             Some(Err(text)) => reasons.push(Reason { kind: ReasonKind::Address, text, host: None }),
             None => {}
         }
+        // A copy of a machine's disk also has its name, so gossip ends before the roster can recognise the copy.
+        for reason in reasons.iter_mut().filter(|reason| reason.kind == ReasonKind::Name) {
+            if self.paths.appliance_json().exists() {
+                reason.text.push_str("; if one is a copy of the other, type on the copy: node-agent new-identity");
+            }
+        }
         reasons.sort();
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
@@ -181,11 +187,10 @@ impl Agent<'_> {
     /// Problems of this node that it can detect itself: so far, a copied disk.
     fn trouble(&self) -> Vec<String> {
         let copy = self.reconciler.roster().original().map(|Original { name, addr }| {
-            let identity = self.paths.resolve(&self.node.config.identity.path);
-            let identity = identity.display();
+            let advice = new_identity::advice(self.paths, &self.node.config.identity.path);
             format!(
                 "this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one; type here: \
-                 mv {identity} {identity}.copied && initctl restart identity wg0 gossip node-agent"
+                 {advice}"
             )
         });
         copy.into_iter().collect()

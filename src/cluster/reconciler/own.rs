@@ -38,6 +38,8 @@ pub struct OwnRecord {
     pub keyring: Keyring,
     /// The identities that were expelled from the cluster.
     pub expelled: Expelled,
+    /// The version of the software to announce.
+    pub version: Option<String>,
 }
 
 impl OwnRecord {
@@ -59,8 +61,8 @@ impl OwnRecord {
         LocalNode { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
     }
 
-    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, and the digest of the expelled
-    /// identities.
+    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, the digest of the expelled
+    /// identities, and the version. The later ones are left out if there is no space.
     pub fn tags(&self, k3s_tag: Option<&str>) -> Tags {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
@@ -72,6 +74,9 @@ impl OwnRecord {
             tags.insert(expelled::TAG.to_owned(), digest);
         }
         record.add_first(&mut tags);
+        if let Some(version) = self.version.as_ref().filter(|text| record::fits(&tags, record::SOFTWARE_TAG, text)) {
+            tags.insert(record::SOFTWARE_TAG.to_owned(), version.clone());
+        }
         tags
     }
 

@@ -57,6 +57,7 @@ impl FakeHost {
             first: Some(10),
             keyring: keyring(),
             expelled: Expelled::default(),
+            version: Some("0.1.0-20270101.000000".to_owned()),
         };
         let join = join.iter().map(ToString::to_string).collect();
         let (stored, seed) = (Stored::new(Secret::new(&[7; 32]).unwrap()), [1; 32].into());
@@ -325,4 +326,21 @@ fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
     assert!(fake.has_done(&Action::Log(Notice::ClockSetBack)));
     let own = fake.reconciler.own();
     assert_eq!((own.boot_id, own.set_back, own.generation), (Some(8), 1, 11));
+}
+
+#[test]
+fn the_version_is_announced_outside_the_signature_if_there_is_space() {
+    use crate::mesh::record::{Record, SOFTWARE_TAG, announced_version};
+
+    let fake = FakeHost::start(&[], Observed::default());
+    let own = fake.reconciler.own();
+    let mut tags = own.tags(None);
+    assert_eq!(announced_version(&tags).as_deref(), Some("0.1.0-20270101.000000"));
+    let record = Record::decode("node1", &tags, &keyring()).unwrap();
+    tags.insert(SOFTWARE_TAG.to_owned(), "\x1b[2J".to_owned());
+    assert_eq!((Record::decode("node1", &tags, &keyring()), announced_version(&tags)), (Ok(record), None));
+    // The version displaces no other tag.
+    let (large, without) =
+        (OwnRecord { version: Some("1".repeat(300)), ..own.clone() }, OwnRecord { version: None, ..own.clone() });
+    assert_eq!(large.tags(None), without.tags(None));
 }

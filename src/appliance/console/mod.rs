@@ -1,0 +1,277 @@
+//! The page that a machine shows on its screen, on its serial port and in its log, rendered from typed facts.
+
+mod layout;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+
+use crate::cli::columns::aligned;
+use crate::text::printable;
+use crate::unit::UnitState;
+use layout::{Colour, Line, Section};
+pub use layout::{Page, Size};
+
+/// For this many seconds after the boot, a node that is not up and has no error counts as starting.
+const STARTUP_SECS: u64 = 120;
+
+/// Everything that the page shows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Facts {
+    /// The host name.
+    pub name: String,
+    /// The version of the running image.
+    pub version: String,
+    /// Seconds since the boot.
+    pub uptime_secs: u64,
+    /// The global addresses of the interfaces that have carrier.
+    pub addresses: Vec<Address>,
+    /// Whether gossip is bound to IPv4, so that IPv6 addresses are of no use to it.
+    pub gossip_needs_ipv4: bool,
+    /// The fingerprint of the SSH host key, while SSH is up.
+    pub ssh_fingerprint: Option<String>,
+    /// Whether Enter gives a login.
+    pub has_login: bool,
+    /// Further lines of `node-agent status`, by their label.
+    pub details: Vec<(&'static str, String)>,
+    /// The other members; `None` until the agent has written a report.
+    pub peers: Option<Vec<Peer>>,
+    /// All units of PID 1.
+    pub units: Vec<Unit>,
+    /// Whether `node-agent status --check` succeeds.
+    pub passes_check: bool,
+    /// Problems that do not go away by waiting, each with its remedy.
+    pub errors: Vec<String>,
+    /// Why the check fails, if that is none of `errors`. A node that is starting has such a cause, too.
+    pub pending: Option<String>,
+    /// Problems that leave the node healthy.
+    pub warnings: Vec<String>,
+    /// Explanations that are no problems, by their label.
+    pub notes: Vec<(&'static str, String)>,
+}
+
+/// An address of this machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// The name of the interface.
+    pub interface: String,
+    /// The address.
+    pub ip: IpAddr,
+    /// The length of its prefix.
+    pub prefix: u32,
+    /// Whether the interface is that of the mesh.
+    pub is_mesh: bool,
+}
+
+/// Another member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// Its name.
+    pub name: String,
+    /// Its address in the mesh.
+    pub address: Option<Ipv4Addr>,
+    /// The version that it announces.
+    pub version: Option<String>,
+    /// Whether its tunnel is up.
+    pub is_connected: bool,
+    /// The state of its tunnel, as one word.
+    pub state: &'static str,
+    /// Why the tunnel is not up.
+    pub why: Option<String>,
+}
+
+/// A unit of PID 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unit {
+    /// Its name.
+    pub name: String,
+    /// Its state.
+    pub state: UnitState,
+    /// PID 1's reason for that state.
+    pub why: Option<String>,
+    /// The last line of its log, if it has exited with an error.
+    pub last_line: Option<String>,
+}
+
+impl Unit {
+    /// Whether the unit should be up, and is not.
+    fn is_down(&self) -> bool {
+        !matches!(self.state, UnitState::Up | UnitState::Done | UnitState::Skipped | UnitState::Off)
+    }
+
+    /// Whether the unit stays down until the owner acts.
+    fn has_failed(&self) -> bool {
+        matches!(self.state, UnitState::Failed | UnitState::Stuck)
+    }
+}
+
+/// What the first line says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Healthy,
+    /// The check succeeds, but there is a warning, or a unit has failed.
+    NeedsAttention,
+    Starting,
+    Unhealthy,
+}
+
+impl Facts {
+    fn verdict(&self) -> Verdict {
+        let has_failed_unit = self.units.iter().any(Unit::has_failed);
+        let is_retrying = self.units.iter().any(|unit| unit.state == UnitState::Backoff);
+        match self.passes_check {
+            true if has_failed_unit || is_retrying || !self.warnings.is_empty() => Verdict::NeedsAttention,
+            true => Verdict::Healthy,
+            false if self.errors.is_empty() && !has_failed_unit && self.uptime_secs < STARTUP_SECS => Verdict::Starting,
+            false => Verdict::Unhealthy,
+        }
+    }
+
+    /// The facts without durations and without the states that a unit passes through. The log gets the page when these
+    /// change.
+    pub fn news(&self) -> Facts {
+        let timeless = |text: &String| text.replace(|letter: char| letter.is_ascii_digit(), "");
+        let peer = |peer: &Peer| Peer { why: None, ..peer.clone() };
+        let failed = self.units.iter().filter(|unit| unit.has_failed());
+        Facts {
+            uptime_secs: if self.verdict() == Verdict::Starting { 0 } else { STARTUP_SECS },
+            peers: self.peers.as_ref().map(|peers| peers.iter().map(peer).collect()),
+            units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
+            errors: self.errors.iter().map(timeless).collect(),
+            pending: self.pending.as_ref().map(timeless),
+            notes: Vec::new(),
+            ..self.clone()
+        }
+    }
+
+    /// Renders the page. With a `size` it is wrapped and shortened to fit; without one it is complete.
+    pub fn page(&self, size: Option<Size>) -> Page {
+        let (words, colour) = match self.verdict() {
+            Verdict::Healthy => ("is healthy", Colour::Green),
+            Verdict::NeedsAttention => ("is healthy, with warnings", Colour::Yellow),
+            Verdict::Starting => ("is starting", Colour::Yellow),
+            Verdict::Unhealthy => ("is NOT healthy", Colour::Red),
+        };
+        let title = Line::title(&self.name, words, &self.version, colour, size);
+        let keys = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
+        let page = |peers: Section| {
+            let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
+            Page::new(title.clone(), sections, keys.clone(), size)
+        };
+        Some(page(self.peer_table(size))).filter(Page::is_complete).unwrap_or_else(|| page(self.peer_groups(size)))
+    }
+
+    /// The addresses, the SSH host key and the details.
+    fn machine(&self, size: Option<Size>) -> Section {
+        let mut section = Section::new(size, "ip address; node-agent status");
+        let has_ipv4 = |name: &str| self.addresses.iter().any(|own| own.interface == name && own.ip.is_ipv4());
+        let mut shown: Vec<&Address> =
+            self.addresses.iter().filter(|own| own.ip.is_ipv4() || !has_ipv4(&own.interface)).collect();
+        shown.sort_by_key(|own| own.is_mesh);
+        for own in shown {
+            section.add(&own.interface, Colour::Plain, &format!("{}/{}", own.ip, own.prefix));
+        }
+        if let Some(fingerprint) = &self.ssh_fingerprint {
+            section.add("ssh", Colour::Plain, &format!("as root; host key {fingerprint}"));
+        }
+        for (label, text) in &self.details {
+            section.add(label, Colour::Plain, text);
+        }
+        section
+    }
+
+    /// The heading of the peers, and the peers with those first that are not connected.
+    fn peer_heading(&self, size: Option<Size>) -> (Section, Vec<&Peer>) {
+        let mut section = Section::new(size, "node-agent peers");
+        let mut peers: Vec<&Peer> = self.peers.iter().flatten().collect();
+        peers.sort_by_key(|peer| peer.is_connected);
+        if self.peers.is_some() {
+            let connected = peers.iter().filter(|peer| peer.is_connected).count();
+            section.add("peers", Colour::Plain, &format!("{}, {connected} connected", peers.len()));
+        }
+        (section, peers)
+    }
+
+    /// A row for each peer.
+    fn peer_table(&self, size: Option<Size>) -> Section {
+        let (mut section, peers) = self.peer_heading(size);
+        let row = |peer: &&Peer| {
+            let address = peer.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+            [printable(&peer.name), address, printable(peer.version.as_deref().unwrap_or("-")), peer.state.to_owned()]
+        };
+        let rows: Vec<[String; 4]> = peers.iter().map(row).collect();
+        for (row, peer) in aligned(&rows, "  ").iter().zip(peers) {
+            let why = peer.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            section.add_item(peer_colour(peer.is_connected), &format!("{}{why}", row.trim_end()));
+        }
+        section
+    }
+
+    /// The names of the peers, grouped by state and version, for a cluster whose table does not fit.
+    fn peer_groups(&self, size: Option<Size>) -> Section {
+        let (mut section, peers) = self.peer_heading(size);
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for peer in peers {
+            groups.entry((peer.is_connected, peer.state, peer.version.as_deref())).or_default().push(&peer.name);
+        }
+        for ((is_connected, state, version), names) in groups {
+            let version = version.unwrap_or("version unknown");
+            section.add_item(peer_colour(is_connected), &format!("{state}, {version}: {}", names.join(" ")));
+        }
+        section
+    }
+
+    /// The units that are not up. Those that only wait for another come last.
+    fn units(&self, size: Option<Size>) -> Section {
+        let mut section = Section::new(size, "initctl status");
+        let mut down: Vec<&Unit> = self.units.iter().filter(|unit| unit.is_down()).collect();
+        down.sort_by_key(|unit| (!unit.has_failed(), unit.state == UnitState::Waiting));
+        if !down.is_empty() {
+            section.add("units", Colour::Plain, &format!("{} not up; 'initctl status UNIT' says more", down.len()));
+        }
+        for unit in down {
+            let colour = if unit.has_failed() { Colour::Red } else { Colour::Yellow };
+            let why = unit.last_line.as_ref().or(unit.why.as_ref()).map(|why| format!(": {why}")).unwrap_or_default();
+            section.add_item(colour, &format!("{} {}{why}", unit.name, unit.state.word()));
+        }
+        section
+    }
+
+    /// What the owner has to do, the most urgent first.
+    fn advice(&self, size: Option<Size>) -> Section {
+        let mut section = Section::new(size, "node-agent status");
+        section.weight = 2;
+        let mut external = self.addresses.iter().filter(|own| !own.is_mesh).peekable();
+        if external.peek().is_none() {
+            section.add("network", Colour::Yellow, "no address yet: is there a cable, and a DHCP server?");
+        } else if self.gossip_needs_ipv4 && external.all(|own| own.ip.is_ipv6()) {
+            let text = "IPv6 alone: without a DHCP server, node.yaml needs bind_addr: \"::\" below discovery";
+            section.add("network", Colour::Yellow, text);
+        }
+        for error in &self.errors {
+            section.add("wrong", Colour::Red, error);
+        }
+        match (&self.pending, self.verdict()) {
+            (Some(cause), Verdict::Starting) => section.add("not yet", Colour::Yellow, cause),
+            (Some(cause), _) => section.add("wrong", Colour::Red, cause),
+            (None, _) => {}
+        }
+        for warning in &self.warnings {
+            section.add("warning", Colour::Yellow, warning);
+        }
+        for (label, text) in &self.notes {
+            section.add(label, Colour::Plain, text);
+        }
+        section
+    }
+}
+
+/// The page of a machine that shuts down.
+pub fn shutdown_page(name: &str, size: Size) -> Page {
+    Page::new(Line::title(name, "is shutting down", "", Colour::Yellow, Some(size)), Vec::new(), None, Some(size))
+}
+
+fn peer_colour(is_connected: bool) -> Colour {
+    if is_connected { Colour::Plain } else { Colour::Yellow }
+}

@@ -1,0 +1,156 @@
+//! Tests the page against the files in `tests/golden/console`, and its size for any facts.
+
+use super::{Address, Facts, Peer, Size, Unit};
+use crate::cli::columns::width;
+use crate::golden::assert_golden;
+use crate::unit::UnitState;
+
+const VERSION: &str = "0.1.0-20270101.000000";
+
+fn address(interface: &str, ip: &str, prefix: u32) -> Address {
+    Address { interface: interface.to_owned(), ip: ip.parse().unwrap(), prefix, is_mesh: interface == "wg0" }
+}
+
+fn peer(number: u8) -> Peer {
+    Peer {
+        name: format!("node-{:06x}", u32::from(number) * 0x07_9b31),
+        address: Some([10, 42, number, 7].into()),
+        version: Some(VERSION.to_owned()),
+        is_connected: true,
+        state: "connected",
+        why: None,
+    }
+}
+
+fn lost(number: u8) -> Peer {
+    let why = Some("gossip does not hear it either".to_owned());
+    Peer { is_connected: false, state: "failed", why, ..peer(number) }
+}
+
+fn unit(name: &str, state: UnitState, why: &str) -> Unit {
+    Unit { name: name.to_owned(), state, why: Some(why.to_owned()), last_line: None }
+}
+
+fn healthy() -> Facts {
+    Facts {
+        name: "node-131f63".to_owned(),
+        version: VERSION.to_owned(),
+        uptime_secs: 30,
+        addresses: vec![
+            address("wg0", "10.42.235.108", 16),
+            address("eth0", "192.168.1.32", 24),
+            address("eth0", "2001:db8::32", 64),
+        ],
+        gossip_needs_ipv4: true,
+        ssh_fingerprint: Some("SHA256:CkhzdjNtQcJJ1O5kB6Zwa8bm3WCK/4ZvsixTMgH9OtU".to_owned()),
+        has_login: true,
+        details: vec![("firewall", "the mesh is closed; open ports: 22, gossip, WireGuard".to_owned())],
+        peers: Some(vec![peer(1), Peer { version: None, ..peer(2) }, lost(3)]),
+        units: vec![unit("gossip", UnitState::Up, ""), unit("k3s", UnitState::Skipped, "")],
+        passes_check: true,
+        ..Facts::default()
+    }
+}
+
+fn troubled() -> Facts {
+    let error =
+        |number| format!("problem {number} has a cause that takes many words; {}", "do this and that ".repeat(3));
+    let last_line = Some("web: unable to bind port 80: address in use".to_owned());
+    let mut units: Vec<Unit> = (1..9).map(|at| unit(&format!("app{at}"), UnitState::Waiting, "needs web")).collect();
+    units.push(Unit { last_line, ..unit("web", UnitState::Failed, "exit 1") });
+    Facts {
+        peers: Some((1..29).map(peer).chain([lost(29), lost(30)]).collect()),
+        units,
+        passes_check: false,
+        errors: (1..7).map(error).collect(),
+        warnings: vec!["this node is on /dev/sda now: take the stick out".to_owned()],
+        ..healthy()
+    }
+}
+
+fn vga(facts: &Facts) -> String {
+    facts.page(Some(Size::VGA)).plain()
+}
+
+#[test]
+fn pages_are_as_recorded() {
+    let older = |number| Peer { version: Some("0.1.0-20261201.000000".to_owned()), ..peer(number) };
+    let thirty = Some((1..20).map(peer).chain((20..30).map(older)).chain([lost(30)]).collect());
+    let starting = Facts {
+        addresses: Vec::new(),
+        details: Vec::new(),
+        peers: None,
+        units: vec![unit("wg0", UnitState::Waiting, "needs identity"), unit("identity", UnitState::Starting, "slow")],
+        passes_check: false,
+        ..healthy()
+    };
+    assert_golden("console/healthy.txt", &vga(&healthy()));
+    assert_golden("console/thirty-peers.txt", &vga(&Facts { peers: thirty, ..healthy() }));
+    assert_golden("console/starting.txt", &vga(&starting));
+    assert_golden("console/troubled.txt", &vga(&troubled()));
+}
+
+#[test]
+fn the_first_line_has_the_colour_of_the_health() {
+    let failed = vec![unit("web", UnitState::Failed, "exit 1")];
+    let down = Facts { passes_check: false, ..healthy() };
+    for (facts, start) in [
+        (healthy(), "\x1b[30;42mnode-131f63 is healthy  "),
+        (Facts { units: failed.clone(), ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
+        (Facts { warnings: vec!["w".to_owned()], ..healthy() }, "\x1b[30;43mnode-131f63 is healthy, with warnings"),
+        (down.clone(), "\x1b[30;43mnode-131f63 is starting"),
+        (Facts { uptime_secs: 120, ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
+        (Facts { units: failed, ..down.clone() }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
+        (Facts { errors: vec!["e".to_owned()], ..down }, "\x1b[1;37;41mnode-131f63 is NOT healthy"),
+    ] {
+        let text = facts.page(None).coloured();
+        assert!(text.starts_with(start), "{text:?}");
+    }
+}
+
+#[test]
+fn any_page_fits_any_screen_and_has_no_foreign_escape_sequence() {
+    let hostile = format!("\x1b[2J\n{}{}", "界".repeat(70), "x".repeat(200));
+    let mut odd = Facts { name: hostile.clone(), errors: vec![hostile.clone(), String::new()], ..troubled() };
+    odd.peers = Some(vec![Peer { name: hostile.clone(), version: Some(hostile.clone()), ..lost(1) }]);
+    odd.addresses.push(address(&hostile, "10.0.0.1", 8));
+    for facts in [healthy(), troubled(), odd] {
+        for (columns, rows) in [(80, 25), (100, 37), (240, 67), (40, 10), (5, 3), (1, 1)] {
+            let text = facts.page(Some(Size { columns, rows })).plain();
+            assert!(text.lines().count() <= rows && text.lines().all(|line| width(line) <= columns), "{text}");
+            assert!(!text.contains('\x1b') && (columns < 40 || text.contains(" healthy")), "{text}");
+        }
+    }
+}
+
+#[test]
+fn the_log_and_the_serial_port_get_everything_unwrapped() {
+    let facts = troubled();
+    let text = facts.page(None).plain();
+    assert!(facts.errors.iter().all(|error| text.contains(&format!("\nwrong      {}\n", error.trim_end()))), "{text}");
+    assert!(facts.peers.iter().flatten().all(|peer| text.contains(&peer.name)), "{text}");
+}
+
+#[test]
+fn ipv6_alone_is_a_problem_only_for_gossip_on_ipv4() {
+    let addresses = vec![address("wg0", "10.42.0.1", 16), address("eth0", "2001:db8::32", 64)];
+    let facts = Facts { addresses, ..healthy() };
+    assert!(vga(&facts).contains("\neth0       2001:db8::32/64\n") && vga(&facts).contains("IPv6 alone"));
+    assert!(!vga(&Facts { gossip_needs_ipv4: false, ..facts }).contains("IPv6 alone"));
+    assert!(vga(&Facts { addresses: vec![address("wg0", "10.42.0.1", 16)], ..healthy() }).contains("no address yet"));
+}
+
+#[test]
+fn the_passing_of_time_is_no_news() {
+    let at = |seconds: u64, state| Facts {
+        uptime_secs: 200 + seconds,
+        peers: Some(vec![Peer { why: Some(format!("none for {seconds}s")), ..lost(1) }]),
+        units: vec![unit("web", state, "exit 1")],
+        pending: Some(format!("gossip has not answered for {seconds}s")),
+        passes_check: false,
+        ..healthy()
+    };
+    assert_eq!(at(10, UnitState::Backoff).news(), at(40, UnitState::Starting).news());
+    assert_ne!(at(10, UnitState::Backoff).news(), at(10, UnitState::Failed).news());
+    assert_ne!(healthy().news(), Facts { peers: Some(vec![peer(1)]), ..healthy() }.news());
+}

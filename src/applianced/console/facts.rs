@@ -1,0 +1,149 @@
+//! Collects the facts of the page: from the status document, the agent's report, PID 1's status and the kernel.
+
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use serde::Deserialize;
+
+use super::has_login;
+use crate::agent::paths::Paths;
+use crate::agent::problems::Problems;
+use crate::agent::report::{self, Document};
+use crate::agent::tunnel_state::State;
+use crate::agent::{appliance_status, files, node, status};
+use crate::appliance::console::{Address, Facts, Peer, Unit};
+use crate::applianced::supervisor::{self, FileStamp};
+use crate::logs::line::TIMESTAMP_PREFIX_BYTES;
+use crate::unit::UnitState;
+
+/// How much of the end of a log is searched for its last line.
+const LOG_TAIL_BYTES: u64 = 4096;
+
+/// The prefixes of the interfaces that k3s creates for its pods.
+const POD_INTERFACES: [&str; 4] = ["cni", "flannel", "kube-", "veth"];
+
+/// The inputs that are cheap to read. The others need requests to gossip, WireGuard and k3s.
+#[derive(PartialEq, Eq)]
+pub struct Inputs {
+    addresses: Vec<Address>,
+    units: Vec<Unit>,
+    problems: Problems,
+    has_login: bool,
+    documents: [Option<FileStamp>; 3],
+}
+
+impl Inputs {
+    pub fn read(paths: &Paths) -> Inputs {
+        let units = supervisor::status().map(|status| status.units).unwrap_or_default().into_iter().map(|unit| {
+            let has_exited = matches!(unit.state, UnitState::Failed | UnitState::Backoff) && unit.last_exit.is_some();
+            let last_line = has_exited.then(|| last_log_line(&unit.name)).flatten();
+            Unit { name: unit.name, state: unit.state, why: unit.why, last_line }
+        });
+        Inputs {
+            addresses: getifaddrs().into_iter().flatten().filter_map(address).collect(),
+            units: units.collect(),
+            problems: Problems::read(paths),
+            has_login: has_login(),
+            documents: [paths.appliance_json(), paths.peers_json(), paths.firewall_json()]
+                .map(|path| supervisor::stamp(&path)),
+        }
+    }
+
+    /// Adds the state of the node, as `node-agent status --check` sees it.
+    pub fn facts(&self, paths: &Paths) -> Facts {
+        let has_ssh = self.units.iter().any(|unit| unit.name == "ssh" && unit.state == UnitState::Up);
+        let version = node::version(paths);
+        let system = status::system(paths).filter(|system| *system != version);
+        let mut facts = Facts {
+            name: host_name(),
+            version,
+            uptime_secs: node::since_boot(),
+            addresses: self.addresses.clone(),
+            gossip_needs_ipv4: gossip_address(paths).is_some_and(|bind| bind.is_ipv4()),
+            ssh_fingerprint: appliance_status::read(paths)
+                .and_then(|status| status.ssh_fingerprint)
+                .filter(|_| has_ssh),
+            has_login: self.has_login,
+            details: system.map(|system| ("system", system)).into_iter().collect(),
+            units: self.units.clone(),
+            errors: self.problems.all_errors(),
+            warnings: self.problems.warnings.clone(),
+            ..Facts::default()
+        };
+        // Until the agent has written a report, the units say what is missing.
+        if let Ok(document) = status::with_kubernetes(paths, node::now(), true) {
+            add_report(&mut facts, paths, &document);
+        }
+        facts
+    }
+}
+
+fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
+    let check = status::assess(paths, document);
+    facts.passes_check = check.is_ok();
+    facts.errors.clone_from(&document.trouble);
+    facts.errors.extend(document.expelled_by.as_deref().map(report::expelled));
+    facts.pending = check.err().map(|failure| failure.text).filter(|_| facts.errors.is_empty());
+    facts.details.extend(document.firewall.as_ref().map(|firewall| ("firewall", firewall.text())));
+    facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
+    let mistakes = document.firewall.iter().flat_map(|firewall| &firewall.mistakes);
+    facts.notes.extend(mistakes.map(|mistake| ("mistake", format!("node.yaml, {mistake}"))));
+    facts.notes.extend(status::notes(document, facts.uptime_secs));
+    for own in &mut facts.addresses {
+        own.is_mesh = own.interface == document.own.interface;
+    }
+    let peer = |peer: &report::Peer| Peer {
+        name: peer.name.clone(),
+        address: peer.address,
+        version: peer.version.clone(),
+        is_connected: peer.connected,
+        state: State::of(peer).word(),
+        why: peer.why.clone(),
+    };
+    facts.peers = Some(document.peers.iter().map(peer).collect());
+}
+
+pub fn host_name() -> String {
+    nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// The address of an entry, if other hosts can reach the machine at it.
+fn address(entry: InterfaceAddress) -> Option<Address> {
+    let (address, mask) = (entry.address?, entry.netmask?);
+    let (ip, prefix) = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
+        (Some(v4), _) => (IpAddr::from(v4.ip()), mask.as_sockaddr_in()?.ip().to_bits().count_ones()),
+        (_, Some(v6)) if !v6.ip().is_unicast_link_local() => {
+            (IpAddr::from(v6.ip()), mask.as_sockaddr_in6()?.ip().to_bits().count_ones())
+        }
+        _ => return None,
+    };
+    let interface = entry.interface_name;
+    let has_carrier = entry.flags.contains(InterfaceFlags::IFF_RUNNING);
+    let is_internal = entry.flags.contains(InterfaceFlags::IFF_LOOPBACK)
+        || POD_INTERFACES.iter().any(|prefix| interface.starts_with(prefix));
+    (has_carrier && !is_internal).then(|| Address { is_mesh: interface == "wg0", interface, ip, prefix })
+}
+
+/// The address to which gossip binds; `None` before the unit `identity` has configured it.
+fn gossip_address(paths: &Paths) -> Option<SocketAddr> {
+    /// Only the address: the file also contains a password.
+    #[derive(Deserialize)]
+    struct Bound {
+        bind: SocketAddr,
+    }
+    serde_json::from_str(&files::read(&paths.serf_json()).ok()??).ok().map(|Bound { bind }| bind)
+}
+
+/// The last line of a unit's log, without its timestamp.
+fn last_log_line(unit: &str) -> Option<String> {
+    let mut log = File::open(Path::new("/var/log/cluster-os").join(format!("{unit}.log"))).ok()?;
+    log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(LOG_TAIL_BYTES))).ok()?;
+    let mut tail = Vec::new();
+    log.take(LOG_TAIL_BYTES).read_to_end(&mut tail).ok()?;
+    let line = tail.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?;
+    Some(String::from_utf8_lossy(line.get(TIMESTAMP_PREFIX_BYTES..)?).into_owned())
+}

@@ -1,0 +1,91 @@
+//! The unit `watchdog`: feeds `/dev/watchdog` while PID 1 answers. Without that, the watchdog resets the machine after
+//! the 120 s that the boot has set.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::SignalFd;
+
+use super::supervisor;
+use crate::agent::Failure;
+use crate::control::signal::QUIET_STATUS;
+use crate::logging::reason;
+use crate::sys::poll::Wait;
+use crate::sys::signal;
+
+const DEVICE: &str = "/dev/watchdog";
+
+/// Exists if the unit is being stopped while the machine stays up.
+const DISARM_FILE: &str = "/run/watchdog.off";
+
+/// Written before the device is closed, this switches the watchdog off. Any other byte only resets its timer.
+const MAGIC_CLOSE: &[u8] = b"V";
+
+const FEED_INTERVAL: Duration = Duration::from_secs(10);
+const TABLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+fn open() -> io::Result<File> {
+    OpenOptions::new().write(true).open(DEVICE)
+}
+
+fn failure(error: &io::Error) -> Failure {
+    Failure::internal(format!("unable to use {DEVICE}: {}; if it is armed, it resets the machine", reason(error)))
+}
+
+/// Feeds the watchdog until SIGTERM. At a shutdown it stays armed, in case that hangs, too.
+pub fn run() -> Result<(), Failure> {
+    feed().map_err(|error| failure(&error))
+}
+
+fn feed() -> io::Result<()> {
+    let terminate = SigSet::from(Signal::SIGTERM);
+    terminate.thread_block()?;
+    let signals = SignalFd::new(&terminate)?;
+    drop(fs::remove_file(DISARM_FILE));
+    let (mut device, status) = (open()?, supervisor::status_path());
+    loop {
+        // PID 1 answers the signal by replacing its status document. It has the whole interval for that, so a busy
+        // machine is not reset.
+        let before = supervisor::stamp(&status);
+        let is_asked = signal::queue(1, libc::SIGUSR1, QUIET_STATUS).is_ok();
+        let mut wait = Wait::default();
+        wait.add(signals.as_raw_fd());
+        wait.sleep(Some(FEED_INTERVAL))?;
+        if wait.ready(signals.as_raw_fd()) {
+            return if fs::exists(DISARM_FILE)? { device.write_all(MAGIC_CLOSE) } else { Ok(()) };
+        }
+        if is_asked && supervisor::stamp(&status) != before {
+            device.write_all(b".")?;
+        }
+    }
+}
+
+/// The unit's `stop` command. It tells the feeder to switch the watchdog off, unless the machine shuts down.
+pub fn stop() -> Result<(), Failure> {
+    if supervisor::is_shutdown() {
+        return Ok(());
+    }
+    fs::write(DISARM_FILE, "").map_err(|error| {
+        let cause = reason(&error);
+        Failure::internal(format!("unable to write {DISARM_FILE}: {cause}; run 'initctl start watchdog' within 2 min"))
+    })
+}
+
+/// Waits until PID 1 has read its table, and switches the watchdog off if the table disables the unit.
+pub fn disarm_if_disabled() -> Result<(), Failure> {
+    loop {
+        std::thread::sleep(TABLE_POLL_INTERVAL);
+        let answer = Command::new("/usr/bin/systemctl").args(["is-enabled", "watchdog"]).stderr(Stdio::null()).output();
+        match answer.map(|answer| answer.stdout).unwrap_or_default().trim_ascii() {
+            b"" => {}
+            b"disabled" => {
+                return open().and_then(|mut device| device.write_all(MAGIC_CLOSE)).map_err(|error| failure(&error));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
