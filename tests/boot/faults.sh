@@ -26,7 +26,7 @@ complains() {
 }
 is_healthy() { inside node-agent status --check; }
 
-has_page() { grep -qax 'This machine is node1.' "$run/node1/console.log"; }
+has_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
 serial() {
     within 90 shows '| peers      0, 0 connected' || because "the state is not in the log" || return
     ! has_page && types '' && within 60 has_page || because "Enter does not show the state" || return

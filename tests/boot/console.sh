@@ -1,0 +1,123 @@
+#!/usr/bin/env bash
+# Boots a machine with a screen, in QEMU with UEFI firmware. Checks the page and the login on that screen, the commands
+# that shut down, a device that is plugged in later, and the kernel's log. The machine then gets a new identity, which
+# reboots it, and is switched off by its power button.
+#
+#   tests/boot/console.sh           LAB_BIN names prebuilt programs; without it, cargo builds release ones
+#
+# Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
+set -uo pipefail
+
+# shellcheck source=tests/boot/machines.sh
+. "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+
+# `monitor COMMAND` sends COMMAND to QEMU's monitor.
+monitor() { echo "$1" 1<>"$run/monitor.in"; }
+screen() { inside cat /dev/vcs1; }
+on_screen() { [[ $(screen) == *"$1"* ]]; }
+# `displays TEXT` waits until the screen shows TEXT.
+displays() { within 120 on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"; }
+host_key() { inside dropbearkey -y -f /var/lib/cluster-os/ssh_host_key | sed -n 's/^Fingerprint: //p'; }
+# Prints the lines of the kernel's log that contain $1.
+kernel_lines() { inside grep -F -e "$1" /var/log/cluster-os/kernel.log; }
+is_logged() { kernel_lines "$1" >/dev/null; }
+
+start() {
+    local key
+    mkfifo "$run"/monitor.{in,out} && key=$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-') || return
+    APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$key]}" \
+        APPLIANCE_QEMU="-monitor pipe:$run/monitor -device VGA,romfile= -device pcie-root-port,id=slot" appliance 1
+}
+
+page() {
+    displays 'node1 is healthy  ' && displays 'eth0       10.99.0.1/24' && displays 'host key SHA256:' &&
+        displays "$(host_key)" || return
+    within 120 shows '| node1 is healthy  0.1.0-20270101.000000' || because "the page is not in the log" || return
+    types ''
+    within 120 shows $'\e[30;42mnode1 is healthy' || because "the serial port does not answer Enter" || return
+    inside initctl stop gossip --wait && displays 'gossip has not answered' || return
+    inside initctl start gossip --wait && displays 'node1 is healthy  '
+}
+# The file that allows a login appears while the unit runs. Its hash matches no password.
+login() {
+    local before
+    before=$(inside systemctl show --property MainPID screen) || return
+    monitor 'sendkey ctrl-c' && inside sh -c 'echo "root:*:20000::::::" >/etc/shadow' && displays 'Press Enter' || return
+    monitor 'sendkey ret' && displays 'node1 login:' || return
+    inside sh -c 'rm /etc/shadow; killall getty' && within 120 has_no_login || because "the page does not return" || return
+    [ "$(inside systemctl show --property MainPID screen)" = "$before" ] || because "the unit screen has restarted"
+}
+has_no_login() { on_screen 'node1 is healthy' && ! on_screen 'login:' && ! on_screen 'Press Enter'; }
+
+# `signals COMMAND NUMBER` checks that COMMAND, typed in a shell, sends that signal to PID 1. A shell in a new pid
+# namespace stands in for PID 1.
+signals() {
+    local said
+    said=$(inside unshare -p -f sh -c "trap 'echo got $2' $2; $1; true")
+    [ "$said" = "got $2" ] || because "'$1' does not send signal $2: $said"
+}
+commands() {
+    signals reboot 39 && signals 'shutdown -r now' 39 && signals poweroff 38 && signals 'shutdown -h now' 38 &&
+        signals halt 37 || return
+    # No applet of busybox may take the place of a program.
+    # shellcheck disable=SC2016 # the guest's shell expands it
+    inside sh -c 'for name in $(busybox --list); do
+        case $(type "$name") in "$name is $name") echo "$name is an applet"; exit 1 ;; esac; done' || return
+    inside sh -c 'truncate -s 8M /run/image && mke2fs -q -t ext4 /run/image && rm /run/image'
+}
+
+has_driver() { inside test -e /sys/module/virtio_scsi; }
+hotplug() {
+    ! has_driver || because "the driver is loaded without its device" || return
+    monitor 'device_add virtio-scsi-pci,bus=slot'
+    within 120 has_driver || because "the driver is not loaded: $(inside dmesg | tail -n 5)"
+}
+
+# `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
+note() { inside sh -c "echo '$1' >/dev/kmsg" && { within 120 is_logged "$1" || because "\"$1\" is not logged"; }; }
+kernel_log() {
+    note 'first note' && note 'second note' && inside initctl restart kernel --wait && note 'third note' || return
+    [ "$(kernel_lines 'first note' | wc -l)" = 1 ] || because "a restart repeats lines: $(kernel_lines note)"
+}
+
+is_up() { inside node-agent status --check; }
+new_identity() {
+    local before key
+    before=$(inside node-agent info | grep '^node id') && key=$(host_key) || return
+    # The command runs in the background, since the shell of a machine that reboots never answers.
+    inside sh -c 'node-agent new-identity >/var/said 2>&1 &'
+    within 300 has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
+    within 240 is_up || because "the new node is not healthy: $(is_up)" || return
+    [[ $(inside node-agent info) != *"$before"* ]] || because "it has kept its identity" || return
+    displays 'host key SHA256:' && [ "$(host_key)" != "$key" ] || because "it has kept its SSH host key" || return
+    inside sh -c 'cd /var/lib/cluster-os/copied-* && test -s identity.json && test -s ssh_host_key' ||
+        because "the old files are lost"
+}
+has_both_boots() { [ "$(kernel_lines '] Linux version' | wc -l)" = 2 ]; }
+kept() {
+    within 120 has_both_boots || because "the log has: $(kernel_lines '] Linux version')" || return
+    is_logged 'third note' || because "the last line of the first boot is lost"
+}
+
+has_button() { inside sh -c 'ls -l /proc/[0-9]*/fd | grep -q /dev/input/event'; }
+button() {
+    within 120 has_button || because "no process reads the button" || return
+    monitor system_powerdown
+    within 180 test -e "$run/node1/exit" || because "the machine stays on" || return
+    shows 'the power button was pressed' || because "it does not say why it went down" || return
+    [ "$(grep -ac 'gossip is off' "$run/node1/console.log")" -ge 3 ] || because "its units were not stopped"
+}
+
+check disk first
+[ "$failed" != 0 ] || check start start
+if [ "$failed" = 0 ]; then
+    check the-page page
+    check a-login-on-the-screen login
+    check commands-that-shut-down commands
+    check a-device-that-comes-later hotplug
+    check the-kernel-log kernel_log
+    check a-new-identity new_identity
+    check the-kernel-log-is-kept kept
+    check the-power-button button
+fi
+summary
