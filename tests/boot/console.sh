@@ -26,7 +26,7 @@ start() {
     local key
     mkfifo "$run"/monitor.{in,out} && key=$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-') || return
     APPLIANCE_CONFIG="login: {ssh_authorized_keys: [$key]}" \
-        APPLIANCE_QEMU="-monitor pipe:$run/monitor -device VGA,romfile= -device pcie-root-port,id=slot" appliance 1
+        APPLIANCE_QEMU="-monitor pipe:$run/monitor -device VGA,romfile= -device pcie-root-port,id=spare" appliance 1
 }
 
 page() {
@@ -69,7 +69,7 @@ commands() {
 has_driver() { inside test -e /sys/module/virtio_scsi; }
 hotplug() {
     ! has_driver || because "the driver is loaded without its device" || return
-    monitor 'device_add virtio-scsi-pci,bus=slot'
+    monitor 'device_add virtio-scsi-pci,bus=spare'
     within 120 has_driver || because "the driver is not loaded: $(inside dmesg | tail -n 5)"
 }
 
