@@ -104,8 +104,8 @@ button() {
     within 120 has_button || because "no process reads the button" || return
     monitor system_powerdown
     within 180 test -e "$run/node1/exit" || because "the machine stays on" || return
-    shows 'the power button was pressed' || because "it does not say why it went down" || return
-    [ "$(grep -ac 'gossip is off' "$run/node1/console.log")" -ge 3 ] || because "its units were not stopped"
+    [[ $(<"$run/node1/console.log") == *'the power button was pressed'*'gossip is down'*'Power down'* ]] ||
+        because "it does not shut down in order: $(tail -n 5 "$run/node1/console.log")"
 }
 
 check disk first
