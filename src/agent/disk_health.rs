@@ -5,6 +5,7 @@ use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
 
+use super::appliance_status;
 use super::paths::Paths;
 
 /// A disk with less free space counts as full: ext4 returns ENOSPC before its last block is used.
@@ -12,11 +13,8 @@ const MIN_FREE_BYTES: u64 = 1 << 20;
 
 /// Returns why this machine cannot store its data, with a remedy; `None` if it can, or if it is not a disk appliance.
 pub fn trouble(paths: &Paths) -> Option<String> {
-    if let Ok(cause) = fs::read_to_string(paths.in_memory()) {
-        return Some(format!("this machine runs from memory, without k3s, and stores nothing: {}", cause.trim()));
-    }
-    if !paths.disks().exists() {
-        return None;
+    if let Some(cause) = appliance_status::read(paths)?.in_memory {
+        return Some(format!("this machine runs from memory, without k3s, and stores nothing: {cause}"));
     }
     if has_failed(paths) {
         return Some(
@@ -48,12 +46,12 @@ fn has_failed(paths: &Paths) -> bool {
 /// Returns why a missing identity must not be regenerated, with a remedy; `None` if the disk is new, or if this is not
 /// a disk appliance. A new identity under the old name would keep the old one out of the cluster.
 pub fn lost_identity(paths: &Paths) -> Option<String> {
-    if let Ok(cause) = fs::read_to_string(paths.in_memory()) {
-        return Some(cause.trim().to_owned());
+    if let Some(cause) = appliance_status::read(paths)?.in_memory {
+        return Some(cause);
     }
     // e2fsck deletes a damaged file, and moves the files of a damaged directory to lost+found.
     let found = fs::read_dir(paths.resolve(Path::new("/var/lost+found"))).is_ok_and(|mut files| files.next().is_some());
-    (paths.disks().exists() && (found || paths.address_json().exists())).then(|| {
+    (found || paths.address_json().exists()).then(|| {
         "this disk has been used before; put the file back from a backup or from /var/lost+found, or make a new node: \
          'rm -rf /var/lost+found/* /var/lib/cluster-os/address.json', or write clusteros.img anew"
             .to_owned()
@@ -66,6 +64,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{lost_identity, trouble};
+    use crate::agent::appliance_status;
     use crate::agent::paths::Paths;
 
     fn root(name: &str) -> PathBuf {
@@ -80,7 +79,7 @@ mod tests {
             fs::write(root.join(path), text).unwrap();
         };
         let fails = || trouble(&Paths::new(root.clone())).is_some_and(|text| text.contains("cannot be written"));
-        write("run/disks", "/dev/sda\n");
+        write("run/appliance/status.json", "{}");
         write("proc/mounts", "/dev/sdb1 /var/more ext4 rw 0 0\n/dev/sda3 /var ext4 rw 0 0\n");
         write("sys/fs/ext4/sda3/errors_count", "0\n");
         assert!(fails());
@@ -101,13 +100,13 @@ mod tests {
         for trace in [paths.address_json(), root.join("var/lost+found/#12")] {
             fs::write(&trace, "").unwrap();
             assert_eq!((lost_identity(&paths), trouble(&paths)), (None, None), "a container");
-            fs::write(paths.disks(), "/dev/sda\n").unwrap();
+            appliance_status::update(&paths, |_| {}).unwrap();
             assert!(lost_identity(&paths).is_some_and(|text| text.contains("used before")));
             fs::remove_file(trace).unwrap();
             assert_eq!(lost_identity(&paths), None);
-            fs::remove_file(paths.disks()).unwrap();
+            fs::remove_file(paths.appliance_json()).unwrap();
         }
-        fs::write(paths.in_memory(), "/dev/sda is read-only\n").unwrap();
+        appliance_status::update(&paths, |status| status.in_memory = Some("/dev/sda is read-only".to_owned())).unwrap();
         assert_eq!(lost_identity(&paths).as_deref(), Some("/dev/sda is read-only"));
         assert!(trouble(&paths).is_some_and(|text| text.ends_with("stores nothing: /dev/sda is read-only")));
         fs::remove_dir_all(root).unwrap();

@@ -133,7 +133,7 @@ fn run(line: Invocation) -> Result<(), Failure> {
         "config" if args.has("--ssh-keys") => config_check::check(paths, Query::SshKeys),
         "config" if args.has("--password-hash") => config_check::check(paths, Query::PasswordHash),
         "config" => config_check::check(paths, Query::Summary),
-        "install" => install::install(&args.operands, args.has("--erase")),
+        "install" => install::install(paths, &args.operands, args.has("--erase")),
         "network" => network::network(paths, args.has("--dhcp")),
         "wg0" => wg::command(paths, args.has("--down"), args.has("--userspace")),
         "k3s" if args.has("--down") => k3s::down(paths),

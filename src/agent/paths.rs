@@ -74,9 +74,10 @@ impl Paths {
         self.root.join("run/cluster-os/firewall.json")
     }
 
-    /// The status document of a disk appliance.
+    /// The status document of a disk appliance. PID 1 empties `/run/cluster-os` when it starts, so nothing that the
+    /// boot writes can be there.
     pub fn appliance_json(&self) -> PathBuf {
-        self.root.join("run/cluster-os/appliance.json")
+        self.root.join("run/appliance/status.json")
     }
 
     /// Contains the device of the ESP, if this machine is a disk appliance. `/init` writes it.

@@ -1,6 +1,20 @@
 //! The decisions of a machine that boots from `clusteros.img`. The module is pure: [`crate::applianced`] performs them.
 
+#[cfg(feature = "appliance")]
+pub mod action;
+#[cfg(feature = "appliance")]
+pub mod boot;
 pub mod console;
+#[cfg(feature = "appliance")]
+pub mod facts;
+#[cfg(feature = "appliance")]
+pub mod fat;
+#[cfg(feature = "appliance")]
+pub mod gpt;
+#[cfg(feature = "appliance")]
+pub mod install;
 pub mod kernel_log;
+#[cfg(feature = "appliance")]
+pub mod layout;
 pub mod power;
 pub mod status;

@@ -1,4 +1,4 @@
-//! The status document of a machine, `/run/cluster-os/appliance.json`. The boot creates it, and each part of
+//! The status document of a machine, `/run/appliance/status.json`. The boot creates it, and each part of
 //! `applianced` updates its own fields. The console, `node-agent status` and `upgrade --all` read it.
 
 use std::path::PathBuf;

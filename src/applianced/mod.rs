@@ -1,7 +1,11 @@
 //! `applianced`: performs the decisions of [`crate::appliance`] on a machine that boots from `clusteros.img`. It is
 //! `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
 
-// BOOT
+mod boot;
+mod config_shim;
+mod drivers;
+mod install;
+mod storage;
 
 // CONFIG
 
@@ -51,7 +55,11 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
     let _ = paths;
     match words {
-        // BOOT
+        // The kernel passes the words of its command line that it does not know.
+        ["init", ..] => boot::init(paths),
+        ["boot"] => boot::prepare(paths, false),
+        ["boot", "--after-crash"] => boot::prepare(paths, true),
+        ["install", arguments @ ..] => install::install(paths, arguments),
 
         // CONFIG
         ["screen"] => console::screen::run(paths),

@@ -9,6 +9,8 @@ mod capability;
 pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod descriptor;
+#[cfg(feature = "appliance")]
+pub(crate) mod device;
 #[cfg(target_arch = "x86_64")]
 pub(crate) mod early_start;
 pub(crate) mod exec_attributes;

@@ -1,0 +1,91 @@
+//! What the boot and the install ask `applianced` to do. Only [`Action::Flush`] and [`Action::Sync`] make a write
+//! durable: until then a power cut may keep any part of the writes.
+
+use std::path::PathBuf;
+
+use super::facts::{Disk, Marker};
+use super::gpt::{self, Copy};
+use super::layout::Table;
+
+/// The next step of a state machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step<T> {
+    /// The caller performs these actions in order, up to the first that fails, and then reads the facts again.
+    Perform(Vec<Action>),
+    /// The state machine has ended.
+    Done(T),
+}
+
+/// One operation on the machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Shows what happens next.
+    Announce(String),
+    /// Waits 100 ms, and loads the drivers of the devices that have appeared.
+    AwaitDevices,
+    /// Writes bytes to a disk, at this offset.
+    Write(PathBuf, u64, Vec<u8>),
+    /// Copies ranges from the first disk to the second.
+    CopyRanges(PathBuf, PathBuf, Vec<Range>),
+    /// Makes all writes to a disk durable.
+    Flush(PathBuf),
+    /// Has the kernel read the partition table of a disk again. No partition of it may be in use.
+    RereadPartitions(PathBuf),
+    /// Creates an ext4 file system on a partition.
+    Format(PathBuf),
+    /// Checks the file system of a partition, and repairs what needs no decision.
+    Check(PathBuf),
+    /// Mounts a data partition. Markers and data are those of this partition from now on.
+    Mount(PathBuf),
+    /// Mounts a data partition without writing to it, not even its journal.
+    MountReadOnly(PathBuf),
+    /// Grows the mounted file system to the size of its partition.
+    Resize(PathBuf),
+    /// Unmounts the data partition.
+    Unmount,
+    /// Moves the mounted data partition to `/var`.
+    MoveToVar,
+    /// Copies the node's files from the mounted data partition to the `/var` in memory.
+    CopyNodeToMemory,
+    /// Copies the mounted data, without the markers, to the empty file system on a partition.
+    CopyData(PathBuf),
+    /// Creates or replaces a marker.
+    WriteMarker(Marker, String),
+    /// Renames the first marker to the second.
+    RenameMarker(Marker, Marker),
+    /// Deletes a marker, if it exists.
+    RemoveMarker(Marker),
+    /// Overwrites the files with the node's secrets on the mounted data partition.
+    OverwriteSecrets,
+    /// Deletes all of the mounted data but [`Marker::Installed`] and [`Marker::Machine`].
+    DeleteData,
+    /// Makes all changes to the mounted data partition durable.
+    Sync,
+}
+
+/// Bytes to copy from one disk to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    /// The offset on the source.
+    pub from: u64,
+    /// The offset on the target.
+    pub to: u64,
+    /// The length.
+    pub bytes: u64,
+}
+
+/// The actions that replace the partition table of a disk. The copy that is in use is written last, so one copy is
+/// whole at every moment.
+pub fn write_table(disk: &Disk, table: &Table) -> Result<Vec<Action>, String> {
+    let order = match disk.gpt {
+        Some((_, Copy::Backup)) => [Copy::Primary, Copy::Backup],
+        Some((_, Copy::Primary)) | None => [Copy::Backup, Copy::Primary],
+    };
+    let mut actions = Vec::new();
+    for copy in order {
+        let writes = gpt::encode(copy, disk.sectors, table)?;
+        actions.extend(writes.into_iter().map(|(offset, bytes)| Action::Write(disk.path.clone(), offset, bytes)));
+        actions.push(Action::Flush(disk.path.clone()));
+    }
+    Ok(actions)
+}

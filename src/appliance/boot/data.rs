@@ -1,0 +1,170 @@
+//! The part of the boot that creates, repairs, grows and mounts the data partition of one disk.
+
+use super::{Boot, Outcome};
+use crate::appliance::action::{Action, Step, write_table};
+use crate::appliance::facts::{DataArea, Disk, Facts};
+use crate::appliance::gpt::Copy;
+use crate::appliance::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
+use crate::appliance::status::{Problem, Subsystem};
+
+/// The partition grows if the disk has more unused sectors than these behind it.
+const MIN_GROWTH_SECTORS: u64 = 4096;
+/// The file system grows if its partition is larger by more than this. ext4 leaves out a last group that is smaller.
+const MIN_GROWTH_BYTES: u64 = 8 << 20;
+
+/// The step whose result the state machine expects.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Phase {
+    RestoreTable,
+    AddPartition,
+    Format,
+    Check,
+    Grow,
+    Mount,
+    Resize,
+}
+
+impl Boot {
+    /// Begins to prepare the data partition of `disk`, which has the node unless its markers say otherwise.
+    pub(super) fn prepare_data(&mut self, disk: &Disk) -> Step<Outcome> {
+        self.node_disk = Some(disk.path.clone());
+        let name = disk.path.display();
+        if let Some(cause) = self.read_only_cause.clone() {
+            return self.run_from_memory(disk, cause);
+        }
+        if disk.is_read_only {
+            let advice = "slide its switch; if it has none, it is worn out: copy it to a new one";
+            return self.run_from_memory(disk, format!("{name} is read-only: {advice}"));
+        }
+        match &disk.gpt {
+            // The kernel has then found no partitions.
+            Some((table, Copy::Backup)) => {
+                let news = format!("restoring the GPT of {name} from its backup");
+                self.change_table(disk, Some(table.clone()), Phase::RestoreTable, news)
+            }
+            _ => self.find_partition(disk),
+        }
+    }
+
+    pub(super) fn advance_data(&mut self, facts: &Facts, phase: Phase, result: Result<(), String>) -> Step<Outcome> {
+        let disk = match self.node_disk(facts) {
+            Ok(disk) => disk,
+            Err(end) => return end,
+        };
+        let data = disk.partition_path(DATA);
+        let (name, data_name) = (disk.path.display(), data.display());
+        match (phase, result) {
+            (Phase::RestoreTable, Ok(())) => self.find_partition(disk),
+            (Phase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
+            (Phase::RestoreTable | Phase::AddPartition | Phase::Format, Err(cause)) => self.fail_table(disk, &cause),
+            (Phase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
+            (Phase::Format, Ok(())) => self.step(Phase::Check, vec![Action::Check(data)]),
+            (Phase::Check, Ok(())) => self.grow(disk),
+            (Phase::Check, Err(cause)) => {
+                let advice = format!("'e2fsck -f {data_name}' may repair it, in a shell here or on another machine");
+                self.run_from_memory(disk, format!("the data on {data_name} is damaged: {cause}; {advice}"))
+            }
+            (Phase::Grow, result) => {
+                if let Err(cause) = result {
+                    self.warn(format!("unable to give the data all of {name}: {cause}; the next boot tries again"));
+                }
+                self.step(Phase::Mount, vec![Action::Mount(data)])
+            }
+            (Phase::Mount, Ok(())) => match (disk.data_area, disk.partition(DATA)) {
+                (DataArea::Ext4(bytes), Some(partition))
+                    if partition.bytes().saturating_sub(bytes) <= MIN_GROWTH_BYTES =>
+                {
+                    self.follow_node(facts, disk)
+                }
+                _ => self.step(Phase::Resize, vec![Action::Resize(data)]),
+            },
+            (Phase::Mount, Err(cause)) => self
+                .run_from_memory(disk, format!("unable to mount the data on {data_name}: {cause}; 'dmesg' shows more")),
+            (Phase::Resize, result) => {
+                if let Err(cause) = result {
+                    self.warn(format!(
+                        "unable to give the data all of {data_name}: {cause}; the next boot tries again"
+                    ));
+                }
+                self.follow_node(facts, disk)
+            }
+        }
+    }
+
+    fn step(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
+        self.perform(super::Phase::Data(phase), actions)
+    }
+
+    fn warn(&mut self, text: String) {
+        self.problems.push(Problem::warning(Subsystem::Disk, text));
+    }
+
+    fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {
+        let Some(table) = disk.table() else { return self.fail_table(disk, "it has lost its GPT") };
+        let (name, data) = (disk.path.display(), disk.partition_path(DATA));
+        let is_unused = table.get(ESP).is_some_and(|esp| esp.guid.is_of_image()) || disk.data_area == DataArea::Blank;
+        match table.get(DATA) {
+            // Every disk from one image has the same GUIDs, also if the owner has changed them in the image.
+            None if is_unused => {
+                let table = table.with_guids(&self.guids).with_data(disk.sectors, self.guids.data, UNFORMATTED_NAME);
+                self.change_table(disk, table, Phase::AddPartition, format!("making the partition for data on {name}"))
+            }
+            // A partition editor deletes only the entry. The file system with the identity is still there.
+            None => {
+                self.warn(format!("the partition for data was missing in the GPT of {name}: it is added again"));
+                let table = table.with_data(disk.sectors, self.guids.data, DATA_NAME);
+                self.change_table(disk, table, Phase::AddPartition, format!("repairing the GPT of {name}"))
+            }
+            Some(partition) if partition.name == DATA_NAME => self.step(Phase::Check, vec![Action::Check(data)]),
+            Some(partition) if partition.name == UNFORMATTED_NAME => {
+                let mut named = table.clone();
+                named.partitions.entry(DATA).and_modify(|partition| DATA_NAME.clone_into(&mut partition.name));
+                match write_table(disk, &named) {
+                    Ok(rename) => {
+                        let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
+                        self.step(Phase::Format, [format, rename].concat())
+                    }
+                    Err(cause) => self.fail_table(disk, &cause),
+                }
+            }
+            Some(_) => {
+                let cause = format!("{} is there, and is not named {DATA_NAME}", data.display());
+                let advice = "give it that name again if it has this node's data, or else delete it";
+                self.run_from_memory(disk, format!("unable to make a partition for data: {cause}; {advice}"))
+            }
+        }
+    }
+
+    /// Writes `table`, which is `None` if the data partition does not fit.
+    fn change_table(&mut self, disk: &Disk, table: Option<Table>, phase: Phase, news: String) -> Step<Outcome> {
+        let table = table.ok_or_else(|| "there is no space after the partition config".to_owned());
+        match table.and_then(|table| write_table(disk, &table)) {
+            Ok(writes) => {
+                let reread = vec![Action::RereadPartitions(disk.path.clone())];
+                self.step(phase, [vec![Action::Announce(news)], writes, reread].concat())
+            }
+            Err(cause) => self.fail_table(disk, &cause),
+        }
+    }
+
+    fn fail_table(&mut self, disk: &Disk, cause: &str) -> Step<Outcome> {
+        let (name, advice) = (disk.path.display(), "use a working disk of at least 1 GB");
+        self.run_from_memory(disk, format!("unable to make a partition for data on {name}: {cause}; {advice}"))
+    }
+
+    /// Gives the data partition the space of a disk that has grown.
+    fn grow(&mut self, disk: &Disk) -> Step<Outcome> {
+        let grown = disk.table().and_then(|table| {
+            let data = table.get(DATA)?;
+            let gain = table.data_limit(disk.sectors)?.saturating_sub(data.end);
+            table.with_data(disk.sectors, data.guid, DATA_NAME).filter(|_| gain > MIN_GROWTH_SECTORS)
+        });
+        match grown.and_then(|table| write_table(disk, &table).ok()) {
+            Some(writes) => {
+                let news = Action::Announce("the disk has more space than before: the data takes it".to_owned());
+                self.step(Phase::Grow, [vec![news], writes, vec![Action::RereadPartitions(disk.path.clone())]].concat())
+            }
+            None => self.step(Phase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The boot of a machine up to a mounted `/var`, as a state machine. It finds the disk, prepares the data partition
+//! (`data`), and completes an install (`relocation`). Every state on the disk from which a power cut can leave it is a
+//! valid start. If the data cannot be used, the machine runs from memory, and never replaces the node's identity.
+
+mod data;
+mod relocation;
+
+use std::path::PathBuf;
+
+use super::action::{Action, Step};
+use super::facts::{Disk, Facts, Marker};
+use super::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
+use super::status::{Disks, Problem};
+
+/// How often the boot waits 100 ms for its own disk.
+const MAX_DISK_WAITS: u32 = 300;
+/// How often the first boot waits 100 ms for another disk from the same image, which may be on a slow bus.
+const TWIN_WAITS: u32 = 50;
+
+/// What the boot loader has told the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loader {
+    /// The PARTUUID of the ESP from which it was started. A label would also fit a second disk.
+    pub esp: Option<Guid>,
+    /// Whether it counts this boot as an attempt of a new image.
+    pub is_trial: bool,
+}
+
+/// How the boot ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The data partition is mounted on `/var`.
+    OnDisk,
+    /// `/var` stays in memory, for this reason.
+    InMemory(String),
+    /// The machine must reboot, for this reason. A new image that lacks a driver then uses up a boot attempt, instead
+    /// of running as no node.
+    Reboot(String),
+}
+
+/// The step whose result the state machine expects.
+#[derive(Clone, Debug)]
+enum Phase {
+    FindDisk { waits: u32 },
+    AwaitTwin { waits: u32 },
+    Data(data::Phase),
+    Relocation(relocation::Phase),
+    MoveToVar,
+    MountReadOnly { cause: String },
+    Ending(Outcome),
+}
+
+/// The state of a boot.
+#[derive(Clone, Debug)]
+pub struct Boot {
+    loader: Loader,
+    guids: NewGuids,
+    phase: Phase,
+    /// The disk from which the firmware has booted.
+    boot_disk: Option<PathBuf>,
+    /// The disk that has the node, as far as the boot knows by now.
+    node_disk: Option<PathBuf>,
+    /// Why the data partition must not be written to.
+    read_only_cause: Option<String>,
+    problems: Vec<Problem>,
+}
+
+impl Boot {
+    /// A boot that has done nothing yet.
+    pub const fn new(loader: Loader, guids: NewGuids) -> Boot {
+        let phase = Phase::FindDisk { waits: 0 };
+        Boot { loader, guids, phase, boot_disk: None, node_disk: None, read_only_cause: None, problems: Vec::new() }
+    }
+
+    /// Makes the boot run from memory for this reason, without a write to any disk.
+    pub fn without_writes(self, cause: String) -> Boot {
+        Boot { read_only_cause: Some(cause), ..self }
+    }
+
+    /// Takes the result of the previous step, which is `Ok` at first, and returns the next step.
+    pub fn next(&mut self, facts: &Facts, result: Result<(), String>) -> Step<Outcome> {
+        match self.phase.clone() {
+            Phase::FindDisk { waits } => self.find_disk(facts, waits),
+            Phase::AwaitTwin { waits } if waits < TWIN_WAITS => {
+                self.perform(Phase::AwaitTwin { waits: waits + 1 }, vec![Action::AwaitDevices])
+            }
+            Phase::AwaitTwin { .. } => self.choose_disk(facts),
+            Phase::Data(phase) => self.advance_data(facts, phase, result),
+            Phase::Relocation(phase) => self.advance_relocation(facts, phase, result),
+            Phase::MoveToVar => match result {
+                Ok(()) => Step::Done(Outcome::OnDisk),
+                Err(cause) => self.end_in_memory(format!("unable to mount /var: {cause}"), vec![Action::Unmount]),
+            },
+            Phase::MountReadOnly { cause } if result.is_err() => Step::Done(Outcome::InMemory(cause)),
+            Phase::MountReadOnly { .. } if facts.markers.contains_key(&Marker::Installed) => {
+                let stick = self.node_disk.clone().unwrap_or_default();
+                let cause = format!(
+                    "this node has moved from {} to another disk: take the stick out, and reboot",
+                    stick.display()
+                );
+                self.end_in_memory(cause, vec![Action::Unmount])
+            }
+            Phase::MountReadOnly { cause } => {
+                self.end_in_memory(cause, vec![Action::CopyNodeToMemory, Action::Unmount])
+            }
+            Phase::Ending(outcome) => Step::Done(outcome),
+        }
+    }
+
+    /// The machine's own disks, once they are found.
+    pub fn disks(&self) -> Option<Disks> {
+        let (boot, node) = (self.boot_disk.clone()?, self.node_disk.clone()?);
+        let [esp, config, data] = [ESP, CONFIG, DATA].map(|number| partition_path(&node, number));
+        Some(Disks { boot, node, esp, config, data })
+    }
+
+    /// What the owner should know, besides the outcome.
+    pub fn problems(&self) -> &[Problem] {
+        &self.problems
+    }
+
+    fn perform(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
+        self.phase = phase;
+        Step::Perform(actions)
+    }
+
+    fn find_disk(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
+        match facts.disks_with(ESP, self.loader.esp).first() {
+            None if self.loader.esp.is_some() && waits < MAX_DISK_WAITS => {
+                self.perform(Phase::FindDisk { waits: waits + 1 }, vec![Action::AwaitDevices])
+            }
+            Some(_) if facts.has_slow_bus && self.loader.esp.is_some_and(Guid::is_of_image) => {
+                self.perform(Phase::AwaitTwin { waits: 1 }, vec![Action::AwaitDevices])
+            }
+            _ => self.choose_disk(facts),
+        }
+    }
+
+    fn choose_disk(&mut self, facts: &Facts) -> Step<Outcome> {
+        let cause = match facts.disks_with(ESP, self.loader.esp).as_slice() {
+            [disk] => {
+                self.boot_disk = Some(disk.path.clone());
+                return self.prepare_data(disk);
+            }
+            [] => "unable to find the disk that this machine has booted from: plug it into another port".to_owned(),
+            twins => {
+                let names: Vec<_> = twins.iter().map(|disk| disk.path.display().to_string()).collect();
+                let advice = match self.loader.esp.is_some_and(Guid::is_of_image) {
+                    true => "are new disks from clusteros.img: take one out for the first boot",
+                    false => "are copies of one disk: take one out, and write it anew from clusteros.img",
+                };
+                format!("{} {advice}", names.join(" and "))
+            }
+        };
+        self.end_in_memory(cause, Vec::new())
+    }
+
+    /// Gives up on writing to the data partition. The node stays the same if its files can be read.
+    fn run_from_memory(&mut self, disk: &Disk, cause: String) -> Step<Outcome> {
+        if self.loader.is_trial {
+            return Step::Done(Outcome::Reboot(cause));
+        }
+        self.perform(Phase::MountReadOnly { cause }, vec![Action::MountReadOnly(disk.partition_path(DATA))])
+    }
+
+    /// Ends the boot without the data partition, after these actions.
+    fn end_in_memory(&mut self, cause: String, actions: Vec<Action>) -> Step<Outcome> {
+        let outcome = if self.loader.is_trial { Outcome::Reboot(cause) } else { Outcome::InMemory(cause) };
+        self.perform(Phase::Ending(outcome), actions)
+    }
+
+    /// The disk with the node, or the end of the boot if it has vanished.
+    fn node_disk<'a>(&mut self, facts: &'a Facts) -> Result<&'a Disk, Step<Outcome>> {
+        let path = self.node_disk.clone().unwrap_or_default();
+        let cause = || format!("{} has vanished during the boot: check its cable and its port", path.display());
+        facts.disk(&path).ok_or_else(|| self.end_in_memory(cause(), Vec::new()))
+    }
+}

@@ -1,0 +1,179 @@
+//! The part of the boot that moves the node from a stick to the disk that `node-agent install` has prepared.
+//!
+//! Renaming one marker is the commit: a power cut before it leaves the node on the stick, and one after it on the disk.
+//! The disk becomes bootable only after the commit, and the stick is emptied only after that. So there is always exactly
+//! one place from which the node can run.
+
+use std::path::PathBuf;
+
+use super::{Boot, Outcome};
+use crate::appliance::action::{Action, Range, Step};
+use crate::appliance::facts::{Disk, Facts, Marker};
+use crate::appliance::layout::{DATA, ESP, SECTOR_BYTES};
+use crate::appliance::status::{Problem, Subsystem};
+
+/// How often the boot waits 100 ms for the other disk, which may need another driver.
+const MAX_TARGET_WAITS: u32 = 150;
+
+/// The step whose result the state machine expects. The path is that of the target disk.
+#[derive(Clone, Debug)]
+pub(super) enum Phase {
+    FindTarget { waits: u32 },
+    Copy(PathBuf),
+    Commit(PathBuf),
+    MakeBootable(PathBuf),
+    EmptyStick(PathBuf),
+    LeaveStick(PathBuf),
+    StayOnStick,
+    ForgetInstall,
+}
+
+impl Boot {
+    /// Continues with the disk that has the node. The data partition of `disk` is mounted.
+    pub(super) fn follow_node(&mut self, facts: &Facts, disk: &Disk) -> Step<Outcome> {
+        if self.boot_disk.as_ref() == Some(&disk.path) {
+            return self.find_target(facts, 0);
+        }
+        if facts.markers.contains_key(&Marker::Installed) {
+            let cause = format!("this node has moved on from {}: take the stick out, and reboot", disk.path.display());
+            return self.end_in_memory(cause, vec![Action::Unmount]);
+        }
+        self.use_mounted_data()
+    }
+
+    pub(super) fn advance_relocation(
+        &mut self,
+        facts: &Facts,
+        phase: Phase,
+        result: Result<(), String>,
+    ) -> Step<Outcome> {
+        match (phase, result) {
+            (Phase::FindTarget { waits }, _) => self.find_target(facts, waits),
+            (Phase::Copy(target), Ok(())) => {
+                let commit = vec![Action::RenameMarker(Marker::Prepared, Marker::Installed), Action::Sync];
+                self.relocate(Phase::Commit(target), commit)
+            }
+            (Phase::Copy(target), Err(cause)) => self.abandon(&target, &cause),
+            (Phase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
+            // The next boot may find either name. Until then neither copy of the node may change.
+            (Phase::Commit(target), Err(cause)) => {
+                let target = target.display();
+                let cause = format!("unable to move this node to {target}: the stick has failed: {cause}; reboot");
+                self.end_in_memory(cause, vec![Action::CopyNodeToMemory, Action::Unmount])
+            }
+            (Phase::MakeBootable(target), Ok(())) => self.empty_stick(facts, target),
+            (Phase::MakeBootable(target), Err(cause)) => {
+                let name = target.display();
+                self.notify(format!("this node is on {name} now, which does not boot: {cause}; leave the stick in"));
+                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+            }
+            (Phase::EmptyStick(target), result) => {
+                if let Err(cause) = result {
+                    self.notify(format!(
+                        "the stick may still have this node's private key: {cause}; overwrite all of it"
+                    ));
+                }
+                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+            }
+            (Phase::LeaveStick(target), _) => {
+                self.node_disk = Some(target);
+                self.node_disk(facts).map_or_else(|end| end, |disk| self.prepare_data(disk))
+            }
+            (Phase::StayOnStick, _) | (Phase::ForgetInstall, Ok(())) => self.use_mounted_data(),
+            (Phase::ForgetInstall, Err(cause)) => {
+                let cause =
+                    format!("unable to make a new node on this stick: {cause}; write it anew from clusteros.img");
+                self.end_in_memory(cause, vec![Action::Unmount])
+            }
+        }
+    }
+
+    fn relocate(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
+        self.perform(super::Phase::Relocation(phase), actions)
+    }
+
+    fn notify(&mut self, text: String) {
+        self.problems.push(Problem::warning(Subsystem::Install, text));
+    }
+
+    fn use_mounted_data(&mut self) -> Step<Outcome> {
+        self.perform(super::Phase::MoveToVar, vec![Action::MoveToVar])
+    }
+
+    fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
+        let pending = [Marker::Installed, Marker::Prepared].into_iter().find(|one| facts.markers.contains_key(one));
+        let Some(marker) = pending else { return self.use_mounted_data() };
+        let mut targets = facts.disks_with(DATA, facts.named_by(marker));
+        targets.retain(|disk| Some(&disk.path) != self.boot_disk.as_ref());
+        match (marker, targets.as_slice()) {
+            (_, []) if waits < MAX_TARGET_WAITS => {
+                self.relocate(Phase::FindTarget { waits: waits + 1 }, vec![Action::AwaitDevices])
+            }
+            // The stick is an earlier copy of the one that has completed this install.
+            (Marker::Prepared, [target]) if target.is_bootable => self.abandon(&target.path, "it has a node already"),
+            (Marker::Prepared, [target]) => self.copy(facts, target),
+            (Marker::Prepared, _) => {
+                self.notify(
+                    "the disk to install on is missing: this node stays on the stick until it is back".to_owned(),
+                );
+                self.use_mounted_data()
+            }
+            (_, [target]) if target.is_bootable => self.empty_stick(facts, target.path.clone()),
+            (_, [target]) => self.make_bootable(facts, target),
+            (_, []) if !facts.has_state && !is_same_machine(facts) => {
+                let forget = [Marker::Installed, Marker::Machine].map(Action::RemoveMarker);
+                self.relocate(Phase::ForgetInstall, [forget.as_slice(), &[Action::Sync]].concat())
+            }
+            _ => {
+                let cause = "this node was moved to a disk that is missing: put it back, and boot from this stick once \
+                             more; for a new node, write the stick anew from clusteros.img";
+                self.end_in_memory(cause.to_owned(), vec![Action::Unmount])
+            }
+        }
+    }
+
+    fn copy(&mut self, facts: &Facts, target: &Disk) -> Step<Outcome> {
+        let actions = vec![
+            Action::Announce(format!("moving this node to {}", target.path.display())),
+            Action::Format(target.partition_path(DATA)),
+            Action::CopyData(target.partition_path(DATA)),
+            Action::Flush(target.path.clone()),
+            Action::WriteMarker(Marker::Machine, facts.machine_ids.iter().map(|id| format!("{id}\n")).collect()),
+            Action::Sync,
+        ];
+        self.relocate(Phase::Copy(target.path.clone()), actions)
+    }
+
+    /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
+    fn abandon(&mut self, target: &std::path::Path, cause: &str) -> Step<Outcome> {
+        self.notify(format!("unable to move this node to {}: {cause}; it stays on the stick", target.display()));
+        self.relocate(Phase::StayOnStick, vec![Action::RenameMarker(Marker::Prepared, Marker::Failed), Action::Sync])
+    }
+
+    fn make_bootable(&mut self, facts: &Facts, target: &Disk) -> Step<Outcome> {
+        let stick = match self.node_disk(facts) {
+            Ok(stick) => stick,
+            Err(end) => return end,
+        };
+        let sector = stick.partition(ESP).zip(target.partition(ESP));
+        let sector = sector.map(|(from, to)| Range { from: from.offset(), to: to.offset(), bytes: SECTOR_BYTES });
+        let copy = Action::CopyRanges(stick.path.clone(), target.path.clone(), sector.into_iter().collect());
+        self.relocate(Phase::MakeBootable(target.path.clone()), vec![copy, Action::Flush(target.path.clone())])
+    }
+
+    fn empty_stick(&mut self, facts: &Facts, target: PathBuf) -> Step<Outcome> {
+        if !facts.has_state {
+            return self.relocate(Phase::LeaveStick(target), vec![Action::Unmount]);
+        }
+        // The stick keeps its copy if the one on the disk cannot be read. Deleted files could not be overwritten.
+        let check = Action::Check(crate::appliance::layout::partition_path(&target, DATA));
+        let actions = vec![check, Action::OverwriteSecrets, Action::Sync, Action::DeleteData, Action::Sync];
+        self.relocate(Phase::EmptyStick(target), actions)
+    }
+}
+
+/// Whether this is the machine on which the stick has installed its node. In any other the stick becomes a new node.
+fn is_same_machine(facts: &Facts) -> bool {
+    let stored = facts.markers.get(&Marker::Machine).map_or("", String::as_str);
+    stored.lines().any(|line| facts.machine_ids.iter().any(|id| id == line))
+}

@@ -1,0 +1,231 @@
+//! `node-agent install` as a state machine: it gives another disk the partitions of this one, and copies the ESP and
+//! `config`. The next boot moves the node there. Until then the disk lacks the boot sector of its ESP, and does not boot.
+
+use std::fmt::{self, Display, Formatter};
+use std::ops;
+use std::path::PathBuf;
+
+use super::action::{Action, Range, Step, write_table};
+use super::facts::{Disk, Facts, Marker};
+use super::layout::{CONFIG, DATA, DATA_NAME, ESP, Guid, NewGuids, SECTOR_BYTES, Table};
+
+/// The data partition must hold twice the present data, and this much more.
+const SPARE_BYTES: u64 = 64 << 20;
+/// Signatures of file systems, RAID and LVM are within this distance of the ends of a disk or partition.
+const SIGNATURE_BYTES: u64 = 1 << 20;
+
+/// An install that the owner has asked for, with what only the install needs to know.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The disk that has the node.
+    pub source: PathBuf,
+    /// The disk to install on.
+    pub target: PathBuf,
+    /// Whether the owner allows its data to be overwritten.
+    pub erase: bool,
+    /// What is on the target, such as `ext4` or `partitions`; `None` if it is empty.
+    pub contents: Option<String>,
+    /// The size of the target's logical sectors.
+    pub sector_bytes: u64,
+    /// Whether the target or one of its partitions is mounted, or is a part of another device.
+    pub is_in_use: bool,
+    /// The bytes in use on `/var`.
+    pub data_bytes: u64,
+    /// The used byte ranges of the source's ESP; `None` if all of it must be copied.
+    pub esp_ranges: Option<Vec<ops::Range<u64>>>,
+}
+
+/// Why the node stays where it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The source has no valid partition table any more.
+    SourceDamaged(PathBuf),
+    /// The target has vanished.
+    NoDisk(PathBuf),
+    /// The target has sectors of this size.
+    SectorSize(PathBuf, u64),
+    /// The target is read-only.
+    ReadOnly(PathBuf),
+    /// The target is in use.
+    InUse(PathBuf),
+    /// The target has these contents, and the owner has not allowed their loss.
+    HasData(PathBuf, String),
+    /// The target is smaller than this number of bytes.
+    TooSmall(PathBuf, u64),
+    /// An earlier move to the target has failed.
+    FailedBefore(PathBuf),
+    /// The target is prepared, but the last boot did not find it.
+    AlreadyPrepared(PathBuf),
+    /// A write to this disk or directory has failed.
+    Unwritable(PathBuf, String),
+}
+
+impl Display for Refusal {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Refusal::SourceDamaged(disk) => write!(f, "the GPT of {} cannot be read; reboot", disk.display()),
+            Refusal::NoDisk(disk) => write!(f, "{} has vanished; check its cable", disk.display()),
+            Refusal::SectorSize(disk, bytes) => {
+                write!(f, "{} has sectors of {bytes} bytes, and only 512 are supported", disk.display())
+            }
+            Refusal::ReadOnly(disk) => write!(f, "{} is read-only", disk.display()),
+            Refusal::InUse(disk) => write!(f, "{} is in use; unmount it", disk.display()),
+            Refusal::HasData(disk, contents) => {
+                write!(f, "{0} has data ({contents}); to overwrite it: node-agent install {0} --erase", disk.display())
+            }
+            Refusal::TooSmall(disk, bytes) => {
+                write!(f, "{} is too small: {} GB are needed", disk.display(), bytes.div_ceil(1_000_000_000))
+            }
+            Refusal::FailedBefore(disk) => write!(
+                f,
+                "the last move to {0} has failed, and 'initctl logs kernel' may say why; name another disk, or try \
+                 again: rm /var/{1}; node-agent install {0} --erase",
+                disk.display(),
+                Marker::Failed.file_name()
+            ),
+            Refusal::AlreadyPrepared(disk) => {
+                write!(
+                    f,
+                    "{} is prepared already; 'reboot' moves this node there, if the boot finds it",
+                    disk.display()
+                )
+            }
+            Refusal::Unwritable(path, cause) => {
+                write!(f, "{} cannot be written: {cause}; this node stays where it is", path.display())
+            }
+        }
+    }
+}
+
+/// The step whose result the state machine expects.
+#[derive(Clone, Debug)]
+enum Phase {
+    Start,
+    Mark(Table),
+    Copy(Table),
+    Commit,
+}
+
+/// The state of an install.
+#[derive(Clone, Debug)]
+pub struct Install {
+    request: Request,
+    guids: NewGuids,
+    phase: Phase,
+}
+
+impl Install {
+    /// An install that has done nothing yet.
+    pub const fn new(request: Request, guids: NewGuids) -> Install {
+        Install { request, guids, phase: Phase::Start }
+    }
+
+    /// Takes the result of the previous step, which is `Ok` at first, and returns the next step. After `Done(Ok(()))`
+    /// the caller reboots the machine.
+    pub fn next(&mut self, facts: &Facts, result: Result<(), String>) -> Step<Result<(), Refusal>> {
+        match self.advance(facts, result) {
+            Ok(Some((phase, actions))) => {
+                self.phase = phase;
+                Step::Perform(actions)
+            }
+            Ok(None) => Step::Done(Ok(())),
+            Err(refusal) => Step::Done(Err(refusal)),
+        }
+    }
+
+    fn advance(&self, facts: &Facts, result: Result<(), String>) -> Result<Option<(Phase, Vec<Action>)>, Refusal> {
+        let Request { source, target, .. } = &self.request;
+        let unwritable = |cause: String| Refusal::Unwritable(target.clone(), cause);
+        result.map_err(|cause| match self.phase {
+            Phase::Copy(_) => unwritable(cause),
+            Phase::Start | Phase::Mark(_) | Phase::Commit => Refusal::Unwritable("/var".into(), cause),
+        })?;
+        let disk = facts.disk(target).ok_or_else(|| Refusal::NoDisk(target.clone()))?;
+        Ok(match &self.phase {
+            Phase::Start => {
+                let own = facts.disk(source).and_then(Disk::table);
+                let table = self.table(facts, disk, own.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
+                // Rewriting the marker could leave it empty, and the disk would then count as another's.
+                let mark = match is_named(facts, Marker::Preparing, disk) {
+                    true => Vec::new(),
+                    false => {
+                        vec![Action::WriteMarker(Marker::Preparing, format!("{}\n", self.guids.data)), Action::Sync]
+                    }
+                };
+                Some((Phase::Mark(table), mark))
+            }
+            Phase::Mark(table) => {
+                Some((Phase::Copy(table.clone()), self.copy(facts, disk, table).map_err(unwritable)?))
+            }
+            // The boot would not find such a disk, and a unit would install again after each reboot.
+            Phase::Copy(table) if disk.table() != Some(table) => {
+                return Err(unwritable("it does not keep what is written to it".to_owned()));
+            }
+            Phase::Copy(_) => {
+                let commit = Action::RenameMarker(Marker::Preparing, Marker::Prepared);
+                Some((Phase::Commit, vec![commit, Action::Sync]))
+            }
+            Phase::Commit => None,
+        })
+    }
+
+    /// The partition table for the target, if the node can be installed there.
+    fn table(&self, facts: &Facts, disk: &Disk, own: &Table) -> Result<Table, Refusal> {
+        let (request, path) = (&self.request, || disk.path.clone());
+        let is_resumed = is_named(facts, Marker::Preparing, disk);
+        match &request.contents {
+            _ if request.sector_bytes != SECTOR_BYTES => return Err(Refusal::SectorSize(path(), request.sector_bytes)),
+            _ if disk.is_read_only => return Err(Refusal::ReadOnly(path())),
+            _ if request.is_in_use => return Err(Refusal::InUse(path())),
+            _ if is_named(facts, Marker::Failed, disk) => return Err(Refusal::FailedBefore(path())),
+            _ if is_named(facts, Marker::Prepared, disk) => return Err(Refusal::AlreadyPrepared(path())),
+            Some(contents) if !request.erase && !is_resumed => return Err(Refusal::HasData(path(), contents.clone())),
+            _ => {}
+        }
+        let mut table = own.with_guids(&self.guids);
+        table.partitions.retain(|number, _| [ESP, CONFIG].contains(number));
+        let guid: Guid = facts.named_by(Marker::Preparing).filter(|_| is_resumed).unwrap_or(self.guids.data);
+        let start = table.data_start().ok_or_else(|| Refusal::SourceDamaged(request.source.clone()))?;
+        let needed = request.data_bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
+        let fits = |table: &Table| table.get(DATA).is_some_and(|data| data.bytes() >= needed);
+        let too_small = || Refusal::TooSmall(path(), start.saturating_mul(SECTOR_BYTES).saturating_add(needed));
+        table.with_data(disk.sectors, guid, DATA_NAME).filter(fits).ok_or_else(too_small)
+    }
+
+    /// The actions that partition the target and copy the image and the configuration to it.
+    fn copy(&self, facts: &Facts, disk: &Disk, table: &Table) -> Result<Vec<Action>, String> {
+        let (Some(esp), Some(config), Some(data)) = (table.get(ESP), table.get(CONFIG), table.get(DATA)) else {
+            return Err("this machine's own disk lacks a partition".to_owned());
+        };
+        let zero = |offset: u64, bytes: u64| Action::Write(disk.path.clone(), offset, vec![0; bytes as usize]);
+        let flush = || Action::Flush(disk.path.clone());
+        // An older image on the target must stop booting before any of it is overwritten.
+        let mut actions = vec![zero(esp.offset(), SECTOR_BYTES), flush()];
+        if is_named(facts, Marker::Preparing, disk) {
+            actions.extend(write_table(disk, table)?);
+        } else {
+            let end = disk.sectors.saturating_mul(SECTOR_BYTES).saturating_sub(SIGNATURE_BYTES);
+            actions.extend([0, data.offset(), end].map(|offset| zero(offset, SIGNATURE_BYTES)));
+            actions.push(flush());
+            actions.extend(write_table(&Disk { gpt: None, ..disk.clone() }, table)?);
+        }
+        let used = self.request.esp_ranges.clone().unwrap_or_else(|| vec![ops::Range { start: 0, end: esp.bytes() }]);
+        let used = used.iter().map(|range| (esp, range.start.max(SECTOR_BYTES), range.end.min(esp.bytes())));
+        let ranges = used.chain([(config, 0, config.bytes())]).map(|(partition, start, end)| {
+            let offset = partition.offset().saturating_add(start);
+            Range { from: offset, to: offset, bytes: end.saturating_sub(start) }
+        });
+        actions.extend([
+            Action::RereadPartitions(disk.path.clone()),
+            Action::Announce(format!("copying the image to {}", disk.path.display())),
+            Action::CopyRanges(self.request.source.clone(), disk.path.clone(), ranges.collect()),
+            flush(),
+        ]);
+        Ok(actions)
+    }
+}
+
+/// Whether a marker names the data partition of `disk`.
+fn is_named(facts: &Facts, marker: Marker, disk: &Disk) -> bool {
+    disk.partition(DATA).is_some_and(|data| Some(data.guid) == facts.named_by(marker))
+}

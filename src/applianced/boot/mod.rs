@@ -1,0 +1,94 @@
+//! `/init`: the first process of a machine. The kernel panics if it exits, so it does little itself. A child prepares
+//! the machine (`prepare`), and this process watches it (`guard`), and then becomes `clusteros-init`.
+
+mod guard;
+mod prepare;
+mod watchdog;
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use nix::mount::{MsFlags, mount};
+
+use super::storage::Display;
+use crate::agent::paths::Paths;
+use crate::agent::{EXIT_USAGE, Failure, appliance_status};
+use crate::appliance::status::{Problem, Subsystem};
+use crate::logging::reason;
+pub use prepare::prepare;
+
+/// This program.
+const PROGRAM: &str = "/usr/bin/applianced";
+
+/// Boots the machine. Returns only if `clusteros-init` cannot be executed.
+pub fn init(paths: &Paths) -> Result<(), Failure> {
+    if std::process::id() != 1 {
+        return Err(Failure { code: EXIT_USAGE, text: "unable to boot: only the kernel starts /init".to_owned() });
+    }
+    if let Err(errno) = move_root() {
+        Display::Boot.show("warning", &format!("unable to move the root: {}; no pod can start", errno.desc()));
+    }
+    mount_kernel_file_systems();
+    // The console is the serial port. Without this line the screen would be empty until the unit `screen` runs.
+    Display::write_to_screen("This machine is starting. That may take a minute.\n");
+    // Until the child has mounted /var, nothing may create an identity there.
+    let cause = "the boot has failed before the disk was mounted, and the serial port shows why; reboot";
+    drop(appliance_status::update(paths, |status| status.in_memory = Some(cause.to_owned())));
+    guard::start();
+
+    let console_level = watchdog::ConsoleLevel::read();
+    if !run_child(&["boot"]) && !run_child(&["boot", "--after-crash"]) {
+        let problem =
+            Problem::error(Subsystem::Disk, "the boot has crashed twice, and the serial port shows why; reboot");
+        drop(appliance_status::update(paths, |status| status.problems.push(problem)));
+    }
+    console_level.restore();
+    if Path::new(watchdog::DEVICE).exists() {
+        drop(
+            Command::new(PROGRAM)
+                .args(["watchdog", "--if-disabled"])
+                .env("PATH", "/usr/bin")
+                .stdin(Stdio::null())
+                .spawn(),
+        );
+    }
+
+    let status = appliance_status::read(paths).unwrap_or_default();
+    let mut pid1 = Command::new("/usr/bin/clusteros-init");
+    // Without its data a server would begin a second cluster, and the images of pods would fill the memory.
+    if status.runs_k3s || status.in_memory.is_some() {
+        pid1.env("NODE_K3S_ENABLED", status.in_memory.is_none().to_string());
+    }
+    let error = pid1.env("PATH", "/usr/bin").exec();
+    Err(Failure::internal(format!("unable to execute clusteros-init: {}; the machine reboots", reason(&error))))
+}
+
+/// Runs this program with these arguments. Returns whether it has succeeded.
+fn run_child(arguments: &[&str]) -> bool {
+    Command::new(PROGRAM).args(arguments).env("PATH", "/usr/bin").status().is_ok_and(|status| status.success())
+}
+
+/// Makes the root a mount of its own. Pods cannot start from an initramfs, because `pivot_root` fails there.
+fn move_root() -> nix::Result<()> {
+    mount(Some("/"), "/mnt", None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    nix::unistd::chdir("/mnt")?;
+    let moved =
+        mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>).and_then(|()| nix::unistd::chroot("."));
+    moved.and(nix::unistd::chdir("/"))
+}
+
+/// Mounts these as PID 1 would, which then leaves them as they are.
+fn mount_kernel_file_systems() {
+    let (no_devices, no_programs) = (MsFlags::MS_NODEV, MsFlags::MS_NOEXEC);
+    for (kind, directory, flags, options) in [
+        ("proc", "/proc", no_devices | no_programs, None),
+        ("sysfs", "/sys", no_devices | no_programs, None),
+        ("devtmpfs", "/dev", no_programs, Some("mode=0755")),
+        ("tmpfs", "/run", no_devices, Some("mode=0755")),
+    ] {
+        if let Err(errno) = mount(Some(kind), directory, Some(kind), flags | MsFlags::MS_NOSUID, options) {
+            Display::Boot.show("error", &format!("unable to mount {directory}: {}; booting on", errno.desc()));
+        }
+    }
+}

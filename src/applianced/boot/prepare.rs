@@ -1,0 +1,137 @@
+//! The child of `/init`: loads the drivers, mounts `/var` as [`crate::appliance::boot`] decides, applies the
+//! configuration, and records the result in the status document. The machine boots as far as it can.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::mount::{MsFlags, mount, umount};
+use nix::sys::reboot::{RebootMode, reboot};
+
+use super::watchdog;
+use crate::agent::files::{self, Location};
+use crate::agent::paths::Paths;
+use crate::agent::{Failure, appliance_status};
+use crate::appliance::boot::{Boot, Loader, Outcome};
+use crate::appliance::layout::{CONFIG, Guid};
+use crate::appliance::status::{ApplianceStatus, Problem, Severity, Subsystem};
+use crate::applianced::config_shim as config;
+use crate::applianced::drivers::{Drivers, modprobe};
+use crate::applianced::storage::{self, Display, Storage};
+use crate::logging::reason;
+
+/// The file systems of the boot. ext4 does not name the checksum as a dependency.
+const MODULES: [&str; 6] = ["efivarfs", "crc32c_generic", "ext4", "vfat", "nls_cp437", "nls_ascii"];
+const EFI_VARIABLES: &str = "/sys/firmware/efi/efivars";
+/// The vendor GUID of the variables of the Boot Loader Interface.
+const LOADER_VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+/// Where the data partition is mounted until the boot knows that it has the node.
+const DATA: &str = "/run/data";
+/// How long the reason for a reboot stays on the screen.
+const MESSAGE_TIME: Duration = Duration::from_secs(5);
+
+/// Prepares the machine for PID 1. `is_after_crash` says that an earlier attempt in this boot has crashed.
+pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
+    modprobe(&MODULES);
+    let loader = read_loader();
+    let mut drivers = Drivers::default();
+    drivers.load();
+    watchdog::arm();
+
+    let mut storage = Storage::new(Path::new(DATA), Display::Boot, drivers);
+    let mut status = appliance_status::read(paths).unwrap_or_default();
+    let mut boot = Boot::new(loader, storage::new_guids());
+    if is_after_crash {
+        if loader.is_trial {
+            return Err(give_up("its boot has crashed"));
+        }
+        umount(DATA).unwrap_or_default();
+        boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
+    }
+    // After a crash, /var may be mounted already.
+    if !is_after_crash || status.in_memory.is_some() {
+        let in_memory = match storage.run(|facts, result| boot.next(facts, result)) {
+            Outcome::OnDisk => None,
+            Outcome::InMemory(cause) => Some(cause),
+            Outcome::Reboot(cause) => return Err(give_up(&cause)),
+        };
+        status = ApplianceStatus { disks: boot.disks(), in_memory, is_trial_boot: loader.is_trial, ..status };
+        status.problems.extend_from_slice(boot.problems());
+        if let Some(cause) = &status.in_memory {
+            Display::Boot.show("error", cause);
+            status.problems.push(memory_warning());
+        }
+        store(paths, &status)?;
+    }
+
+    let own = |path: &Path| status.disks.as_ref().is_some_and(|disks| disks.node == path);
+    let others = storage.facts().disks.iter().filter(|disk| !own(&disk.path));
+    let others = others.filter(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
+    let others: Vec<PathBuf> = others.map(|disk| disk.partition_path(CONFIG)).collect();
+    let loaded = config::load_at_boot(paths, status.disks.as_ref(), &others);
+    if loader.is_trial {
+        drop(fs::copy("/usr/libexec/cluster-os/trial.toml", "/etc/cluster-os/units.d/99-trial.toml"));
+    }
+    let generated = generated_name();
+    nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
+    status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
+    status.problems.extend(loaded.problems);
+    for problem in &status.problems {
+        Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.text);
+    }
+    store(paths, &status)?;
+    watchdog::ConsoleLevel::lower();
+    Ok(())
+}
+
+/// Stores the fields of the status that the boot decides.
+fn store(paths: &Paths, status: &ApplianceStatus) -> Result<(), Failure> {
+    let stored = appliance_status::update(paths, |stored| {
+        (stored.disks, stored.in_memory) = (status.disks.clone(), status.in_memory.clone());
+        (stored.is_trial_boot, stored.runs_k3s) = (status.is_trial_boot, status.runs_k3s);
+        stored.problems.clone_from(&status.problems);
+    });
+    stored.map_err(|error| Failure::internal(format!("unable to write the status: {}; booting on", reason(&error))))
+}
+
+/// Reads what the boot loader has left in EFI variables.
+fn read_loader() -> Loader {
+    mount(Some("efivarfs"), EFI_VARIABLES, Some("efivarfs"), MsFlags::MS_RDONLY, None::<&str>).unwrap_or_default();
+    let variable = |name: &str| fs::read(format!("{EFI_VARIABLES}/{name}-{LOADER_VENDOR}")).ok();
+    // Four bytes of attributes precede the text, which is ASCII in UTF-16.
+    let text = |bytes: Vec<u8>| bytes.into_iter().skip(4).filter(|byte| *byte != 0).map(char::from).collect::<String>();
+    let esp = variable("LoaderDevicePartUUID").and_then(|bytes| Guid::parse(&text(bytes)));
+    let loader = Loader { esp, is_trial: variable("LoaderBootCountPath").is_some() };
+    umount(EFI_VARIABLES).unwrap_or_default();
+    loader
+}
+
+/// Reboots a trial boot. Returns only if the kernel refuses.
+fn give_up(cause: &str) -> Failure {
+    Display::Boot.show("error", &format!("this trial boot has failed, and the machine reboots: {cause}"));
+    nix::unistd::sync();
+    std::thread::sleep(MESSAGE_TIME);
+    let Err(errno) = reboot(RebootMode::RB_AUTOBOOT);
+    Failure::internal(format!("unable to reboot: {}; booting on", errno.desc()))
+}
+
+fn memory_warning() -> Problem {
+    let text = match Path::new("/var/lib/cluster-os/identity.json").exists() {
+        true => "this node runs from memory, without k3s: it forgets all changes at shutdown",
+        false => "this machine runs from memory, and is no node: it has no identity, and makes no new one",
+    };
+    Problem::warning(Subsystem::Disk, text)
+}
+
+/// The name that this machine has without `node_name`. Machines of one image need different ones.
+fn generated_name() -> String {
+    let path = Path::new("/var/lib/cluster-os/name");
+    let stored = fs::read_to_string(path).unwrap_or_default();
+    if !stored.trim().is_empty() {
+        return stored.trim().to_owned();
+    }
+    let name = format!("node-{:06x}", storage::new_guids().disk.0 >> 104);
+    // On a full disk the machine has this name until its next boot.
+    drop(files::replace(path, &format!("{name}\n"), false, Location::State));
+    name
+}

@@ -1,0 +1,54 @@
+//! Loads the drivers of the devices that the kernel has found.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// Device classes whose members have an alias, but no bus.
+const CLASSES: [&str; 2] = ["/sys/class/dmi", "/sys/class/input"];
+
+/// The device aliases for which modprobe has run.
+#[derive(Default)]
+pub struct Drivers {
+    tried: BTreeSet<String>,
+}
+
+impl Drivers {
+    /// Loads the drivers of all devices that are new since the last call. A device behind another one appears only once
+    /// that has its driver, so this repeats until none is new.
+    pub fn load(&mut self) {
+        loop {
+            let new: Vec<String> = present_aliases().filter(|alias| self.tried.insert(alias.clone())).collect();
+            if new.is_empty() {
+                return;
+            }
+            modprobe(&new);
+        }
+    }
+}
+
+/// Loads the drivers of all present devices.
+pub fn load_for_present_devices() {
+    Drivers::default().load();
+}
+
+/// Loads modules by name or alias. Most devices have none, so a failure is no error.
+pub fn modprobe(modules: &[impl AsRef<std::ffi::OsStr>]) {
+    let mut command = Command::new("/usr/bin/modprobe");
+    drop(command.args(["-a", "-b", "-q", "--"]).args(modules).stdin(Stdio::null()).stderr(Stdio::null()).status());
+}
+
+/// The alias of each device. An SD card has it in `uevent`, and has no file `modalias`.
+fn present_aliases() -> impl Iterator<Item = String> {
+    let buses = entries(Path::new("/sys/bus")).map(|bus| bus.join("devices"));
+    buses.chain(CLASSES.map(PathBuf::from)).flat_map(|directory| entries(&directory)).filter_map(|device| {
+        let uevent = fs::read(device.join("uevent")).ok()?;
+        String::from_utf8_lossy(&uevent).lines().find_map(|line| line.strip_prefix("MODALIAS=")).map(str::to_owned)
+    })
+}
+
+/// The paths in a directory; none if it cannot be read.
+pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}

@@ -1,0 +1,105 @@
+//! Finds, reads and copies whole disks.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+use super::progress::{Display, Progress};
+use crate::appliance::action::Range;
+use crate::appliance::facts::Disk;
+use crate::appliance::layout::SECTOR_BYTES;
+use crate::applianced::drivers::entries;
+use crate::logging::reason;
+
+/// Block devices with these prefixes are no disks, or none to boot from.
+const NO_DISKS: [&str; 8] = ["loop", "ram", "zram", "sr", "fd", "dm-", "md", "mtd"];
+/// A copy is flushed after each such part, so that its progress is that of the disk.
+const COPY_BYTES: u64 = 4 << 20;
+/// How often, and how far apart, a busy partition table is read again.
+const REREAD_ATTEMPTS: u32 = 20;
+const REREAD_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The kernel's names of the disks that have a medium, sorted. The boot areas of an eMMC are left out.
+pub fn names() -> Vec<String> {
+    let names = entries(Path::new("/sys/block")).filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()));
+    let is_disk = |name: &String| !NO_DISKS.iter().any(|prefix| name.starts_with(prefix)) && !name.contains("boot");
+    let mut names: Vec<String> = names.filter(is_disk).filter(|name| number(name, "size") > 0).collect();
+    names.sort();
+    names
+}
+
+/// An attribute of a disk in sysfs; `None` if it has none of this name.
+pub fn attribute(name: &str, attribute: &str) -> Option<String> {
+    Some(fs::read_to_string(format!("/sys/block/{name}/{attribute}")).ok()?.trim().to_owned())
+}
+
+/// A numeric attribute; 0 if it is missing.
+pub fn number(name: &str, key: &str) -> u64 {
+    attribute(name, key).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Examines the disk with this name; `None` if it cannot be opened.
+pub fn probe(name: &str) -> Option<Disk> {
+    let path = PathBuf::from(format!("/dev/{name}"));
+    let read = reader(&path).ok()?;
+    let is_supported = number(name, "queue/logical_block_size") == SECTOR_BYTES;
+    let read = |offset, length| is_supported.then(|| read(offset, length))?;
+    Some(Disk::probe(path, number(name, "size"), number(name, "ro") != 0, read))
+}
+
+/// A function that reads bytes of a device, given their offset and length.
+pub fn reader(device: &Path) -> io::Result<impl Fn(u64, usize) -> Option<Vec<u8>> + use<>> {
+    let file = open_uncached(device)?;
+    Ok(move |offset, length| {
+        let mut bytes = vec![0; length];
+        file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+    })
+}
+
+/// Opens a device for reading, and drops its page cache. That cache misses what was written through a partition, and
+/// would hide a write that the disk has lost.
+fn open_uncached(device: &Path) -> io::Result<File> {
+    let file = File::open(device)?;
+    for advice in [PosixFadviseAdvice::POSIX_FADV_DONTNEED, PosixFadviseAdvice::POSIX_FADV_RANDOM] {
+        posix_fadvise(&file, 0, 0, advice)?;
+    }
+    Ok(file)
+}
+
+/// Has the kernel read the partition table again. Another program may have a partition open for a moment.
+pub fn reread_partitions(disk: &Path) -> io::Result<()> {
+    let disk = File::open(disk)?;
+    for _ in 1..REREAD_ATTEMPTS {
+        match crate::sys::device::reread_partitions(disk.as_fd()) {
+            Err(Errno::EBUSY) => std::thread::sleep(REREAD_INTERVAL),
+            result => return Ok(result?),
+        }
+    }
+    Ok(crate::sys::device::reread_partitions(disk.as_fd())?)
+}
+
+/// Copies ranges of one disk to another.
+pub fn copy(from: &Path, to: &Path, ranges: &[Range], display: Display) -> io::Result<()> {
+    let unreadable =
+        |error: io::Error| io::Error::other(format!("reading {} has failed: {}", from.display(), reason(&error)));
+    let (source, target) = (open_uncached(from).map_err(unreadable)?, File::options().write(true).open(to)?);
+    let mut progress = Progress::new(display, ranges.iter().map(|range| range.bytes).sum());
+    let (mut buffer, mut copied) = (Vec::new(), 0);
+    for range in ranges {
+        for start in (0..range.bytes).step_by(COPY_BYTES as usize) {
+            buffer.resize(COPY_BYTES.min(range.bytes - start) as usize, 0);
+            source.read_exact_at(&mut buffer, range.from + start).map_err(unreadable)?;
+            target.write_all_at(&buffer, range.to + start)?;
+            target.sync_data()?;
+            copied += buffer.len() as u64;
+            progress.show(copied);
+        }
+    }
+    Ok(())
+}

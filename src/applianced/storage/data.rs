@@ -1,0 +1,221 @@
+//! Reads, copies and deletes the files of a mounted data partition.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+use nix::mount::{MsFlags, umount};
+use nix::sys::statvfs::statvfs;
+
+use super::progress::{Display, Progress};
+use super::{mount_ext4, succeed};
+use crate::appliance::facts::{Facts, Marker};
+use crate::applianced::drivers::entries;
+
+/// The directory of the node's state, below the top of the partition.
+const STATE: &str = "lib/cluster-os";
+/// The file that says that an install has put the node on this disk.
+pub const INSTALLED: &str = "lib/cluster-os/installed";
+/// Where the target of an install is mounted during the copy.
+const TARGET: &str = "/run/target";
+/// A node must not run without these files: it would use an old key, or admit an expelled node.
+const VITAL_FILES: [&str; 3] = ["keyring", "expelled", "membership.json"];
+/// The directories with the keys of the node and of k3s, and whether their subdirectories have some, too.
+const SECRET_DIRECTORIES: [(&str, bool); 3] =
+    [(STATE, true), ("lib/rancher/k3s/server", true), ("lib/rancher/k3s/agent", false)];
+
+fn is_named(path: &Path, name: &str) -> bool {
+    path.file_name().is_some_and(|own| own == name)
+}
+
+/// Reads the markers at the top of `data`, and whether anything else is there.
+pub fn read_markers(data: &Path, facts: &mut Facts) {
+    // A marker that cannot be read still exists, and names no disk.
+    let read = |marker: Marker| {
+        let path = data.join(marker.file_name());
+        path.exists().then(|| (marker, fs::read_to_string(path).unwrap_or_default()))
+    };
+    facts.markers = Marker::ALL.into_iter().filter_map(read).collect();
+    let names = || Marker::ALL.map(Marker::file_name).into_iter().chain(["lost+found"]);
+    facts.has_state = entries(data).any(|path| !names().any(|name| is_named(&path, name)));
+}
+
+/// Creates the directories and links of the image's `/var` that `data` lacks. On a full disk the node runs without them.
+pub fn add_skeleton(image: &Path, data: &Path) {
+    for path in entries(image) {
+        let copy = data.join(path.file_name().unwrap_or_default());
+        if let Ok(target) = fs::read_link(&path) {
+            drop(symlink(target, copy));
+        } else if path.is_dir() {
+            drop(fs::create_dir(&copy));
+            add_skeleton(&path, &copy);
+        }
+    }
+}
+
+/// Copies the node's files from `data` to `var`, which is in memory. If a vital one cannot be read, the machine is left
+/// without the identity, and is no node.
+pub fn copy_node(data: &Path, var: &Path) {
+    let (from, to) = (data.join(STATE), var.join(STATE));
+    let listed: io::Result<Vec<_>> = fs::read_dir(&from).and_then(Iterator::collect);
+    let mut is_whole = listed.is_ok();
+    for path in listed.into_iter().flatten().map(|entry| entry.path()).filter(|path| !is_named(path, "upgrade.part")) {
+        let copy = to.join(path.file_name().unwrap_or_default());
+        if copy_tree(&path, &copy).is_err() {
+            drop(fs::remove_file(copy));
+            is_whole &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
+        }
+    }
+    if !is_whole {
+        drop(fs::remove_file(to.join("identity.json")));
+    }
+}
+
+/// Copies regular files and directories with their modes.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    if metadata.is_file() {
+        fs::copy(from, to)?;
+    } else if metadata.is_dir() {
+        fs::create_dir_all(to)?;
+        fs::set_permissions(to, metadata.permissions())?;
+        entries(from).try_for_each(|path| copy_tree(&path, &to.join(path.file_name().unwrap_or_default())))?;
+    }
+    Ok(())
+}
+
+/// The bytes in use on the file system of `directory`.
+pub fn used_bytes(directory: &Path) -> u64 {
+    statvfs(directory).map_or(0, |stats| stats.blocks().saturating_sub(stats.blocks_free()) * stats.fragment_size())
+}
+
+/// Copies `data` to the empty file system on `device`.
+pub fn copy_to(data: &Path, device: &Path, display: Display) -> io::Result<()> {
+    let target = Path::new(TARGET);
+    mount_ext4(device, target, MsFlags::empty(), "errors=remount-ro")?;
+    let copied = (|| {
+        // A failed write is reported only to a descriptor that was open at the time.
+        let top = File::open(target)?;
+        with_progress(display, data, target, || {
+            // This is GNU cp, which keeps the extended attributes of pods' files.
+            let mut cp = Command::new("/usr/bin/cp");
+            succeed(cp.arg("-a").arg(data.join(".")).arg(target).stdin(Stdio::null()).output()?)
+        })?;
+        let markers = Marker::ALL.map(|marker| target.join(marker.file_name()));
+        markers.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?;
+        fs::create_dir_all(target.join(STATE))?;
+        File::create(target.join(INSTALLED))?;
+        Ok(nix::unistd::syncfs(top)?)
+    })();
+    let unmounted = umount(target);
+    copied.and(unmounted.map_err(io::Error::from))
+}
+
+/// Runs `copy`, and meanwhile shows how much of `from` has arrived in `to`.
+fn with_progress(display: Display, from: &Path, to: &Path, copy: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let (running, ended) = channel::<()>();
+    let (mut progress, empty) = (Progress::new(display, used_bytes(from)), used_bytes(to));
+    std::thread::scope(|scope| {
+        // Without the thread the copy is only silent.
+        drop(std::thread::Builder::new().spawn_scoped(scope, move || {
+            while ended.recv_timeout(Duration::from_secs(5)) == Err(RecvTimeoutError::Timeout) {
+                progress.show(used_bytes(to).saturating_sub(empty));
+            }
+        }));
+        let copied = copy();
+        drop(running);
+        copied
+    })
+}
+
+/// Overwrites the files that have secrets with zeros. ext4 writes them in place, and its journal has no file contents.
+pub fn overwrite_secrets(data: &Path) -> io::Result<()> {
+    SECRET_DIRECTORIES.iter().try_for_each(|(directory, is_recursive)| overwrite(&data.join(directory), *is_recursive))
+}
+
+fn overwrite(directory: &Path, is_recursive: bool) -> io::Result<()> {
+    entries(directory).try_for_each(|path| {
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_file() {
+            let mut file = File::options().write(true).open(path)?;
+            io::copy(&mut io::repeat(0).take(metadata.len()), &mut file)?;
+            file.sync_data()
+        } else if metadata.is_dir() && is_recursive {
+            overwrite(&path, true)
+        } else {
+            Ok(())
+        }
+    })
+}
+
+/// Deletes everything but the markers that say where the node has gone.
+pub fn delete(data: &Path) -> io::Result<()> {
+    let stays = |path: &Path| [Marker::Installed, Marker::Machine].iter().any(|one| is_named(path, one.file_name()));
+    entries(data).filter(|path| !stays(path)).try_for_each(|path| match fs::symlink_metadata(&path)?.is_dir() {
+        true => fs::remove_dir_all(path),
+        false => fs::remove_file(path),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    /// A new directory with these files, each of which contains its own path.
+    fn tree(name: &str, files: &[&str]) -> PathBuf {
+        let root = std::env::temp_dir().join(format!("clusteros-init-data-{}-{name}", std::process::id()));
+        drop(fs::remove_dir_all(&root));
+        for file in files {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), file).unwrap();
+        }
+        root
+    }
+
+    #[test]
+    fn an_emptied_stick_has_no_secret_and_only_its_markers() {
+        let secrets =
+            ["lib/cluster-os/identity.json", "lib/rancher/k3s/server/tls/ca.key", "lib/rancher/k3s/agent/a.key"];
+        let data =
+            tree("stick", &[&secrets[..], &["installed-on", "installed-in", "install-failed", "log/a"]].concat());
+        // Each descriptor keeps the blocks of its file readable after the deletion, as they are on a stick.
+        let open = secrets.map(|file| File::open(data.join(file)).unwrap());
+        let mut facts = Facts::default();
+        read_markers(&data, &mut facts);
+        assert!(facts.has_state);
+        overwrite_secrets(&data).unwrap();
+        delete(&data).unwrap();
+        for (file, name) in open.into_iter().zip(secrets) {
+            assert_eq!(io::read_to_string(file).unwrap(), "\0".repeat(name.len()));
+        }
+        read_markers(&data, &mut facts);
+        assert_eq!(
+            (facts.has_state, facts.markers.into_keys().collect()),
+            (false, vec![Marker::Installed, Marker::Machine])
+        );
+        fs::remove_dir_all(data).unwrap();
+    }
+
+    #[test]
+    fn a_node_in_memory_gets_its_files_but_no_download() {
+        let files =
+            ["identity.json", "keyring", "config/node.yaml", "upgrade.part"].map(|name| format!("data/{STATE}/{name}"));
+        let root = tree("memory", &files.each_ref().map(String::as_str));
+        fs::create_dir_all(root.join("var").join(STATE)).unwrap();
+        copy_node(&root.join("data"), &root.join("var"));
+        let copied = files.each_ref().map(|file| root.join(file.replace("data/", "var/")).exists());
+        assert_eq!(copied, [true, true, true, false]);
+        // A directory in the way makes the copy of the keyring fail.
+        let keyring = root.join("var").join(STATE).join("keyring");
+        fs::remove_file(&keyring).and_then(|()| fs::create_dir(&keyring)).unwrap();
+        copy_node(&root.join("data"), &root.join("var"));
+        assert!(!root.join("var").join(STATE).join("identity.json").exists());
+        fs::remove_dir_all(root).unwrap();
+    }
+}

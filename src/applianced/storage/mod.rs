@@ -1,0 +1,176 @@
+//! Performs the actions of the boot and of the install on the machine's disks, and reads the facts for them.
+
+pub mod block;
+mod data;
+mod progress;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use nix::mount::{MsFlags, mount, umount};
+
+use super::drivers::Drivers;
+use crate::appliance::action::{Action, Step};
+use crate::appliance::facts::{Facts, Marker};
+use crate::appliance::layout::{Guid, NewGuids};
+use crate::logging::reason;
+pub use data::{INSTALLED, used_bytes};
+pub use progress::Display;
+
+/// The length of [`Action::AwaitDevices`].
+const DEVICE_WAIT: Duration = Duration::from_millis(100);
+
+/// The machine's storage.
+pub struct Storage {
+    /// The mount point of the data partition.
+    data: PathBuf,
+    display: Display,
+    drivers: Drivers,
+    facts: Facts,
+}
+
+impl Storage {
+    /// Examines the disks. `data` is where the data partition is or will be mounted.
+    pub fn new(data: &Path, display: Display, drivers: Drivers) -> Storage {
+        let mut storage = Storage { data: data.to_owned(), display, drivers, facts: Facts::default() };
+        storage.read_disks();
+        storage
+    }
+
+    /// The facts as of the last step.
+    pub const fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// Runs a state machine to its end.
+    pub fn run<T>(&mut self, mut next: impl FnMut(&Facts, Result<(), String>) -> Step<T>) -> T {
+        let mut result = Ok(());
+        loop {
+            data::read_markers(&self.data, &mut self.facts);
+            let actions = match next(&self.facts, result) {
+                Step::Perform(actions) => actions,
+                Step::Done(outcome) => return outcome,
+            };
+            result = actions.iter().try_for_each(|action| self.perform(action)).map_err(|error| reason(&error));
+            if actions.iter().any(|action| matches!(action, Action::AwaitDevices | Action::Flush(_))) {
+                self.read_disks();
+            }
+        }
+    }
+
+    fn read_disks(&mut self) {
+        self.facts.disks = block::names().iter().filter_map(|name| block::probe(name)).collect();
+        self.facts.has_slow_bus =
+            ["/sys/bus/usb/devices/usb1", "/sys/class/mmc_host/mmc0"].iter().any(|path| Path::new(path).exists());
+        self.facts.machine_ids = machine_ids();
+    }
+
+    fn perform(&mut self, action: &Action) -> io::Result<()> {
+        let marker = |marker: &Marker| self.data.join(marker.file_name());
+        match action {
+            Action::Announce(text) => self.display.announce(text),
+            Action::AwaitDevices => {
+                std::thread::sleep(DEVICE_WAIT);
+                self.drivers.load();
+            }
+            // The kernel reports a failed write only to a descriptor that was open at the time.
+            Action::Write(disk, offset, bytes) => {
+                let disk = File::options().write(true).open(disk)?;
+                disk.write_all_at(bytes, *offset)?;
+                disk.sync_data()?;
+            }
+            Action::CopyRanges(from, to, ranges) => block::copy(from, to, ranges, self.display)?,
+            Action::Flush(disk) => File::open(disk)?.sync_all()?,
+            Action::RereadPartitions(disk) => block::reread_partitions(disk)?,
+            Action::Format(device) => {
+                succeed(tool("mke2fs", &["-q", "-F", "-t", "ext4", "-m", "1", "-L", "data"], device)?)?
+            }
+            Action::Check(device) => check(device)?,
+            Action::Mount(device) => mount_ext4(device, &self.data, MsFlags::MS_NOATIME, "errors=remount-ro")?,
+            Action::MountReadOnly(device) => mount_ext4(device, &self.data, MsFlags::MS_RDONLY, "noload")?,
+            Action::Resize(device) => succeed(tool("resize2fs", &[], device)?)?,
+            Action::Unmount => umount(&self.data)?,
+            Action::MoveToVar => {
+                data::add_skeleton(Path::new("/var"), &self.data);
+                mount(Some(&self.data), "/var", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
+            }
+            Action::CopyNodeToMemory => data::copy_node(&self.data, Path::new("/var")),
+            Action::CopyData(device) => data::copy_to(&self.data, device, self.display)?,
+            Action::WriteMarker(name, text) => {
+                let mut file = File::create(marker(name))?;
+                file.write_all(text.as_bytes())?;
+                file.sync_all()?;
+            }
+            Action::RenameMarker(from, to) => fs::rename(marker(from), marker(to))?,
+            Action::RemoveMarker(name) => match fs::remove_file(marker(name)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                removed => removed?,
+            },
+            Action::OverwriteSecrets => data::overwrite_secrets(&self.data)?,
+            Action::DeleteData => data::delete(&self.data)?,
+            Action::Sync => nix::unistd::syncfs(File::open(&self.data)?)?,
+        }
+        Ok(())
+    }
+}
+
+/// Random GUIDs. The kernel makes these without waiting for entropy, which a virtual machine may lack for minutes.
+pub fn new_guids() -> NewGuids {
+    let random = |index: u128| {
+        let text = fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap_or_default();
+        let now = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        Guid::parse(&text).unwrap_or_else(|| Guid::from_random(now() << 2 | index))
+    };
+    NewGuids { disk: random(0), esp: random(1), config: random(2), data: random(3) }
+}
+
+/// The addresses of the network cards that are built in; without one, the machine's DMI UUID.
+fn machine_ids() -> Vec<String> {
+    let read = |path: &Path| Some(fs::read_to_string(path).ok()?.trim().to_owned()).filter(|id| !id.is_empty());
+    let is_built_in = |link: &PathBuf| {
+        fs::canonicalize(link.join("device")).is_ok_and(|device| !device.to_string_lossy().contains("/usb"))
+    };
+    let cards = super::drivers::entries(Path::new("/sys/class/net")).filter(is_built_in);
+    let addresses: Vec<String> = cards.filter_map(|link| read(&link.join("address"))).collect();
+    if addresses.is_empty() {
+        read(Path::new("/sys/class/dmi/id/product_uuid")).into_iter().collect()
+    } else {
+        addresses
+    }
+}
+
+fn mount_ext4(device: &Path, directory: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    Ok(mount(Some(device), directory, Some("ext4"), flags, Some(options))?)
+}
+
+/// Runs a program of the image on `path`.
+fn tool(name: &str, arguments: &[&str], path: &Path) -> io::Result<Output> {
+    let output = Command::new(Path::new("/usr/bin").join(name)).args(arguments).arg(path).stdin(Stdio::null()).output();
+    output.map_err(|error| io::Error::other(format!("{name}: {}", reason(&error))))
+}
+
+/// Fails with the last error line of a program that has failed.
+fn succeed(output: Output) -> io::Result<()> {
+    if output.status.success() {
+        return Ok(());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let last = errors.lines().map(str::trim).rfind(|line| !line.is_empty());
+    Err(io::Error::other(last.map_or_else(|| output.status.to_string(), str::to_owned)))
+}
+
+fn check(device: &Path) -> io::Result<()> {
+    let output = tool("e2fsck", &["-p"], device)?;
+    // The exit statuses 1 and 2 mean that all errors are corrected.
+    if matches!(output.status.code(), Some(0..4)) {
+        return Ok(());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let cause = errors.lines().find_map(|line| line.split_once("e2fsck: ")).map(|(_, cause)| cause.trim());
+    Err(io::Error::other(cause.unwrap_or("it has errors").to_owned()))
+}

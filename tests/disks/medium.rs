@@ -1,0 +1,138 @@
+//! A simulated disk: sectors for the partition table, and an abstract ESP, `config` and data partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clusteros_init::appliance::facts::Disk;
+use clusteros_init::appliance::gpt::{self, Copy};
+use clusteros_init::appliance::layout::{CONFIG, ESP, Guid, Partition, Table};
+
+pub const MIB: u64 = 1 << 20;
+/// The offset of the data partition.
+pub const DATA_OFFSET: u64 = 545 * MIB;
+/// The parts of the ESP that are in use, as offsets in it.
+pub const ESP_RANGES: [std::ops::Range<u64>; 2] = [0..40 * MIB, 90 * MIB..120 * MIB];
+/// Offsets that stand for the contents of the ESP and of `config`. A disk boots properly only with all of them.
+pub const IMAGE_PARTS: [u64; 3] = [2 * MIB, 100 * MIB, 520 * MIB];
+/// The node's private key.
+pub const IDENTITY: &str = "lib/identity";
+
+/// What is on a disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Medium {
+    pub bytes: u64,
+    /// The sectors that are not zero.
+    sectors: BTreeMap<u64, Vec<u8>>,
+    /// Those of [`IMAGE_PARTS`] that it has.
+    pub image: BTreeSet<u64>,
+    /// The size of the file system, if it has a superblock.
+    pub superblock: Option<u64>,
+    /// Whether the rest of the file system is there.
+    pub is_formatted: bool,
+    pub files: BTreeMap<String, String>,
+    /// The contents of deleted files, which stay in the free blocks.
+    pub freed: BTreeSet<String>,
+}
+
+/// A change that a power cut keeps or loses as a whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Write {
+    Sector(u64, Vec<u8>),
+    ImagePart(u64),
+    Superblock(Option<u64>),
+    /// mke2fs destroys the old file system.
+    Discard,
+    /// mke2fs writes the groups and the journal.
+    Groups,
+    Create(String),
+    /// The contents of a file, which are lost if the file does not exist.
+    Content(String, String),
+    Rename(String, String),
+    Delete(String),
+}
+
+impl Medium {
+    pub fn empty(bytes: u64) -> Medium {
+        Medium { bytes, ..Medium::default() }
+    }
+
+    /// `clusteros.img` on a disk of this size. The backup GPT is where the image ends, not where the disk does.
+    pub fn from_image(bytes: u64, guids: u128) -> Medium {
+        let partition = |index: u128, start: u64, end: u64, name: &str| {
+            let (kind, guid) = (Guid(index), Guid(guids + index));
+            Partition { kind, guid, start: start * 2048, end: end * 2048, attributes: 0, name: name.to_owned() }
+        };
+        let partitions = [(ESP, partition(1, 1, 513, "esp")), (CONFIG, partition(2, 513, 545, "config"))].into();
+        let mut medium = Medium { image: IMAGE_PARTS.into(), ..Medium::empty(900 * MIB) };
+        medium.set_table(&Table { guid: Guid(guids), partitions });
+        medium.apply(&Write::Sector(2048, vec![0xeb; 512]));
+        Medium { bytes, ..medium }
+    }
+
+    /// Writes both copies of a partition table.
+    pub fn set_table(&mut self, table: &Table) {
+        for copy in [Copy::Primary, Copy::Backup] {
+            for (offset, bytes) in gpt::encode(copy, self.bytes / 512, table).expect("a valid table") {
+                self.writes(offset, &bytes).iter().for_each(|write| self.apply(write));
+            }
+        }
+    }
+
+    /// Splits a write into the changes that it makes.
+    pub fn writes(&self, offset: u64, bytes: &[u8]) -> Vec<Write> {
+        let start = offset / 512 * 512;
+        let length = (offset + bytes.len() as u64).next_multiple_of(512) - start;
+        let old = self.read_sectors(start, length as usize);
+        let mut new = old.clone();
+        new[(offset - start) as usize..][..bytes.len()].copy_from_slice(bytes);
+        let sectors = (start / 512..).zip(new.chunks(512).zip(old.chunks(512)));
+        let changed =
+            sectors.filter(|(_, (new, old))| new != old).map(|(sector, (new, _))| Write::Sector(sector, new.to_vec()));
+        let wiped = (start..start + length).contains(&DATA_OFFSET).then_some(Write::Superblock(None));
+        changed.chain(wiped).collect()
+    }
+
+    pub fn apply(&mut self, write: &Write) {
+        match write.clone() {
+            Write::Sector(sector, bytes) if bytes == [0; 512] => drop(self.sectors.remove(&sector)),
+            Write::Sector(sector, bytes) => drop(self.sectors.insert(sector, bytes)),
+            Write::ImagePart(offset) => drop(self.image.insert(offset)),
+            Write::Superblock(bytes) => self.superblock = bytes,
+            Write::Discard => (self.is_formatted, self.files) = (false, BTreeMap::new()),
+            Write::Groups => (self.is_formatted, self.files) = (true, BTreeMap::new()),
+            Write::Create(name) => drop(self.files.insert(name, String::new())),
+            Write::Content(name, text) => drop(self.files.entry(name).and_modify(|old| *old = text)),
+            Write::Rename(from, to) => {
+                let moved = self.files.remove(&from);
+                self.files.extend(moved.map(|text| (to, text)));
+            }
+            Write::Delete(name) => self.freed.extend(self.files.remove(&name)),
+        }
+    }
+
+    fn read_sectors(&self, offset: u64, length: usize) -> Vec<u8> {
+        let mut bytes = vec![0; length];
+        for (sector, content) in self.sectors.range(offset / 512..(offset + length as u64) / 512) {
+            bytes[(sector * 512 - offset) as usize..][..512].copy_from_slice(content);
+        }
+        bytes
+    }
+
+    pub fn read(&self, offset: u64, length: usize) -> Option<Vec<u8>> {
+        let mut bytes = self.read_sectors(offset, length);
+        if let Some(size) = self.superblock.filter(|_| offset == DATA_OFFSET) {
+            bytes[1024 + 0x4..][..4].copy_from_slice(&u32::try_from(size / 4096).expect("a small disk").to_le_bytes());
+            bytes[1024 + 0x18] = 2;
+            bytes[1024 + 0x38..][..2].copy_from_slice(&0xef53_u16.to_le_bytes());
+        }
+        (offset + length as u64 <= self.bytes).then_some(bytes)
+    }
+
+    pub fn probe(&self, path: &str) -> Disk {
+        Disk::probe(path.into(), self.bytes / 512, false, |offset, length| self.read(offset, length))
+    }
+
+    /// Whether this text is anywhere on the disk.
+    pub fn leaks(&self, secret: &str) -> bool {
+        self.files.values().chain(&self.freed).any(|text| text == secret)
+    }
+}
