@@ -1,5 +1,6 @@
 //! Stores the time on disk, so that a host without a working RTC does not boot with a time in the past. Otherwise the
-//! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet.
+//! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet. Also records
+//! where the clock has its time from, which decides what it is worth among the clocks of the peers.
 
 use std::env;
 use std::io::{self, ErrorKind};
@@ -8,14 +9,16 @@ use std::time::Duration;
 use log::{info, warn};
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::files::{self, Location};
 use super::node;
 use super::paths::Paths;
+use crate::cluster::clocks::{ESTABLISHED_SECS, Reading, Source};
 use crate::cluster::reconciler::CLOCK_STEP_SECS;
 use crate::mesh::peers::Observed;
-use crate::sys::clock::{MIN_UNIX_SECONDS, local};
+use crate::sys::clock::{MIN_UNIX_SECONDS, is_synchronized, local};
 use crate::sys::process;
 
 /// Interval between writes of the time: short enough to lose little at a power failure, long enough to spare flash
@@ -24,6 +27,86 @@ const STORE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
 const MAX_SECS_AFTER_BUILD: u64 = 10 * 31_556_952;
+
+/// The largest difference between two local times, which is the largest error of a hardware clock that runs in one.
+const MAX_ZONE_SECS: u64 = 26 * 3600;
+
+/// The last step of the clock in this boot: the content of `/run/cluster-os/clock.json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct LastStep {
+    /// Where the new time came from.
+    source: Source,
+    /// The boot time according to the clock after the step, in seconds since 1970.
+    boot_time: u64,
+    /// The time that was set.
+    to: u64,
+    /// How far [`restore`] has set the clock ahead of a hardware clock that may be right.
+    lead_secs: u64,
+}
+
+impl LastStep {
+    /// Reads the step; `None` if there was none, or if another program has set the clock since.
+    fn read(paths: &Paths) -> Option<LastStep> {
+        let step: LastStep = serde_json::from_str(&files::read(&paths.clock_json()).ok()??).ok()?;
+        // openntpd slews the clock, which has no effect on the boot time.
+        (step.boot_time.abs_diff(boot_time()) < CLOCK_STEP_SECS).then_some(step)
+    }
+
+    fn write(paths: &Paths, source: Source, lead_secs: u64) {
+        let (path, step) =
+            (paths.clock_json(), LastStep { source, boot_time: boot_time(), to: node::now(), lead_secs });
+        let text = serde_json::to_string(&step).map_err(io::Error::from);
+        if let Err(error) = text.and_then(|text| files::replace(&path, &text, false, Location::Run)) {
+            warn!("unable to write {}: {error}; the peers take this clock for a hardware clock", path.display());
+        }
+    }
+
+    /// The time to store when the clock shows `now`. If the hardware clock is right, the stored time was wrong. It then
+    /// waits for the hardware clock to catch up, or every later boot would inherit the error.
+    fn time_to_store(self, now: u64) -> u64 {
+        now.saturating_sub(self.lead_secs).max(self.to.min(now))
+    }
+}
+
+fn boot_time() -> u64 {
+    node::now().saturating_sub(node::since_boot())
+}
+
+/// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; 0 for one that cannot.
+fn lead_secs(from: u64, to: u64, built: Option<u64>) -> u64 {
+    let lead = to.saturating_sub(from);
+    if from >= built.unwrap_or(MIN_UNIX_SECONDS) && lead <= MAX_ZONE_SECS { lead } else { 0 }
+}
+
+/// The present state of this host's clock.
+pub fn reading(paths: &Paths) -> Reading {
+    let recorded = LastStep::read(paths).map_or(Source::Hardware, |step| step.source);
+    let (source, now) = (if is_synchronized() { Source::Server } else { recorded }, node::clocks());
+    Reading { unix_ms: now.unix_ms, source, is_established: node::since_boot() >= ESTABLISHED_SECS }
+}
+
+/// Sets the clock to `to_ms` since 1970, also back. Fails for a time that cannot be the present one.
+pub fn step(to_ms: u64) -> io::Result<()> {
+    if to_ms / 1000 < built().unwrap_or(MIN_UNIX_SECONDS) {
+        return Err(io::Error::other("that is before this program was built"));
+    }
+    check_plausible(to_ms / 1000, built()).map_err(io::Error::other)?;
+    set_clock(Duration::from_millis(to_ms))
+}
+
+/// Records that the clock has just been set from `source`. The stored time is replaced at once: if it is ahead, the
+/// next boot would return to it.
+pub fn record_step(paths: &Paths, source: Source) {
+    LastStep::write(paths, source, 0);
+    TimeStore::new(paths).write();
+}
+
+/// Records that no time server keeps the clock right any more.
+pub fn lose_server(paths: &Paths) {
+    if LastStep::read(paths).is_some_and(|step| step.source == Source::Server) {
+        LastStep::write(paths, Source::Hardware, 0);
+    }
+}
 
 /// Corrects handshake times after the clock was set forward. The kernel stores the time that the clock showed at the
 /// handshake, so live sessions would look expired.
@@ -86,6 +169,7 @@ impl TimeStore {
     /// Writes the present time, unless the clock is implausible. Only the first failure is logged.
     fn write(&mut self) {
         let (path, now) = (self.paths.clock(), node::now());
+        let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
         if check_plausible(now, built()).is_err() {
             return;
         }
@@ -103,6 +187,10 @@ impl TimeStore {
 /// Sets the host's clock forward to the stored time or to the build time of this program, whichever is later. Never
 /// sets it back. A failure is only logged: the other nodes recreate their peer when this node returns.
 pub fn restore(paths: &Paths) {
+    // The unit `time` may have been faster, and knows better.
+    if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
+        return;
+    }
     let path = paths.clock();
     let stored = files::read(&path).map_err(|error| error.to_string());
     let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
@@ -112,8 +200,11 @@ pub fn restore(paths: &Paths) {
     let now = node::now();
     let Some((to, why)) = correction_target(now, stored, built()) else { return };
     let (from, then) = (date(now), date(to));
-    match set_clock(to) {
-        Ok(()) => info!("the clock was behind: it is set forward from {from} to {then}, {why}"),
+    match set_clock(Duration::from_secs(to)) {
+        Ok(()) => {
+            info!("the clock was behind: it is set forward from {from} to {then}, {why}");
+            LastStep::write(paths, Source::Guess, lead_secs(now, to, built()));
+        }
         Err(cause) => warn!(
             "unable to set the clock forward from {from} to {then}, {why}: {cause}; set it on the host, or other nodes may not hear this one \
              at once"
@@ -156,21 +247,20 @@ fn built() -> Option<u64> {
     option_env!("SOURCE_TIME").and_then(|text| text.parse().ok())
 }
 
-/// Sets the clock forward. Fails in a container: its clock belongs to the host and to all other containers.
-fn set_clock(to: u64) -> io::Result<()> {
+/// Sets the clock. Fails in a container: its clock belongs to the host and to all other containers.
+fn set_clock(to: Duration) -> io::Result<()> {
     let initial = process::is_in_initial_namespace("self").unwrap_or(false);
     if !initial || env::var_os("container").is_some() {
         return Err(io::Error::other("this is a container, and the clock is its host's"));
     }
-    let to = TimeSpec::new(i64::try_from(to).unwrap_or(i64::MAX), 0);
-    clock_settime(ClockId::CLOCK_REALTIME, to).map_err(|errno| match errno {
+    clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::from_duration(to)).map_err(|errno| match errno {
         nix::Error::EPERM => io::Error::new(ErrorKind::PermissionDenied, "permission denied (CAP_SYS_TIME is missing)"),
         errno => errno.into(),
     })
 }
 
 /// Formats a time as local date and time, for log messages.
-fn date(time: u64) -> String {
+pub fn date(time: u64) -> String {
     let [year, month, day, hour, minute, second] = local(i64::try_from(time).unwrap_or(i64::MAX));
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
 }
@@ -178,7 +268,8 @@ fn date(time: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::{
-        HandshakeTimeCorrection, MAX_SECS_AFTER_BUILD, MIN_UNIX_SECONDS, check_plausible, correction_target, read, text,
+        HandshakeTimeCorrection, LastStep, MAX_SECS_AFTER_BUILD, MIN_UNIX_SECONDS, Source, check_plausible,
+        correction_target, lead_secs, read, text,
     };
     use crate::mesh::peers::{Observed, ObservedPeer, WgKey};
     use crate::mesh::{Psk, endpoints};
@@ -202,6 +293,26 @@ mod tests {
         }
         // A host without a hardware clock starts in 1970.
         assert_eq!(correction_target(0, Some(NOW), Some(NOW - DAY)), Some((NOW, up)));
+    }
+
+    /// Reboots a host once a day, which takes a minute, and returns the error of its clock at each boot.
+    fn errors_at_boot(mut stored: u64, hardware_clock: impl Fn(u64) -> u64) -> Vec<i64> {
+        let built = Some(NOW - DAY);
+        let boot = |real: u64| {
+            let from = hardware_clock(real);
+            let to = correction_target(from, Some(stored), built).map_or(from, |(to, _)| to);
+            let step = LastStep { source: Source::Guess, boot_time: to, to, lead_secs: lead_secs(from, to, built) };
+            stored = step.time_to_store(to + DAY - 60);
+            to.cast_signed() - real.cast_signed()
+        };
+        (0..3).map(|day| NOW + day * DAY).map(boot).collect()
+    }
+
+    #[test]
+    fn a_stored_time_that_is_hours_ahead_is_not_inherited_for_good() {
+        assert_eq!(errors_at_boot(NOW + 7200, |real| real), [7200, 0, 0]);
+        // Without a hardware clock only the downtime is lost.
+        assert_eq!(errors_at_boot(NOW, |_| 0), [0, -60, -120]);
     }
 
     #[test]

@@ -13,11 +13,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use self::outputs::Outputs;
+use super::file_watch::FileWatch;
 use super::gossip_diagnostics::{self, Reasons};
 use super::interface::Interface;
 use super::membership::{self, Performer};
 use super::node::{self, Node};
 use super::paths::Paths;
+use super::peer_clocks::Responder;
 use super::wg::{self, Changes, Mode, Settings};
 use super::{Failure, clock, expelled, gossip, init, k3s, keyring, runtime, seeds, serf_config, underlay, upgrade};
 use crate::cluster::Reconciler;
@@ -66,7 +68,8 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     // The capacity of one gives backpressure: memberships are not read faster than the loop handles them.
     let (sender, mut events) = mpsc::channel(1);
     let interface = node.config.networking.interface.clone();
-    let mut files = keyring::Watch::new(&paths.keyring());
+    let mut files = FileWatch::new(&[paths.keyring(), paths.expelled(), paths.k3s_tag()]);
+    let mut clock_steps = FileWatch::new(&[paths.clock_json()]);
     let _firewall = super::firewall::Watcher::spawn(paths, node);
     let mut agent = Agent::new(paths, node, &interface, setup, sender);
     let mut follower = tokio::spawn(gossip::follow(agent.own(), agent.events.clone()));
@@ -96,6 +99,8 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 Event::LinkChanged
             }
             () = files.changed() => Event::FilesChanged,
+            // After a step of the clock the times of the device's handshakes are wrong.
+            () = clock_steps.changed() => Event::LinkChanged,
             (key, endpoint) = agent.link.answered() => Event::ProbeAnswered(key, endpoint),
             Ok(()) = reasons.changed() => Event::Wake,
             () = sleep(left) => Event::Wake,
@@ -130,6 +135,7 @@ struct Agent<'a> {
     /// Whether `k3s::follow_address` has run since this mesh address is on the link.
     k3s_follows: bool,
     clock: clock::TimeStore,
+    time_requests: Responder,
     outputs: Outputs,
 }
 
@@ -160,6 +166,7 @@ impl<'a> Agent<'a> {
             changes: None,
             k3s_follows: false,
             clock: clock::TimeStore::new(paths),
+            time_requests: Responder::default(),
             outputs: Outputs::default(),
         }
     }
@@ -285,6 +292,7 @@ impl<'a> Agent<'a> {
         let (key, known) = (self.reconciler.local().record.key, self.reconciler.last_observed());
         let observed = self.link.check(&self.settings, key, known).await?;
         self.clock.store_if_due();
+        self.time_requests.listen(self.paths, self.node.address, self.node.subnet).await;
         self.check_overlap().await;
         if !std::mem::replace(&mut self.k3s_follows, true) {
             k3s::follow_address(self.paths, &self.node.config, &self.node.name, self.node.address);

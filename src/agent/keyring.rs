@@ -2,16 +2,11 @@
 //! the file from the configured key. Later only gossip writes it: on request of this node's `node-agent start`, or for
 //! a Serf key operation from any node.
 
-use std::future::pending;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use log::{info, warn};
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe::Receiver;
 use zeroize::Zeroizing;
 
 use super::files::{self, Location};
@@ -177,45 +172,6 @@ impl Reader {
                     self.last_error = failure.text;
                 }
                 None
-            }
-        }
-    }
-}
-
-/// Watches for changes of the keyring, of the list of expelled identities, and of this node's k3s tag.
-pub struct Watch(Option<Receiver>);
-
-impl Watch {
-    /// Watches the directory of `path`. If that fails, [`Watch::changed`] never returns, and the files are only read
-    /// once a minute.
-    pub fn new(path: &Path) -> Watch {
-        let watch = || -> std::io::Result<Receiver> {
-            let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-            // Serf writes the file in place, gossipd replaces it.
-            let directory = path.parent().unwrap_or(Path::new("/"));
-            inotify.add_watch(directory, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
-            Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)
-        };
-        let message = |error: &_| warn!("unable to watch {}: {error}; polling every minute instead", path.display());
-        Watch(watch().inspect_err(message).ok())
-    }
-
-    /// Returns when one of the files has changed. Never returns if watching has failed.
-    pub async fn changed(&mut self) {
-        let Some(events) = &mut self.0 else { return pending().await };
-        loop {
-            // Each inotify event ends with the NUL-terminated file name.
-            let mut text = [0; 4096];
-            match events.read(&mut text).await {
-                Ok(length) if length > 0 => {
-                    let has = |text: &[u8], name: &[u8]| text.windows(name.len()).any(|part| part == name);
-                    let ours =
-                        |text: &[u8]| has(text, b"keyring\0") || has(text, b"expelled\0") || has(text, b"k3s-tag\0");
-                    if text.get(..length).is_some_and(ours) {
-                        return;
-                    }
-                }
-                _ => return pending().await,
             }
         }
     }

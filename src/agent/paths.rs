@@ -115,14 +115,19 @@ impl Paths {
         self.root.join("etc/hosts")
     }
 
-    /// The name servers that node.yaml names, as lines of resolv.conf.
-    pub fn dns(&self) -> PathBuf {
-        self.root.join("run/cluster-os/dns")
+    /// The name servers and search domains.
+    pub fn resolv_conf(&self) -> PathBuf {
+        self.root.join("etc/resolv.conf")
     }
 
-    /// The time servers that node.yaml names, one on each line.
-    pub fn ntp(&self) -> PathBuf {
-        self.root.join("run/cluster-os/ntp")
+    /// The leases of the underlay network, and what has been set for it in the kernel.
+    pub fn network_json(&self) -> PathBuf {
+        self.root.join("run/cluster-os/network.json")
+    }
+
+    /// Where the clock has its time from, if it was set in this boot.
+    pub fn clock_json(&self) -> PathBuf {
+        self.root.join("run/cluster-os/clock.json")
     }
 
     /// The k3s server that this node last joined.

@@ -17,7 +17,7 @@ use crate::cluster::member::claimed_id;
 pub use crate::cluster::reconciler::Lost;
 use crate::cluster::{LocalNode, Member, Roster, Status, membership};
 use crate::mesh::WgKey;
-use crate::mesh::endpoints::has_live_session;
+use crate::mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
 use crate::mesh::overlap::Overlap;
 use crate::mesh::peers::{Observed, ObservedPeer};
 use crate::mesh::record::{self, Tags};
@@ -255,14 +255,21 @@ impl Document {
             let seen = key.and_then(|key| held.get(&key));
             peer.present = seen.is_some();
             peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
+            // After the clock was set forward the device has too early a time, and the agent's document the right one.
+            let corrected = seen.and_then(|seen| seen.handshake).and_then(|at| {
+                peer.handshake.filter(|known| {
+                    *known > at && now.checked_sub(*known).is_some_and(|age| age <= SESSION_TIMEOUT_SECS)
+                })
+            });
             // A device in user space forgets the handshake with the session. Then the value from the agent's document
             // stays.
-            peer.handshake = seen.and_then(|seen| seen.handshake).or(peer.handshake);
+            peer.handshake = corrected.or(seen.and_then(|seen| seen.handshake)).or(peer.handshake);
             // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
             // alive.
             let has_traffic = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
-            peer.connected = seen.is_some_and(|seen| has_live_session(seen, now) && (!failed || has_traffic(seen)));
+            let is_live = |seen: &ObservedPeer| corrected.is_some() || has_live_session(seen, now);
+            peer.connected = seen.is_some_and(|seen| is_live(seen) && (!failed || has_traffic(seen)));
             (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
         }
         for peer in &mut self.peers {

@@ -15,7 +15,7 @@ use super::report::{Document, Peer, VERSION, expelled};
 use super::rpc::{self, Client};
 use super::tunnel_state::{State, format_secs};
 use super::wg::{self, Device, LinkStatus, Mode};
-use super::{Failure, disk_health, firewall, k3s, node, print_json, print_text, runtime, upgrade};
+use super::{Failure, disk_health, firewall, k3s, node, peer_clocks, print_json, print_text, runtime, upgrade};
 use crate::cli::columns::table;
 use crate::cli::size;
 use crate::cluster::Status;
@@ -23,6 +23,8 @@ use crate::text::printable;
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the time of the peers. It is short, because peers of older versions never answer.
+const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The table to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
         View::Peers => current_report(paths, now)?,
         View::Status => match with_kubernetes(paths, now, false) {
             Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
-            document => document?,
+            document => with_clocks(paths, document?)?,
         },
     };
     if json {
@@ -54,6 +56,15 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
         View::Peers => peers(&document, now),
         View::Status => status(&document, now, since_boot),
     })
+}
+
+/// Adds a warning if the clock of a peer differs from this node's. On a machine the unit `time` reports that.
+fn with_clocks(paths: &Paths, mut document: Document) -> Result<Document, Failure> {
+    if !paths.appliance_json().exists() {
+        let comparison = runtime()?.block_on(peer_clocks::compare(paths, Some(&document), CLOCK_TIMEOUT));
+        document.warnings.extend(comparison.warning());
+    }
+    Ok(document)
 }
 
 /// Prints what is known of a machine whose node has not come up, under the keys of the [`Document`].

@@ -9,6 +9,14 @@ pub fn try_restart(unit: &str) -> Result<(), String> {
     restart_with("initctl", unit)
 }
 
+/// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.
+pub fn start_unless_up(unit: &str) {
+    let status = Command::new("initctl").args(["status", unit]).stdin(Stdio::null()).output();
+    if status.is_ok_and(|output| !output.status.success()) {
+        drop(systemctl("initctl", &["start", "--no-block"], unit));
+    }
+}
+
 /// Whether a unit is inactive and PID 1 will not start it, for example because an operator has stopped it.
 pub fn is_inactive(unit: &str) -> bool {
     // For an unknown unit the output is the same, but the exit status is 4.

@@ -16,5 +16,7 @@ pub mod install;
 pub mod kernel_log;
 #[cfg(feature = "appliance")]
 pub mod layout;
+pub mod network;
 pub mod power;
 pub mod status;
+pub mod time;

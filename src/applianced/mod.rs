@@ -17,7 +17,7 @@ mod ssh;
 mod supervisor;
 mod watchdog;
 
-// NETWORK
+mod network;
 
 // UPGRADE
 
@@ -42,7 +42,9 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // The owner types these commands as those of node-agent, and reads their messages.
     let is_typed = matches!(words, ["config" | "install" | "new-identity" | "upgrade", ..]);
     let program = if is_typed { "node-agent" } else { "applianced" };
-    crate::logging::init(program, env_logger::Target::Stderr, LevelFilter::Info);
+    // The hook inherits udhcpc's stderr, which is discarded.
+    let target = if matches!(words, ["lease", ..]) { env_logger::Target::Stdout } else { env_logger::Target::Stderr };
+    crate::logging::init(program, target, LevelFilter::Info);
     match run(&Paths::new("/".into()), words) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -73,7 +75,9 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["new-identity"] => new_identity::run(paths),
         [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
 
-        // NETWORK
+        ["dhcp"] => network::dhcp(paths),
+        ["lease", event] => network::lease(paths, event),
+        ["time"] => network::time(paths),
 
         // UPGRADE
         ["--version"] => crate::agent::print_text(concat!("applianced ", env!("CARGO_PKG_VERSION"), "\n")),

@@ -5,6 +5,7 @@
 #![cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only `agent` calls some of these functions"))]
 
 mod address_conflict;
+pub mod clocks;
 mod delta;
 mod duplicate_identity;
 pub mod k3s;

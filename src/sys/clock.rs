@@ -17,6 +17,16 @@ pub fn boottime() -> u64 {
     seconds.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
+/// Whether an NTP daemon of the host keeps the clock right. A container sees the state of its host.
+#[cfg(feature = "agent")]
+pub fn is_synchronized() -> bool {
+    // SAFETY: all fields of a timex are numbers, and zero is valid for each of them.
+    let mut state: libc::timex = unsafe { std::mem::zeroed() };
+    // SAFETY: `state` is valid for the call. Its `modes` are 0, so the call only reads.
+    let result = unsafe { libc::adjtimex(&raw mut state) };
+    result != -1 && result != libc::TIME_ERROR
+}
+
 /// The time `span` from now, in nanoseconds since boot.
 pub fn deadline_after(span: Duration) -> u64 {
     boottime().saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX))

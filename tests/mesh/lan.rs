@@ -62,7 +62,10 @@ fn lease(node: &Node, address: Ipv4Addr, gateway: Ipv4Addr) {
             let links = Links::open().expect("rtnetlink");
             let wire = links.find("wire").await.expect("links").expect("the wire").index;
             links.set_address(wire, address, 24).await.expect("an address");
-            links.set_default_route(wire, gateway.into(), 0, false).await.expect("a route");
+            links
+                .set_route(wire, (Ipv4Addr::UNSPECIFIED.into(), 0), Some(gateway.into()), 0, false)
+                .await
+                .expect("a route");
         });
     });
 }

@@ -98,6 +98,14 @@ fn ranges(config: &Config, mesh: Subnet) -> Vec<Subnet> {
     ranges.iter().flat_map(Ranges::both).filter_map(|range| range.to_string().parse().ok()).collect()
 }
 
+/// The networks whose traffic must stay in the tunnels: the mesh, and those of pods and services if k3s is enabled.
+pub(crate) fn cluster_networks(paths: &Paths) -> Vec<(std::net::IpAddr, u8)> {
+    let config = super::node::configuration(paths).map(|(config, _)| config).unwrap_or_default();
+    let mesh = config.networking.subnet;
+    let ranges = if config.roles.k3s == Some(true) { ranges(&config, mesh) } else { Vec::new() };
+    [mesh].into_iter().chain(ranges).map(|subnet| (subnet.network().into(), subnet.length())).collect()
+}
+
 /// The tables that the kernel should have.
 #[derive(Clone, PartialEq, Eq)]
 struct Plan {

@@ -1,82 +1,56 @@
-//! Applies `network:` of node.yaml to the host's interfaces.
+//! Reads the host's interfaces, and makes the kernel match [`crate::appliance::network`].
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use log::{error, info, warn};
 
-use super::plan::{Assignment, Interface, assignments};
+use super::store::Store;
 use super::{failed, refused};
-use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::wg::{Link, Links};
-use crate::agent::{Failure, config_file, print_text};
+use crate::agent::{Failure, config_file, firewall, print_text};
+use crate::appliance::network::NetworkState;
+use crate::appliance::network::assignment::Interface;
+use crate::appliance::network::plan::{Plan, vlan_name};
+use crate::appliance::network::wanted::{Item, Route, Step, steps};
+use crate::appliance::status::{Problem, Severity, Subsystem};
 use crate::config::Part;
-use crate::config::network::{LinkSettings, Selector, Settings};
+use crate::config::network::{Selector, Settings};
+use crate::logging::reason;
 
 /// After the first NIC has carrier, the others get this long to detect theirs. Gigabit Ethernet takes about 3 s to
 /// negotiate.
 const CARRIER_SETTLE_TIME: Duration = Duration::from_secs(3);
-/// The metric of a default route is this value plus the interface index. The DHCP hook uses the same formula.
-const BASE_METRIC: u32 = 100;
 
-/// Sets the addresses, routes and name servers. After an error in the file all links use DHCP. With `dhcp`, prints the
-/// links that need DHCP, one per line, and does not log an error in the file a second time.
+/// Sets the addresses and routes. After an error in the file all links use DHCP. With `dhcp`, prints the links that
+/// need DHCP, one per line, and does not log an error in the file.
 pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result<(), Failure> {
-    let settings = read(paths, !dhcp);
+    let settings = read_settings(paths, !dhcp);
     if !dhcp && settings == Settings::default() {
         return Ok(());
     }
-    let (all, interfaces) =
-        interfaces(links, &settings).await.map_err(|cause| failed("read the links", refused(cause)))?;
-    let mut dhcp_links = String::new();
-    for (interface, assignment) in assignments(&settings.links, &interfaces) {
-        let Some(link) = all.iter().find(|link| link.name == interface.name) else { continue };
-        let without = match assignment {
-            Assignment::Set(setting) => set(links, link, setting).await.unwrap_or_else(|failure| {
-                error!("{}", failure.text);
-                None
-            }),
-            Assignment::Dhcp => Some(link.name.clone()),
-            Assignment::Pending => None,
-        };
-        if let Some(name) = without {
-            dhcp_links = dhcp_links + &name + "\n";
-        }
-    }
-    for setting in &settings.links {
-        let name = match &setting.of {
-            Selector::Name(name) if !all.iter().any(|link| link.name == *name) => name.clone(),
-            Selector::Mac(mac) if !all.iter().any(|link| link.mac == Some(*mac)) => format_mac(mac),
-            _ => continue,
-        };
-        let nics = interfaces.iter().filter(|interface| interface.is_nic);
-        let nics: Vec<_> = nics
-            .map(|interface| {
-                format!("{} ({})", interface.name, interface.mac.as_ref().map(format_mac).unwrap_or_default())
-            })
-            .collect();
-        let has = if nics.is_empty() { "no Ethernet interface".to_owned() } else { nics.join(", ") };
-        warn!("there is no link {name}, which node.yaml names; this machine has {has}");
-    }
-    let dns = settings.dns.iter().map(|server| format!("nameserver {server}\n")).collect();
-    write_servers(&paths.dns(), dns)?;
-    write_servers(&paths.ntp(), settings.ntp.iter().map(|server| format!("{server}\n")).collect())?;
-    if dhcp { print_text(&dhcp_links) } else { Ok(()) }
+    let unreadable = |cause| failed("read the links", refused(cause));
+    let interfaces = interfaces(links, &settings).await.map_err(unreadable)?;
+    let mut store = Store::open(paths);
+    store.state.set_plan(Plan::new(&settings, &interfaces, firewall::cluster_networks(paths)));
+    converge(links, &mut store).await.map_err(unreadable)?;
+    store.state.problems().iter().for_each(log_problem);
+    let names = store.state.plan.links.iter().filter(|link| dhcp && link.uses_dhcp());
+    print_text(&names.map(|link| format!("{}\n", link.name)).collect::<String>())
 }
 
-/// Writes a list of name servers or time servers for the programs that use it, unless the list is empty.
-fn write_servers(path: &Path, text: String) -> Result<(), Failure> {
-    if text.is_empty() {
-        return Ok(());
+/// Logs a problem at the level of its severity.
+pub(crate) fn log_problem(problem: &Problem) {
+    match problem.severity {
+        Severity::Warning => warn!("{}", problem.text),
+        Severity::Error => error!("{}", problem.text),
     }
-    files::replace(path, &text, false, Location::Run)
-        .map_err(|error| Failure::internal(format!("unable to write {}: {error}; trying again", path.display())))
 }
 
-/// Reads the settings. Returns the defaults if the section is missing or invalid.
-fn read(paths: &Paths, logged: bool) -> Settings {
+/// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid.
+pub(crate) fn read_settings(paths: &Paths, logged: bool) -> Settings {
     let found = config_file::read(paths).map(Option::unwrap_or_default).and_then(|file| {
         let mistakes = file.mistakes_in(Part::Network);
         if mistakes.is_empty() { Ok(file.network) } else { Err(config_file::unusable(paths, &mistakes)) }
@@ -90,21 +64,23 @@ fn read(paths: &Paths, logged: bool) -> Settings {
     })
 }
 
-/// Brings the Ethernet NICs up, and returns all links, sorted by index.
-async fn interfaces(links: &Links, settings: &Settings) -> io::Result<(Vec<Link>, Vec<Interface>)> {
+/// Brings up the Ethernet NICs and the links that `settings` name, and returns all links, sorted by index.
+pub(crate) async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<Interface>> {
+    let is_named = |link: &Link| settings.links.iter().any(|setting| setting.of == Selector::Name(link.name.clone()));
     // Carrier is only detected on a link that is up.
-    for link in links.all().await?.iter().filter(|link| is_physical_ethernet(link) && !link.up) {
+    for link in links.all().await?.iter().filter(|link| !link.up && (is_physical_ethernet(link) || is_named(link))) {
         // A NIC without its firmware must not keep the others down.
         if let Err(cause) = links.set_up(link.index).await {
             warn!("unable to bring {} up: {}; going on without it", link.name, refused(cause));
         }
     }
     let first = read_interfaces(links, settings).await?;
-    let nics = || first.1.iter().filter(|interface| interface.is_nic);
-    let unsure = settings.links.iter().any(|setting| setting.of == Selector::WithCarrier)
-        && !nics().any(|interface| interface.has_address)
-        && nics().any(|interface| interface.carrier)
-        && !nics().all(|interface| interface.carrier);
+    let nics = || first.iter().filter(|interface| interface.is_nic);
+    let unsure =
+        settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty())
+            && !nics().any(|interface| interface.has_address)
+            && nics().any(|interface| interface.carrier)
+            && !nics().all(|interface| interface.carrier);
     if !unsure {
         return Ok(first);
     }
@@ -112,21 +88,28 @@ async fn interfaces(links: &Links, settings: &Settings) -> io::Result<(Vec<Link>
     read_interfaces(links, settings).await
 }
 
-async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<(Vec<Link>, Vec<Interface>)> {
+/// Returns all links, sorted by index.
+pub(crate) async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<Interface>> {
     let mut all = links.all().await?;
     all.sort_by_key(|link| link.index);
     let held = links.every_address().await?;
-    let with_carrier = settings.links.iter().filter(|setting| setting.of == Selector::WithCarrier);
-    let wanted: Vec<_> = with_carrier.flat_map(|setting| &setting.addresses).collect();
+    let with_carrier = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier);
+    let has_address = |link: &Link| {
+        let Some(setting) = with_carrier else { return false };
+        let name = setting.vlan.map_or_else(|| link.name.clone(), |id| vlan_name(&link.name, id));
+        let Some(holder) = all.iter().find(|link| link.name == name) else { return false };
+        let is_wanted = |own| setting.addresses.iter().any(|(address, _)| address == own);
+        held.iter().any(|(index, own, _)| *index == holder.index && is_wanted(own))
+    };
     let interface = |link: &Link| Interface {
         name: link.name.clone(),
+        index: link.index,
         mac: link.mac,
         is_nic: is_physical_ethernet(link),
         carrier: link.carrier,
-        has_address: held.iter().any(|(index, own, _)| *index == link.index && wanted.iter().any(|(ip, _)| ip == own)),
+        has_address: has_address(link),
     };
-    let interfaces = all.iter().map(interface).collect();
-    Ok((all, interfaces))
+    Ok(all.iter().map(interface).collect())
 }
 
 /// Whether the link is a wired Ethernet NIC, not a virtual or wireless one.
@@ -135,62 +118,118 @@ fn is_physical_ethernet(link: &Link) -> bool {
     link.ethernet && directory.join("device").exists() && !directory.join("wireless").exists()
 }
 
-/// Applies the settings to a link. Returns the name of the link, or of its VLAN link, if that still needs DHCP.
-async fn set(links: &Links, link: &Link, setting: &LinkSettings) -> Result<Option<String>, Failure> {
-    let asked = |what: String| move |cause: io::Error| failed(&what, refused(cause));
-    if !link.up {
-        links.set_up(link.index).await.map_err(asked(format!("bring {} up", link.name)))?;
-    }
-    let (index, name) = match setting.vlan {
-        Some(vlan) => {
-            let name = vlan_name(&link.name, vlan);
-            let index = ensure_vlan(links, link.index, &name, vlan).await;
-            (index.map_err(asked(format!("make the link {name} for VLAN {vlan}")))?, name)
+/// Makes the kernel match the state, and stores it with the steps that failed. Returns whether a link has gained an
+/// address.
+pub(crate) async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
+    let wanted = store.state.wanted(&read_interfaces(links, &Settings::default()).await?);
+    let steps = steps(&store.state.owned, &wanted);
+    // Items are recorded before they are set, so that the next run removes them even if this process is killed.
+    let added: Vec<_> = wanted.iter().filter(|entry| !store.state.owned.contains(entry)).cloned().collect();
+    store.state.owned.extend(added);
+    for link in links.all().await? {
+        let has_mtu = |(name, item): &(String, Item)| *name == link.name && matches!(item, Item::Mtu(_));
+        if let Some(mtu) = link.mtu.filter(|_| wanted.iter().any(has_mtu)) {
+            store.state.original_mtus.entry(link.name).or_insert(mtu);
         }
-        None => (link.index, link.name.clone()),
+    }
+    store.save();
+
+    let (mut kept, mut failures, mut gained) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, step) in steps {
+        match perform(links, &mut store.state, &name, &step).await {
+            Ok(true) if !gained.contains(&name) => gained.push(name),
+            Ok(_) => {}
+            Err(cause) => {
+                let problem = failure(&name, &step, cause);
+                if !failures.contains(&problem) {
+                    failures.push(problem);
+                }
+                if let Step::Remove(item) = step {
+                    kept.push((name, item));
+                }
+            }
+        }
+    }
+    store.state.owned = [kept, wanted].concat();
+    store.state.failures = failures;
+    store.save();
+    gained.iter().for_each(|name| log_address(&store.state, name));
+    Ok(!gained.is_empty())
+}
+
+/// Performs one step on the link `name`. Returns whether it has added an address.
+async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Step) -> io::Result<bool> {
+    if let Step::Set(Item::Vlan(vlan)) = step
+        && links.find(name).await?.is_none()
+    {
+        let parent = links.find(&vlan.parent).await?.ok_or(io::ErrorKind::NotFound)?;
+        links.add_vlan(name, parent.index, vlan.id).await?;
+    }
+    // An adapter was unplugged, or the step that creates the link has failed and is reported.
+    let Some(link) = links.find(name).await? else {
+        state.original_mtus.remove(name);
+        return Ok(false);
     };
-    if setting.addresses.is_empty() {
-        return Ok(Some(name));
+    match step {
+        Step::Set(Item::Vlan(_)) => {
+            state.original_mtus.extend(link.mtu.filter(|_| !link.up).map(|mtu| (link.name.clone(), mtu)));
+            links.set_up(link.index).await?;
+        }
+        Step::Remove(Item::Vlan(_)) => links.delete(link.index).await?,
+        Step::Set(Item::Mtu(mtu)) if link.mtu == Some(*mtu) => {}
+        Step::Set(Item::Mtu(mtu)) => links.set_mtu(link.index, *mtu).await?,
+        Step::Remove(Item::Mtu(_)) => {
+            if let Some(mtu) = state.original_mtus.get(name) {
+                links.set_mtu(link.index, *mtu).await?;
+            }
+            state.original_mtus.remove(name);
+        }
+        Step::Set(Item::Address((address, prefix))) => {
+            if !links.every_address().await?.contains(&(link.index, *address, *prefix)) {
+                return links.add_address(link.index, *address, *prefix).await.map(|()| true);
+            }
+        }
+        Step::Remove(Item::Address((address, prefix))) => {
+            // Otherwise the kernel also removes the later addresses of that network, such as one that the servers of
+            // k3s share.
+            drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries"), "1"));
+            links.remove_prefix(link.index, *address, *prefix).await?;
+        }
+        Step::Set(Item::Route(Route { hop, metric, onlink })) => {
+            links.set_route(link.index, hop.to, hop.via, *metric, *onlink).await?;
+        }
+        Step::Remove(Item::Route(Route { hop, metric, .. })) => {
+            links.unset_route(link.index, hop.to, hop.via, *metric).await?;
+        }
     }
-    let mut new = false;
-    for &(address, prefix) in &setting.addresses {
-        let what = || format!("give {name} the address {address}/{prefix}");
-        new |= !links.has(index, address).await.map_err(asked(what()))?;
-        links.add_address(index, address, prefix).await.map_err(asked(what()))?;
+    Ok(false)
+}
+
+/// The problem for a step that the kernel has refused. Only a missing address makes the node unhealthy.
+fn failure(name: &str, step: &Step, cause: io::Error) -> Problem {
+    let text = match cause.raw_os_error() {
+        Some(libc::EPERM | libc::EACCES) => format!("unable to {}: {}", step.describe(name), refused(cause)),
+        _ => format!(
+            "unable to {}: {}; correct network: in node.yaml, or the DHCP server",
+            step.describe(name),
+            reason(&cause)
+        ),
+    };
+    match step {
+        Step::Set(Item::Vlan(_) | Item::Address(_)) => Problem::error(Subsystem::Network, text),
+        _ => Problem::warning(Subsystem::Network, text),
     }
-    for gateway in &setting.gateways {
-        let onlink = !setting.reaches(*gateway);
-        let set = links.set_default_route(index, *gateway, BASE_METRIC + link.index, onlink).await;
-        set.map_err(asked(format!("set the default route over {gateway} on {name}")))?;
-    }
-    if new {
-        let addresses: Vec<_> =
-            setting.addresses.iter().map(|(address, prefix)| format!("{address}/{prefix}")).collect();
-        let over: String = setting.gateways.iter().map(|gateway| format!(", default route over {gateway}")).collect();
+}
+
+/// Logs the addresses of a link that has gained one.
+fn log_address(state: &NetworkState, name: &str) {
+    if let Some(lease) = state.leases.get(name) {
+        let server = lease.server.map_or_else(|| "a server".to_owned(), |server| server.to_string());
+        info!("{name} has the address {}/{} from {server}", lease.address, lease.prefix);
+    } else if let Some(link) = state.plan.link(name) {
+        let addresses: Vec<_> = link.addresses.iter().map(|(address, prefix)| format!("{address}/{prefix}")).collect();
+        let gateways = link.routes.iter().filter(|route| route.to.1 == 0).filter_map(|route| route.via);
+        let over: String = gateways.map(|gateway| format!(", default route over {gateway}")).collect();
         info!("{name} is up: {}{over}", addresses.join(", "));
     }
-    Ok(None)
-}
-
-/// Returns the index of the VLAN link `name` on the parent link `below`. Creates the link if it does not exist.
-async fn ensure_vlan(links: &Links, below: u32, name: &str, vlan: u16) -> io::Result<u32> {
-    if links.find(name).await?.is_none() {
-        links.add_vlan(name, below, vlan).await?;
-    }
-    let link = links.find(name).await?.ok_or(io::ErrorKind::NotFound)?;
-    if !link.up {
-        links.set_up(link.index).await?;
-    }
-    Ok(link.index)
-}
-
-/// The name of a VLAN link. Interface names are limited to 15 bytes.
-fn vlan_name(link: &str, vlan: u16) -> String {
-    let name = format!("{link}.{vlan}");
-    if name.len() <= 15 { name } else { format!("vlan{vlan}") }
-}
-
-/// Formats a MAC address.
-fn format_mac(mac: &[u8; 6]) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
 }

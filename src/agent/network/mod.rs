@@ -2,7 +2,7 @@
 //! addresses from the environment or from node.yaml. Running it again changes nothing.
 
 mod apply;
-mod plan;
+mod store;
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use log::info;
 use tokio::time::timeout;
+
+pub(crate) use apply::{converge, interfaces, log_problem, read_interfaces, read_settings};
+pub(crate) use store::Store;
 
 use super::paths::Paths;
 use super::wg::{Changes, Error, Link, Links};
@@ -90,7 +93,8 @@ async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4
     added.map_err(|cause| failed(&format!("give {name} the address {address}/{prefix}"), refused(cause)))?;
     if let Some(gateway) = env_settings.gateway {
         // Hosting providers often assign a /32, whose gateway must be set `onlink`.
-        let set = links.set_default_route(link.index, gateway.into(), 0, prefix == 32).await;
+        let set =
+            links.set_route(link.index, (Ipv4Addr::UNSPECIFIED.into(), 0), Some(gateway.into()), 0, prefix == 32).await;
         set.map_err(|cause| {
             let what = format!("set the default route over {gateway} on {name}");
             match cause.raw_os_error() {

@@ -172,6 +172,15 @@ impl Links {
         Ok(())
     }
 
+    /// Like [`Links::remove_address`], but the same address with another prefix length stays.
+    pub async fn remove_prefix(&self, index: u32, address: IpAddr, prefix: u8) -> io::Result<()> {
+        let is_it = |old: &AddressMessage| local(old) == Some(address) && old.header.prefix_len == prefix;
+        match self.addresses(index).await?.into_iter().find(is_it) {
+            Some(old) => self.handle.address().del(old).execute().await.map_err(cause),
+            None => Ok(()),
+        }
+    }
+
     /// Whether the link has `address`.
     pub async fn has(&self, index: u32, address: IpAddr) -> io::Result<bool> {
         Ok(self.addresses(index).await?.iter().any(|one| local(one) == Some(address)))
@@ -240,19 +249,42 @@ impl Links {
         }
     }
 
-    /// Makes `gateway`, which is reached over the link, the default route. It replaces the one with the same `metric`.
-    /// The route with the smallest metric is used. `onlink`: the gateway is in no network of the link's addresses.
-    pub async fn set_default_route(&self, index: u32, gateway: IpAddr, metric: u32, onlink: bool) -> io::Result<()> {
-        let mut route = match gateway {
-            IpAddr::V4(gateway) => {
-                RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).priority(metric).output_interface(index).build()
-            }
-            IpAddr::V6(gateway) => {
-                RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).priority(metric).output_interface(index).build()
-            }
-        };
+    /// Sets the route over the link to the network `to`, through the gateway `via` if there is one. It replaces the
+    /// route to that network with the same `metric`. `onlink`: the gateway is in no network of the link's addresses.
+    pub async fn set_route(
+        &self,
+        index: u32,
+        to: (IpAddr, u8),
+        via: Option<IpAddr>,
+        metric: u32,
+        onlink: bool,
+    ) -> io::Result<()> {
+        let mut route = static_route(index, to, via, metric)?;
         route.header.flags.set(RouteFlags::Onlink, onlink);
         self.handle.route().add(route).replace().execute().await.map_err(cause)
+    }
+
+    /// Deletes a route of [`Links::set_route`]. It is not an error if the route is gone already.
+    pub async fn unset_route(&self, index: u32, to: (IpAddr, u8), via: Option<IpAddr>, metric: u32) -> io::Result<()> {
+        match self.remove_route(static_route(index, to, via, metric)?).await {
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
+            done => done,
+        }
+    }
+}
+
+/// A route in the main table.
+fn static_route(
+    index: u32,
+    (network, prefix): (IpAddr, u8),
+    via: Option<IpAddr>,
+    metric: u32,
+) -> io::Result<RouteMessage> {
+    let route = RouteMessageBuilder::<IpAddr>::new().priority(metric).output_interface(index);
+    let route = route.destination_prefix(network, prefix).map_err(io::Error::other)?;
+    match via {
+        Some(gateway) => Ok(route.gateway(gateway).map_err(io::Error::other)?.build()),
+        None => Ok(route.scope(RouteScope::Link).build()),
     }
 }
 

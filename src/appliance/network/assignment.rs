@@ -7,6 +7,8 @@ use crate::config::network::{LinkSettings, Selector};
 pub struct Interface {
     /// Its name.
     pub name: String,
+    /// Its index.
+    pub index: u32,
     /// Its MAC address.
     pub mac: Option<[u8; 6]>,
     /// Whether it is a physical Ethernet NIC, not a virtual link.
@@ -73,6 +75,7 @@ mod tests {
     fn interfaces(names: &str) -> Vec<Interface> {
         let interface = |(at, text): (usize, &str)| Interface {
             name: text.trim_end_matches(['+', '*', '-']).to_owned(),
+            index: u32::try_from(at).expect("a few"),
             mac: Some([0, 0, 0, 0, 0, u8::try_from(at).expect("a few")]),
             is_nic: !text.ends_with('-'),
             carrier: text.contains('+'),

@@ -1,0 +1,59 @@
+//! Waits until files are written, by inotify.
+
+use std::future::pending;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use log::warn;
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe::Receiver;
+
+/// Watches some files, which need not exist yet.
+pub struct FileWatch {
+    events: Option<Receiver>,
+    /// The file names, each with the NUL that ends it in an event.
+    names: Vec<Vec<u8>>,
+}
+
+impl FileWatch {
+    /// Watches the directories of `files`. If that fails, [`FileWatch::changed`] never returns, and the caller's timer
+    /// has to notice the changes.
+    pub fn new(files: &[PathBuf]) -> FileWatch {
+        let open = || -> std::io::Result<(Inotify, Receiver)> {
+            let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+            let events = Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?;
+            Ok((inotify, events))
+        };
+        let opened = open();
+        for path in files {
+            // Serf writes its keyring in place. Our programs replace their files.
+            let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO;
+            let error = match (&opened, path.parent()) {
+                (Ok((inotify, _)), Some(directory)) => {
+                    inotify.add_watch(directory, flags).err().map(|errno| errno.to_string())
+                }
+                (opened, _) => opened.as_ref().err().map(ToString::to_string),
+            };
+            if let Some(error) = error {
+                warn!("unable to watch {}: {error}; polling instead", path.display());
+            }
+        }
+        let names = files.iter().filter_map(|path| Some([path.file_name()?.as_bytes(), b"\0"].concat()));
+        FileWatch { events: opened.ok().map(|(_, events)| events), names: names.collect() }
+    }
+
+    /// Returns when one of the files has changed. Cancel-safe.
+    pub async fn changed(&mut self) {
+        let Some(events) = &mut self.events else { return pending().await };
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = events.read(&mut buffer).await {
+            let events = buffer.get(..length).unwrap_or_default();
+            if self.names.iter().any(|name| events.windows(name.len()).any(|part| part == name)) {
+                return;
+            }
+        }
+        pending().await
+    }
+}

@@ -1,0 +1,90 @@
+//! Parses a DHCP lease from the variables that udhcpc gives its hook. Any host on the LAN can send a lease, so each
+//! value is validated, and an invalid one is left out.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+
+use super::plan::default_route;
+use super::{NextHop, is_domain, is_unicast};
+use crate::mesh::peers::network;
+
+/// udhcpc's names of the options that it does not request by default: 42, 26, 119, 121 and 249.
+pub const REQUESTED_OPTIONS: [&str; 5] = ["ntpsrv", "mtu", "search", "staticroutes", "msstaticroutes"];
+
+/// The prefix length if the server sends no netmask.
+const DEFAULT_PREFIX: u8 = 24;
+/// A smaller MTU disables IPv6 on the link, and some routers offer 576 by mistake.
+const MIN_MTU: u16 = 1280;
+
+/// A lease.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Lease {
+    /// The leased address.
+    pub address: Ipv4Addr,
+    /// Its prefix length.
+    pub prefix: u8,
+    /// The DHCP server.
+    pub server: Option<Ipv4Addr>,
+    /// The routes, including the default route.
+    pub routes: Vec<NextHop>,
+    /// The MTU of the link.
+    pub mtu: Option<u32>,
+    /// The name servers.
+    pub dns: Vec<IpAddr>,
+    /// The search domains.
+    pub search: Vec<String>,
+    /// The time servers.
+    pub ntp: Vec<IpAddr>,
+}
+
+impl Lease {
+    /// Parses the variables; `None` if they have no usable address.
+    pub fn parse(variable: impl Fn(&str) -> Option<String>) -> Option<Lease> {
+        let text = |name: &str| variable(name).unwrap_or_default();
+        let hosts = |name: &str| -> Vec<IpAddr> { text(name).split(' ').filter_map(host).map(IpAddr::V4).collect() };
+        let address = host(&text("ip"))?;
+        let mut routes = classless_routes(&text("staticroutes"), address);
+        if routes.is_empty() {
+            routes = classless_routes(&text("msstaticroutes"), address);
+        }
+        // RFC 3442: a client that gets classless routes must ignore the option Router.
+        if routes.is_empty() {
+            routes.extend(hosts("router").first().map(|router| NextHop {
+                via: Some(*router).filter(|router| *router != address),
+                ..default_route(*router)
+            }));
+        }
+        // udhcpc replaces a malformed domain by "bad".
+        let domains = format!("{} {}", text("search"), text("domain"));
+        let domains = domains.split(' ').map(|name| name.strip_suffix('.').unwrap_or(name));
+        Some(Lease {
+            address,
+            prefix: text("mask").parse().ok().filter(|prefix| (1..=32).contains(prefix)).unwrap_or(DEFAULT_PREFIX),
+            server: host(&text("serverid")),
+            routes,
+            mtu: text("mtu").parse::<u16>().ok().filter(|mtu| *mtu >= MIN_MTU).map(u32::from),
+            dns: hosts("dns"),
+            search: domains.filter(|name| is_domain(name) && *name != "bad").map(str::to_owned).collect(),
+            ntp: hosts("ntpsrv"),
+        })
+    }
+}
+
+/// Parses the address of a host.
+fn host(text: &str) -> Option<Ipv4Addr> {
+    text.parse().ok().filter(|address| is_unicast(IpAddr::V4(*address)))
+}
+
+/// Parses `NETWORK/PREFIX ROUTER ...`. The router 0.0.0.0, or the leased address `own`, means that the network is on
+/// the link.
+fn classless_routes(text: &str, own: Ipv4Addr) -> Vec<NextHop> {
+    let words: Vec<&str> = text.split(' ').collect();
+    let route = |[to, via]: &[&str; 2]| {
+        let (address, prefix) = to.split_once('/')?;
+        let to = network(IpAddr::V4(address.parse().ok()?), prefix.parse().ok()?)?;
+        let via = if *via == "0.0.0.0" { None } else { Some(host(via)?).filter(|via| *via != own) };
+        Some(NextHop { to, via: via.map(IpAddr::V4) })
+    };
+    words.as_chunks().0.iter().filter_map(route).collect()
+}

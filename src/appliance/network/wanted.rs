@@ -1,0 +1,141 @@
+//! Computes the VLANs, MTUs, addresses and routes that the kernel should have, and the steps that lead there.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::assignment::Interface;
+use super::lease::Lease;
+use super::plan::{BASE_METRIC, LinkPlan, Vlan};
+use super::{NetworkState, NextHop, Prefix, contains};
+
+/// The MTU of Ethernet. A VLAN with a larger one needs it on its parent too.
+const ETHERNET_MTU: u32 = 1500;
+
+/// A route in the main table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Route {
+    /// Its destination and gateway.
+    pub hop: NextHop,
+    /// Its metric.
+    pub metric: u32,
+    /// Whether the gateway is outside the link's networks, which the kernel accepts only with RTNH_F_ONLINK.
+    pub onlink: bool,
+}
+
+/// Something that a link has in the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Item {
+    /// The link itself, as a VLAN link.
+    Vlan(Vlan),
+    /// Its MTU.
+    Mtu(u32),
+    /// An address.
+    Address(Prefix),
+    /// A route.
+    Route(Route),
+}
+
+/// Items with the names of their links. Each item comes after those that it needs.
+pub type KernelState = Vec<(String, Item)>;
+
+/// A change of a link. Each one succeeds if there is nothing to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Sets the item.
+    Set(Item),
+    /// Removes the item. An MTU returns to its original value.
+    Remove(Item),
+}
+
+impl NetworkState {
+    /// What the kernel should have.
+    pub fn wanted(&self, interfaces: &[Interface]) -> KernelState {
+        // udhcpc may also be run by hand, on any link.
+        let unplanned = interfaces.iter().filter(|interface| self.plan.link(&interface.name).is_none());
+        let unplanned = unplanned.map(|interface| LinkPlan {
+            name: interface.name.clone(),
+            metric: BASE_METRIC.saturating_add(interface.index),
+            ..LinkPlan::default()
+        });
+        let links = self.plan.links.iter().cloned().chain(unplanned);
+        links.flat_map(|link| self.items(&link, self.leases.get(&link.name))).collect()
+    }
+
+    /// What the kernel should have for one link.
+    fn items(&self, link: &LinkPlan, lease: Option<&Lease>) -> KernelState {
+        let own = |item: Item| (link.name.clone(), item);
+        let mut items: KernelState = link.vlan.iter().cloned().map(Item::Vlan).map(own).collect();
+        if let Some(mtu) = link.mtu.or(lease.and_then(|lease| lease.mtu)) {
+            let parent = link.vlan.as_ref().filter(|_| mtu > ETHERNET_MTU);
+            items.extend(parent.map(|vlan| (vlan.parent.clone(), Item::Mtu(mtu))));
+            items.push(own(Item::Mtu(mtu)));
+        }
+        let leased = lease.map(|lease| (IpAddr::V4(lease.address), lease.prefix));
+        let addresses: Vec<Prefix> = link.addresses.iter().copied().chain(leased).collect();
+        items.extend(addresses.iter().copied().map(Item::Address).map(own));
+
+        let offered = lease.iter().flat_map(|lease| &lease.routes).filter(|hop| !self.plan.is_protected(hop.to));
+        let mut destinations = Vec::new();
+        for hop in link.routes.iter().chain(offered) {
+            // An IPv4 route waits for the lease. IPv6 always has a link-local source address.
+            let has_source = hop.to.0.is_ipv6() || addresses.iter().any(|(address, _)| address.is_ipv4());
+            if has_source && !destinations.contains(&hop.to) {
+                destinations.push(hop.to);
+                let onlink = hop.via.is_some_and(|gateway| !reaches(&addresses, gateway));
+                items.push(own(Item::Route(Route { hop: *hop, metric: link.metric, onlink })));
+            }
+        }
+        items
+    }
+}
+
+/// Whether `gateway` is in a network of these addresses. A link-local address is on every link.
+fn reaches(addresses: &[Prefix], gateway: IpAddr) -> bool {
+    let host = (gateway, if gateway.is_ipv4() { 32 } else { 128 });
+    matches!(gateway, IpAddr::V6(v6) if v6.is_unicast_link_local()) || addresses.iter().any(|own| contains(*own, host))
+}
+
+/// The steps from `owned` to `wanted`, with the names of their links. Every wanted item is set, because the kernel
+/// drops routes by itself, for example when a link goes down.
+pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
+    // Setting an MTU can reset the NIC, so one that only changes does not return to its original value first.
+    let is_replaced = |link: &String, item: &Item| {
+        matches!(item, Item::Mtu(_)) && wanted.iter().any(|(name, item)| name == link && matches!(item, Item::Mtu(_)))
+    };
+    let stale = owned.iter().rev().filter(|entry| !wanted.contains(entry) && !is_replaced(&entry.0, &entry.1));
+    let stale: Vec<_> = stale.collect();
+    // With a link's last address the kernel removes all its routes, also those of other programs. So the new addresses
+    // come first, unless the link is about to be created anew.
+    let loses =
+        |link: &String, is_kind: fn(&Item) -> bool| stale.iter().any(|(name, item)| name == link && is_kind(item));
+    let early = wanted.iter().filter(|(link, item)| {
+        matches!(item, Item::Address(_))
+            && loses(link, |item| matches!(item, Item::Address(_)))
+            && !loses(link, |item| matches!(item, Item::Vlan(_)))
+    });
+    let set = |(link, item): &(String, Item)| (link.clone(), Step::Set(item.clone()));
+    let removals = stale.iter().map(|(link, item)| (link.clone(), Step::Remove(item.clone())));
+    early.map(set).chain(removals).chain(wanted.iter().map(set)).collect()
+}
+
+impl Step {
+    /// What the step does to `link`, as the words after "unable to".
+    pub fn describe(&self, link: &str) -> String {
+        let (verb, item) = match self {
+            Step::Set(item) => ("set", item),
+            Step::Remove(item) => ("remove", item),
+        };
+        match item {
+            Item::Vlan(Vlan { parent, id }) => format!("{verb} VLAN {id} on {parent}"),
+            Item::Mtu(mtu) => format!("{verb} the MTU {mtu} on {link}"),
+            Item::Address((address, prefix)) => format!("{verb} the address {address}/{prefix} on {link}"),
+            Item::Route(Route { hop: NextHop { to: (address, prefix), via }, .. }) => {
+                let to = if *prefix == 0 { "default route".to_owned() } else { format!("route to {address}/{prefix}") };
+                let over = via.map(|gateway| format!(" over {gateway}")).unwrap_or_default();
+                format!("{verb} the {to}{over} on {link}")
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The decisions of the unit `time`: what openntpd's output means, when the clock follows the peers, and what the
+//! status says about it.
+
+use std::time::Duration;
+
+use super::status::{Problem, Subsystem};
+use crate::cluster::clocks::{Comparison, Correction};
+
+/// The interval between comparisons with the peers while the clocks agree, and while they do not.
+const IDLE_INTERVAL: Duration = Duration::from_secs(300);
+const BUSY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The meaning of a line that `openntpd -d -s` writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NtpdLine {
+    /// It has set the clock to a server's time.
+    ClockSet,
+    /// It has given up setting the clock. From now on it would only slew it, which takes weeks for an hour.
+    GaveUp,
+    /// A report of a single query, which is not logged.
+    Query,
+    /// Anything else.
+    Other,
+}
+
+impl NtpdLine {
+    /// Classifies a line.
+    pub fn parse(line: &str) -> NtpdLine {
+        let is_set = line.starts_with("set local clock");
+        // If openntpd cannot send any query, for lack of a route or a name server, it "sets" the clock by 0 s.
+        if line.contains("skipping initial time setting") || is_set && line.ends_with("(offset 0.000000s)") {
+            NtpdLine::GaveUp
+        } else if is_set {
+            NtpdLine::ClockSet
+        } else if line.starts_with("reply from ") {
+            NtpdLine::Query
+        } else {
+            NtpdLine::Other
+        }
+    }
+}
+
+/// Decides when the clock is stepped to the time of the peers.
+#[derive(Debug, Default)]
+pub struct Follower {
+    /// The correction that the comparisons have called for, and since when, in seconds since boot.
+    proposed: Option<(Correction, u64)>,
+}
+
+impl Follower {
+    /// Returns the step to make now, and the time until the next comparison. A correction must persist for
+    /// [`BUSY_INTERVAL`], because the first peer that connects may be the one with the wrong clock.
+    pub fn decide(&mut self, comparison: &Comparison, since_boot: u64) -> (Option<Correction>, Duration) {
+        let before = self.proposed.take();
+        let Some(correction) = comparison.correction() else {
+            // The peer with the wrong clock is about to correct it, and then the warning must go.
+            return (None, if comparison.warning().is_some() { 3 * BUSY_INTERVAL } else { IDLE_INTERVAL });
+        };
+        let since = before.filter(|(before, _)| before.agrees_with(&correction)).map_or(since_boot, |(_, since)| since);
+        if since_boot.saturating_sub(since) >= BUSY_INTERVAL.as_secs() {
+            return (Some(correction), BUSY_INTERVAL);
+        }
+        self.proposed = Some((correction, since));
+        (None, BUSY_INTERVAL)
+    }
+}
+
+/// The problems of the clock. `is_silent`: none of the `servers` has answered openntpd's last attempt.
+pub fn problems(servers: &[String], is_silent: bool, comparison: &Comparison) -> Vec<Problem> {
+    let source = if is_silent {
+        Some(format!(
+            "no time server answers yet: {}; check the network, or network.ntp in node.yaml",
+            servers.join(" ")
+        ))
+    } else if servers.is_empty() && !comparison.has_server() {
+        Some(
+            "no time server is known, so the clock may be wrong; set network: {ntp: pool.ntp.org} in node.yaml"
+                .to_owned(),
+        )
+    } else {
+        None
+    };
+    comparison.warning().into_iter().chain(source).map(|text| Problem::warning(Subsystem::Clock, text)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BUSY_INTERVAL, Follower, IDLE_INTERVAL, NtpdLine, problems};
+    use crate::appliance::status::Severity;
+    use crate::cluster::clocks::{Comparison, Reading, Source};
+
+    fn comparison(peers: &[(u64, Source)]) -> Comparison {
+        let reading = |ahead_secs: u64, source| Reading {
+            unix_ms: (1_800_000_000 + ahead_secs) * 1000,
+            source,
+            is_established: false,
+        };
+        let peers = peers.iter().map(|(ahead, source)| ("peer".to_owned(), reading(*ahead, *source)));
+        Comparison { own: reading(0, Source::Hardware), peers: peers.collect() }
+    }
+
+    #[test]
+    fn a_step_by_zero_is_no_answer() {
+        for (line, expected) in [
+            ("set local clock to Sat Dec 26 09:00:00 UTC 2026 (offset 3599.512034s)", NtpdLine::ClockSet),
+            ("set local clock to Sat Dec 26 09:00:00 UTC 2026 (offset 0.000000s)", NtpdLine::GaveUp),
+            ("no reply received in time, skipping initial time setting", NtpdLine::GaveUp),
+            ("reply from 10.0.0.1: offset 0.000000 delay 0.000300, next query 7s", NtpdLine::Query),
+            ("ntp engine ready", NtpdLine::Other),
+        ] {
+            assert_eq!(NtpdLine::parse(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_clock_is_stepped_only_for_a_correction_that_persists() {
+        let (ahead, outvoted) =
+            (comparison(&[(3600, Source::Hardware)]), [(3600, Source::Hardware), (0, Source::Hardware)]);
+        let mut follower = Follower::default();
+        assert_eq!(follower.decide(&ahead, 0), (None, BUSY_INTERVAL));
+        assert_eq!(follower.decide(&comparison(&outvoted), 10).0, None);
+        assert_eq!(follower.decide(&ahead, 20).0, None);
+        assert_eq!(follower.decide(&ahead, 21).0, None);
+        assert_eq!(follower.decide(&comparison(&[(7200, Source::Hardware)]), 30).0, None, "another time");
+        let (step, _) = follower.decide(&comparison(&[(7201, Source::Hardware)]), 40);
+        assert_eq!(step.map(|step| step.offset_ms), Some(7_201_000));
+        assert_eq!(follower.decide(&comparison(&[(1, Source::Hardware)]), 50), (None, IDLE_INTERVAL));
+    }
+
+    #[test]
+    fn a_missing_time_source_is_a_warning_unless_a_peer_has_one() {
+        let texts = |servers: &[String], is_silent, peers: &[(u64, Source)]| -> Vec<String> {
+            let problems = problems(servers, is_silent, &comparison(peers));
+            assert!(problems.iter().all(|problem| problem.severity == Severity::Warning));
+            problems.iter().map(|problem| problem.text.split([';', ',']).next().unwrap().to_owned()).collect()
+        };
+        let servers = ["10.99.0.254".to_owned()];
+        assert_eq!(texts(&[], false, &[(0, Source::Hardware)]), ["no time server is known"]);
+        assert_eq!(texts(&[], false, &[(0, Source::Server)]), [""; 0]);
+        assert_eq!(texts(&servers, false, &[]), [""; 0]);
+        assert_eq!(texts(&servers, true, &[]), ["no time server answers yet: 10.99.0.254"]);
+        assert_eq!(
+            texts(&[], false, &[(600, Source::Server)]),
+            ["the clock of this node is 10 min behind that of peer"]
+        );
+    }
+}

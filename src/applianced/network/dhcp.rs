@@ -1,0 +1,164 @@
+//! `applianced dhcp`, the unit `dhcp`: gives each link what node.yaml says, or else an address by DHCP, for as long as
+//! the link exists. It reads node.yaml at its start, and then removes what an earlier run has set and the file no
+//! longer wants. At its exit everything stays.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{env, fs, io};
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep_until};
+
+use super::clients::Clients;
+use super::kernel_events::{KernelEvent, KernelEvents, solicit_routers};
+use super::{failed, publish};
+use crate::agent::network::{Store, converge, interfaces, read_interfaces, read_settings};
+use crate::agent::paths::Paths;
+use crate::agent::wg::Links;
+use crate::agent::{Failure, firewall, node, runtime};
+use crate::appliance::network::Prefix;
+use crate::appliance::network::advertisement::DnsOption;
+use crate::appliance::network::assignment::Interface;
+use crate::appliance::network::plan::Plan;
+use crate::config::network::Settings;
+
+/// The delay before steps that the kernel has refused are repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// Runs until SIGTERM. Returns at once if NODE_ADDRESS is set, which the unit `network` applies.
+pub fn dhcp(paths: &Paths) -> Result<(), Failure> {
+    if env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty()) {
+        return Ok(());
+    }
+    runtime()?.block_on(run(paths)).map_err(failed("configure the links"))
+}
+
+async fn run(paths: &Paths) -> io::Result<()> {
+    let (mut terminate, mut exits) = (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
+    let mut events = KernelEvents::listen()?;
+    let mut daemon = Daemon {
+        paths,
+        links: Links::open()?,
+        // The boot and `node-agent config` report the mistakes of the file.
+        settings: read_settings(paths, false),
+        protected: firewall::cluster_networks(paths),
+        clients: Clients::default(),
+        seen: BTreeMap::new(),
+        retry: None,
+    };
+    daemon.configure().await?;
+    loop {
+        let state = Store::read(paths);
+        daemon.clients.update(&state);
+        let expiry = state.advertised.next_expiry().map(|at| at.saturating_sub(node::since_boot()));
+        let expiry = expiry.map(|secs| Instant::now() + Duration::from_secs(secs));
+        let deadline = [expiry, daemon.retry, daemon.clients.next_restart()].into_iter().flatten().min();
+        tokio::select! {
+            _ = terminate.recv() => return Ok(()),
+            _ = exits.recv() => {}
+            event = events.next() => match event? {
+                KernelEvent::Links if daemon.have_links_changed().await? => daemon.configure().await?,
+                KernelEvent::Links => {}
+                KernelEvent::Dns(option) => daemon.learn(Some(option)),
+            },
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                if daemon.retry.is_some_and(|at| at <= Instant::now()) {
+                    daemon.configure().await?;
+                }
+                daemon.learn(None);
+            }
+        }
+    }
+}
+
+/// The state of an interface that decides whether the links are configured again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Seen {
+    index: u32,
+    has_carrier: bool,
+    /// The kernel's counter also reveals a cable that was unplugged and plugged in between two reads.
+    carrier_changes: Option<u64>,
+}
+
+struct Daemon<'a> {
+    paths: &'a Paths,
+    links: Links,
+    settings: Settings,
+    protected: Vec<Prefix>,
+    clients: Clients,
+    /// The NICs and the links of the plan, as of the last configuration.
+    seen: BTreeMap<String, Seen>,
+    /// When the links are configured again after a failure.
+    retry: Option<Instant>,
+}
+
+impl Daemon<'_> {
+    /// Whether the last configuration is out of date. The links of pods come and go, and do not count.
+    async fn have_links_changed(&self) -> io::Result<bool> {
+        let interfaces = read_interfaces(&self.links, &self.settings).await?;
+        Ok(observe(&self.plan(&interfaces), &interfaces) != self.seen)
+    }
+
+    fn plan(&self, interfaces: &[Interface]) -> Plan {
+        Plan::new(&self.settings, interfaces, self.protected.clone())
+    }
+
+    /// Applies the settings to the present links. A VLAN link that this creates causes an event, and so a second run.
+    async fn configure(&mut self) -> io::Result<()> {
+        let interfaces = interfaces(&self.links, &self.settings).await?;
+        let plan = self.plan(&interfaces);
+        let seen = observe(&plan, &interfaces);
+        for (name, link) in seen.iter().filter(|(name, link)| self.seen.get(*name) != Some(link)) {
+            set_sysctls(name);
+            // The cable may lead to another router now.
+            if link.has_carrier {
+                self.clients.renew(name);
+                solicit_routers(link.index).unwrap_or_default();
+            }
+        }
+        self.seen = seen;
+        let mut store = Store::open(self.paths);
+        store.state.set_plan(plan);
+        let has_new_address = converge(&self.links, &mut store).await?;
+        self.retry = (!store.state.failures.is_empty()).then(|| Instant::now() + RETRY_DELAY);
+        publish(self.paths, &mut store, has_new_address);
+        Ok(())
+    }
+
+    /// Takes the option of a router advertisement, unless it comes from a pod, and removes the expired ones.
+    fn learn(&self, option: Option<DnsOption>) {
+        let (mut store, now) = (Store::open(self.paths), node::since_boot());
+        store.state.advertised.expire(now);
+        if let Some(option) = option
+            && let Some((name, _)) = self.seen.iter().find(|(_, link)| link.index == option.index)
+            && store.state.plan.link(name).is_some()
+        {
+            store.state.advertised.learn(name, option, now);
+        }
+        publish(self.paths, &mut store, false);
+    }
+}
+
+/// The state of the NICs, and of the other links that the plan uses.
+fn observe(plan: &Plan, interfaces: &[Interface]) -> BTreeMap<String, Seen> {
+    let is_planned = |name: &str| plan.links.iter().any(|link| link.name == name || link.interface() == name);
+    let seen = |interface: &Interface| {
+        let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", interface.name));
+        let carrier_changes = changes.ok().and_then(|text| text.trim().parse().ok());
+        (interface.name.clone(), Seen { index: interface.index, has_carrier: interface.carrier, carrier_changes })
+    };
+    interfaces.iter().filter(|interface| interface.is_nic || is_planned(&interface.name)).map(seen).collect()
+}
+
+/// Sets the kernel's parameters of a link. Those of IPv6 are missing if it is disabled.
+fn set_sysctls(link: &str) {
+    for (family, name, value) in [
+        // The cable may move to another NIC, and then the routes of the first one must not count.
+        ("ipv4", "ignore_routes_with_linkdown", "1"),
+        ("ipv6", "ignore_routes_with_linkdown", "1"),
+        // k3s enables forwarding, with which the kernel would ignore router advertisements.
+        ("ipv6", "accept_ra", "2"),
+    ] {
+        drop(fs::write(format!("/proc/sys/net/{family}/conf/{link}/{name}"), value));
+    }
+}

@@ -1,0 +1,43 @@
+//! `lease EVENT`: udhcpc's hook. udhcpc passes the interface and the lease in the environment, and waits for the exit.
+
+use std::env;
+
+use log::warn;
+
+use super::{failed, publish};
+use crate::agent::network::{Store, converge};
+use crate::agent::paths::Paths;
+use crate::agent::wg::Links;
+use crate::agent::{Failure, runtime};
+use crate::appliance::network::lease::Lease;
+
+/// Handles one event of udhcpc.
+pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {
+    let variable = |name: &str| env::var_os(name).map(|value| value.to_string_lossy().into_owned());
+    let Some(name) = variable("interface") else {
+        return Err(Failure::configuration(
+            "unable to use the lease: $interface is not set; only udhcpc runs this hook",
+        ));
+    };
+    runtime()?.block_on(async {
+        let links = Links::open().map_err(failed("read the links"))?;
+        let mut store = Store::open(paths);
+        let mut has_new_address = false;
+        match event {
+            "bound" | "renew" => match Lease::parse(variable) {
+                Some(lease) => {
+                    store.state.bind(&name, lease);
+                    has_new_address = converge(&links, &mut store).await.map_err(failed("read the links"))?;
+                }
+                None => warn!("unable to use the lease on {name}: it has no valid address; correct the DHCP server"),
+            },
+            "deconfig" => store.state.expire(&name),
+            "leasefail" if links.find(&name).await.is_ok_and(|link| link.is_some_and(|link| link.carrier)) => {
+                store.state.silent.insert(name);
+            }
+            _ => {}
+        }
+        publish(paths, &mut store, has_new_address);
+        Ok(())
+    })
+}

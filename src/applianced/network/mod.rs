@@ -1,0 +1,68 @@
+//! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`crate::appliance::network`] makes the decisions, and
+//! [`crate::agent::network`] changes the kernel.
+
+mod clients;
+mod dhcp;
+mod kernel_events;
+mod lease;
+mod ntpd;
+mod time;
+
+use std::io;
+use std::path::Path;
+
+use log::warn;
+
+pub use dhcp::dhcp;
+pub use lease::lease;
+pub use time::time;
+
+use crate::agent::network::{Store, log_problem};
+use crate::agent::paths::Paths;
+use crate::agent::{Failure, appliance_status, files, supervisor};
+use crate::appliance::status::{Problem, Subsystem};
+use crate::logging::reason;
+
+/// Stores the state, and passes its name servers and problems on. The unit `time` watches the stored state.
+/// `has_new_address`: a link has gained an address.
+fn publish(paths: &Paths, store: &mut Store, has_new_address: bool) {
+    store.save();
+    let path = paths.resolv_conf();
+    if let Err(error) = write_if_changed(&path, &store.state.resolv_conf()) {
+        warn!("unable to write {}: {}; names may not resolve", path.display(), reason(&error));
+    }
+    report(paths, Subsystem::Network, store.state.problems()).iter().for_each(log_problem);
+    // Without an address that unit fails, and retries with a growing delay.
+    if has_new_address {
+        supervisor::start_unless_up("identity");
+    }
+}
+
+fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
+    let old = files::read_shared(path)?;
+    if old.as_deref() == Some(text.as_bytes()) {
+        return Ok(());
+    }
+    files::replace_shared(path, old.as_deref(), text.as_bytes())
+}
+
+/// Replaces the problems of a subsystem in the status document. Returns those that are new.
+fn report(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) -> Vec<Problem> {
+    let mut new = Vec::new();
+    let updated = appliance_status::update(paths, |status| {
+        let old: Vec<_> = status.problems.iter().filter(|problem| problem.subsystem == subsystem).cloned().collect();
+        if old != problems {
+            new.extend(problems.iter().filter(|problem| !old.contains(problem)).cloned());
+            status.set_problems(subsystem, problems);
+        }
+    });
+    if let Err(error) = updated {
+        warn!("unable to write {}: {}; the status is out of date", paths.appliance_json().display(), reason(&error));
+    }
+    new
+}
+
+/// The failure for an error of netlink or of a signal handler, after which PID 1 restarts the unit.
+fn failed(what: &str) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::internal(format!("unable to {what}: {}; trying again", reason(&error)))
+}
