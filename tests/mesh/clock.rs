@@ -1,14 +1,17 @@
 //! Tests hosts whose clock is behind. The agent sets it forward to the time saved on disk. If that file is missing, the
-//! other nodes must still accept the host's packets.
+//! other nodes must still accept the host's packets. Also tests that the status shows a clock that differs.
 
 use std::fs;
+use std::net::UdpSocket;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use clusteros_init::cluster::clocks::{self, Reading, Source};
 use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec};
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
-use crate::kit::{SOON, wait_until};
+use crate::kit::{SOON, wait_until, within};
 use crate::namespaces::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
 use crate::need;
 use crate::repair::pair;
@@ -170,4 +173,50 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
                hear this one at once";
     assert!(behind.ends_with(suffix), "{behind}");
     assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
+}
+
+/// Namespaces share the clock, so the test takes the port of the second node, and answers in its place.
+#[test]
+fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
+    need!("a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status", no_wireguard());
+    let (one, two) = (Node::new(), Node::new());
+    one.namespace.wire(&two.namespace);
+    let socket = two.namespace.enter(|| UdpSocket::bind(("0.0.0.0", clocks::PORT))).expect("the port");
+    socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+    let (one, two) = (RunningNode::start(one, "192.0.2.1"), RunningNode::start(two, "192.0.2.2"));
+    assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
+    let is_healthy = || one.cli(&["status", "--check"]).0 == Some(0) && two.cli(&["status", "--check"]).0 == Some(0);
+    wait_until("both are healthy", SETTLE_TIMEOUT, is_healthy);
+
+    let mut buffer = [0; 64];
+    wait_until("the first node answers with the host's time", SETTLE_TIMEOUT, || {
+        let asking = two.node.namespace.enter(|| UdpSocket::bind((two.node.address, 0))).expect("a socket");
+        asking.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
+        let before = now();
+        let sent = asking.send_to(&clocks::request([7; 8]), (one.node.address, clocks::PORT));
+        let reply =
+            sent.and_then(|_| asking.recv(&mut buffer)).ok().and_then(|length| clocks::parse_reply(&buffer[..length]));
+        reply.is_some_and(|(nonce, reading)| nonce == [7; 8] && (before..=now()).contains(&(reading.unix_ms / 1000)))
+    });
+
+    let is_done = AtomicBool::new(false);
+    let is_shown = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
+                let ahead = Reading { unix_ms: (now() + 7200) * 1000, source: Source::Guess, is_established: false };
+                drop(socket.send_to(&clocks::reply(&buffer[..length], ahead).unwrap_or_default(), from));
+            }
+        });
+        let warning = " is 2 h ahead of that of this node; check the time server there\n";
+        let is_shown = within(SETTLE_TIMEOUT, || one.cli(&["status"]).1.contains(warning) && is_healthy());
+        is_done.store(true, Ordering::Relaxed);
+        is_shown
+    });
+    assert!(is_shown, "{:?}", one.cli(&["status"]));
+    // Now the peer is silent, like one of an older version.
+    for running in [&one, &two] {
+        let (code, status, _) = running.cli(&["status"]);
+        assert!(code == Some(0) && !status.contains("the clock of"), "{status}");
+    }
 }
