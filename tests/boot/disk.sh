@@ -143,6 +143,7 @@ damaged() {
 reproducible() { build again 0 && cmp "$run/image" "$run/again"; }
 
 check disk first
+check a-bad-layout-is-refused "$repo/tests/boot/layout.sh" "$run/image"
 if [ "$failed" = 0 ]; then
     later >"$run/builds" 2>&1 &
     builds=$!
