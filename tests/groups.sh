@@ -15,10 +15,11 @@ namespaces='unshare:util-linux setpriv:util-linux'
 network="$namespaces ip:iproute2 ping:iputils-ping wg:wireguard-tools"
 qemu="qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod jq:jq $static_busybox"
 uefi="$network $qemu mke2fs:e2fsprogs /usr/share/OVMF/OVMF_CODE_4M.fd:ovmf mcopy:mtools dnsmasq:dnsmasq-base
-    openssl:openssl sfdisk:fdisk zstd:zstd dropbear:dropbear-bin iptables:iptables conntrack:conntrack ipset:ipset"
+    openssl:openssl sfdisk:fdisk zstd:zstd dropbear:dropbear-bin iptables:iptables conntrack:conntrack ipset:ipset
+    update-ca-certificates:ca-certificates"
 declare -A packages=(
     [style]='shellcheck:shellcheck'
-    [unit]='zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
+    [unit]='openssl:openssl zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
     [sample]=''
     [ns]="$namespaces tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps"
     [lab]="$network serf:serf iptables:iptables jq:jq $static_busybox"

@@ -202,7 +202,7 @@ command prints what to type there.",
         operands: Operands::File,
         brief: "install a new system on a machine that boots from a disk",
         text: "\
-FILE is clusteros.upgrade of images/appliance/build, or its http URL. It must be signed with the key of this system, and \
+FILE is clusteros.upgrade of images/appliance/build, or its http or https URL. It must be signed with the key of this system, and \
 be newer. The next start tries it. If its units are not up in three tries, the system before comes back, and `status` says why.
 
 With `--all` every machine of the cluster installs it and restarts, one after another. The next one begins when the one before \

@@ -48,7 +48,7 @@ pub(crate) mod status;
 pub(crate) mod supervisor;
 pub(crate) mod tunnel_state;
 mod underlay;
-mod upgrade;
+pub(crate) mod upgrade;
 pub mod wg;
 
 use std::ffi::{OsStr, OsString};
@@ -189,7 +189,7 @@ fn of_keys(paths: &Paths, args: &Args) -> Result<(), Failure> {
 /// The value of `--confirm`.
 fn confirm_limit(args: &Args) -> Result<Duration, String> {
     match args.value("--confirm").filter(|value| !value.is_empty()) {
-        None => Ok(upgrade::DEFAULT_TRIAL_TIMEOUT),
+        None => Ok(crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT),
         Some(value) => {
             let seconds = value.to_str().and_then(|value| value.parse().ok());
             seconds.map(Duration::from_secs).ok_or_else(|| "--confirm needs a number of seconds".to_owned())

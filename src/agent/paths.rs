@@ -80,24 +80,9 @@ impl Paths {
         self.root.join("run/appliance/status.json")
     }
 
-    /// Contains the device of the ESP, if this machine is a disk appliance. `/init` writes it.
-    pub fn esp(&self) -> PathBuf {
-        self.root.join("run/esp")
-    }
-
-    /// The appliance's disks, one per line: the boot disk, and the disk with the node's data if that is another one.
-    pub fn disks(&self) -> PathBuf {
-        self.root.join("run/disks")
-    }
-
-    /// Why the machine runs from memory, without the data on its disk. `/init` writes it.
-    pub fn in_memory(&self) -> PathBuf {
-        self.root.join("run/in-memory")
-    }
-
-    /// The version and upgrade status of the running image.
-    pub fn image_status(&self) -> PathBuf {
-        self.root.join("run/cluster-os/system")
+    /// The ids of the last rollouts in which this node has taken part.
+    pub fn rollouts(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/rollouts.json")
     }
 
     /// The rollout lock, held while this node coordinates `upgrade --all`.

@@ -1,7 +1,7 @@
 //! The status document of a machine, `/run/appliance/status.json`. The boot creates it, and each part of
 //! `applianced` updates its own fields. The console, `node-agent status` and `upgrade --all` read it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -96,6 +96,24 @@ impl Problem {
 }
 
 impl ApplianceStatus {
+    /// The ESP to which an upgrade goes.
+    ///
+    /// # Errors
+    /// Why the next boot would ignore a new image or roll it back, and the remedy.
+    pub fn esp_for_upgrade(&self) -> Result<&Path, String> {
+        match (&self.in_memory, &self.disks) {
+            (Some(cause), _) => Err(cause.clone()),
+            (None, None) => Err("this machine has not found its disk; 'node-agent status' says more".to_owned()),
+            (None, Some(Disks { boot, node, .. })) if boot != node => {
+                let (stick, disk) = (boot.display(), node.display());
+                Err(format!(
+                    "this machine booted from {stick}, and the node is on {disk}; take {stick} out, and reboot"
+                ))
+            }
+            (None, Some(disks)) => Ok(&disks.esp),
+        }
+    }
+
     /// Replaces the problems of one subsystem.
     pub fn set_problems(&mut self, subsystem: Subsystem, problems: impl IntoIterator<Item = Problem>) {
         self.problems.retain(|problem| problem.subsystem != subsystem);

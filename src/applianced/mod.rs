@@ -19,7 +19,7 @@ mod watchdog;
 
 mod network;
 
-// UPGRADE
+mod upgrade;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -79,7 +79,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["lease", event] => network::lease(paths, event),
         ["time"] => network::time(paths),
 
-        // UPGRADE
+        ["upgrade" | "trial-boot", ..] => upgrade::command(paths, words),
         ["--version"] => crate::agent::print_text(concat!("applianced ", env!("CARGO_PKG_VERSION"), "\n")),
         _ => Err(Failure {
             code: EXIT_USAGE,

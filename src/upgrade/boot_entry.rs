@@ -33,10 +33,15 @@ impl BootEntry {
         format!("clusteros-{}{tries_left}.conf", self.version)
     }
 
-    /// Whether `content` has the `efi` line for this image, without which systemd-boot cannot boot it.
+    /// Whether `content` has the `efi` line for this image, without which systemd-boot cannot boot it. An incomplete
+    /// entry is deleted, so this accepts what an editor may have changed: white space, case and separators.
     pub fn is_complete(&self, content: &[u8]) -> bool {
-        let named = format!("efi /EFI/clusteros/{}", image_file_name(&self.version));
-        content.split(|byte| *byte == b'\n').any(|line| line == named.as_bytes())
+        let path = format!("efi/clusteros/{}", image_file_name(&self.version));
+        let text = String::from_utf8_lossy(content).to_ascii_lowercase().replace('\\', "/");
+        text.lines().any(|line| {
+            let mut words = line.split_whitespace();
+            matches!(words.next(), Some("efi" | "linux")) && words.next().is_some_and(|word| word.ends_with(&path))
+        })
     }
 
     /// The content of the file.
@@ -98,6 +103,17 @@ mod tests {
         );
         for name in ["debian.conf", "clusteros-1.conf.new", "clusteros-1+.conf", "clusteros-+3.conf"] {
             assert_eq!(BootEntry::parse(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn an_edited_entry_is_complete_and_a_cut_one_is_not() {
+        let entry = BootEntry { version: version("12"), tries_left: None };
+        for text in [entry.text(), entry.text().replace('\n', "\r\n"), " efi\t\\efi\\ClusterOS\\12.EFI".to_owned()] {
+            assert!(entry.is_complete(text.as_bytes()), "{text}");
+        }
+        for text in [String::new(), "\0".repeat(90), entry.text().replace("12", "2")] {
+            assert!(!entry.is_complete(text.as_bytes()), "{text}");
         }
     }
 

@@ -1,13 +1,20 @@
-//! Upgrades of a machine that boots from a disk: which files are accepted, which images stay on the disk, and when a
-//! new image is marked good. `rollout` plans the rolling upgrade of all nodes. The module is pure: `agent::upgrade`
-//! performs its decisions.
-#![cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only `agent` calls some of these functions"))]
+//! Upgrades of a machine that boots from a disk: which files are accepted, what is written to the ESP in which order,
+//! and when a new image is marked good. `rollout` plans the rolling upgrade of all nodes. The module is pure:
+//! `applianced::upgrade` performs the decisions about one machine, and `agent::upgrade` those of a rollout.
+#![cfg_attr(not(feature = "appliance"), allow(dead_code, reason = "only `applianced` calls some of these functions"))]
 
 pub(crate) mod boot_assessment;
 pub mod boot_entry;
+pub(crate) mod esp;
 pub(crate) mod manifest;
+pub(crate) mod participant;
+#[cfg(test)]
+mod power_cuts;
+pub(crate) mod progress;
 pub(crate) mod rollout;
 mod status;
+pub(crate) mod trial;
+pub(crate) mod url;
 mod version;
 
 pub use boot_assessment::Baseline;

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::progress::Transfer;
 use super::{UpgradeStatus, Version};
 
 /// A request from the coordinator to another node.
@@ -71,6 +72,9 @@ pub struct Report {
     pub is_coordinator: bool,
     /// Its progress in the rollout that the request names.
     pub phase: Phase,
+    /// How far it is with the file, while the phase is [`Phase::Installing`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
 }
 
 /// What the state of a node means for the rollout.

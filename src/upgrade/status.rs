@@ -1,9 +1,9 @@
-//! The upgrade status of a machine, as the line that `node-agent status`, the console and other nodes read. The line is
-//! stored and parsed again, also by other versions, so its wording must not change.
+//! The upgrade status of a machine, and its line in `node-agent status`. Scripts read that line, so its wording stays.
 
 use serde::{Deserialize, Serialize};
 
-use super::Version;
+use super::boot_entry::{is_on_trial, rolled_back_from};
+use super::{Baseline, BootEntry, Version};
 
 /// The upgrade status of the running image.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -20,6 +20,22 @@ pub enum UpgradeStatus {
 }
 
 impl UpgradeStatus {
+    /// The status of the image `running`. `baseline` is the stored one, which has the reason for a rollback.
+    pub fn of(entries: &[BootEntry], running: &Version, baseline: Option<&Baseline>) -> UpgradeStatus {
+        let waiting = entries.iter().filter(|entry| entry.version > *running && entry.tries_left > Some(0));
+        if let Some(next) = waiting.map(|entry| &entry.version).max() {
+            return UpgradeStatus::Pending(next.to_string());
+        }
+        if is_on_trial(entries, running) {
+            return UpgradeStatus::OnTrial;
+        }
+        let Some(failed) = rolled_back_from(entries, running).map(Version::to_string) else {
+            return UpgradeStatus::Good;
+        };
+        let baseline = baseline.filter(|baseline| baseline.version == failed).cloned().unwrap_or_default();
+        UpgradeStatus::RolledBack(failed, baseline.reason())
+    }
+
     /// The line for the running image `version`.
     pub fn text(&self, version: &Version) -> String {
         match self {
@@ -31,37 +47,29 @@ impl UpgradeStatus {
             }
         }
     }
-
-    /// Parses the line; `None` if it is not about `version`.
-    pub fn parse(text: &str, version: &Version) -> Option<UpgradeStatus> {
-        let rest = text.strip_prefix(&version.to_string())?;
-        if rest.is_empty() {
-            return Some(UpgradeStatus::Good);
-        }
-        if let Some(next) = rest.strip_prefix("; the next start tries ") {
-            return Some(UpgradeStatus::Pending(next.to_owned()));
-        }
-        let Some(back) = rest.strip_prefix(" again, because ") else {
-            return rest.starts_with(", on trial").then_some(UpgradeStatus::OnTrial);
-        };
-        let (other, why) = back.split_once(" did not become good in three tries: ")?;
-        Some(UpgradeStatus::RolledBack(other.to_owned(), why.to_owned()))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::UpgradeStatus;
+    use crate::upgrade::{Baseline, BootEntry};
 
     #[test]
-    fn the_line_is_read_as_it_is_written() {
-        let version = "0.1.0-1.2".parse().unwrap();
-        let back = UpgradeStatus::RolledBack("3".to_owned(), "it stopped: at once".to_owned());
-        for status in [UpgradeStatus::Good, UpgradeStatus::Pending("3".to_owned()), UpgradeStatus::OnTrial, back] {
-            assert_eq!(UpgradeStatus::parse(&status.text(&version), &version), Some(status));
-        }
-        for other in ["", "0.1.0-1.20", "0.1.0-1.2 again"] {
-            assert_eq!(UpgradeStatus::parse(other, &version), None, "{other}");
-        }
+    fn the_line_follows_from_the_boot_entries() {
+        let baseline =
+            Baseline { version: "3".to_owned(), wrong: Some("wg0 is failed".to_owned()), ..Baseline::default() };
+        let line = |names: &[&str]| {
+            let entries = names.iter().filter_map(|name| BootEntry::parse(&format!("clusteros-{name}.conf")));
+            let running = "2".parse().unwrap();
+            UpgradeStatus::of(&entries.collect::<Vec<_>>(), &running, Some(&baseline)).text(&running)
+        };
+        assert_eq!(line(&["1", "2"]), "2");
+        assert_eq!(line(&["1", "2+0-3"]), "2, on trial until its units are up");
+        assert_eq!(line(&["2", "3+3"]), "2; the next start tries 3");
+        assert_eq!(
+            line(&["2", "3+0-3"]),
+            "2 again, because 3 did not become good in three tries: when it was last seen, wg0 is failed"
+        );
+        assert!(line(&["2", "4+0-3"]).contains("it stopped before its units started"));
     }
 }

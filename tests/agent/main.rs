@@ -6,6 +6,8 @@ mod refusal_docs;
 mod shells;
 #[path = "../kit/skip.rs"]
 mod skip;
+#[cfg(all(feature = "appliance", feature = "https"))]
+mod upgrade;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

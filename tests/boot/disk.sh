@@ -48,7 +48,7 @@ power_cut() {
     # This unit replaces k3s, and records the state of the upgrade when it starts.
     mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
 [unit.k3s]
-exec = ["sh", "-c", "cp /run/cluster-os/system /run/k3s-saw; exec sleep 1d"]
+exec = ["sh", "-c", "cp /run/cluster-os/appliance.json /run/k3s-saw; exec sleep 1d"]
 when = { program = "k3s" }
 ready = "exec"
 
@@ -84,7 +84,7 @@ stays() {
     offer good && install && inside initctl reboot || return
     within 240 status_has "system     $good"$'\n' ||
         because "it does not keep the new system: $(inside node-agent status)" || return
-    within 30 inside test -s /run/k3s-saw && [ "$(inside cat /run/k3s-saw)" = "$good" ] ||
+    within 30 inside test -s /run/k3s-saw && [ "$(inside cat /run/k3s-saw | jq -r .upgrade)" = good ] ||
         because "k3s does not start after the trial, but in: $(inside cat /run/k3s-saw)" || return
     same
 }
@@ -104,14 +104,15 @@ refusals() {
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
     refuses /var/changed 'not what was signed' && refuses /var/unsigned 'without a signature' &&
         refuses /var/newer 'signature is not of' && refuses /var/none 'no such file' || return
-    [ "$(inside sh -c 'rm /var/good /var/changed /var/unsigned /var/newer; cat /run/cluster-os/system')" = "$good" ] ||
-        because "the status has another system"
+    inside rm /var/good /var/changed /var/unsigned /var/newer
+    status_has "system     $good"$'\n' || because "the status has another image: $(inside node-agent status)"
 }
 # Checks `upgrade --all` from node2. That node upgrades last, because its reboot ends the command.
 all() {
     local said
     appliance exec 2 wget -q -O /var/good "$url" || return
-    said=$(appliance exec 2 node-agent upgrade /var/good --all)
+    # The server ignores the password. Because of it, node2 serves its download to the others.
+    said=$(appliance exec 2 node-agent upgrade "${url/10./me:secret@10.}" --all)
     [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
         because "the command does not upgrade the others: $said" || return
     within 240 finds_nothing_to_do || because "node2 does not keep the new system: $said" || return

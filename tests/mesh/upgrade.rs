@@ -2,15 +2,19 @@
 //! boot loader and reboots. A script stands in for k3s; everything else is real.
 
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use clusteros_init::agent::rpc::Client;
+use clusteros_init::appliance::status::{ApplianceStatus, Disks};
+use clusteros_init::gossip::node::UPGRADE_QUERY;
 use clusteros_init::upgrade::BootEntry;
 use clusteros_init::upgrade::boot_entry::BOOT_ATTEMPTS;
 use ed25519_dalek::{Signer, SigningKey};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::kit::{self, within};
@@ -86,9 +90,8 @@ impl Machine {
             let good = BootEntry { version: "1".parse().expect("a version"), tries_left: None };
             fs::write(root.join("esp/loader/entries").join(good.name()), good.text()).expect("an entry");
             fs::write(root.join("esp/EFI/clusteros/1.efi"), "good").expect("a system");
-            fs::write(root.join("run/esp"), root.join("esp").display().to_string()).expect("its place");
-            // This kernel may have no vfat.
-            script(&root.join("bin/mount"), "[ \"$2\" = vfat ] && exec mount --bind \"$5\" \"$6\"\n");
+            fs::create_dir_all(root.join("usr/bin")).expect("a directory");
+            symlink(env!("CARGO_BIN_EXE_applianced"), root.join("usr/bin/applianced")).expect("the program");
             let public = key().verifying_key();
             let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
             fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
@@ -105,7 +108,13 @@ impl Machine {
     /// Boots the newest image that is good or has attempts left, as systemd-boot does, until one comes up.
     fn start(&mut self, node: Node) {
         let has_disk = self.root.join("esp").exists();
-        while has_disk && !self.load() {}
+        if has_disk {
+            while !self.load() {}
+            let disks = Disks { esp: self.root.join("esp"), ..Disks::default() };
+            let status = json!(ApplianceStatus { disks: Some(disks), ..ApplianceStatus::default() });
+            fs::create_dir_all(self.root.join("run/cluster-os")).expect("a directory");
+            fs::write(self.root.join("run/cluster-os/appliance.json"), status.to_string()).expect("the status");
+        }
         let roles =
             format!("roles:\n  k3s: true\n  enabled: [{}]\n", if self.number == 1 { "server" } else { "compute" });
         let running = RunningNode::start_with(node, &Router::address(self.number).to_string(), Gossip::Ours, &roles);
@@ -136,8 +145,7 @@ impl Machine {
         !system.expect("the system").starts_with("panic")
     }
 
-    /// Reboots the machine, if it has asked for that. `witness` must see it down first: a real boot takes seconds, in
-    /// which gossip stops repeating the queries that the machine has already answered.
+    /// Reboots the machine, if it has asked for that. `witness` must see it down first, as in a real boot.
     fn follow(&mut self, witness: &Machine) -> bool {
         if fs::remove_file(self.root.join("reboot")).is_err() {
             return false;
@@ -159,6 +167,24 @@ impl Machine {
         (node.namespace.enter(|| command.spawn().expect("node-agent")), log)
     }
 
+    /// Repeats the request with which `coordinator` began the last install on this machine. Returns the reported phase.
+    fn replay(&self, coordinator: &Machine, version: &str) -> Value {
+        let read = |path: PathBuf| serde_json::from_slice::<Value>(&fs::read(path).expect("a file")).expect("JSON");
+        let run = &read(self.root.join("var/lib/cluster-os/rollouts.json"))[0];
+        let request = json!({"run": run, "act": {"install": {"version": version, "url": "http://127.0.0.1:1/"}}});
+        let gossip = read(coordinator.root.join("run/cluster-os/serf.json"));
+        let [address, password] = ["rpc_addr", "rpc_auth"].map(|key| gossip[key].as_str().expect("a text"));
+        let ask = async || {
+            let mut client = Client::connect(address, password).await.ok()?;
+            client.query(UPGRADE_QUERY, request.to_string().as_bytes(), &self.name, SETTLE_TIMEOUT).await.ok()?
+        };
+        let answer = coordinator.running().node.namespace.enter(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            (0..3).find_map(|_| runtime.block_on(ask()))
+        });
+        serde_json::from_slice::<Value>(&answer.expect("an answer")).expect("a report")["phase"].clone()
+    }
+
     fn version(&self) -> String {
         let text = fs::read_to_string(self.root.join("etc/os-release")).expect("a system");
         text.lines().last().expect("a version").replace("VERSION_ID=", "")
@@ -166,7 +192,7 @@ impl Machine {
 }
 
 /// Performs requested reboots until the command exits or its own machine reboots. Returns the command's exit code and
-/// its output without timestamps.
+/// its output without times and progress.
 fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Option<i32>, String) {
     let mut code = None;
     let ended = within(ROLLOUT_TIMEOUT, || {
@@ -185,7 +211,10 @@ fn follow(machines: &mut [Machine], (mut command, log): (Child, PathBuf)) -> (Op
     assert!(ended, "it does not end: {output}");
     let without_time =
         |line: &str| line.rsplit_once(" (").filter(|(_, end)| end.ends_with(" s)")).map(|(start, _)| start.to_owned());
-    let lines = output.lines().map(|line| without_time(line).unwrap_or_else(|| line.to_owned()));
+    let lines = output
+        .lines()
+        .filter(|line| !line.ends_with(" MB"))
+        .map(|line| without_time(line).unwrap_or_else(|| line.to_owned()));
     (code, lines.collect::<Vec<_>>().join("\n"))
 }
 
@@ -219,7 +248,10 @@ fn machines_are_upgraded_one_after_another() {
 
     // The first machine rolls back, and the others stay as they are. A second rollout is refused.
     let command = machines[0].upgrade_all(&upgrade(&directory, "2", "panic"));
-    assert!(within(SETTLE_TIMEOUT, || fs::metadata(&command.1).is_ok_and(|log| log.len() > 0)), "it says nothing");
+    assert!(
+        within(SETTLE_TIMEOUT, || fs::read_to_string(&command.1).is_ok_and(|log| log.contains("left out"))),
+        "no plan"
+    );
     let (code, _, err) = machines[3].running().cli(&["upgrade", &good, "--all"]);
     assert!(code == Some(1) && err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
     let (code, output) = follow(&mut machines, command);
@@ -232,6 +264,10 @@ fn machines_are_upgraded_one_after_another() {
     );
     assert_eq!((code, output), (Some(1), stopped));
     assert_eq!(versions(&machines), ["1", "1", "1"]);
+
+    // Gossip may repeat the request after the reboot. The machine must not install the failed image again.
+    let rolled_back = machines.iter().find(|machine| machine.name == *first).expect("a machine");
+    assert_eq!(rolled_back.replay(&machines[0], "2"), "idle");
 
     // The node that was left cordoned is uncordoned. The reboot of the coordinator ends the command.
     let command = machines[0].upgrade_all(&good);

@@ -10,17 +10,16 @@ use tokio::runtime::Runtime;
 
 use super::super::files::{self, Location};
 use super::super::leave::Gossip;
-use super::super::node::{self, Node};
+use super::super::node::Node;
 use super::super::paths::Paths;
 use super::super::rpc::Client;
-use super::super::{k3s, runtime};
-use super::rollout_requests::{reboot, report};
-use super::{CurrentImage, Failure, UpgradeFile, VerifiedUpgrade, http_server, is_url, print_text, refused};
+use super::super::{appliance_status, k3s, random, runtime};
+use super::rollout_requests::report;
+use super::{Failure, Meter, Route, Source, Step, UpgradeFile, call, fetch, http_server, print_text, reboot};
 use crate::cluster::{Member, Status};
 use crate::gossip::node::UPGRADE_QUERY;
 use crate::logging::reason;
 use crate::mesh::Record;
-use crate::upgrade::manifest::claimed_version;
 use crate::upgrade::rollout::{MemberState, Phase, Plan, Progress, RemoteAction, Report, Request};
 
 /// How long a transient obstacle may last before the rollout is refused.
@@ -36,12 +35,13 @@ const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Interval between polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Upgrades all nodes except those in `without` to the image in `source`, a file or a URL. This node is the last one,
+/// Upgrades all nodes except those in `without` to the image in `operand`, a file or a URL. This node is the last one,
 /// because its reboot ends the command.
-pub fn all(paths: &Paths, source: &OsStr, without: &[String]) -> Result<(), Failure> {
+pub fn all(paths: &Paths, operand: &OsStr, without: &[String]) -> Result<(), Failure> {
+    let source = Source::from_command_line(operand);
     let _lock = lock(paths)?;
-    let upgrade = Upgrade::open(paths, source)?;
-    let run = Rollout::open(paths, upgrade.version()?)?;
+    let upgrade = open(paths, source)?;
+    let run = Rollout::open(paths, upgrade.version()?.to_string())?;
     let can_drain = k3s::is_server(paths)?;
     let plan = run.plan(can_drain, without)?;
     for (name, why) in &plan.left_out {
@@ -56,7 +56,7 @@ pub fn all(paths: &Paths, source: &OsStr, without: &[String]) -> Result<(), Fail
             failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"))
         })?;
     }
-    let url = if plan.others.is_empty() { String::new() } else { run.url(upgrade.source())? };
+    let url = if plan.others.is_empty() { String::new() } else { run.url(&upgrade)? };
     let mut behind: Vec<&str> = plan.others.iter().map(|(name, _)| name.as_str()).collect();
     behind.extend(plan.own.then_some(run.own.name.as_str()));
     for (at, (name, kubernetes_name)) in plan.others.iter().enumerate() {
@@ -68,10 +68,10 @@ pub fn all(paths: &Paths, source: &OsStr, without: &[String]) -> Result<(), Fail
             failed(&format!("{name}: {cause}{stay}; correct that, and run the same command again to go on"))
         })?;
     }
-    match &upgrade {
-        Upgrade::Verified(verified) if plan.own => run.upgrade_own(verified),
-        _ => print_line(&format!("done: {} machines have {}", plan.done.len() + plan.others.len(), run.version)),
+    if plan.own {
+        return run.upgrade_own(&upgrade);
     }
+    print_line(&format!("done: {} machines have {}", plan.done.len() + plan.others.len(), run.version))
 }
 
 fn failed(cause: &str) -> Failure {
@@ -102,39 +102,15 @@ fn lock(paths: &Paths) -> Result<File, Failure> {
     }
 }
 
-/// The upgrade file to roll out.
-enum Upgrade {
-    /// This node is a disk appliance, and has verified the file.
-    Verified(VerifiedUpgrade),
-    /// This node is not a disk appliance, and has no key to verify the file. The other nodes verify it.
-    Unverified(UpgradeFile),
-}
-
-impl Upgrade {
-    fn open(paths: &Paths, source: &OsStr) -> Result<Upgrade, Failure> {
-        if CurrentImage::on_disk(paths).is_some() {
-            return VerifiedUpgrade::new(paths, source).map(Upgrade::Verified);
-        }
-        UpgradeFile::open(paths, source).map(Upgrade::Unverified)
+/// Opens the upgrade file, and verifies it if this node is a disk appliance. Any other node has no key for that.
+fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
+    let mut meter = Meter::new();
+    let mut progress = |transfer| meter.show(transfer);
+    if appliance_status::read(paths).is_none() {
+        return source.open(paths, Route::Environment, &mut progress);
     }
-
-    fn source(&self) -> &UpgradeFile {
-        match self {
-            Upgrade::Verified(verified) => &verified.source,
-            Upgrade::Unverified(source) => source,
-        }
-    }
-
-    fn version(&self) -> Result<String, Failure> {
-        match self {
-            Upgrade::Verified(verified) => Ok(verified.head.version.to_string()),
-            Upgrade::Unverified(source) => {
-                let version = claimed_version(&source.read_header()?);
-                let none = || refused(&source.name, "it is no upgrade; name a file clusteros.upgrade");
-                version.map(|version| version.to_string()).ok_or_else(none)
-            }
-        }
-    }
+    let upgrade = fetch(paths, source, Route::Environment, &mut progress)?;
+    call(paths, Step::Verify, &upgrade, &mut progress).map(|()| upgrade)
 }
 
 /// One rollout, as its coordinator sees it.
@@ -153,7 +129,10 @@ impl Rollout<'_> {
     fn open(paths: &Paths, version: String) -> Result<Rollout<'_>, Failure> {
         let gossip = Gossip::read(paths).map_err(|cause| failed(&format!("{cause}; is the unit gossip up?")))?;
         let own = Node::load(paths)?;
-        let name = format!("{} {}", own.name, node::now());
+        // Nodes store the id to recognise a replay, and the clock of a machine may repeat itself.
+        let mut bytes = [0; 32];
+        random(&mut bytes)?;
+        let name = format!("{} {:016x}", own.name, crate::text::hash(bytes));
         Ok(Rollout { paths, own, gossip, runtime: runtime()?, name, version })
     }
 
@@ -195,12 +174,13 @@ impl Rollout<'_> {
         }
     }
 
-    /// Returns the URL from which other nodes download the file. Serves a local file over HTTP.
-    fn url(&self, source: &UpgradeFile) -> Result<String, Failure> {
-        if is_url(&source.name) {
-            return Ok(source.name.clone());
+    /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
+    /// node serves the file. A password then never leaves it.
+    fn url(&self, upgrade: &UpgradeFile) -> Result<String, Failure> {
+        if let Some(url) = upgrade.source.shared_url() {
+            return Ok(url.to_owned());
         }
-        let file = source.file.try_clone();
+        let file = upgrade.file.try_clone();
         let url =
             file.and_then(|file| http_server::serve(file, self.own.address, &self.own.config.networking.interface));
         url.map_err(|error| {
@@ -224,10 +204,10 @@ impl Rollout<'_> {
     }
 
     /// Polls the report of `node` until the step is done. Fails with the cause if the step fails, or after `limit`.
-    fn wait(&self, node: &str, limit: Duration, progress: impl Fn(&Report) -> Progress) -> Result<(), String> {
+    fn wait(&self, node: &str, limit: Duration, mut progress: impl FnMut(&Report) -> Progress) -> Result<(), String> {
         let started = Instant::now();
         loop {
-            let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&progress) {
+            let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&mut progress) {
                 Some(Progress::Done) => return Ok(()),
                 Some(Progress::Stop(cause)) => return Err(cause),
                 Some(Progress::Wait(cause)) => cause,
@@ -252,7 +232,11 @@ impl Rollout<'_> {
         // Retry, because the answer may have been lost. The request is idempotent.
         let asked = (0..3).find_map(|_| self.ask(node, install()));
         asked.ok_or("it does not answer")?;
-        self.wait(node, INSTALL_TIMEOUT, Report::installed)?;
+        let mut meter = Meter::of(node);
+        self.wait(node, INSTALL_TIMEOUT, move |report| {
+            report.transfer.into_iter().for_each(|transfer| meter.show(transfer));
+            report.installed()
+        })?;
         print_step(&format!("{version} is installed"), started)?;
         if let Some(kubernetes_name) = kubernetes_name {
             let started = Instant::now();
@@ -274,9 +258,10 @@ impl Rollout<'_> {
     }
 
     /// Upgrades this node. Its reboot ends this process.
-    fn upgrade_own(&self, verified: &VerifiedUpgrade) -> Result<(), Failure> {
+    fn upgrade_own(&self, upgrade: &UpgradeFile) -> Result<(), Failure> {
         let name = &self.own.name;
-        verified.install(self.paths)?;
+        let mut meter = Meter::of(name);
+        call(self.paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
         while k3s::is_server(self.paths)?
             && let Err(failure) = k3s::drain(self.paths)

@@ -1,10 +1,8 @@
 //! Serves the requests of a rollout's coordinator. They arrive as gossip queries, so only holders of the cluster key
 //! can send them. A request can only install a validly signed image, and reboot this machine once into it.
 
-use std::ffi::OsStr;
 use std::fs::{File, TryLockError};
 use std::io;
-use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -14,15 +12,18 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::super::files::{self, Location};
 use super::super::gossip::Own;
 use super::super::paths::Paths;
 use super::super::rpc::{Client, Error};
-use super::super::{k3s, status};
-use super::{CurrentImage, Failure, VerifiedUpgrade, is_url, refused, state};
+use super::super::{appliance_status, k3s, status};
+use super::{Failure, Meter, Route, RunningImage, Source, Step, call, fetch, reboot, refused};
 use crate::gossip::node::UPGRADE_QUERY;
 use crate::mesh::record::Tags;
-use crate::upgrade::UpgradeStatus;
-use crate::upgrade::rollout::{Phase, RemoteAction, Report, Request};
+use crate::upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
+use crate::upgrade::progress::Transfer;
+use crate::upgrade::rollout::{Phase, Report, Request};
+use crate::upgrade::{UpgradeStatus, Version};
 
 /// Delay before reconnecting to gossip.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
@@ -31,17 +32,17 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(5);
 const MAX_CAUSE_CHARS: usize = 250;
 const MAX_REFUSAL_CHARS: usize = 600;
 
-/// This node's part in a rollout: the rollout's id, and the phase.
-#[derive(Default)]
+/// This node's part in rollouts, and the progress of its install.
 struct Task {
-    run: String,
-    phase: Phase,
+    participant: Participant,
+    transfer: Option<Transfer>,
 }
 
 /// Serves requests until the agent exits, or restarts its loop with another address. Reconnects whenever gossip
 /// restarts.
 pub async fn serve(paths: Paths, own: Own) {
-    let task = Arc::new(Mutex::new(Task::default()));
+    let runs = files::read(&paths.rollouts()).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
+    let task = Arc::new(Mutex::new(Task { participant: Participant::new(runs.unwrap_or_default()), transfer: None }));
     let mut tags = own.tags.clone();
     while tags.has_changed().is_ok() {
         if let Ok(client) = Client::connect(&own.rpc, &own.password).await {
@@ -85,50 +86,54 @@ fn lock_task(task: &Mutex<Task>) -> MutexGuard<'_, Task> {
 
 /// Performs a request, and returns the state of this node.
 fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
-    let Ok(Request { run, act }) = serde_json::from_slice(payload) else {
+    let Ok(request) = serde_json::from_slice::<Request>(payload) else {
         let why = "it cannot read the request: is the other node of a newer version?".to_owned();
         return Report { phase: Phase::Refused(why), ..Report::default() };
     };
+    let (running, status) = running_image(paths).unzip();
+    let is_pending = matches!(status.flatten(), Some(UpgradeStatus::Pending(_)));
+    let image = ImageFacts { running: running.map(|version| version.to_string()), is_pending };
+    let coordinator = coordinator(&request.run).to_owned();
     let mut held = lock_task(task);
-    let is_busy = matches!(held.phase, Phase::Installing | Phase::Restarting);
-    let phase = match act {
-        RemoteAction::Report if held.run == run => held.phase.clone(),
-        RemoteAction::Report => Phase::Idle,
-        _ if is_busy && held.run != run => {
-            Phase::Refused(format!("it is busy with the upgrade that {} has begun", coordinator(&held.run)))
-        }
-        // This is a retry: the answer to the first request was lost.
-        _ if is_busy => held.phase.clone(),
-        RemoteAction::Install { version, url } => {
-            info!("{} upgrades this node to {version}", coordinator(&run));
-            *held = Task { run: run.clone(), phase: Phase::Installing };
+    let phase = match held.participant.handle(request, &image) {
+        Reaction::Answer(phase) => phase,
+        Reaction::Install { version, url } => {
+            info!("{coordinator} upgrades this node to {version}");
+            held.transfer = None;
+            let runs = serde_json::to_string(held.participant.runs()).unwrap_or_default();
             let (paths, task) = (paths.clone(), Arc::clone(task));
             let spawned = thread::Builder::new().spawn(move || {
-                let phase = match install(&paths, &version, &url) {
+                if let Err(error) = files::replace(&paths.rollouts(), &runs, false, Location::State) {
+                    warn!(
+                        "unable to write {}: {error}; a repeated request may install again",
+                        paths.rollouts().display()
+                    );
+                }
+                let phase = match install(&paths, &task, &version, url) {
                     Ok(()) => Phase::Installed,
                     Err(failure) => {
                         warn!("{}", failure.text);
                         Phase::Refused(truncated(&failure.text, MAX_REFUSAL_CHARS))
                     }
                 };
-                *lock_task(&task) = Task { run, phase };
+                lock_task(&task).participant.finish(phase);
             });
             if let Err(error) = spawned {
-                held.phase = Phase::Refused(format!("unable to begin: {error}"));
+                held.participant.finish(Phase::Refused(format!("unable to begin: {error}")));
             }
-            held.phase.clone()
+            held.participant.phase().clone()
         }
-        RemoteAction::Restart if held.run == run && held.phase == Phase::Installed => {
-            info!("this machine reboots into its new image, as {} asks", coordinator(&run));
-            held.phase = reboot().map_or_else(Phase::Refused, |()| Phase::Restarting);
-            held.phase.clone()
-        }
-        RemoteAction::Restart => {
-            Phase::Refused("it reboots only for an image that this rollout has installed".to_owned())
+        Reaction::Reboot => {
+            info!("this machine reboots into its new image, as {coordinator} asks");
+            if let Err(cause) = reboot() {
+                held.participant.finish(Phase::Refused(cause));
+            }
+            held.participant.phase().clone()
         }
     };
+    let transfer = held.transfer.filter(|_| phase == Phase::Installing);
     drop(held);
-    if phase == Phase::Idle { report(paths) } else { Report { phase, ..Report::default() } }
+    if phase == Phase::Idle { report(paths) } else { Report { phase, transfer, ..Report::default() } }
 }
 
 /// Truncates a text so that it fits into a response.
@@ -136,42 +141,38 @@ fn truncated(text: &str, max_chars: usize) -> String {
     text.chars().take(max_chars).collect()
 }
 
-/// The name of the coordinator, which is the first word of a rollout's id.
-fn coordinator(run: &str) -> &str {
-    run.split(' ').next().unwrap_or_default()
-}
-
 /// Installs the upgrade at `url`, if its version is still `version`.
-fn install(paths: &Paths, version: &str, url: &str) -> Result<(), Failure> {
+fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String) -> Result<(), Failure> {
+    let source = Source::new(url.into());
     // Remote requests must not name local paths.
-    if !is_url(url) {
-        return Err(refused(url, "it is not a URL"));
+    if source.url().is_none() {
+        return Err(refused(&source.name, "it is not a URL"));
     }
-    let verified = VerifiedUpgrade::new(paths, OsStr::new(url))?;
-    let found = verified.head.version.to_string();
+    let mut meter = Meter::new();
+    let mut progress = |transfer| {
+        lock_task(task).transfer = Some(transfer);
+        meter.show(transfer);
+    };
+    let file = fetch(paths, source, Route::Direct, &mut progress)?;
+    let found = file.version()?.to_string();
     if found != version {
-        return Err(refused(url, format!("it is {found} now, and was {version} when the command began; run it again")));
+        let cause = format!("it is {found} now, and was {version} when the command began; run it again");
+        return Err(refused(&file.source.name, cause));
     }
-    verified.install(paths)
+    call(paths, Step::Install, &file, &mut progress)
 }
 
-/// Asks PID 1 to reboot the machine. The error is the cause.
-pub(super) fn reboot() -> Result<(), String> {
-    let output = Command::new("initctl").arg("reboot").stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("unable to reboot: initctl: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    Err(format!("unable to reboot: {}", text.lines().last().unwrap_or("initctl failed")))
+/// The version and the status of the running image; `None` if this node is not a disk appliance.
+fn running_image(paths: &Paths) -> Option<(Version, Option<UpgradeStatus>)> {
+    let status = appliance_status::read(paths)?;
+    Some((RunningImage::read(paths)?.version, status.upgrade))
 }
 
 /// The state of this node.
 pub(super) fn report(paths: &Paths) -> Report {
     let mut report = Report { is_coordinator: is_locked(paths).unwrap_or(false), ..Report::default() };
-    let Some(running) = CurrentImage::on_disk(paths) else { return report };
-    let standing = state(paths).and_then(|text| UpgradeStatus::parse(&text, &running.version));
-    report.running(&running.version, standing);
+    let Some((version, status)) = running_image(paths) else { return report };
+    report.running(&version, status);
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
     report.problem = status::health(paths).err().map(|failure| truncated(&failure.text, MAX_CAUSE_CHARS));
     if let Some((name, is_server)) = k3s::kubernetes_node(paths) {

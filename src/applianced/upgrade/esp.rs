@@ -1,0 +1,114 @@
+//! Mounts the EFI system partition (ESP) while it is used, reads its files, and performs the plans of
+//! [`crate::upgrade::esp`].
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use log::warn;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::unistd::syncfs;
+
+use super::image::NewImage;
+use crate::agent::paths::Paths;
+use crate::logging::reason;
+use crate::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
+use crate::upgrade::progress::Stage;
+
+/// After a power cut, a leftover may point to free clusters. By default its removal would make the ESP read-only.
+const MOUNT_OPTIONS: &str = "umask=077,errors=continue";
+
+/// The ESP, for one process at a time. It is unmounted when this value is dropped.
+pub(super) struct Esp {
+    root: PathBuf,
+    is_mounted: bool,
+    _lock: File,
+}
+
+impl Esp {
+    /// Mounts `device`. A directory counts as a mounted ESP, for hosts without vfat. The error names the device.
+    pub fn open(paths: &Paths, device: &Path, is_writable: bool) -> Result<Esp, String> {
+        let open = || -> io::Result<Esp> {
+            let root = paths.resolve(Path::new("/run/cluster-os/esp"));
+            fs::create_dir_all(&root)?;
+            let lock = File::create(root.with_extension("lock"))?;
+            lock.lock()?;
+            if device.is_dir() {
+                return Ok(Esp { root: device.to_owned(), is_mounted: false, _lock: lock });
+            }
+            // A killed process may have left its mount behind.
+            umount2(&root, MntFlags::empty()).unwrap_or_default();
+            let mut flags = MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOATIME;
+            flags.set(MsFlags::MS_RDONLY, !is_writable);
+            mount(Some(device), &root, Some("vfat"), flags, Some(MOUNT_OPTIONS))?;
+            Ok(Esp { root, is_mounted: true, _lock: lock })
+        };
+        open().map_err(|error| format!("unable to mount the ESP {}: {}", device.display(), reason(&error)))
+    }
+
+    /// Reads the boot entries, and the names of the images.
+    pub fn facts(&self) -> io::Result<EspFacts> {
+        let files = |directory: &str| -> io::Result<Vec<(String, PathBuf)>> {
+            let all = fs::read_dir(self.root.join(directory))?.collect::<io::Result<Vec<_>>>()?;
+            let files = all.into_iter().filter(|file| !file.path().is_dir());
+            Ok(files.filter_map(|file| Some((file.file_name().into_string().ok()?, file.path()))).collect())
+        };
+        let mut facts = EspFacts::default();
+        for (name, path) in files(ENTRY_DIRECTORY)? {
+            if name.starts_with("clusteros-") {
+                facts.entry_files.push((name, fs::read(path)?));
+            }
+        }
+        facts.image_files = files(IMAGE_DIRECTORY)?.into_iter().map(|(name, _)| name).collect();
+        Ok(facts)
+    }
+
+    /// Performs a plan. Only that of an install needs `image`.
+    pub fn perform(&self, plan: &[EspAction], image: Option<&NewImage<'_>>) -> io::Result<()> {
+        let image = || image.ok_or(io::ErrorKind::InvalidInput);
+        // syncfs reports only the write errors since this open.
+        let root = File::open(&self.root)?;
+        let mut unlinked = Vec::new();
+        for action in plan {
+            match action {
+                EspAction::Unlink(path) => {
+                    unlinked.push(File::open(self.root.join(path))?);
+                    fs::remove_file(self.root.join(path))?;
+                }
+                EspAction::FreeUnlinked => unlinked.clear(),
+                EspAction::WriteImage(path) => {
+                    let mut copy = File::create_new(self.root.join(path))?;
+                    // Each chunk is synced, so that the progress is that of the disk.
+                    image()?.read(Stage::Write, |chunk| copy.write_all(chunk).and_then(|()| copy.sync_data()))?;
+                }
+                EspAction::VerifyImage(path) => {
+                    let copy = File::open(self.root.join(path))?;
+                    posix_fadvise(&copy, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+                    image()?.verify_copy(&copy)?;
+                }
+                EspAction::CreateEntry(path) => File::create_new(self.root.join(path))?.write_all(b"\n")?,
+                EspAction::FillEntry(path, text) => {
+                    OpenOptions::new().write(true).open(self.root.join(path))?.write_all(text.as_bytes())?;
+                }
+                EspAction::StoreBaseline => image()?.store_baseline(),
+                EspAction::Sync => {
+                    syncfs(&root)?;
+                    // On vfat, only fsync flushes the write cache of the disk.
+                    root.sync_all()?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Esp {
+    fn drop(&mut self) {
+        if self.is_mounted
+            && let Err(error) = umount2(&self.root, MntFlags::empty())
+        {
+            warn!("unable to unmount {}: {error}; it stays mounted", self.root.display());
+        }
+    }
+}

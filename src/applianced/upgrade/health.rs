@@ -1,0 +1,46 @@
+//! Observes the health of the machine, and stores the baseline with which a trial boot is compared.
+
+use std::fs;
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+
+use log::warn;
+
+use crate::agent::files::{self, Location};
+use crate::agent::paths::Paths;
+use crate::control::status::{Status, UnitStatus};
+use crate::sys::address::addresses;
+use crate::upgrade::Baseline;
+use crate::upgrade::trial::Health;
+
+/// The health of the machine now.
+pub(super) fn current() -> Health {
+    let links = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let cards = links.filter(|link| link.path().join("device").exists()).count();
+    let has_address = addresses().iter().any(|(name, address)| {
+        let is_local = match address {
+            IpAddr::V4(v4) => v4.is_loopback() || v4.is_link_local(),
+            IpAddr::V6(v6) => v6.is_loopback() || v6.is_unicast_link_local(),
+        };
+        !is_local && name != "lo"
+    });
+    Health { units: units().unwrap_or_default(), cards, has_address }
+}
+
+fn units() -> Option<Vec<UnitStatus>> {
+    let output = Command::new("initctl").args(["status", "--json"]).stdin(Stdio::null()).output().ok()?;
+    serde_json::from_slice::<Status>(&output.stdout).ok().map(|status| status.units)
+}
+
+/// The baseline that an earlier boot has stored.
+pub(super) fn stored_baseline(paths: &Paths) -> Option<Baseline> {
+    serde_json::from_str(&files::read(&paths.trial()).ok()??).ok()
+}
+
+/// Stores the baseline for the next boot.
+pub(super) fn store_baseline(paths: &Paths, baseline: &Baseline) {
+    let text = serde_json::to_string(baseline).unwrap_or_default();
+    if let Err(error) = files::replace(&paths.trial(), &text, false, Location::State) {
+        warn!("unable to write {}: {error}; if the trial boot fails, the reason is lost", paths.trial().display());
+    }
+}

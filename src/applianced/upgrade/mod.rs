@@ -1,0 +1,222 @@
+//! Installs an image on the ESP, and ends its trial boot. [`crate::upgrade`] makes the decisions.
+//!
+//! ```text
+//! applianced trial-boot [SECONDS] [--root DIR]     the unit `upgrade`, and `node-agent upgrade --confirm`
+//! applianced upgrade verify|install [--root DIR]   called by node-agent, with the upgrade file as standard input
+//! ```
+//!
+//! `upgrade` writes [`Message`]s to standard output. It gets no URL, so it has no password and no TLS client.
+
+mod esp;
+mod health;
+mod image;
+mod trial;
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use log::warn;
+
+use crate::agent::paths::Paths;
+use crate::agent::upgrade::{NOT_AN_APPLIANCE, RunningImage};
+use crate::agent::{EXIT_USAGE, Failure, appliance_status};
+use crate::logging::reason;
+use crate::upgrade::esp::NotNewer;
+use crate::upgrade::progress::{Message, Transfer};
+use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
+use crate::upgrade::{UpgradeStatus, Version};
+use esp::Esp;
+use image::NewImage;
+
+/// Runs one of the commands above.
+pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
+    let usage = || Failure {
+        code: EXIT_USAGE,
+        text: "unable to read the command line: only node-agent calls this; run 'node-agent help upgrade'".to_owned(),
+    };
+    match words {
+        [words @ .., "--root", root] => command(&Paths::new(root.into()), words),
+        ["trial-boot"] => trial::confirm(paths, DEFAULT_TRIAL_TIMEOUT),
+        ["trial-boot", seconds] => trial::confirm(paths, Duration::from_secs(seconds.parse().map_err(|_| usage())?)),
+        ["upgrade", step @ ("verify" | "install")] => {
+            let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error));
+            let progress = |transfer| send(&Message::Progress(transfer));
+            let result = file.and_then(|file| upgrade(paths, &file, *step == "install", &progress));
+            send(&result.map_or_else(Message::Refused, |()| Message::Done));
+            Ok(())
+        }
+        _ => Err(usage()),
+    }
+}
+
+/// Writes a message to node-agent. An install goes on if node-agent has ended.
+fn send(message: &Message) {
+    drop(writeln!(io::stdout(), "{}", serde_json::to_string(message).unwrap_or_default()));
+}
+
+/// Verifies an upgrade file, and installs it for a trial boot if `installs`. The error has cause and remedy.
+fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfer)) -> Result<(), String> {
+    let (status, running) = appliance_status::read(paths).zip(RunningImage::read(paths)).ok_or(NOT_AN_APPLIANCE)?;
+    let device = status.esp_for_upgrade()?;
+    let image = NewImage::verify(paths, file, &running, progress)?;
+    if !installs {
+        return Ok(());
+    }
+    let (running, new) = (&running.version, &image.manifest.version);
+    let esp = Esp::open(paths, device, true).map_err(|cause| format!("{cause}; nothing was changed"))?;
+    let unwritable = |error: io::Error| {
+        format!("unable to write it to the disk: {}; this machine still boots {running}", reason(&error))
+    };
+    let plan = esp.facts().map_err(unwritable)?.install(running, new).map_err(|NotNewer(newest)| {
+        let relation = if *new == newest { "the same as" } else { "older than" };
+        format!(
+            "it is {new}, {relation} {newest}, which is on this machine; build a newer one, or the old sources with a \
+             later SOURCE_DATE_EPOCH"
+        )
+    })?;
+    let written = esp.perform(&plan, Some(&image));
+    if written.is_err() {
+        // The first error is reported, not one of the removal.
+        drop(esp.facts().and_then(|facts| esp.perform(&facts.remove_leftovers(running), None)));
+    }
+    // Even a failed install may have removed an image that was pending.
+    written.and(publish_current(paths, &esp, running)).map_err(unwritable)
+}
+
+/// Publishes the status that follows from the boot entries.
+fn publish_current(paths: &Paths, esp: &Esp, running: &Version) -> io::Result<()> {
+    publish(paths, UpgradeStatus::of(&esp.facts()?.entries(), running, health::stored_baseline(paths).as_ref()));
+    Ok(())
+}
+
+/// Writes the status of the running image to the status document.
+fn publish(paths: &Paths, upgrade: UpgradeStatus) {
+    if let Err(error) = appliance_status::update(paths, |status| status.upgrade = Some(upgrade)) {
+        warn!("unable to write {}: {error}; the status does not show the upgrade", paths.appliance_json().display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::fs::{self, File};
+    use std::path::PathBuf;
+
+    use super::{Esp, upgrade};
+    use crate::agent::appliance_status;
+    use crate::agent::paths::Paths;
+    use crate::appliance::status::Disks;
+    use crate::upgrade::manifest::tests::{public, upgrade as signed};
+    use crate::upgrade::progress::{Stage, Transfer};
+    use crate::upgrade::{BootEntry, UpgradeStatus};
+
+    /// A machine that runs the version 2, and whose ESP is a directory.
+    struct Machine {
+        root: PathBuf,
+        paths: Paths,
+    }
+
+    impl Machine {
+        fn new(name: &str) -> Machine {
+            let root = std::env::temp_dir().join(format!("clusteros-init-upgrade-{}-{name}", std::process::id()));
+            drop(fs::remove_dir_all(&root));
+            let entry = BootEntry { version: "2".parse().unwrap(), tries_left: None };
+            for (path, text) in [
+                ("etc/os-release", "ID=p\nVERSION_ID=2\n"),
+                ("etc/cluster-os/upgrade.pub", &public(1)),
+                ("esp/EFI/clusteros/2.efi", "image"),
+                ("esp/EFI/clusteros/3.new", "leftover"),
+                ("esp/loader/entries/clusteros-2.conf", &entry.text()),
+            ] {
+                fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+                fs::write(root.join(path), text).unwrap();
+            }
+            let (paths, disks) = (Paths::new(root.clone()), Disks { esp: root.join("esp"), ..Disks::default() });
+            appliance_status::update(&paths, |status| status.disks = Some(disks)).unwrap();
+            Machine { root, paths }
+        }
+
+        fn install(&self, bytes: &[u8], progress: &dyn Fn(Transfer)) -> Result<(), String> {
+            fs::write(self.root.join("file"), bytes).unwrap();
+            upgrade(&self.paths, &File::open(self.root.join("file")).unwrap(), true, progress)
+        }
+
+        fn esp(&self) -> Esp {
+            Esp::open(&self.paths, &self.root.join("esp"), true).unwrap()
+        }
+
+        fn files(&self) -> Vec<String> {
+            let facts = self.esp().facts().unwrap();
+            let mut names: Vec<_> =
+                facts.entry_files.into_iter().map(|(name, _)| name).chain(facts.image_files).collect();
+            names.sort();
+            names
+        }
+
+        fn status(&self) -> Option<UpgradeStatus> {
+            appliance_status::read(&self.paths).unwrap().upgrade
+        }
+    }
+
+    impl Drop for Machine {
+        fn drop(&mut self) {
+            drop(fs::remove_dir_all(&self.root));
+        }
+    }
+
+    fn file(version: &str, image: &[u8]) -> Vec<u8> {
+        signed(1, &format!("p {}", std::env::consts::ARCH), version, image)
+    }
+
+    #[test]
+    fn an_image_is_installed_and_marked_good() {
+        let (machine, image, stages) = (Machine::new("good"), vec![7; 5_000_000], RefCell::new(Vec::new()));
+        machine.install(&file("4", &image), &|transfer| stages.borrow_mut().push(transfer.stage)).unwrap();
+        stages.borrow_mut().dedup();
+        assert_eq!(stages.into_inner(), [Stage::Verify, Stage::Write, Stage::ReadBack]);
+        assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4+3.conf"]);
+        assert!(fs::read(machine.root.join("esp/EFI/clusteros/4.efi")).unwrap() == image);
+        assert_eq!(machine.status(), Some(UpgradeStatus::Pending("4".to_owned())));
+        let plan = machine.esp().facts().unwrap().mark_good(&"4".parse().unwrap());
+        machine.esp().perform(&plan, None).unwrap();
+        assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4.conf"]);
+        assert!(machine.install(&file("3", b""), &drop).unwrap_err().starts_with("it is 3, older than 4, "));
+    }
+
+    #[test]
+    fn a_changed_image_gets_no_entry() {
+        let (machine, bytes) = (Machine::new("changed"), file("4", b"image"));
+        let short = &bytes[..bytes.len() - 1];
+        for changed in [short, &[short, b"!"].concat(), &[&bytes, &b"!"[..]].concat()] {
+            assert!(machine.install(changed, &drop).unwrap_err().starts_with("its content is not what was signed"));
+        }
+        // The file changes after its verification, or the disk returns other bytes. A pending image is gone by then.
+        for (stage, path) in [(Stage::Write, "file"), (Stage::ReadBack, "esp/EFI/clusteros/4.efi")] {
+            machine.install(&file("3", b"image"), &drop).unwrap();
+            let damage = |transfer: Transfer| {
+                if transfer.stage == stage {
+                    fs::write(machine.root.join(path), short).unwrap();
+                }
+            };
+            assert!(machine.install(&bytes, &damage).unwrap_err().ends_with("this machine still boots 2"));
+            assert_eq!(machine.files(), ["2.efi", "clusteros-2.conf"]);
+            assert_eq!(machine.status(), Some(UpgradeStatus::Good));
+        }
+    }
+
+    #[test]
+    fn a_machine_that_would_not_boot_the_image_refuses_it() {
+        let machine = Machine::new("refuses");
+        let cause = || machine.install(&file("4", b"image"), &drop).unwrap_err();
+        let stick = Disks { boot: "/dev/sda".into(), node: "/dev/sdb".into(), ..Disks::default() };
+        appliance_status::update(&machine.paths, |status| status.disks = Some(stick)).unwrap();
+        assert_eq!(
+            cause(),
+            "this machine booted from /dev/sda, and the node is on /dev/sdb; take /dev/sda out, and reboot"
+        );
+        appliance_status::update(&machine.paths, |status| status.in_memory = Some("it is read-only".into())).unwrap();
+        assert_eq!(cause(), "it is read-only");
+    }
+}

@@ -1,0 +1,99 @@
+//! The unit `upgrade`: performs the decisions of [`crate::upgrade::trial`].
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+
+use super::esp::Esp;
+use super::{health, publish, publish_current};
+use crate::agent::paths::Paths;
+use crate::agent::upgrade::{RunningImage, reboot};
+use crate::agent::{Failure, appliance_status};
+use crate::logging::reason;
+use crate::upgrade::esp::{EspAction, EspFacts};
+use crate::upgrade::trial::{Boot, BootFacts, Trial, TrialAction};
+use crate::upgrade::{UpgradeStatus, Version};
+
+/// Interval between polls of the units.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Publishes the status of the running image. In a trial boot, waits until the image is healthy, and marks it good, or
+/// reboots after `timeout`.
+pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
+    let status = appliance_status::read(paths).unwrap_or_default();
+    let Some((RunningImage { version, .. }, disks)) = RunningImage::read(paths).zip(status.disks) else {
+        info!("this node has no disk of an appliance: there is nothing to confirm");
+        return Ok(());
+    };
+    let failed = |cause: String| Failure { code: 1, text: format!("{cause}; trying again") };
+    let facts = Esp::open(paths, &disks.esp, false).map_err(failed)?.facts();
+    let facts = facts.map_err(|error| failed(format!("unable to read the boot entries: {}", reason(&error))))?;
+    let is_in_memory = status.in_memory.is_some();
+    let baseline = health::stored_baseline(paths);
+    match (BootFacts { running: version.clone(), entries: facts.entries(), baseline, is_in_memory }).classify(timeout) {
+        Boot::Ordinary(status) => {
+            if matches!(status, UpgradeStatus::RolledBack(..)) {
+                warn!("{}; correct it, and install another build", status.text(&version));
+            }
+            publish(paths, status);
+            if !is_in_memory && !facts.remove_leftovers(&version).is_empty() {
+                match change(paths, &disks.esp, &version, EspFacts::remove_leftovers) {
+                    Ok(()) => info!("removed the files of an interrupted upgrade from the ESP"),
+                    Err(cause) => warn!("unable to clean the ESP: {cause}; the next upgrade tries again"),
+                }
+            }
+        }
+        Boot::Uncounted => {
+            warn!("unable to mark {version} good or to roll it back: the disk cannot be written; it stays on trial");
+            publish(paths, UpgradeStatus::OnTrial);
+        }
+        Boot::Trial(trial) => {
+            info!("trial boot of {version}: it is marked good if its units are up within {} s", timeout.as_secs());
+            publish(paths, UpgradeStatus::OnTrial);
+            let unable = |cause: String| format!("unable to mark {version} good: {cause}");
+            await_healthy(paths, trial, timeout).map_err(|cause| Failure { code: 1, text: unable(cause) })?;
+            change(paths, &disks.esp, &version, EspFacts::mark_good).map_err(|cause| failed(unable(cause)))?;
+            info!("{version} is marked good");
+        }
+    }
+    Ok(())
+}
+
+/// Makes and performs a plan under one lock, because an install may have changed the ESP since the last look.
+fn change(
+    paths: &Paths,
+    device: &Path,
+    running: &Version,
+    plan: fn(&EspFacts, &Version) -> Vec<EspAction>,
+) -> Result<(), String> {
+    let esp = Esp::open(paths, device, true)?;
+    let changed = esp.facts().and_then(|facts| esp.perform(&plan(&facts, running), None));
+    changed.and_then(|()| publish_current(paths, &esp, running)).map_err(|error| reason(&error))
+}
+
+/// Returns when the image is to be marked good. Otherwise reboots, and fails with the cause.
+fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(), String> {
+    let began = Instant::now();
+    loop {
+        for action in trial.poll(began.elapsed(), &health::current()) {
+            match action {
+                TrialAction::StoreBaseline(baseline) => health::store_baseline(paths, &baseline),
+                TrialAction::MarkGood { lacks_address } => {
+                    if lacks_address {
+                        info!(
+                            "this machine has no address, and nothing else is wrong: that is no fault of the new image"
+                        );
+                    }
+                    return Ok(());
+                }
+                TrialAction::Reboot(problem) => {
+                    let next = reboot().err().unwrap_or_else(|| "the machine reboots".to_owned());
+                    return Err(format!("after {} s {problem}; {next}", timeout.as_secs()));
+                }
+            }
+        }
+        sleep(POLL_INTERVAL);
+    }
+}

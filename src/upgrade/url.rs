@@ -1,0 +1,123 @@
+//! The URL of an upgrade file. Its password and its query, which may be a token, are secrets.
+
+/// Whether `source` is a URL, of any scheme, and not a path.
+pub fn is_url(source: &str) -> bool {
+    let is_scheme = |scheme: &str| !scheme.is_empty() && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    source.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
+}
+
+/// `source` as it may be shown: without its password and its query. A user without a password is a token, too.
+pub fn redacted(source: &str) -> String {
+    // A URL that lacks a slash or its scheme is taken for a path, and the error names that path.
+    let start = source.find("://").map_or(0, |at| at + 3);
+    let (scheme, rest) = source.split_at(start);
+    // The last `@` counts, because a password may contain an unescaped `/`, `?` or `@`.
+    let (user, rest) = match rest.rsplit_once('@') {
+        Some((credentials, host)) => match credentials.split_once(':') {
+            Some((user, _)) if !user.contains('?') => (format!("{user}@"), host),
+            None if start > 0 && !credentials.contains(['/', '?']) => (String::new(), host),
+            _ => (String::new(), rest),
+        },
+        None => (String::new(), rest),
+    };
+    match rest.split_once('?').filter(|_| start > 0) {
+        Some((location, _)) => format!("{scheme}{user}{location}?..."),
+        None => format!("{scheme}{user}{rest}"),
+    }
+}
+
+/// Whether every node may be told to fetch `source` itself. That excludes secrets, and https, for which a node may lack
+/// the CA certificate, and older nodes check none.
+pub fn is_plain_http(source: &str) -> bool {
+    source.starts_with("http://") && redacted(source) == source
+}
+
+/// An http or https URL, split for a request. It has no `Debug`, because of its secrets.
+pub struct Url {
+    /// Whether the scheme is https.
+    pub is_https: bool,
+    /// The URL without credentials and fragment.
+    pub location: String,
+    /// `USER:PASSWORD`, percent-decoded.
+    pub credentials: Option<Vec<u8>>,
+}
+
+impl Url {
+    /// Splits a URL. The error has cause and remedy, and no part of the URL.
+    pub fn parse(source: &str) -> Result<Url, &'static str> {
+        let (scheme, rest) = source.split_once("://").unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
+        if scheme != "http" && scheme != "https" {
+            return Err("its scheme is neither http nor https; name a file, or such a URL");
+        }
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let (credentials, host) =
+            authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+        let port = host.rsplit(']').next().and_then(|end| end.split_once(':')).map(|(_, port)| port);
+        if host.is_empty() || port.is_some_and(|port| port.parse::<u16>().is_err()) {
+            return Err("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23");
+        }
+        let credentials =
+            credentials.map(|text| percent_decoded(&format!("{text}{}", if text.contains(':') { "" } else { ":" })));
+        let path = path.split('#').next().unwrap_or_default();
+        Ok(Url { is_https: scheme == "https", location: format!("{scheme}://{host}{path}"), credentials })
+    }
+}
+
+/// Decodes `%XX`. Any other `%` stays.
+fn percent_decoded(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
+        let escape = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
+        let (byte, rest) = escape.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.as_bytes());
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Url, is_plain_http, is_url, redacted};
+
+    #[test]
+    fn no_secret_is_shown() {
+        for (source, shown) in [
+            ("http://me:secret@host/a", "http://me@host/a"),
+            ("HTTPS://me:sec@r/e?t#@host:8443/a", "HTTPS://me@host:8443/a"),
+            ("https://me@example.org:secret@host/a", "https://me@example.org@host/a"),
+            ("https://secret@host/a", "https://host/a"),
+            ("https://host/a?token=secret", "https://host/a?..."),
+            ("https://host/a?token=sec:r@et", "https://host/a?..."),
+            ("ftp://me:secret@host/a", "ftp://me@host/a"),
+            ("me:secret@host/a", "me@host/a"),
+            ("http:/me:secret@host/a", "http@host/a"),
+        ] {
+            assert_eq!(redacted(source), shown);
+            assert!(!is_plain_http(source), "{source}");
+        }
+        for source in ["http://host:80/a", "http://[fd00::1]/a", "http://host/@me/a", "/var/a@b?c", "a.upgrade"] {
+            assert_eq!(redacted(source), source);
+            assert_eq!([is_plain_http(source), is_url(source)], [source.starts_with("http"); 2]);
+        }
+        assert!(!is_plain_http("https://host/a"));
+    }
+
+    #[test]
+    fn credentials_are_taken_out_and_decoded() {
+        let parse = |source| {
+            Url::parse(source).map(|url| (url.location, url.credentials.map(|bytes| String::from_utf8(bytes).unwrap())))
+        };
+        assert_eq!(
+            parse("HTTP://me:a%2Fb@c%@host:81/a?b#c"),
+            Ok(("http://host:81/a?b".into(), Some("me:a/b@c%".into())))
+        );
+        assert_eq!(parse("https://token@[fd00::1]/a"), Ok(("https://[fd00::1]/a".into(), Some("token:".into()))));
+        assert_eq!(parse("http://[fd00::1]:81"), Ok(("http://[fd00::1]:81".into(), None)));
+        for source in ["http://me:sec/ret@host/a", "http://", "http://host:99999/", "ftp://host/a"] {
+            assert!(parse(source).is_err(), "{source}");
+        }
+    }
+}
