@@ -83,8 +83,7 @@ fn reasons_in_line(line: &str) -> Vec<Reason> {
     let from = || after("from=").map(word).unwrap_or_else(|| "another node".to_owned());
     if let Some(other) = after("Node name conflicts with another node at ") {
         let other = word(other);
-        let text =
-            format!("the machine at {other} has the same name as this one: give one of the two another NODE_NAME");
+        let text = format!("the machine at {other} has the same name as this one: rename one of the two");
         return one(ReasonKind::Name, text);
     }
     if line.contains("no key here opens it") || line.contains("No installed keys could decrypt the message") {

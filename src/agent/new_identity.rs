@@ -7,6 +7,10 @@ use std::process::Command;
 use super::Failure;
 use super::paths::Paths;
 
+/// The warning on both machines that have one name.
+pub const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
+                                    node-agent new-identity; otherwise change discovery.node_name on one";
+
 /// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
 pub fn advice(paths: &Paths, identity: &Path) -> String {
     if paths.appliance_json().exists() {

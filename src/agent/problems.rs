@@ -82,6 +82,16 @@ mod tests {
     }
 
     #[test]
+    fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
+        let paths = machine("copy");
+        let advice = || crate::agent::new_identity::advice(&paths, "/identity.json".as_ref());
+        assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
+        appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
+        assert_eq!(advice(), "node-agent new-identity");
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+
+    #[test]
     fn the_stick_is_named_only_while_it_is_there() {
         let paths = machine("stick");
         let warnings = |node: &str| {

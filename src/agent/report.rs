@@ -48,7 +48,7 @@ pub struct Document {
     /// Problems of this node, each with advice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trouble: Vec<String>,
-    /// Problems of a machine that leave the node healthy. The commands add them from the status document.
+    /// Problems that leave the node healthy. The commands add those of a machine's status document.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Possible reasons why gossip cannot reach other nodes.

@@ -117,8 +117,10 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
 pub fn health(paths: &Paths) -> Result<String, Failure> {
     let problems = Problems::read(paths);
     problems.check()?;
-    let warnings: String = problems.warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
-    match with_kubernetes(paths, node::now(), true).and_then(|document| assess(paths, &document)) {
+    let document = with_kubernetes(paths, node::now(), true);
+    let warnings = document.as_ref().map_or(&problems.warnings, |document| &document.warnings);
+    let warnings: String = warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
+    match document.and_then(|document| assess(paths, &document)) {
         Ok(text) => Ok(text + &warnings),
         Err(Failure { code, text }) => Err(Failure { code, text: text + &warnings }),
     }
@@ -166,7 +168,7 @@ fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     let problems = Problems::read(paths);
     document.trouble.extend(problems.all_errors());
-    document.warnings = problems.warnings;
+    document.warnings.extend(problems.warnings);
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     match runtime.block_on(observe(&mut document, now)) {

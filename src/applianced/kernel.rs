@@ -5,7 +5,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
-use std::process::{Command, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
@@ -13,7 +12,7 @@ use log::warn;
 use nix::sys::socket::{self, AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
 
 use super::power::Buttons;
-use super::supervisor;
+use super::{drivers, supervisor};
 use crate::agent::Failure;
 use crate::appliance::kernel_log::{Filter, Record};
 use crate::logging::reason;
@@ -112,16 +111,11 @@ fn load_drivers(requests: &Receiver<Load>) {
         for request in [first].into_iter().chain(requests.try_iter()) {
             match request {
                 Load::Alias(alias) => aliases.push(alias),
-                Load::All => {} // DRIVERS
+                Load::All => drivers::load_for_present_devices(),
             }
         }
-        if aliases.is_empty() {
-            continue;
-        }
-        // modprobe fails for each device that has no driver, so its exit status says nothing.
-        let mut modprobe = Command::new("modprobe");
-        if let Err(error) = modprobe.args(["-a", "-b", "-q", "--"]).args(&aliases).stdin(Stdio::null()).status() {
-            warn!("unable to run modprobe: {}; a new device may lack its driver", reason(&error));
+        if !aliases.is_empty() {
+            drivers::modprobe(&aliases);
         }
     }
 }

@@ -7,6 +7,8 @@ use std::io::{ErrorKind, Read};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use log::{info, warn};
@@ -24,6 +26,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Some firmware reports one press on two devices, and PID 1 would take the second request as a sign to hurry.
 const BUTTON_DEBOUNCE: Duration = Duration::from_secs(2);
+
+/// How long a press of the button waits for its line in the log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs one of the four commands.
 pub fn command(name: &str, arguments: &[&str]) -> Result<(), Failure> {
@@ -106,8 +111,13 @@ impl Buttons {
         });
         if is_pressed && self.last_press.is_none_or(|at| at.elapsed() > BUTTON_DEBOUNCE) {
             self.last_press = Some(Instant::now());
-            // PID 1 stops this unit at once, so the line is written first.
-            info!("the power button was pressed");
+            // PID 1 stops this unit at once, so the line is written first. A hung disk may block that write.
+            let (done, written) = mpsc::channel();
+            drop(thread::Builder::new().spawn(move || {
+                info!("the power button was pressed");
+                done.send(())
+            }));
+            written.recv_timeout(LOG_TIMEOUT).unwrap_or_default();
             if let Err(failure) = request(Goal::PowerOff, Urgency::Orderly) {
                 warn!("{}", failure.text);
             }

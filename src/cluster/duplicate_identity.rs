@@ -22,8 +22,8 @@ impl Display for Original {
         let Original { name, addr } = self;
         write!(
             f,
-            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; move identity.json away \
-             here and restart this node"
+            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; 'node-agent \
+             status' says what to type"
         )
     }
 }

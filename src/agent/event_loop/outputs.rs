@@ -113,11 +113,9 @@ impl Agent<'_> {
             Some(Err(text)) => reasons.push(Reason { kind: ReasonKind::Address, text, host: None }),
             None => {}
         }
-        // A copy of a machine's disk also has its name, so gossip ends before the roster can recognise the copy.
-        for reason in reasons.iter_mut().filter(|reason| reason.kind == ReasonKind::Name) {
-            if self.paths.appliance_json().exists() {
-                reason.text.push_str("; if one is a copy of the other, type on the copy: node-agent new-identity");
-            }
+        // A copy of a machine's disk also has its name, so the roster cannot recognise it.
+        if reasons.iter().any(|reason| reason.kind == ReasonKind::Name) && self.paths.appliance_json().exists() {
+            document.warnings.push(new_identity::SAME_NAME_ADVICE.to_owned());
         }
         reasons.sort();
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();

@@ -86,6 +86,7 @@ fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
     let check = status::assess(paths, document);
     facts.passes_check = check.is_ok();
     facts.errors.clone_from(&document.trouble);
+    facts.warnings.clone_from(&document.warnings);
     facts.errors.extend(document.expelled_by.as_deref().map(report::expelled));
     facts.pending = check.err().map(|failure| failure.text).filter(|_| facts.errors.is_empty());
     facts.details.extend(document.firewall.as_ref().map(|firewall| ("firewall", firewall.text())));

@@ -150,8 +150,8 @@ impl Display for Refused {
             Refused::Renamed(name) => write!(f, "that node is called {name} now; expel it by that name"),
             Refused::Copy(name, node) => write!(
                 f,
-                "{name} has the same identity (a copied disk), and would be thrown out, too; move identity.json away on \
-                 the one that is to stay, and start it again, or expel both by 'node-agent expel {node}'"
+                "{name} has the same identity (a copied disk), and would be thrown out, too; give the one that is to \
+                 stay a new one (a machine: 'node-agent new-identity'; else move identity.json away, and restart it), or expel both by 'node-agent expel {node}'"
             ),
             Refused::Strangers(names) => write!(
                 f,
