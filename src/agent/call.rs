@@ -11,6 +11,7 @@ pub(super) fn fits(name: &str, args: &Args) -> Result<(), String> {
     let options: Vec<&str> = flags.iter().map(|flag| flag.names[0]).filter(|option| args.has(option)).collect();
     match (name, options.as_slice()) {
         ("keys", _) => keys_fit(args),
+        ("config", [] | [_]) => super::config_check::Request::parse(args).map(drop),
         ("join", _) => args
             .operand_strings()
             .iter()

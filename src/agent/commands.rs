@@ -55,14 +55,20 @@ it sets what `network:` in node.yaml says.",
     },
     Command {
         names: &["config"],
-        brief: "check node.yaml",
+        operands: Operands::Files,
+        brief: "check node.yaml, or change it on a machine",
         text: "\
-Prints every mistake with its line, and then exits with 78. Shows which logins the file allows, without the hash of the password.",
+Prints every mistake of FILE with its line, and then exits with 78. Shows which logins the file allows, without the hash of the \
+password. Without FILE it checks this node's own file: on a machine, the one that the next boot reads. '-' is standard input.
+
+On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and put it in force. A change that can \
+cut you off is rolled back after two minutes, or by a reboot, unless you type `config confirm`.",
         options: &[
             Flag::new(&["--name"], "print the name that it gives this node, if any"),
             Flag::new(&["--k3s"], "print whether it says that k3s runs on this node: true or false"),
             Flag::new(&["--ssh-keys"], "print the SSH keys that may log in"),
             Flag::new(&["--password-hash"], "print the hash of the password for a login"),
+            Flag::with(&["--timeout"], "SECONDS", ValueKind::Text, "the time to confirm a change; default: 120"),
         ],
         ..EMPTY_COMMAND
     },

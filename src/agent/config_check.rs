@@ -1,50 +1,181 @@
-//! `node-agent config`: validates a node.yaml, and prints single values of it.
+//! `node-agent config`: validates a node.yaml, and prints single values of it. `applianced` performs what only a
+//! machine can do.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use zeroize::Zeroizing;
 
 use super::paths::Paths;
-use super::{Failure, config_file, firewall, print_text};
-use crate::config::{NodeYaml, value};
+use super::{Failure, config_file, files, firewall, mistaken, print_text};
+use crate::appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
+use crate::cli::Args;
+use crate::config::{NodeYaml, Place, joined, value};
+use crate::logging::reason;
 use crate::mesh::firewall::Policy;
 
-/// What `node-agent config` prints of node.yaml.
-pub enum Query {
-    /// The result of the validation, and the logins and ports that the file allows.
-    Summary,
-    /// The name of the node.
+/// The valid values of `--timeout`.
+const TIMEOUT_SECONDS: RangeInclusive<u64> = 10..=3600;
+
+/// The meaning of a command line.
+pub(super) enum Request<'a> {
+    /// Checks a file, or else the node's own.
+    Check(Option<&'a OsStr>),
+    /// Prints a value of a file, or else of the one in force.
+    Print(Query, Option<&'a OsStr>),
+    /// Applies a file, with the seconds to confirm it.
+    Apply(&'a OsStr, u64),
+    /// Edits the machine's file, with the seconds to confirm it.
+    Edit(u64),
+    /// Keeps the change that is on trial.
+    Confirm,
+}
+
+/// A value of node.yaml that an option prints.
+#[derive(Clone, Copy)]
+pub(super) enum Query {
     Name,
-    /// Whether k3s runs on this node.
     K3s,
-    /// The SSH keys that may log in.
     SshKeys,
-    /// The hash of the password for a login.
     PasswordHash,
 }
 
-/// Prints the requested value of node.yaml, if that value is valid. Then fails with every error in the file.
-pub fn check(paths: &Paths, query: Query) -> Result<(), Failure> {
-    let path = paths.node_yaml();
-    let found = config_file::read(paths)?;
-    let is_missing = found.is_none();
-    let file = found.unwrap_or_default();
+const QUERIES: [(&str, Query); 4] = [
+    ("--name", Query::Name),
+    ("--k3s", Query::K3s),
+    ("--ssh-keys", Query::SshKeys),
+    ("--password-hash", Query::PasswordHash),
+];
+
+impl Request<'_> {
+    pub(super) fn parse(args: &Args) -> Result<Request<'_>, String> {
+        let timeout = args.value("--timeout").map_or(Some(CONFIRM_TIMEOUT_SECONDS), |text| text.to_str()?.parse().ok());
+        let timeout = timeout.filter(|seconds| TIMEOUT_SECONDS.contains(seconds)).ok_or_else(|| {
+            format!("--timeout needs a number of seconds from {} to {}", TIMEOUT_SECONDS.start(), TIMEOUT_SECONDS.end())
+        })?;
+        let word = args.first_operand();
+        let request = match (word.as_str(), args.operands.as_slice()) {
+            ("apply", [_]) => return Err("config apply needs a file, or '-' for standard input".to_owned()),
+            ("apply", [_, file]) => Request::Apply(file, timeout),
+            ("edit", [_]) => Request::Edit(timeout),
+            ("confirm", [_]) => Request::Confirm,
+            (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
+            _ => return Err("one argument too many after config".to_owned()),
+        };
+        match (request, QUERIES.into_iter().find(|(option, _)| args.has(option))) {
+            (Request::Check(_) | Request::Confirm, _) if args.has("--timeout") => {
+                Err("--timeout is for config apply and config edit".to_owned())
+            }
+            (Request::Check(file), Some((_, query))) => Ok(Request::Print(query, file)),
+            (_, Some((option, _))) => Err(format!("{option} does not go with config {word}")),
+            (request, None) => Ok(request),
+        }
+    }
+}
+
+/// Performs `node-agent config`.
+pub(super) fn command(paths: &Paths, args: &Args) -> Result<(), Failure> {
+    let is_machine = config_file::place(paths) == Place::Machine && !args.has("--root");
+    match Request::parse(args).map_err(mistaken)? {
+        Request::Check(Some(source)) => check_file(source),
+        Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
+        Request::Check(None) => check_own(paths),
+        Request::Print(query, source) => print_value(paths, query, source),
+        _ if !is_machine => Err(Failure {
+            code: 1,
+            text: format!(
+                "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
+                 'node-agent config', and start the node again",
+                paths.node_yaml().display()
+            ),
+        }),
+        Request::Apply(source, timeout) => {
+            let stdin = if source == "-" { Stdio::inherit() } else { open(source)?.into() };
+            Err(applianced(&["apply", &timeout.to_string(), &name_of(source)], stdin))
+        }
+        Request::Edit(timeout) => Err(applianced(&["edit", &timeout.to_string()], Stdio::inherit())),
+        Request::Confirm => Err(applianced(&["confirm"], Stdio::inherit())),
+    }
+}
+
+/// Executes `applianced config`. Returns only if that fails.
+fn applianced(words: &[&str], stdin: Stdio) -> Failure {
+    let error = Command::new("/usr/bin/applianced").arg("config").args(words).stdin(stdin).exec();
+    Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))
+}
+
+fn name_of(source: &OsStr) -> String {
+    if source == "-" { "standard input".to_owned() } else { source.to_string_lossy().into_owned() }
+}
+
+/// Opens a file that the user has named. It may be a link or a pipe.
+fn open(source: &OsStr) -> Result<File, Failure> {
+    File::open(source).map_err(|error| unreadable(&name_of(source), &error))
+}
+
+/// Reads a node.yaml that the user knows as `name`.
+pub fn read_all(name: &str, stream: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    files::read_limited(stream).map_err(|error| unreadable(name, &error))
+}
+
+fn unreadable(name: &str, error: &io::Error) -> Failure {
+    Failure::configuration(format!("unable to read {name}: {}; name a node.yaml that you can read", reason(error)))
+}
+
+fn parse_file(source: &OsStr) -> Result<NodeYaml, Failure> {
+    let name = name_of(source);
+    let content = if source == "-" { read_all(&name, io::stdin()) } else { read_all(&name, open(source)?) };
+    content.map(|content| NodeYaml::parse(&content))
+}
+
+/// Fails if the file that the user has named has a mistake.
+fn require_good(source: &OsStr, file: &NodeYaml) -> Result<(), Failure> {
+    match file.mistakes_alone().as_slice() {
+        [] => Ok(()),
+        mistakes => Err(Failure::configuration(format!("unable to use {}: {}", name_of(source), joined(mistakes)))),
+    }
+}
+
+/// Checks a file that may be meant for another node, so this node's variables do not count.
+fn check_file(source: &OsStr) -> Result<(), Failure> {
+    let file = parse_file(source)?;
+    require_good(source, &file)?;
+    print_text(&summary(&name_of(source), &file))
+}
+
+/// Checks the file of a node that is no machine. A variable may supply its key.
+fn check_own(paths: &Paths) -> Result<(), Failure> {
+    let name = paths.node_yaml().display().to_string();
+    let Some(file) = config_file::read(paths)? else {
+        return print_text(&format!("{name}: no such file; the environment and the defaults apply\n"));
+    };
+    let has_variable = std::env::var("CLUSTER_AUTH_KEY").is_ok_and(|key| !key.trim().is_empty());
+    let mistakes = if has_variable { file.mistakes.clone() } else { file.mistakes_alone() };
+    if mistakes.is_empty() { print_text(&summary(&name, &file)) } else { Err(config_file::unusable(paths, &mistakes)) }
+}
+
+/// Prints a value if it is valid. Then fails with every mistake in the file.
+fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<(), Failure> {
+    let file = source.map_or_else(|| config_file::read(paths).map(Option::unwrap_or_default), parse_file)?;
     let lines: Vec<String> = match query {
-        Query::Summary => Vec::new(),
         Query::Name => {
-            let variable = std::env::var("NODE_NAME").ok().and_then(|name| value::name(name.trim()).ok());
-            variable.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
+            let variable = std::env::var("NODE_NAME").ok().filter(|_| source.is_none());
+            let name = variable.and_then(|name| value::name(name.trim()).ok());
+            name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
         }
         Query::K3s => vec![(file.config.roles.k3s == Some(true)).to_string()],
         Query::SshKeys => file.login.keys.clone(),
         Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
     };
     lines.iter().try_for_each(|line| print_text(&format!("{line}\n")))?;
-    if !file.mistakes.is_empty() {
-        return Err(config_file::unusable(paths, &file.mistakes));
-    }
-    match query {
-        Query::Summary if is_missing => {
-            print_text(&format!("{}: no such file; the environment and the defaults apply\n", path.display()))
-        }
-        Query::Summary => print_text(&summary(&path.display().to_string(), &file)),
-        _ => Ok(()),
+    match source {
+        Some(source) => require_good(source, &file),
+        None if file.mistakes.is_empty() => Ok(()),
+        None => Err(config_file::unusable(paths, &file.mistakes)),
     }
 }
 

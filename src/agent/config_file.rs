@@ -1,5 +1,9 @@
 //! Reads the node.yaml that is in force, and words its errors for this kind of node.
 
+use std::io::{self, Write};
+
+use env_logger::Target;
+
 use super::paths::Paths;
 use super::{Failure, files, node};
 use crate::config::{Mistake, NodeYaml, Place};
@@ -20,4 +24,25 @@ pub fn place(paths: &Paths) -> Place {
 /// The error for mistakes in the node's own file.
 pub fn unusable(paths: &Paths, mistakes: &[Mistake]) -> Failure {
     Failure::configuration(place(paths).unusable(&paths.node_yaml(), mistakes))
+}
+
+/// The target of the log: stderr, with advice in the words for this host.
+pub fn log_target() -> Target {
+    match place(&Paths::new("/".into())) {
+        Place::Machine => Target::Pipe(Box::new(MachineLog)),
+        Place::Container => Target::Stderr,
+    }
+}
+
+/// Stderr of a machine. The logger writes each line at once, so no word is split.
+struct MachineLog;
+
+impl Write for MachineLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(Place::Machine.advice(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }

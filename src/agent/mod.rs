@@ -25,7 +25,7 @@ mod invite;
 mod join;
 pub mod k3s;
 mod key_change;
-mod keyring;
+pub(crate) mod keyring;
 mod keys;
 mod leave;
 mod manual;
@@ -64,7 +64,6 @@ use tokio::runtime::{Builder, Runtime};
 use crate::cli::{Args, Invocation};
 use crate::text;
 use commands::PROGRAM;
-use config_check::Query;
 use keys::{Origin, Step};
 use paths::Paths;
 use status::View;
@@ -100,7 +99,7 @@ impl Failure {
 /// Runs the command in `arguments`, which do not include the program's name.
 pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     crate::sys::seccomp::force_clone_fallback();
-    crate::logging::init("node-agent", env_logger::Target::Stderr, LevelFilter::Info);
+    crate::logging::init("node-agent", config_file::log_target(), LevelFilter::Info);
     match PROGRAM.parse(arguments).map_err(mistaken).and_then(run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -130,12 +129,8 @@ fn run(line: Invocation) -> Result<(), Failure> {
         "init" => init::init(paths),
         "new-identity" => new_identity::new_identity(paths),
         "info" => init::info(paths, json),
-        "config" if args.has("--name") => config_check::check(paths, Query::Name),
-        "config" if args.has("--k3s") => config_check::check(paths, Query::K3s),
-        "config" if args.has("--ssh-keys") => config_check::check(paths, Query::SshKeys),
-        "config" if args.has("--password-hash") => config_check::check(paths, Query::PasswordHash),
-        "config" => config_check::check(paths, Query::Summary),
         "install" => install::install(paths, &args.operands, args.has("--erase")),
+        "config" => config_check::command(paths, args),
         "network" => network::network(paths, args.has("--dhcp")),
         "wg0" => wg::command(paths, args.has("--down"), args.has("--userspace")),
         "k3s" if args.has("--down") => k3s::down(paths),
@@ -249,6 +244,10 @@ mod tests {
             "wg0 --userspace",
             "config --name",
             "config --ssh-keys",
+            "config node.yaml",
+            "config apply - --timeout 300",
+            "config edit",
+            "config confirm",
             "install",
             "install /dev/sda --erase",
             "network --dhcp",
@@ -287,6 +286,11 @@ mod tests {
             ("k3s --check --down", "--check and --down do not go together"),
             ("k3s --down --drain", "--down and --drain do not go together"),
             ("config --name --password-hash", "--name and --password-hash do not go together"),
+            ("config apply", "config apply needs a file, or '-' for standard input"),
+            ("config a b", "one argument too many after config"),
+            ("config confirm --timeout 9", "--timeout is for config apply and config edit"),
+            ("config edit --timeout 0", "--timeout needs a number of seconds from 10 to 3600"),
+            ("config confirm --name", "--name does not go with config confirm"),
             ("install --erase", "--erase needs a disk"),
             ("install a b", "one argument too many after install"),
             ("k3s --json", "--json is for --check"),

@@ -19,6 +19,11 @@ impl Paths {
         self.root.join("etc/cluster-os/node.yaml")
     }
 
+    /// The last node.yaml without a mistake that a machine has had.
+    pub fn last_good_node_yaml(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/last-good-node.yaml")
+    }
+
     /// The address in the mesh, and the generation of the record.
     pub fn address_json(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/address.json")

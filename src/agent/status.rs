@@ -15,7 +15,9 @@ use super::report::{Document, Peer, VERSION, expelled};
 use super::rpc::{self, Client};
 use super::tunnel_state::{State, format_secs};
 use super::wg::{self, Device, LinkStatus, Mode};
-use super::{Failure, disk_health, firewall, k3s, node, peer_clocks, print_json, print_text, runtime, upgrade};
+use super::{
+    Failure, config_file, disk_health, firewall, k3s, node, peer_clocks, print_json, print_text, runtime, upgrade,
+};
 use crate::cli::columns::table;
 use crate::cli::size;
 use crate::cluster::Status;
@@ -54,7 +56,7 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     }
     print_text(&match view {
         View::Peers => peers(&document, now),
-        View::Status => status(&document, now, since_boot),
+        View::Status => config_file::place(paths).advice(&status(&document, now, since_boot)),
     })
 }
 
@@ -129,9 +131,9 @@ pub fn health(paths: &Paths) -> Result<String, Failure> {
 /// The state of the node in `document` as one line. Fails if the node is not healthy.
 pub(crate) fn assess(paths: &Paths, document: &Document) -> Result<String, Failure> {
     let (config, _) = node::configuration(paths)?;
-    let text = document
-        .mesh(config.discovery.bootstrap == Some(true), node::since_boot())
-        .map_err(|cause| Failure { code: 1, text: format!("unable to reach the mesh: {cause}") })?;
+    let text = document.mesh(config.discovery.bootstrap == Some(true), node::since_boot()).map_err(|cause| {
+        Failure { code: 1, text: format!("unable to reach the mesh: {}", config_file::place(paths).advice(&cause)) }
+    })?;
     let text = match &document.firewall {
         Some(firewall) if firewall.is_unhealthy() => {
             return Err(Failure { code: 1, text: format!("unable to apply firewall.allow: {}", firewall.text()) });
@@ -167,6 +169,7 @@ pub(crate) fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<D
 fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     let problems = Problems::read(paths);
+    document.trouble.iter_mut().for_each(|text| *text = config_file::place(paths).advice(text));
     document.trouble.extend(problems.all_errors());
     document.warnings.extend(problems.warnings);
     let runtime = runtime()?;

@@ -4,6 +4,7 @@
 pub mod action;
 #[cfg(feature = "appliance")]
 pub mod boot;
+pub mod config;
 pub mod console;
 #[cfg(feature = "appliance")]
 pub mod facts;

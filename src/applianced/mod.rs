@@ -2,12 +2,11 @@
 //! `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
 
 mod boot;
-mod config_shim;
 mod drivers;
 mod install;
 mod storage;
 
-// CONFIG
+mod config;
 
 mod console;
 mod kernel;
@@ -63,7 +62,6 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["boot", "--after-crash"] => boot::prepare(paths, true),
         ["install", arguments @ ..] => install::install(paths, arguments),
 
-        // CONFIG
         ["screen"] => console::screen::run(paths),
         ["screen", "--stop"] => console::screen::stop(),
         ["serial"] => console::serial::run(paths),
@@ -74,6 +72,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["watchdog", "--if-disabled"] => watchdog::disarm_if_disabled(),
         ["new-identity"] => new_identity::run(paths),
         [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
+        ["config", rest @ ..] => config::command(paths, rest),
 
         ["dhcp"] => network::dhcp(paths),
         ["lease", event] => network::lease(paths, event),

@@ -19,12 +19,25 @@ impl Place {
     /// The name of a machine's configuration. The file in `/etc` is only a copy of it.
     pub const MACHINE_FILE: &str = "node.yaml on the partition config";
 
-    /// Names the setting of a variable: `NODE_NAME` in a container, `discovery.node_name in node.yaml` on a machine.
-    pub fn setting(self, variable: &str) -> String {
-        match (self, VARIABLES.iter().find(|(name, _)| *name == variable)) {
-            (Place::Machine, Some((_, key))) => format!("{key} in node.yaml"),
-            _ => variable.to_owned(),
+    /// Words advice for this kind of node. Advice is written with the variables, such as `set NODE_NAME`. On a machine
+    /// each becomes its key: `set discovery.node_name in node.yaml`.
+    pub fn advice(self, text: &str) -> String {
+        if self == Place::Container {
+            return text.to_owned();
         }
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && !"_=-".contains(letter);
+        let reword = |piece: &str| {
+            let word = piece.trim_end_matches(is_separator);
+            let (variable, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+            let mut keys = VARIABLES.into_iter().chain([("NODE_K3S_IGNORE", "k3s.ignore")]);
+            let setting = match (keys.find(|(name, _)| *name == variable)?.1, value) {
+                (_, Some("lan")) => "'discovery.lan: true'".to_owned(),
+                (key, Some(value)) => format!("'{key}: {value}'"),
+                (key, None) => key.to_owned(),
+            };
+            Some(format!("{setting} in node.yaml{}", piece.strip_prefix(word)?))
+        };
+        text.split_inclusive(is_separator).map(|piece| reword(piece).unwrap_or_else(|| piece.to_owned())).collect()
     }
 
     /// The error for the mistakes of the node's own file, which is at `path` in a container.
@@ -37,6 +50,25 @@ impl Place {
             Place::Container => {
                 format!("unable to use {}: {mistakes}; correct it and start the node again", path.display())
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Place;
+
+    #[test]
+    fn advice_names_the_key_on_a_machine_and_the_variable_in_a_container() {
+        for (written, on_machine) in [
+            ("set NODE_NAME", "set discovery.node_name in node.yaml"),
+            ("(see CLUSTER_AUTH_KEY), or", "(see cluster.auth_key in node.yaml), or"),
+            ("or NODE_JOIN=lan on one", "or 'discovery.lan: true' in node.yaml on one"),
+            ("with NODE_K3S_IGNORE=node-ip.\n", "with 'k3s.ignore: node-ip' in node.yaml.\n"),
+            ("K3S_NODE_NAME, NODE_NAMES, Küche", "K3S_NODE_NAME, NODE_NAMES, Küche"),
+        ] {
+            assert_eq!(Place::Machine.advice(written), on_machine);
+            assert_eq!(Place::Container.advice(written), written);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use log::warn;
@@ -28,6 +29,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Makes PID 1 read its table again, and prints the outcome. Returns the exit code.
 pub(super) fn reload(target: &Target) -> Result<u8, Error> {
+    copy_tables_of_partition(target)?;
     let document = Document::open(target)?;
     document.probe_or_send(libc::SIGHUP, "for a reload")?;
     let before = document.read()?.status.table;
@@ -63,6 +65,23 @@ pub(super) fn reload(target: &Target) -> Result<u8, Error> {
     }
 }
 
+/// On a machine that has booted from `clusteros.img`, copies `units.d` of the partition `config` to where PID 1 reads
+/// it. Fails if that table has a mistake, which `applianced` has printed then.
+fn copy_tables_of_partition(target: &Target) -> Result<(), Error> {
+    let is_own_node = target.pid.is_none() && target.root.is_none();
+    if !is_own_node || !Path::new("/run/cluster-os/appliance.json").exists() || !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    match Command::new("/usr/bin/applianced").args(["config", "units"]).status() {
+        Ok(status) if status.code() == Some(CONFIGURATION.into()) => {
+            return Err(Error::new(CONFIGURATION, String::new()));
+        }
+        Ok(_) => {}
+        Err(cause) => warn!("unable to execute applianced: {}; the partition config is not read", reason(&cause)),
+    }
+    Ok(())
+}
+
 /// Prints the outcome of a reload. Returns the exit code.
 fn print_outcome(table: &Reload) -> Result<u8, Error> {
     match &table.error {
@@ -82,6 +101,7 @@ fn print_outcome(table: &Reload) -> Result<u8, Error> {
 
 /// Prints what a reload would change. Returns the exit code.
 pub(super) fn print_plan(target: &Target) -> Result<u8, Error> {
+    copy_tables_of_partition(target)?;
     let (_, parsed) = Document::latest(target)?;
     let running = running(target, &parsed.status)?;
     let root = target.root();

@@ -36,7 +36,7 @@ use log::{error, info, warn};
 use super::node::{self, Node};
 use super::paths::Paths;
 use super::report::Document;
-use super::{EXIT_CONFIG, Failure, files, notify, print_json, print_text};
+use super::{EXIT_CONFIG, Failure, config_file, files, notify, print_json, print_text};
 use crate::cluster::k3s::address_change::{ETCD_WAL_DIR, SQLITE_FILE};
 use crate::cluster::k3s::cgroups::{accept_v1, unit_cgroup};
 use crate::cluster::k3s::checker::Failures;
@@ -122,7 +122,7 @@ pub(super) fn command(paths: &Paths, check: bool, json: bool) -> Result<(), Fail
         let plan = Plan::new(paths, config, role, binary.as_deref(), true)?;
         let mut facts = plan.inspect(paths, None, Vec::new());
         facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
-        return show(&plan, &facts, json);
+        return show(paths, &plan, &facts, json);
     }
     let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
     log_link::link_log(paths, role);
@@ -343,7 +343,7 @@ fn ignored(config: &Config) -> BTreeSet<String> {
 }
 
 /// Prints the findings, as JSON if `json`. Fails if one of them prevents k3s from starting.
-fn show(shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
+fn show(paths: &Paths, shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
     let findings = plan(facts, &Failures::new());
     if json {
         print_json(&serde_json::json!({
@@ -353,7 +353,7 @@ fn show(shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
             "findings": findings,
         }))?;
     } else {
-        print_text(&table::table(&findings))?;
+        print_text(&config_file::place(paths).advice(&table::table(&findings)))?;
     }
     match findings.iter().filter(|finding| shown.stops(finding)).count() {
         0 => Ok(()),

@@ -15,7 +15,7 @@ use crate::agent::{Failure, appliance_status};
 use crate::appliance::boot::{Boot, Loader, Outcome};
 use crate::appliance::layout::{CONFIG, Guid};
 use crate::appliance::status::{ApplianceStatus, Problem, Severity, Subsystem};
-use crate::applianced::config_shim as config;
+use crate::applianced::config;
 use crate::applianced::drivers::{Drivers, modprobe};
 use crate::applianced::storage::{self, Display, Storage};
 use crate::logging::reason;

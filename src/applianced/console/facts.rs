@@ -17,6 +17,7 @@ use crate::agent::tunnel_state::State;
 use crate::agent::{appliance_status, files, node, status};
 use crate::appliance::console::{Address, Facts, Peer, Unit};
 use crate::applianced::supervisor::{self, FileStamp};
+use crate::config::Place;
 use crate::logs::line::TIMESTAMP_PREFIX_BYTES;
 use crate::unit::UnitState;
 
@@ -93,7 +94,8 @@ fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
     let mistakes = document.firewall.iter().flat_map(|firewall| &firewall.mistakes);
     facts.notes.extend(mistakes.map(|mistake| ("mistake", format!("node.yaml, {mistake}"))));
-    facts.notes.extend(status::notes(document, facts.uptime_secs));
+    let notes = status::notes(document, facts.uptime_secs).into_iter();
+    facts.notes.extend(notes.map(|(label, text)| (label, Place::Machine.advice(&text))));
     for own in &mut facts.addresses {
         own.is_mesh = own.interface == document.own.interface;
     }

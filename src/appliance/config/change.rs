@@ -1,0 +1,219 @@
+//! The state machine of a change of node.yaml on a running machine.
+//!
+//! A command only states which file is wanted, and the unit `config` converges on it. A change that can cut the owner
+//! off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls it back
+//! as the timeout does, without any write.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::difference::{Difference, Effect};
+use crate::appliance::status::{Problem, Subsystem};
+use crate::config::{Mistake, NodeYaml};
+
+/// The seconds after which an unconfirmed change is rolled back.
+pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
+
+/// The configuration of a machine in this boot. Times are seconds since boot.
+#[derive(Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct State {
+    /// The file to which a trial rolls back.
+    confirmed: Vec<u8>,
+    trial: Option<Trial>,
+    /// The file that the units have, once `due` is done.
+    active: Vec<u8>,
+    /// The effects of an activation that has not finished.
+    due: Option<BTreeSet<Effect>>,
+    /// Whether the last trial has timed out.
+    is_rolled_back: bool,
+    /// What is wrong with the stored file, or has happened to it.
+    pub file_problems: Vec<Problem>,
+    /// What is wrong with `units.d` of the partition.
+    pub unit_problems: Vec<Problem>,
+}
+
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+struct Trial {
+    content: Vec<u8>,
+    deadline: u64,
+}
+
+/// What to do with a valid file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Procedure {
+    /// Store it, and then call [`State::stored`].
+    Store,
+    /// Call [`State::begin_trial`].
+    Try,
+}
+
+/// Why there is nothing to confirm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoTrial {
+    /// No change waits.
+    None,
+    /// The change has timed out.
+    RolledBack,
+    /// The change is not in force yet, so the owner has not seen it work.
+    NotActive,
+}
+
+/// The next step of the unit `config`.
+#[derive(PartialEq, Eq)]
+pub enum Step {
+    /// Write the files for this content, perform the effects, and then call [`State::activated`].
+    Activate(Vec<u8>, BTreeSet<Effect>),
+    /// Wait for a change of the state, at most until this time.
+    Wait(Option<u64>),
+}
+
+impl State {
+    /// The state of a machine that has booted with `content`.
+    pub fn booted(content: &[u8]) -> State {
+        State { confirmed: content.to_vec(), active: content.to_vec(), ..State::default() }
+    }
+
+    /// The file that is in force, or is about to be.
+    pub fn wanted(&self) -> &[u8] {
+        self.trial.as_ref().map_or(&self.confirmed, |trial| &trial.content)
+    }
+
+    /// The time at which the trial is rolled back; `None` without a trial.
+    pub fn deadline(&self) -> Option<u64> {
+        self.trial.as_ref().map(|trial| trial.deadline)
+    }
+
+    /// Whether the units have the wanted file.
+    pub fn is_converged(&self) -> bool {
+        self.due.is_none() && self.active == self.wanted()
+    }
+
+    /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
+    pub fn propose(&self, content: &[u8]) -> Result<Procedure, Vec<Mistake>> {
+        let mistakes = NodeYaml::parse(content).mistakes_alone();
+        if !mistakes.is_empty() {
+            return Err(mistakes);
+        }
+        Ok(if Difference::between(&self.confirmed, content).can_cut_off { Procedure::Try } else { Procedure::Store })
+    }
+
+    /// Puts a file in force until `deadline`. It replaces an earlier trial.
+    pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
+        (self.trial, self.is_rolled_back) = (Some(Trial { content: content.to_vec(), deadline }), false);
+    }
+
+    /// The file to store for a confirmation at `now`.
+    pub fn confirm(&self, now: u64) -> Result<&[u8], NoTrial> {
+        match &self.trial {
+            Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
+            Some(_) if !self.is_converged() => Err(NoTrial::NotActive),
+            Some(trial) => Ok(&trial.content),
+            None if self.is_rolled_back => Err(NoTrial::RolledBack),
+            None => Err(NoTrial::None),
+        }
+    }
+
+    /// Records that the partition has this good file now.
+    pub fn stored(&mut self, content: &[u8]) {
+        (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
+        self.file_problems.clear();
+    }
+
+    /// Decides the next step. The state must be saved before the step is performed: after a crash it is repeated.
+    pub fn next(&mut self, now: u64) -> Step {
+        if self.deadline().is_some_and(|deadline| now >= deadline) {
+            (self.trial, self.is_rolled_back) = (None, true);
+        }
+        if self.active != self.wanted() {
+            let effects = Difference::between(&self.active, self.wanted()).effects;
+            self.due.get_or_insert_default().extend(effects);
+            self.active = self.wanted().to_vec();
+        }
+        match &self.due {
+            Some(effects) => Step::Activate(self.active.clone(), effects.clone()),
+            None => Step::Wait(self.deadline()),
+        }
+    }
+
+    /// Records that the last [`Step::Activate`] is done.
+    pub fn activated(&mut self) {
+        self.due = None;
+    }
+
+    /// Everything that the status shows of the configuration.
+    pub fn problems(&self) -> Vec<Problem> {
+        let note = match self.trial {
+            Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
+            None => self.is_rolled_back.then_some(
+                "a change of node.yaml was rolled back, because it was not confirmed in time; correct it, and apply it again",
+            ),
+        };
+        let note = note.map(|text| Problem::warning(Subsystem::Config, text));
+        self.file_problems.iter().chain(&self.unit_problems).cloned().chain(note).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Effect, NoTrial, Procedure, State, Step};
+    use crate::appliance::config::sample::file;
+
+    /// Runs the unit `config` until it waits. Returns the file that it has activated, and the time that it waits for.
+    fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {
+        let mut activated = None;
+        loop {
+            match state.next(now) {
+                Step::Activate(content, _) => activated = Some(content),
+                Step::Wait(deadline) => return (activated, deadline),
+            }
+            state.activated();
+        }
+    }
+
+    #[test]
+    fn a_risky_change_is_rolled_back_unless_it_is_confirmed() {
+        let (old, new) = (file(""), file("firewall: {allow: [80]}"));
+        let mut state = State::booted(&old);
+        assert_eq!(state.confirm(0), Err(NoTrial::None));
+        assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
+        assert_eq!(state.propose(&new), Ok(Procedure::Try));
+        state.begin_trial(&new, 120);
+        assert_eq!(state.confirm(0), Err(NoTrial::NotActive));
+        assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
+        assert_eq!(converge(&mut state, 119), (None, Some(120)));
+
+        let mut confirmed = state.clone();
+        assert_eq!(confirmed.confirm(119), Ok(&new[..]));
+        confirmed.stored(&new);
+        assert_eq!((converge(&mut confirmed, 120), confirmed.problems()), ((None, None), Vec::new()));
+
+        assert_eq!(state.confirm(120), Err(NoTrial::RolledBack));
+        assert_eq!(converge(&mut state, 120), (Some(old), None));
+        assert_eq!((state.confirm(121), state.problems().len()), (Err(NoTrial::RolledBack), 1));
+    }
+
+    #[test]
+    fn a_second_change_neither_confirms_a_trial_nor_becomes_its_way_back() {
+        let (old, second) = (file(""), file("network: {mtu: 1400} # a comment"));
+        let mut state = State::booted(&old);
+        state.begin_trial(&file("network: {mtu: 1400}"), 120);
+        converge(&mut state, 0);
+        assert_eq!(state.propose(&file("# a comment")), Ok(Procedure::Store));
+        assert_eq!(state.propose(&second), Ok(Procedure::Try));
+        state.begin_trial(&second, 180);
+        assert_eq!(converge(&mut state, 130), (Some(second), Some(180)));
+        assert_eq!(converge(&mut state, 180), (Some(old), None));
+    }
+
+    #[test]
+    fn an_interrupted_activation_is_repeated_and_undone() {
+        let (old, new) = (file(""), file("network: {mtu: 1400}"));
+        let mut state = State::booted(&old);
+        state.begin_trial(&new, 120);
+        for (now, content) in [(0, &new), (1, &new), (120, &old), (121, &old)] {
+            assert!(state.next(now) == Step::Activate(content.clone(), [Effect::Network].into()), "{now}");
+            state = serde_json::from_str(&serde_json::to_string(&state).unwrap()).unwrap();
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Compares two versions of node.yaml: what differs, what must restart, and whether that can cut the owner off.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::config::{NodeYaml, Part};
+
+/// The keys whose values are never shown. The options of k3s include passwords and tokens.
+const SECRET_KEYS: [&str; 7] = [
+    "cluster.auth_key",
+    "discovery.encrypt_key",
+    "k3s.agent",
+    "k3s.server",
+    "logging",
+    "login.password_hash",
+    "networking.wifi",
+];
+
+/// Something that has to be done for a change to take effect, besides writing the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Effect {
+    /// The unit `dhcp` restarts.
+    Network,
+    /// The unit `time` restarts.
+    Time,
+    /// The unit `ssh` starts or stops. dropbear reads the keys at each login.
+    Ssh,
+    /// The unit `wg0` restarts.
+    WireGuard,
+    /// The units `identity` and `gossip` restart.
+    Gossip,
+    /// The unit `node-agent` restarts, which loads the firewall.
+    Agent,
+    /// The unit `k3s` restarts.
+    K3s,
+}
+
+impl Effect {
+    /// The units that it concerns.
+    pub const fn units(self) -> &'static [&'static str] {
+        match self {
+            Effect::Network => &["dhcp"],
+            Effect::Time => &["time"],
+            Effect::Ssh => &["ssh"],
+            Effect::WireGuard => &["wg0"],
+            Effect::Gossip => &["identity", "gossip"],
+            Effect::Agent => &["node-agent"],
+            Effect::K3s => &["k3s"],
+        }
+    }
+}
+
+/// The difference between two files.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Difference {
+    /// A line for each value that goes (`-`) or comes (`+`), without secrets.
+    pub lines: Vec<String>,
+    /// What has to be done.
+    pub effects: BTreeSet<Effect>,
+    /// Whether the owner might not reach the machine afterwards, directly or through the mesh.
+    pub can_cut_off: bool,
+}
+
+impl Difference {
+    /// Compares the contents of two files.
+    pub fn between(old: &[u8], new: &[u8]) -> Difference {
+        let (old, new) = (NodeYaml::parse(old), NodeYaml::parse(new));
+        let (before, after) = (values(&old), values(&new));
+        let mut difference = Difference::default();
+        let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+        for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {
+            for (sign, value) in [('-', before.get(key)), ('+', after.get(key))] {
+                difference.lines.extend(value.map(|value| format!("{sign} {key}: {}", shown(key, value))));
+            }
+            let (effects, can_cut_off) = consequences(key);
+            difference.add(true, effects, can_cut_off);
+        }
+        for (sign, own, other) in [('-', &old.login, &new.login), ('+', &new.login, &old.login)] {
+            let keys = own.keys.iter().filter(|key| !other.keys.contains(key));
+            difference.lines.extend(keys.map(|key| format!("{sign} login.ssh_authorized_keys: {key}")));
+        }
+        difference.add(old.login != new.login, &[], true);
+        difference.add(old.login.keys.is_empty() != new.login.keys.is_empty(), &[Effect::Ssh], true);
+        difference.add(old.network != new.network, &[Effect::Network], true);
+        difference.add(old.network.ntp != new.network.ntp, &[Effect::Time], true);
+        difference.add(old.firewall != new.firewall, &[Effect::Agent], true);
+        // The units report the mistakes of the file with which they have started, or have failed by them.
+        let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
+        difference.add(differ(Part::Network), &[Effect::Network], false);
+        difference.add(differ(Part::Firewall), &[Effect::Agent], false);
+        difference.add(differ(Part::Node), &[Effect::WireGuard, Effect::Gossip, Effect::Agent], true);
+        difference
+    }
+
+    fn add(&mut self, applies: bool, effects: &[Effect], can_cut_off: bool) {
+        if applies {
+            self.effects.extend(effects);
+            self.can_cut_off |= can_cut_off;
+        }
+    }
+}
+
+/// The effects of a change of a key of the node, and whether it can cut the owner off.
+fn consequences(key: &str) -> (&'static [Effect], bool) {
+    match key.split_once('.').unwrap_or((key, "")) {
+        ("networking", "hosts") => (&[Effect::Agent], false),
+        ("networking", name) if name.starts_with("wifi") => (&[], false),
+        ("identity" | "networking", _) => (&[Effect::WireGuard, Effect::Gossip, Effect::Agent], true),
+        ("cluster", "auth_key") | ("discovery", "node_name") => (&[Effect::Gossip, Effect::Agent, Effect::K3s], true),
+        ("discovery", "bootstrap" | "expect") | ("roles", "enabled") => {
+            (&[Effect::Gossip, Effect::Agent, Effect::K3s], false)
+        }
+        ("discovery", _) => (&[Effect::Gossip, Effect::Agent], true),
+        // The firewall needs the networks of pods and services.
+        ("k3s", _) => (&[Effect::Agent, Effect::K3s], false),
+        _ => (&[], false),
+    }
+}
+
+/// The values of a file by the paths of their keys, without the SSH keys.
+fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    let mut config = file.config.clone();
+    // The section as it is written may have a password below a wrong key.
+    config.login = file.login.password_hash.as_ref().map(|hash| serde_json::json!({"password_hash": hash.as_str()}));
+    flatten("", serde_json::to_value(config).unwrap_or_default(), &mut values);
+    values
+}
+
+fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Value>) {
+    match value {
+        Value::Object(entries) => {
+            for (key, value) in entries {
+                flatten(&if path.is_empty() { key } else { format!("{path}.{key}") }, value, into);
+            }
+        }
+        Value::Null => {}
+        value => drop(into.insert(path.to_owned(), value)),
+    }
+}
+
+fn shown(key: &str, value: &Value) -> String {
+    match value {
+        _ if SECRET_KEYS.iter().any(|secret| key.starts_with(secret)) => "(not shown)".to_owned(),
+        Value::String(text) => text.clone(),
+        _ => value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Difference;
+    use crate::appliance::config::sample::{OTHER_KEY, SSH_KEY, file};
+
+    #[test]
+    fn only_what_has_changed_restarts() {
+        let one_key = format!("login: {{ssh_authorized_keys: [{SSH_KEY} a]}}");
+        let other_key = one_key.replace(" a]", " b]");
+        for (old, new, units, can_cut_off) in [
+            ("", "# a comment", "", false),
+            ("firewall: {allow: [22, 80]}", "firewall: {allow: '22, 80'}", "", false),
+            ("", "firewall: {allow: [80]}", "node-agent", true),
+            ("", "network: {mtu: 1400}", "dhcp", true),
+            ("", "network: {ntp: router}", "dhcp time", true),
+            ("", &one_key, "ssh", true),
+            (&one_key, &other_key, "", true),
+            ("", "discovery: {lan: true}", "identity gossip node-agent", true),
+            ("", "networking: {listen_port: 1}", "wg0 identity gossip node-agent", true),
+            ("", "k3s: {server: {disable: [traefik]}}", "node-agent k3s", false),
+            ("", "roles: {k3s: true}", "", false),
+            ("discovry:", "", "wg0 identity gossip node-agent", true),
+        ] {
+            let found = Difference::between(&file(old), &file(new));
+            let restarted: Vec<_> = found.effects.iter().flat_map(|effect| effect.units()).copied().collect();
+            assert_eq!((restarted.join(" ").as_str(), found.can_cut_off), (units, can_cut_off), "{new}");
+        }
+    }
+
+    #[test]
+    fn the_lines_have_no_secret() {
+        let new = format!(
+            "cluster: {{auth_key: {OTHER_KEY}}}\nnetwork: {{mtu: 1400}}\nk3s: {{server: {{agent-token: hunter2}}}}\n\
+             login: {{password_hash: $5$salt${}}}",
+            "x".repeat(43)
+        );
+        let found = Difference::between(&file("login: {password: hunter2}\nnetwork: {mtu: 1500}"), new.as_bytes());
+        let expected = [
+            "- cluster.auth_key: (not shown)",
+            "+ cluster.auth_key: (not shown)",
+            "+ k3s.server.agent-token: (not shown)",
+            "+ login.password_hash: (not shown)",
+            "- network.mtu: 1500",
+            "+ network.mtu: 1400",
+        ];
+        assert_eq!(found.lines, expected);
+        assert!(found.can_cut_off);
+    }
+}

@@ -1,0 +1,112 @@
+//! Chooses the file that a boot uses: node.yaml, a misnamed one, or the last good one.
+
+use super::store::FILE;
+use crate::appliance::status::{Problem, Subsystem};
+use crate::config::{NodeYaml, Place, joined, value};
+use crate::text::printable;
+
+/// A file in the top directory of a partition `config`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Its name.
+    pub name: String,
+    /// Its mtime, in seconds.
+    pub modified: i64,
+}
+
+/// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
+/// `node (1).yaml`.
+pub fn select(files: &[Listed]) -> (Option<&str>, Option<Problem>) {
+    let is_similar = |file: &&Listed| {
+        let name = file.name.to_ascii_lowercase();
+        name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
+    };
+    let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
+    let newest = files.iter().filter(is_similar).max_by_key(|file| file.modified);
+    let warning = match (exact, newest) {
+        (None, Some(other)) => {
+            Some(format!("there is no node.yaml on the partition config: {} is used; rename it", other.name))
+        }
+        (Some(exact), Some(other)) if other.modified > exact.modified => Some(format!(
+            "{} on the partition config is newer than node.yaml, and not used: is it meant? Rename it",
+            other.name
+        )),
+        _ => None,
+    };
+    let warning = warning.map(|text| Problem::warning(Subsystem::Config, printable(&text)));
+    (exact.or(newest).map(|file| file.name.as_str()), warning)
+}
+
+/// The configuration of a boot.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Choice<'a> {
+    /// The content to use; empty if there is none.
+    pub content: &'a [u8],
+    /// Why the file of the partition is not good; `None` if it is, and becomes the last good one.
+    pub problem: Option<Problem>,
+}
+
+/// Chooses between the file of the partition, or the reason why it cannot be read, and the last good one. Without a
+/// last good one, the valid sections of a bad file apply.
+pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>) -> Choice<'a> {
+    let fault = match own {
+        Err(cause) => cause.to_owned(),
+        Ok(content) => {
+            let file = NodeYaml::parse(content);
+            match (file.mistakes.is_empty(), file.missing_key()) {
+                (true, None) => return Choice { content, problem: None },
+                (true, Some(_)) => {
+                    format!("{} has no auth_key below cluster; {}", Place::MACHINE_FILE, value::KEY_ADVICE)
+                }
+                (false, _) => format!("{} has a mistake: {}", Place::MACHINE_FILE, joined(&file.mistakes_alone())),
+            }
+        }
+    };
+    // Another image may have stored the file, with keys that this one does not know.
+    let (content, text) = match last_good.filter(|content| NodeYaml::parse(content).mistakes_alone().is_empty()) {
+        Some(content) => {
+            (content, format!("{fault}; the last good file is used until you correct it with 'node-agent config edit'"))
+        }
+        None => (own.unwrap_or_default(), fault),
+    };
+    Choice { content, problem: Some(Problem::error(Subsystem::Config, text)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Choice, Listed, choose, select};
+    use crate::appliance::config::sample::file;
+
+    #[test]
+    fn a_misnamed_file_is_used_only_without_the_right_one() {
+        let selected = |files: &[(&str, i64)]| {
+            let files: Vec<_> = files.iter().map(|&(name, modified)| Listed { name: name.into(), modified }).collect();
+            let (name, warning) = select(&files);
+            (name.map(str::to_owned), warning.is_some())
+        };
+        assert_eq!(selected(&[("NODE.YAML", 2), ("node.yml", 2)]), (Some("NODE.YAML".into()), false));
+        assert_eq!(selected(&[("node.yaml", 1), ("node (1).yaml", 2)]), (Some("node.yaml".into()), true));
+        assert_eq!(selected(&[("node.yml", 1), ("node.yaml.txt", 2)]), (Some("node.yaml.txt".into()), true));
+        assert_eq!(selected(&[("._node.yaml", 1), ("repair-node1.yaml", 1), ("store.tmp", 1)]), (None, false));
+    }
+
+    #[test]
+    fn a_bad_file_gives_way_to_the_last_good_one() {
+        let (good, last, bad) = (file("# new"), file("# last"), file("network:\n\tntp: 10.0.0.1"));
+        assert_eq!(choose(Ok(&good), Some(&last)), Choice { content: &good, problem: None });
+        for (own, cause) in [
+            (Ok(&bad[..]), "has a mistake: line 4: network: the line is indented with a tab"),
+            (Ok(b"cluster:\n  auth_key:\n"), "has no auth_key below cluster"),
+            (Ok(b""), "has no auth_key below cluster"),
+            (Err("unreadable"), "unreadable"),
+        ] {
+            let Choice { content, problem } = choose(own, Some(&last));
+            let text = problem.unwrap().text;
+            assert!(content == last && text.contains(cause) && text.contains("the last good file is used"), "{text}");
+            for last_good in [None, Some(&b"later: 1"[..])] {
+                let Choice { content, problem } = choose(own, last_good);
+                assert!(content == own.unwrap_or_default() && !problem.unwrap().text.contains("last good"));
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Puts a node.yaml in force: writes the files that the units read, and restarts units.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use log::warn;
+use zeroize::Zeroizing;
+
+use crate::agent::appliance_status;
+use crate::agent::files::{self, Location};
+use crate::agent::paths::Paths;
+use crate::appliance::config::difference::Effect;
+use crate::config::NodeYaml;
+use crate::logging::reason;
+
+/// Writes the copy of node.yaml, the SSH keys and the password. Without a login its file is removed, which disables it.
+pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
+    let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
+    let shadow = file.login.password_hash.as_ref().map(|hash| format!("root:{}:20000::::::\n", hash.as_str()));
+    let shadow = Zeroizing::new(shadow.unwrap_or_default());
+    let written = [
+        // `Location::State` gives the directory the mode 0700.
+        put(&paths.resolve(Path::new("/root/.ssh/authorized_keys")), keys.as_bytes(), Location::State),
+        put(&paths.resolve(Path::new("/etc/shadow")), shadow.as_bytes(), Location::Configuration),
+        put(&paths.node_yaml(), content, Location::Configuration),
+    ];
+    written.into_iter().collect()
+}
+
+fn put(path: &Path, content: &[u8], location: Location) -> io::Result<()> {
+    if !content.is_empty() {
+        return files::replace_bytes(path, content, true, location);
+    }
+    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// The name that the first boot has generated.
+pub fn generated_name(paths: &Paths) -> Option<String> {
+    let name = fs::read_to_string(paths.resolve(Path::new("/var/lib/cluster-os/name"))).ok()?;
+    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+}
+
+/// Puts a file in force on a running machine. It waits for no unit to start, so a hanging one cannot delay a rollback.
+pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io::Result<()> {
+    let file = NodeYaml::parse(content);
+    let units = |chosen: &[Effect]| -> Vec<&str> {
+        chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied().collect()
+    };
+    // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
+    let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
+    initctl(&["stop", "--wait=30"], &mesh);
+    let written = write_files(paths, content, &file);
+    if effects.contains(&Effect::Gossip)
+        && let Some(name) = file.config.discovery.node_name.clone().or_else(|| generated_name(paths))
+    {
+        nix::unistd::sethostname(name).unwrap_or_default();
+    }
+    initctl(&["restart"], &units(&[Effect::Network, Effect::Time]));
+    initctl(&["start"], &mesh);
+    if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
+        initctl(&["restart"], &units(&[Effect::K3s]));
+    }
+    if file.login.keys.is_empty() {
+        initctl(&["stop"], &units(&[Effect::Ssh]));
+    } else if effects.contains(&Effect::Ssh) {
+        // A reload evaluates `when` of the skipped unit. With --pid it leaves units.d of the partition alone.
+        initctl(&["reload"], &["--pid=1"]);
+        initctl(&["start"], Effect::Ssh.units());
+    }
+    written
+}
+
+/// Runs initctl, unless there is no operand. It logs its own errors, and the status shows a unit that is down.
+fn initctl(command: &[&str], operands: &[&str]) {
+    if !operands.is_empty()
+        && let Err(error) = Command::new("initctl").args(command).args(operands).stdin(Stdio::null()).status()
+    {
+        warn!("unable to execute initctl: {}; reboot for the change to take effect", reason(&error));
+    }
+}

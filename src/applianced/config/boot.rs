@@ -1,0 +1,113 @@
+//! Applies the partition `config` at boot: node.yaml, the logins, `units.d` and `upgrade.pub`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::partition::{Partition, Stored, explain};
+use super::state::{self, Lock, TRIAL_MARKER};
+use super::{activation, repair, units};
+use crate::agent::paths::Paths;
+use crate::appliance::config::change::State;
+use crate::appliance::config::source::{self, Choice};
+use crate::appliance::config::store::{self, JOURNAL};
+use crate::appliance::status::{Disks, Problem, Subsystem};
+use crate::config::NodeYaml;
+use crate::logging::reason;
+
+/// What the boot needs of the configuration.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// What the owner should know.
+    pub problems: Vec<Problem>,
+    /// `discovery.node_name`.
+    pub node_name: Option<String>,
+    /// `roles.k3s`.
+    pub runs_k3s: bool,
+}
+
+/// Puts the configuration in force, as far as it can. `/var` must be mounted, or be in memory for good.
+/// `other_config_partitions` are searched for a repair file.
+pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partitions: &[PathBuf]) -> Loaded {
+    let unwritable = |error| {
+        Problem::error(Subsystem::Config, format!("unable to apply the configuration: {}; reboot", reason(&error)))
+    };
+    let lock = match Lock::take(paths) {
+        Ok(lock) => lock,
+        Err(error) => return Loaded { problems: vec![unwritable(error)], ..Loaded::default() },
+    };
+    let mut state = match disks {
+        Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),
+        None => State::default(),
+    };
+    // A USB stick may have appeared since the boot has listed the disks. The unit `config` searches it.
+    let mut media = repair::media();
+    media.retain(|medium| {
+        repair::config_partitions(medium).iter().all(|device| other_config_partitions.contains(device))
+    });
+    repair::save_searched(&lock, &media);
+
+    if fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))).is_ok() {
+        let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
+        state.file_problems.push(Problem::warning(Subsystem::Config, text));
+    }
+    let file = NodeYaml::parse(state.wanted());
+    let written = [activation::write_files(paths, state.wanted(), &file), lock.save(&state)];
+    Loaded {
+        problems: state
+            .problems()
+            .into_iter()
+            .chain(written.into_iter().filter_map(Result::err).map(unwritable))
+            .collect(),
+        node_name: file.config.discovery.node_name,
+        runs_k3s: file.config.roles.k3s == Some(true),
+    }
+}
+
+/// Reads the machine's own partition, after a repair if one of `others` has the file for it.
+fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf]) -> State {
+    // This link is for a shell on the machine: another disk may have a partition of that name, too.
+    let link = paths.resolve(Path::new("/dev/config"));
+    drop(fs::remove_file(&link));
+    drop(std::os::unix::fs::symlink(device, link));
+
+    let (mut file_problems, mut unit_problems) = (Vec::new(), Vec::new());
+    repair::repair(paths, lock, device, others, &mut file_problems);
+    let mut is_interrupted = false;
+    let Stored { content, warning } = match Partition::open(lock, device) {
+        Ok(partition) => {
+            unit_problems = match units::update(paths, lock, &partition) {
+                Ok(warnings) => warnings.unwrap_or_default(),
+                Err(cause) => vec![units::left_out(&cause)],
+            };
+            // These keys may sign upgrades, besides that of the image.
+            drop(fs::copy(
+                partition.path("upgrade.pub"),
+                paths.resolve(Path::new("/etc/cluster-os/upgrade-config.pub")),
+            ));
+            is_interrupted = partition.path(JOURNAL).exists();
+            partition.node_yaml()
+        }
+        Err(error) => {
+            let cause = format!("unable to read the configuration on {}: {}", device.display(), explain(&error));
+            Stored { content: Err(cause), warning: None }
+        }
+    };
+    if is_interrupted
+        && let Err(error) = Partition::open_writable(lock, device)
+            .and_then(|partition| partition.perform(&store::recovery(&partition.journal())))
+    {
+        let text = format!("unable to complete the last change of node.yaml: {}", explain(&error));
+        file_problems.push(Problem::warning(Subsystem::Config, text));
+    }
+
+    let last_good = state::last_good(paths);
+    let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
+    let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice));
+    if problem.is_none() {
+        state::keep_as_last_good(paths, content);
+    }
+    let mut state = State::booted(content);
+    state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
+    state.unit_problems = unit_problems;
+    state
+}

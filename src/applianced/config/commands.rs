@@ -1,0 +1,254 @@
+//! The commands of `node-agent config` that only a machine has, and the part of `initctl reload` that reads the
+//! partition.
+
+use std::fs;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use log::{error, warn};
+use zeroize::Zeroizing;
+
+use super::partition::{Partition, explain};
+use super::state::{self, Lock, TRIAL_MARKER, failure};
+use super::units;
+use crate::agent::files::{self, Location};
+use crate::agent::paths::Paths;
+use crate::agent::{Failure, appliance_status, config_check, print_text};
+use crate::appliance::config::change::{NoTrial, Procedure, State};
+use crate::appliance::config::difference::{Difference, Effect};
+use crate::appliance::status::Severity;
+use crate::config::{NodeYaml, Place, joined};
+use crate::logging::reason;
+
+/// The seconds that a command waits for the unit `config`, which may wait 30 s for units to stop.
+const ACTIVATION_TIMEOUT_SECONDS: u64 = 90;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn refusal(text: String) -> Failure {
+    Failure { code: 1, text }
+}
+
+/// The device of this machine's partition `config`.
+fn device(paths: &Paths) -> Result<PathBuf, Failure> {
+    let disks = appliance_status::read(paths).and_then(|status| status.disks);
+    let text = "unable to find the partition config: the boot has not found its disk; see 'node-agent status'";
+    disks.map(|disks| disks.config).ok_or_else(|| refusal(text.to_owned()))
+}
+
+fn open(paths: &Paths, lock: &Lock) -> Result<Partition, Failure> {
+    Partition::open(lock, &device(paths)?)
+        .map_err(|error| refusal(format!("unable to read the partition config: {}", explain(&error))))
+}
+
+fn open_writable(paths: &Paths, lock: &Lock) -> Result<Partition, Failure> {
+    Partition::open_writable(lock, &device(paths)?).map_err(unwritable)
+}
+
+fn unwritable(error: io::Error) -> Failure {
+    refusal(format!("unable to write to the partition config: {}", explain(&error)))
+}
+
+fn lock_state(paths: &Paths) -> Result<(Lock, State), Failure> {
+    Lock::take(paths).and_then(|lock| lock.load().map(|state| (lock, state))).map_err(failure)
+}
+
+/// Checks the file that the next boot reads.
+pub fn check(paths: &Paths) -> Result<(), Failure> {
+    let (lock, state) = lock_state(paths)?;
+    let stored = open(paths, &lock)?.node_yaml();
+    drop(lock);
+    stored.warning.iter().for_each(|warning| warn!("{}", warning.text));
+    let content = stored
+        .content
+        .map_err(|cause| Failure::configuration(format!("{cause}; write it with 'node-agent config edit'")))?;
+    let file = NodeYaml::parse(&content);
+    let mistakes = file.mistakes_alone();
+    if !mistakes.is_empty() {
+        return Err(Failure::configuration(Place::Machine.unusable(&paths.node_yaml(), &mistakes)));
+    }
+    let note = match state.deadline().map(|deadline| deadline.saturating_sub(state::now())) {
+        Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
+        None if Difference::between(state.wanted(), &content).lines.is_empty() => String::new(),
+        None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
+    };
+    print_text(&(config_check::summary(Place::MACHINE_FILE, &file) + &note))
+}
+
+/// Applies the file on stdin, which the owner knows as `name`.
+pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64) -> Result<(), Failure> {
+    apply(paths, name, &config_check::read_all(name, io::stdin())?, timeout)
+}
+
+/// Checks a file, shows how it differs, and asks the unit `config` to put it in force.
+fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), Failure> {
+    // A terminal may block, so nothing is printed under the lock: the rollback of a trial needs it.
+    let (_, state) = lock_state(paths)?;
+    let propose = |state: &State| {
+        state.propose(content).map_err(|mistakes| {
+            Failure::configuration(format!("unable to use {name}: {}; nothing was changed", joined(&mistakes)))
+        })
+    };
+    print_text(&preview(paths, &state, content, propose(&state)?, timeout))?;
+
+    let (lock, mut state) = lock_state(paths)?;
+    // A trial that could not be stored must not begin.
+    let partition = open_writable(paths, &lock)?;
+    let procedure = propose(&state)?;
+    match procedure {
+        Procedure::Store => store(paths, &partition, &mut state, content)?,
+        Procedure::Try => {
+            drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
+            state.begin_trial(content, state::now().saturating_add(timeout));
+        }
+    }
+    lock.publish(paths, &state).map_err(failure)?;
+    drop((partition, lock));
+
+    if await_activation(paths)?.wanted() != content {
+        let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";
+        return Err(refusal(text.to_owned()));
+    }
+    print_text(if procedure == Procedure::Store { "stored, and in force\n" } else { "in force, on trial\n" })
+}
+
+/// Describes a change before it is made, because the session may not survive it.
+fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, timeout: u64) -> String {
+    let Difference { mut lines, mut effects, .. } = Difference::between(state.wanted(), content);
+    let status = appliance_status::read(paths).unwrap_or_default();
+    let file = NodeYaml::parse(content);
+    if lines.is_empty() {
+        lines.push("no setting changes".to_owned());
+    }
+    if effects.remove(&Effect::Ssh) {
+        lines.push(if file.login.keys.is_empty() { "SSH stops" } else { "SSH starts" }.to_owned());
+    }
+    effects.retain(|effect| *effect != Effect::K3s || status.runs_k3s);
+    let units: Vec<_> = effects.iter().flat_map(|effect| effect.units()).copied().collect();
+    if !units.is_empty() {
+        lines.push(format!("these units restart: {}", units.join(", ")));
+    }
+    if (file.config.roles.k3s == Some(true)) != status.runs_k3s && status.in_memory.is_none() {
+        lines.push("roles.k3s takes effect only after a reboot".to_owned());
+    }
+    if procedure == Procedure::Try {
+        lines.push(format!("This change can cut you off, so it is rolled back after {timeout} s, or by a reboot."));
+        lines.push("To keep it, log in anew and type: node-agent config confirm".to_owned());
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Stores a good file on the partition, and as the last good one.
+fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]) -> Result<(), Failure> {
+    partition.store(content).map_err(unwritable)?;
+    state::keep_as_last_good(paths, content);
+    state.stored(content);
+    drop(fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
+    Ok(())
+}
+
+/// Waits until the unit `config` has put the wanted file in force.
+fn await_activation(paths: &Paths) -> Result<State, Failure> {
+    let deadline = state::now() + ACTIVATION_TIMEOUT_SECONDS;
+    while state::now() < deadline {
+        let (_, state) = lock_state(paths)?;
+        if state.is_converged() {
+            return Ok(state);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(refusal(
+        "unable to put the change in force: the unit config has not done it; see 'initctl status config'".to_owned(),
+    ))
+}
+
+/// Stores the file that is on trial.
+pub fn confirm(paths: &Paths) -> Result<(), Failure> {
+    if lock_state(paths)?.1.confirm(state::now()) == Err(NoTrial::NotActive) {
+        await_activation(paths)?;
+    }
+    let (lock, mut state) = lock_state(paths)?;
+    let content = Zeroizing::new(state.confirm(state::now()).map(<[u8]>::to_vec).map_err(|why| {
+        let cause = match why {
+            NoTrial::None => "none is on trial; nothing was changed",
+            NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
+            NoTrial::NotActive => "it is not in force yet; try again",
+        };
+        refusal(format!("unable to confirm a change: {cause}"))
+    })?);
+    store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
+    lock.publish(paths, &state).map_err(failure)?;
+    drop(lock);
+    print_text("confirmed, and stored\n")
+}
+
+/// Lets the owner edit a copy of the stored file, or of the one on trial, and applies it.
+pub fn edit(paths: &Paths, timeout: u64) -> Result<(), Failure> {
+    let (lock, state) = lock_state(paths)?;
+    let stored = open_writable(paths, &lock)?.node_yaml().content.ok().filter(|_| state.deadline().is_none());
+    let draft = lock.directory().join(format!("node-{}.yaml", std::process::id()));
+    fs::write(&draft, stored.as_deref().map_or(state.wanted(), Vec::as_slice)).map_err(failure)?;
+    drop(lock);
+    let edited = edit_until_good(&draft);
+    drop(fs::remove_file(&draft));
+    apply(paths, "the edited file", &edited?, timeout)
+}
+
+/// Runs the editor until the file has no mistake, or the owner gives up. Returns the content.
+fn edit_until_good(draft: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let named = |variable| std::env::var(variable).ok().filter(|editor| !editor.trim().is_empty());
+    let editor = named("VISUAL").or_else(|| named("EDITOR")).unwrap_or_else(|| "vi".to_owned());
+    let mut words = editor.split_whitespace();
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.args(words).arg(draft);
+    loop {
+        match command.status() {
+            Ok(status) if status.success() => {}
+            Ok(status) => {
+                return Err(refusal(format!("unable to edit: {editor} ended with {status}; nothing was changed")));
+            }
+            Err(error) => {
+                return Err(refusal(format!("unable to execute {editor}: {}; set EDITOR=vi", reason(&error))));
+            }
+        }
+        let content = files::read_bytes(draft).map_err(failure)?.unwrap_or_default();
+        let mistakes = NodeYaml::parse(&content).mistakes_alone();
+        if mistakes.is_empty() || !io::stdin().is_terminal() {
+            return Ok(content);
+        }
+        mistakes.iter().for_each(|mistake| error!("{mistake}"));
+        print_text("Edit it again? [Y/n] ")?;
+        let mut answer = String::new();
+        if io::stdin().read_line(&mut answer).unwrap_or(0) == 0 || answer.trim_start().starts_with(['n', 'N']) {
+            return Ok(content);
+        }
+    }
+}
+
+/// Copies `units.d` of the partition into the table, for a reload. Fails only if that table has a mistake.
+pub fn update_units(paths: &Paths) -> Result<(), Failure> {
+    let (lock, mut state) = lock_state(paths)?;
+    let updated = match open(paths, &lock) {
+        Ok(partition) => units::update(paths, &lock, &partition),
+        Err(failure) => {
+            drop(lock);
+            warn!("{}", failure.text);
+            return Ok(());
+        }
+    };
+    match &updated {
+        Ok(Some(warnings)) => state.unit_problems.clone_from(warnings),
+        Ok(None) => state.unit_problems.retain(|problem| problem.severity == Severity::Warning),
+        Err(cause) => state.unit_problems = vec![units::left_out(cause)],
+    }
+    lock.publish(paths, &state).map_err(failure)?;
+    drop(lock);
+    let warnings = updated.map_err(|cause| {
+        Failure::configuration(format!(
+            "unable to use units.d of the partition config: {cause}; the running table stays"
+        ))
+    })?;
+    warnings.iter().flatten().for_each(|warning| warn!("{}", warning.text));
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! The configuration of a machine: reads the partition `config` at boot, and changes node.yaml while the machine runs.
+//! [`crate::appliance::config`] decides.
+
+mod activation;
+mod boot;
+mod commands;
+mod partition;
+mod repair;
+mod service;
+mod state;
+mod units;
+
+pub use boot::load_at_boot;
+
+use crate::agent::paths::Paths;
+use crate::agent::{EXIT_USAGE, Failure};
+
+/// Runs `applianced config WORDS`.
+pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
+    let usage = || Failure {
+        code: EXIT_USAGE,
+        text: "unable to read the command line; run 'node-agent help config'".to_owned(),
+    };
+    let seconds = |text: &str| text.parse().map_err(|_| usage());
+    match words {
+        ["check"] => commands::check(paths),
+        ["apply", timeout, name] => commands::apply_stdin(paths, name, seconds(timeout)?),
+        ["edit", timeout] => commands::edit(paths, seconds(timeout)?),
+        ["confirm"] => commands::confirm(paths),
+        ["units"] => commands::update_units(paths),
+        ["serve"] => service::run(paths),
+        _ => Err(usage()),
+    }
+}

@@ -1,0 +1,112 @@
+//! Looks for a repair file on the partitions `config` of other disks, and stores it as this machine's node.yaml.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+use super::activation;
+use super::partition::{Partition, explain};
+use super::state::{self, Lock};
+use crate::agent::keyring;
+use crate::agent::paths::Paths;
+use crate::appliance::config::repair::{self, Machine};
+use crate::appliance::config::store::Write;
+use crate::appliance::status::{Problem, Subsystem};
+use crate::config::NodeYaml;
+use crate::text::printable;
+
+/// The name under which a repair keeps the file that it replaces.
+const REPLACED: &str = "before-repair.yaml";
+
+/// Repairs the partition `own` from the first acceptable file on `others`. Returns the new node.yaml, and adds what the
+/// owner should know to `problems`.
+pub fn repair(
+    paths: &Paths,
+    lock: &Lock,
+    own: &Path,
+    others: &[PathBuf],
+    problems: &mut Vec<Problem>,
+) -> Option<Zeroizing<Vec<u8>>> {
+    let mut warn = |text: String| problems.push(Problem::warning(Subsystem::Config, printable(&text)));
+    for device in others {
+        for (name, target, content) in repair_files(lock, device) {
+            let source = format!("{name} on {}", device.display());
+            let previous = Partition::open(lock, own).ok().and_then(|own| own.node_yaml().content.ok());
+            if let Err(cause) = machine(paths, previous.as_deref()).accepts(&target, &content) {
+                warn(format!("{source} is not used: {cause}"));
+                continue;
+            }
+            let stored = Partition::open_writable(lock, own).and_then(|own| {
+                // A full partition must not prevent the repair.
+                let backup = previous.map(|old| [Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]);
+                own.store(&content).inspect(|()| drop(backup.map(|writes| own.perform(&writes))))
+            });
+            if let Err(error) = stored {
+                warn(format!("unable to store {source} on the partition config: {}", explain(&error)));
+                continue;
+            }
+            state::keep_as_last_good(paths, &content);
+            let renamed = Partition::open_writable(lock, device).and_then(|stick| {
+                fs::rename(stick.path(&name), stick.path(&repair::used_name(&target)))?;
+                stick.sync()
+            });
+            let risk = if renamed.is_ok() { "" } else { ", or each boot does that again" };
+            warn(format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
+            return Some(content);
+        }
+    }
+    None
+}
+
+/// The name, the target and the content of each repair file on a partition.
+fn repair_files(lock: &Lock, device: &Path) -> Vec<(String, String, Zeroizing<Vec<u8>>)> {
+    let Ok(partition) = Partition::open(lock, device) else { return Vec::new() };
+    let read = |name: String| Some((name.clone(), repair::target(&name)?, partition.read(&name).ok()??));
+    partition.list().into_iter().filter_map(|file| read(file.name)).collect()
+}
+
+/// The names and keys of this machine, whose partition has the file `stored`.
+fn machine(paths: &Paths, stored: Option<&Vec<u8>>) -> Machine {
+    let mut machine = Machine::default();
+    for content in state::last_good(paths).as_deref().into_iter().chain(stored) {
+        machine.learn(&NodeYaml::parse(content).config);
+    }
+    machine.names.extend(activation::generated_name(paths));
+    if let Ok(Some(keyring)) = keyring::read(&paths.keyring()) {
+        machine.keys.extend(keyring.keys().map(|key| Zeroizing::new(key.to_vec())));
+    }
+    machine
+}
+
+/// A disk with its present medium: the name, and the kernel's sequence number.
+pub type Medium = (String, String);
+
+/// The attached media.
+pub fn media() -> BTreeSet<Medium> {
+    let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let sequence = |disk: &fs::DirEntry| fs::read_to_string(disk.path().join("diskseq")).unwrap_or_default();
+    disks.map(|disk| (disk.file_name().to_string_lossy().into_owned(), sequence(&disk))).collect()
+}
+
+/// The devices of the partitions of a medium that the GPT names `config`.
+pub fn config_partitions((disk, _): &Medium) -> Vec<PathBuf> {
+    let entries = fs::read_dir(Path::new("/sys/block").join(disk)).into_iter().flatten().flatten();
+    let is_config = |entry: &fs::DirEntry| {
+        let properties = fs::read_to_string(entry.path().join("uevent")).unwrap_or_default();
+        properties.lines().any(|line| line == "PARTNAME=config")
+    };
+    entries.filter(is_config).map(|entry| Path::new("/dev").join(entry.file_name())).collect()
+}
+
+/// Records the media that need no search. A disk is searched only when it appears: a mount at a later time could get
+/// in the way of a program that partitions it.
+pub fn save_searched(lock: &Lock, media: &BTreeSet<Medium>) {
+    drop(fs::write(lock.directory().join("searched.json"), serde_json::to_vec(media).unwrap_or_default()));
+}
+
+/// The media of the last [`save_searched`].
+pub fn searched(lock: &Lock) -> BTreeSet<Medium> {
+    serde_json::from_slice(&fs::read(lock.directory().join("searched.json")).unwrap_or_default()).unwrap_or_default()
+}

@@ -1,0 +1,93 @@
+//! The files in which the commands and the unit `config` share their state, and the lock around them.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use log::warn;
+use nix::time::{ClockId, clock_gettime};
+use zeroize::Zeroizing;
+
+use crate::agent::files::{self, Location};
+use crate::agent::paths::Paths;
+use crate::agent::{Failure, appliance_status};
+use crate::appliance::config::change::State;
+use crate::appliance::status::Subsystem;
+use crate::logging::reason;
+
+/// Exists during a trial, so that the next boot can say that it has rolled one back.
+pub const TRIAL_MARKER: &str = "/var/lib/cluster-os/config-on-trial";
+
+/// The exclusive right to the state, and to mount a partition `config`.
+pub struct Lock {
+    directory: PathBuf,
+    _file: File,
+}
+
+impl Lock {
+    /// Waits for the lock.
+    pub fn take(paths: &Paths) -> io::Result<Lock> {
+        let directory = directory(paths);
+        files::create_parent(&directory, Location::Run)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        let file = File::create(directory.join("lock"))?;
+        file.lock()?;
+        Ok(Lock { directory, _file: file })
+    }
+
+    /// The directory of the state, which only root can read.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Reads the state.
+    pub fn load(&self) -> io::Result<State> {
+        Ok(serde_json::from_slice(&Zeroizing::new(fs::read(self.directory.join("state.json"))?))?)
+    }
+
+    /// Writes the state, which wakes the unit `config`.
+    pub fn save(&self, state: &State) -> io::Result<()> {
+        let text = Zeroizing::new(serde_json::to_string(state)?);
+        files::replace(&self.directory.join("state.json"), &text, true, Location::Run)
+    }
+
+    /// Writes the state, and shows its problems in the status.
+    pub fn publish(&self, paths: &Paths, state: &State) -> io::Result<()> {
+        self.save(state)?;
+        appliance_status::update(paths, |status| status.set_problems(Subsystem::Config, state.problems()))
+    }
+}
+
+/// The directory of the state.
+pub fn directory(paths: &Paths) -> PathBuf {
+    paths.resolve(Path::new("/run/cluster-os/config"))
+}
+
+/// The error for a state that cannot be read or written.
+pub fn failure(error: io::Error) -> Failure {
+    let remedy = if error.kind() == io::ErrorKind::PermissionDenied { "run as root" } else { "reboot" };
+    Failure::internal(format!("unable to use /run/cluster-os/config: {}; {remedy}", reason(&error)))
+}
+
+/// Seconds since boot. Setting the clock has no effect.
+pub fn now() -> u64 {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
+}
+
+/// The last good file; `None` if there is none, or if it cannot be read.
+pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
+    files::read_bytes(&paths.last_good_node_yaml()).ok()?
+}
+
+/// Keeps a good file on the data partition.
+pub fn keep_as_last_good(paths: &Paths, content: &[u8]) {
+    let path = paths.last_good_node_yaml();
+    if last_good(paths).is_none_or(|kept| *kept != content)
+        && let Err(error) = files::replace_bytes(&path, content, true, Location::State)
+    {
+        // An outdated file could bring back a login that the owner has removed since.
+        drop(fs::remove_file(&path));
+        warn!("unable to write {}: {}; a boot with a bad node.yaml has no good one", path.display(), reason(&error));
+    }
+}

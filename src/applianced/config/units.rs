@@ -1,0 +1,135 @@
+//! Mirrors `units.d` of the partition `config` into the unit table of the machine.
+//!
+//! A file of the partition hides the image's file of that name until it is removed. Other files in the table, and
+//! edits of a copy, stay as long as the partition's file does not change.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::partition::Partition;
+use super::state::Lock;
+use crate::agent::files::{Location, replace_bytes};
+use crate::agent::paths::Paths;
+use crate::appliance::status::{Problem, Subsystem};
+use crate::logging::reason;
+
+/// The contents of the files of a directory, by name.
+type Files = BTreeMap<OsString, Vec<u8>>;
+
+/// The three directories of the mirror.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Mirror {
+    /// `/etc/cluster-os/units.d`.
+    table: Files,
+    /// The files of the partition, as of the last update.
+    copied: Files,
+    /// The files of the table that those hide.
+    hidden: Files,
+}
+
+impl Mirror {
+    /// The mirror of a partition that has these files.
+    fn updated(&self, wanted: Files) -> Mirror {
+        let Mirror { mut table, copied, mut hidden } = self.clone();
+        for name in copied.keys().filter(|name| !wanted.contains_key(*name)) {
+            table.remove(name);
+            table.extend(hidden.remove_entry(name));
+        }
+        for (name, content) in wanted.iter().filter(|(name, content)| copied.get(*name) != Some(content)) {
+            let replaced = table.insert(name.clone(), content.clone()).filter(|_| !copied.contains_key(name));
+            hidden.extend(replaced.map(|replaced| (name.clone(), replaced)));
+        }
+        Mirror { table, copied: wanted, hidden }
+    }
+}
+
+/// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
+/// would leave the machine without its own units, so it is undone, and the error names the mistake.
+pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> Result<Option<Vec<Problem>>, String> {
+    let table = paths.resolve(Path::new("/etc/cluster-os/units.d"));
+    let (copied, hidden) = (lock.directory().join("copied-units"), lock.directory().join("hidden-units"));
+    let change = |from: &Mirror, to: &Mirror| {
+        write(&hidden, &from.hidden, &to.hidden)?;
+        write(&copied, &from.copied, &to.copied)?;
+        write(&table, &from.table, &to.table)
+    };
+    let found = || {
+        Ok((
+            Mirror { table: read(&table)?, copied: read(&copied)?, hidden: read(&hidden)? },
+            read(&partition.path("units.d"))?,
+        ))
+    };
+    let (old, wanted) = found().map_err(|error: io::Error| reason(&error))?;
+    let new = old.updated(wanted);
+    if new == old {
+        return Ok(None);
+    }
+    let checked = change(&old, &new).map_err(|error| reason(&error)).and_then(|()| check());
+    checked.map(Some).inspect_err(|_| drop(change(&new, &old)))
+}
+
+/// The problem for an error of [`update`].
+pub fn left_out(cause: &str) -> Problem {
+    Problem::error(Subsystem::Config, format!("units.d of the partition config is left out: {cause}"))
+}
+
+/// Runs `initctl check`, and passes its messages on.
+fn check() -> Result<Vec<Problem>, String> {
+    let output = Command::new("/usr/bin/initctl").arg("check").stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("unable to execute initctl: {}", reason(&error)))?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    let warning = |line: &str| Some(Problem::warning(Subsystem::Config, line.strip_prefix("initctl: warning: ")?));
+    if output.status.success() {
+        return Ok(messages.lines().filter_map(warning).collect());
+    }
+    Err(messages.lines().find(|line| warning(line).is_none()).unwrap_or("initctl check has failed").to_owned())
+}
+
+/// Reads the files of a directory that are not hidden; none if it does not exist.
+fn read(directory: &Path) -> io::Result<Files> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Files::new()),
+        entries => entries?,
+    };
+    let mut files = Files::new();
+    for entry in entries {
+        let (name, path) = entry.map(|entry| (entry.file_name(), entry.path()))?;
+        if path.is_file() && !name.as_encoded_bytes().starts_with(b".") {
+            files.insert(name, fs::read(path)?);
+        }
+    }
+    Ok(files)
+}
+
+/// Changes a directory that has the files `old`. Only root can read a new file: a table may have passwords.
+fn write(directory: &Path, old: &Files, new: &Files) -> io::Result<()> {
+    for name in old.keys().filter(|name| !new.contains_key(*name) && directory.join(name).exists()) {
+        fs::remove_file(directory.join(name))?;
+    }
+    let mut changed = new.iter().filter(|(name, content)| old.get(*name) != Some(content));
+    changed.try_for_each(|(name, content)| replace_bytes(&directory.join(name), content, true, Location::Run))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Files, Mirror};
+
+    fn files(all: &[(&str, &str)]) -> Files {
+        all.iter().map(|(name, content)| (name.into(), content.as_bytes().to_vec())).collect()
+    }
+
+    #[test]
+    fn a_file_of_the_partition_hides_that_of_the_image_until_it_is_removed() {
+        let image = Mirror { table: files(&[("dhcp", "image"), ("ssh", "image")]), ..Mirror::default() };
+        let mut mirror = image.updated(files(&[("ssh", "first"), ("web", "first")]));
+        mirror.table.extend(files(&[("web", "edited"), ("trial", "own")]));
+        let mirror = mirror.updated(files(&[("ssh", "second"), ("web", "first")]));
+        assert_eq!(mirror.table, files(&[("dhcp", "image"), ("ssh", "second"), ("trial", "own"), ("web", "edited")]));
+        let table = files(&[("dhcp", "image"), ("ssh", "image"), ("trial", "own")]);
+        assert_eq!(mirror.updated(Files::new()), Mirror { table, ..Mirror::default() });
+    }
+}
