@@ -1,5 +1,6 @@
 //! Runs `node-agent` the way a user or PID 1 does, and checks its files, messages and exit codes.
 
+mod config;
 mod host;
 mod invite;
 mod refusal_docs;

@@ -111,7 +111,7 @@ unwatched() { within 60 is_unwatched || because "the watchdog is on, and nothing
 # `explains TEXT` power-cycles the machine, and checks that the console shows TEXT.
 explains() { power_off && power_on && { within 240 shows "$1" || because "it does not say \"$1\""; }; }
 mistake() {
-    APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6, column 1: unknown'
+    APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6: clutser: unknown key'
 }
 no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
 

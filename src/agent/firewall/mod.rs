@@ -63,16 +63,18 @@ fn delete(nftables: &Nftables) -> io::Result<()> {
 struct Section {
     firewall: Firewall,
     mistakes: Vec<String>,
+    /// Whether the file has a syntax error, as it may in the middle of an edit.
+    is_partial: bool,
 }
 
-/// The section as it is in node.yaml now; `None` if the file cannot be used, as in the middle of an edit.
+/// The section as it is in node.yaml now; `None` if the file cannot be used.
 fn configured(paths: &Paths) -> Option<Section> {
     let mut file = config_file::read(paths).ok()??;
     // A variable may override a key that has a mistake.
     file.apply_environment(|variable| std::env::var(variable).ok()).ok()?;
     let mistakes = file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect();
     let is_usable = !file.is_empty && file.mistakes_in(Part::Node).is_empty();
-    is_usable.then_some(Section { firewall: file.firewall, mistakes })
+    is_usable.then_some(Section { firewall: file.firewall, mistakes, is_partial: file.is_partial })
 }
 
 /// The facts about this node, without the addresses and routes of its host.
@@ -174,7 +176,7 @@ impl Plan {
     }
 
     fn status(&self, mesh: Mesh) -> Status {
-        let Section { firewall: Firewall { policy }, mistakes } = self.section.clone();
+        let Section { firewall: Firewall { policy }, mistakes, .. } = self.section.clone();
         let allow = policy.and_then(|policy| policy.allow);
         Status { mesh, allow, ports_closed: false, cause: None, mistakes, rules: 0 }
     }

@@ -86,7 +86,8 @@ impl Task {
                         info!("another process has changed the firewall; it is restored while {} exists", self.link.interface);
                     }
                     // `node-agent wg0` may have loaded a newer section, which the old one must not replace.
-                    self.section = configured(&self.paths).unwrap_or_else(|| self.section.clone());
+                    let newer = configured(&self.paths).filter(|section| !section.is_partial);
+                    self.section = newer.unwrap_or_else(|| self.section.clone());
                     loaded = None;
                 }
                 changed = addresses.next(|_| true) => drop(changed?),

@@ -1,0 +1,48 @@
+//! `node-agent config`, on a node that is no machine.
+
+use super::{KEY, Node, YAML};
+
+#[test]
+fn any_file_is_checked_and_needs_a_key() {
+    let node = Node::new("config-file");
+    let check = |text: &str| {
+        node.write("other.yaml", text);
+        // The file may be for another node, so the variable does not count.
+        let result = node.run(&["config", &node.path("other.yaml").to_string_lossy()], &[("CLUSTER_AUTH_KEY", KEY)]);
+        (result.code, result.out + &result.err)
+    };
+    assert_eq!(check(&format!("cluster:\n  auth_key: {KEY}\n")), (Some(0), "/other.yaml: no mistakes\n".to_owned()));
+    let tab = "node-agent: error: unable to use /other.yaml: line 2: cluster: the line is indented with a tab; write \
+               spaces in its place\n";
+    assert_eq!(check(&format!("cluster:\n\tauth_key: {KEY}\n")), (Some(78), tab.to_owned()));
+    let (code, text) = check("cluster:\n  auth_key:\n");
+    assert!(code == Some(78) && text.contains("line 2: cluster.auth_key: there is no auth_key"), "{text}");
+    assert_eq!(node.run(&["config", "/no/such.yaml"], &[]).code, Some(78));
+
+    node.write(YAML, "cluster:\n  auth_key:\n");
+    assert_eq!(node.run(&["config"], &[]).code, Some(78));
+    assert_eq!(node.run(&["config"], &[("CLUSTER_AUTH_KEY", KEY)]).code, Some(0));
+    assert_eq!(node.run(&["config", "edit"], &[]).code, Some(1));
+}
+
+#[test]
+fn the_options_print_the_valid_values_of_a_file_with_mistakes() {
+    let node = Node::new("config-values");
+    let hash = format!("\"$6$rounds=1:x\\nother$salt${}\"", "0".repeat(86));
+    node.write(YAML, &format!("discovery: {{node_name: kitchen}}\nroles: {{k3s: true}}\nlogin: {{password_hash: {hash}}}\nk3s: ["));
+    for (option, variable, printed) in
+        [("--name", "a b", "kitchen\n"), ("--name", "cellar", "cellar\n"), ("--k3s", "", "true\n"), ("--password-hash", "", "")]
+    {
+        let result = node.run(&["config", option], &[("NODE_NAME", variable)]);
+        assert_eq!((result.code, result.out.as_str()), (Some(78), printed), "{option}");
+    }
+}
+
+#[test]
+fn a_section_with_a_syntax_error_neither_stops_the_node_nor_is_lost() {
+    let node = Node::new("config-partial");
+    let text = "network:\n\tntp: 192.168.1.1\n";
+    node.write(YAML, text);
+    assert_eq!(node.init(&[]).code, Some(0));
+    assert_eq!(node.text(YAML), text);
+}
