@@ -39,7 +39,8 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
     // The owner types these commands as those of node-agent, and reads their messages.
-    let is_typed = matches!(words, ["config" | "install" | "new-identity" | "upgrade", ..]);
+    let is_typed =
+        matches!(words, ["config" | "install" | "new-identity" | "upgrade", ..]) && words != ["config", "serve"];
     let program = if is_typed { "node-agent" } else { "applianced" };
     // The hook inherits udhcpc's stderr, which is discarded.
     let target = if matches!(words, ["lease", ..]) { env_logger::Target::Stdout } else { env_logger::Target::Stderr };

@@ -69,7 +69,7 @@ pub(super) fn reload(target: &Target) -> Result<u8, Error> {
 /// it. Fails if that table has a mistake, which `applianced` has printed then.
 fn copy_tables_of_partition(target: &Target) -> Result<(), Error> {
     let is_own_node = target.pid.is_none() && target.root.is_none();
-    if !is_own_node || !Path::new("/run/cluster-os/appliance.json").exists() || !nix::unistd::geteuid().is_root() {
+    if !is_own_node || !Path::new("/run/appliance/status.json").exists() || !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
     match Command::new("/usr/bin/applianced").args(["config", "units"]).status() {

@@ -29,10 +29,16 @@ fn any_file_is_checked_and_needs_a_key() {
 fn the_options_print_the_valid_values_of_a_file_with_mistakes() {
     let node = Node::new("config-values");
     let hash = format!("\"$6$rounds=1:x\\nother$salt${}\"", "0".repeat(86));
-    node.write(YAML, &format!("discovery: {{node_name: kitchen}}\nroles: {{k3s: true}}\nlogin: {{password_hash: {hash}}}\nk3s: ["));
-    for (option, variable, printed) in
-        [("--name", "a b", "kitchen\n"), ("--name", "cellar", "cellar\n"), ("--k3s", "", "true\n"), ("--password-hash", "", "")]
-    {
+    node.write(
+        YAML,
+        &format!("discovery: {{node_name: kitchen}}\nroles: {{k3s: true}}\nlogin: {{password_hash: {hash}}}\nk3s: ["),
+    );
+    for (option, variable, printed) in [
+        ("--name", "a b", "kitchen\n"),
+        ("--name", "cellar", "cellar\n"),
+        ("--k3s", "", "true\n"),
+        ("--password-hash", "", ""),
+    ] {
         let result = node.run(&["config", option], &[("NODE_NAME", variable)]);
         assert_eq!((result.code, result.out.as_str()), (Some(78), printed), "{option}");
     }

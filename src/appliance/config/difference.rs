@@ -24,8 +24,6 @@ const SECRET_KEYS: [&str; 7] = [
 pub enum Effect {
     /// The unit `dhcp` restarts.
     Network,
-    /// The unit `time` restarts.
-    Time,
     /// The unit `ssh` starts or stops. dropbear reads the keys at each login.
     Ssh,
     /// The unit `wg0` restarts.
@@ -43,7 +41,6 @@ impl Effect {
     pub const fn units(self) -> &'static [&'static str] {
         match self {
             Effect::Network => &["dhcp"],
-            Effect::Time => &["time"],
             Effect::Ssh => &["ssh"],
             Effect::WireGuard => &["wg0"],
             Effect::Gossip => &["identity", "gossip"],
@@ -85,7 +82,6 @@ impl Difference {
         difference.add(old.login != new.login, &[], true);
         difference.add(old.login.keys.is_empty() != new.login.keys.is_empty(), &[Effect::Ssh], true);
         difference.add(old.network != new.network, &[Effect::Network], true);
-        difference.add(old.network.ntp != new.network.ntp, &[Effect::Time], true);
         difference.add(old.firewall != new.firewall, &[Effect::Agent], true);
         // The units report the mistakes of the file with which they have started, or have failed by them.
         let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
@@ -164,7 +160,7 @@ mod tests {
             ("firewall: {allow: [22, 80]}", "firewall: {allow: '22, 80'}", "", false),
             ("", "firewall: {allow: [80]}", "node-agent", true),
             ("", "network: {mtu: 1400}", "dhcp", true),
-            ("", "network: {ntp: router}", "dhcp time", true),
+            ("", "network: {ntp: router}", "dhcp", true),
             ("", &one_key, "ssh", true),
             (&one_key, &other_key, "", true),
             ("", "discovery: {lan: true}", "identity gossip node-agent", true),

@@ -58,7 +58,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io
     {
         nix::unistd::sethostname(name).unwrap_or_default();
     }
-    initctl(&["restart"], &units(&[Effect::Network, Effect::Time]));
+    initctl(&["restart"], &units(&[Effect::Network]));
     initctl(&["start"], &mesh);
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
         initctl(&["restart"], &units(&[Effect::K3s]));

@@ -61,13 +61,13 @@ impl Lock {
 
 /// The directory of the state.
 pub fn directory(paths: &Paths) -> PathBuf {
-    paths.resolve(Path::new("/run/cluster-os/config"))
+    paths.resolve(Path::new("/run/appliance/config"))
 }
 
 /// The error for a state that cannot be read or written.
 pub fn failure(error: io::Error) -> Failure {
     let remedy = if error.kind() == io::ErrorKind::PermissionDenied { "run as root" } else { "reboot" };
-    Failure::internal(format!("unable to use /run/cluster-os/config: {}; {remedy}", reason(&error)))
+    Failure::internal(format!("unable to use /run/appliance/config: {}; {remedy}", reason(&error)))
 }
 
 /// Seconds since boot. Setting the clock has no effect.
