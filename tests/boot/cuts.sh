@@ -15,12 +15,6 @@ seed=${SEED:-$RANDOM}
 RANDOM=$seed
 echo "SEED=$seed"
 
-# `cut_within SECONDS` cuts the power at a random moment within the next SECONDS.
-cut_within() {
-    local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
-    sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
-    power_off
-}
 # Runs fsck on a copy of the disk, so that the machine still boots from the unrepaired state. The data partition must be
 # clean after a journal replay. The ESP has no journal, so a dirty bit and lost clusters are tolerated.
 is_whole() {
@@ -41,7 +35,7 @@ start() {
     local began=$SECONDS
     appliance 1 || because "the node does not come back" || return
     starting=$((SECONDS - began + 1))
-    inside test ! -s /run/disk || because "the start complains: $(inside cat /run/disk)"
+    ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains"
 }
 comes_back() { is_whole && start && same_node; }
 
@@ -66,7 +60,7 @@ keeping() {
     offer second && inside node-agent upgrade "$url" || return
     upgrading=$((SECONDS - began + 1))
     appliance stop && APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on && within 120 shows 'shell is up' || return
-    inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -qx "[0-9.-]*" /run/cluster-os/system; do sleep 0.05; done'
+    inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done'
     cut_within 2 && comes_back && keeps 0.1.0-20270102.000000
 }
 # Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.

@@ -13,7 +13,13 @@ set -uo pipefail
 image=$run/disks/node1.img
 
 start() { appliance 1 || because "the node does not start: $(tail -n 5 "$APPLIANCE_RUN/node1/console.log")"; }
-first_start() { start && inside node-agent info >"$run/before"; }
+# The disk gets new GUIDs before its first boot, as a tool for cloning gives them.
+first_start() {
+    local partition
+    new_disk && sfdisk --quiet --disk-id "$image" "$(</proc/sys/kernel/random/uuid)" || return
+    for partition in 1 2; do sfdisk --quiet --part-uuid "$image" "$partition" "$(</proc/sys/kernel/random/uuid)" || return; done
+    start && inside node-agent info >"$run/before"
+}
 # `configure FILE` writes standard input to FILE on the partition `config`.
 configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
 # `complains TEXT` checks that `node-agent status` and the console report the problem TEXT, and that the node is
@@ -116,11 +122,11 @@ mistake() {
 no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
 
 # Runs on a second machine, in parallel with the other checks. Replaces /var/lib/cluster-os/name with a FIFO, so that
-# /init blocks on writing that file at the next boot.
+# /init blocks on reading that file at the next boot.
 hang() {
     export APPLIANCE_RUN=$run/hang
     start && inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
-    within 600 shows 'the start has made no progress' || because "it hangs for ever" || return
+    within 600 shows 'the boot has made no progress' || because "it hangs for ever" || return
     within 120 has_loaded 3 || because "the machine does not restart"
 }
 # `has_loaded NUMBER` succeeds if the firmware has started the boot loader at least NUMBER times.

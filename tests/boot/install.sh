@@ -88,18 +88,20 @@ install() {
     [[ $(refuses /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
     [[ $(refuses /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
     [[ $(refuses /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
+    has_private_key "$run/disks/node1.img" || because "the test does not find the private key on the stick" || return
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent install /dev/vdb --erase >/run/said 2>&1 &'
     # The console is polled, not the shell: the firmware and the boot loader would read a shell command as key presses.
     within 300 has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
-    said=$(inside cat /run/disk)
+    said=$(inside node-agent status)
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
     # An upgrade is refused, since the next boot would be from the stick again.
     said=$(inside node-agent upgrade /none 2>&1)
     [[ $said == *"; take /dev/vda out, "* ]] || because "it takes an upgrade: $said" || return
-    within 60 same_node
+    within 60 same_node || return
+    ! has_private_key "$run/disks/node1.img" || because "the stick still has the node's private key"
 }
 
 # Boots from the installed disk, without the stick. node.yaml now puts the address on a VLAN, and selects the interface
@@ -115,7 +117,7 @@ alone() {
         touch -d tomorrow "$run/node (1).yaml" && mcopy -m -i "$run/disks/node1.img@@513M" "$run/node (1).yaml" :: || return
     APPLIANCE_CONFIG=$tagged appliance 1 || because "the disk does not start" || return
     same_node || return
-    said=$(inside cat /run/disk)
+    said=$(inside node-agent status)
     [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return
     # The shell's serial port is a terminal, so the state has colour.
     said=$(inside initctl status own) && grep -qE '^own: (.\[[0-9]+m)?up(.\[0m)? for ' <<<"$said" ||

@@ -60,6 +60,13 @@ power_off() {
     powering=
 }
 
+# `cut_within SECONDS` cuts the power at a random moment within the next SECONDS.
+cut_within() {
+    local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
+    sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
+    power_off
+}
+
 # `shows TEXT` succeeds if the console log of node1 contains TEXT.
 shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
 # `types TEXT` types TEXT and Enter on the console of node1.
@@ -75,6 +82,18 @@ same_node() {
 }
 # Prints the offset of the data partition on the disk of node1, in bytes.
 data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiontable.partitions[2].start') * 512)); }
+# `has_private_key IMAGE` succeeds if the data partition in IMAGE has a node's private key, also in a deleted file.
+has_private_key() { grep -qaF '"private_key": "' <(dd if="$1" bs=1M skip=545 status=none | tr -s '\0' '\n'); }
+# `new_disk` writes the disk of node1 as images/appliance/run would, so that a test can change it before the first boot.
+new_disk() {
+    rm -rf "$run/disks" && mkdir "$run/disks" && cp /usr/share/OVMF/OVMF_VARS_4M.fd "$run/disks/node1.firmware" &&
+        cp --sparse=always "$run/image" "$run/disks/node1.img" && truncate -s 2G "$run/disks/node1.img"
+}
+# `install_by_unit DISK [OPTION]` gives the disk of node1 the unit for unattended installs.
+install_by_unit() {
+    printf '[unit.install]\ntype = "oneshot"\nexec = ["node-agent", "install", "%s"%s]\npermanent-exit = [1]\n' \
+        "$1" "${2:+, \"$2\"}" | mcopy -D o -i "$run/disks/node1.img@@513M" - ::units.d/install.toml
+}
 # `as_router COMMAND...` replaces this shell with COMMAND, in the network namespace of the machines' DHCP server.
 as_router() {
     local pid

@@ -28,6 +28,19 @@ const BANNED: &[&str] = &[
     "process::abort(",
 ];
 
+/// The code that runs on a machine before PID 1, where the panics of [`BANNED`] are forbidden, too.
+const BEFORE_PID_1: &[&str] = &[
+    "src/appliance/",
+    "src/config/",
+    "src/applianced/mod.rs",
+    "src/applianced/boot/",
+    "src/applianced/config",
+    "src/applianced/drivers.rs",
+    "src/applianced/storage/",
+    "src/agent/appliance_status.rs",
+    "src/agent/files.rs",
+];
+
 /// The exceptions to [`BANNED`]: the file, the exact code that it may contain once, and the reason.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("src/logd/event_loop.rs", "std::thread::sleep(", "cannot panic, and runs in logd, which may block"),
@@ -44,7 +57,7 @@ const SLEEPS: &[(&str, &str)] = &[
     ("tests/bench/init/main.rs", "the offset between inits that run at once, so that their timers do not coincide"),
     ("tests/bench/init/rig.rs", "the poll interval of the loop that waits for a condition"),
     ("tests/bench/noise.rs", "the length of a measurement: the load of the host"),
-    ("tests/boot/cuts.sh", "the random moment at which a machine loses its power"),
+    ("tests/boot/machines.sh", "the random moment at which a machine loses its power"),
     ("tests/chaos/main.rs", "the time for a random table to take effect; it may be invalid, and then has none"),
     ("tests/kit/check.sh", "the poll interval of the loop that waits for a condition"),
     ("tests/kit/k3s.rs", "the poll interval of the stand-in for k3s, and the delay of its exit that a test asks for"),
@@ -164,6 +177,18 @@ fn pid_1_has_no_way_to_fall_over() {
     super::none(&found);
     for (path, ..) in EXCEPTIONS {
         assert!(!files(path).is_empty(), "{path} does not exist: remove its exception");
+    }
+}
+
+#[test]
+fn the_boot_of_a_machine_has_no_way_to_panic() {
+    let is_early = |source: &&Source| BEFORE_PID_1.iter().any(|prefix| source.path.starts_with(prefix));
+    // The boot may wait for other programs, and has threads.
+    let is_panic = |found: &Finding| !["process::Command", "thread::"].iter().any(|allowed| found.0.contains(allowed));
+    let found: Vec<_> = rust("src").iter().filter(is_early).flat_map(banned).filter(is_panic).collect();
+    super::none(&found);
+    for prefix in BEFORE_PID_1 {
+        assert!(rust("src").iter().any(|source| source.path.starts_with(prefix)), "{prefix} does not exist");
     }
 }
 
