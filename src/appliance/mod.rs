@@ -3,6 +3,8 @@
 #[cfg(feature = "appliance")]
 pub mod action;
 #[cfg(feature = "appliance")]
+pub mod aliases;
+#[cfg(feature = "appliance")]
 pub mod boot;
 pub mod config;
 pub mod console;

@@ -5,10 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::appliance::aliases::Aliases;
+
 /// Device classes whose members have an alias, but no bus.
 const CLASSES: [&str; 2] = ["/sys/class/dmi", "/sys/class/input"];
 
-/// The device aliases for which modprobe has run.
+/// The devices whose drivers have been looked for.
 #[derive(Default)]
 pub struct Drivers {
     tried: BTreeSet<String>,
@@ -18,13 +20,29 @@ impl Drivers {
     /// Loads the drivers of all devices that are new since the last call. A device behind another one appears only once
     /// that has its driver, so this repeats until none is new.
     pub fn load(&mut self) {
+        let mut new = self.new_aliases();
+        if new.is_empty() {
+            return;
+        }
+        let release = nix::sys::utsname::uname().map(|name| name.release().to_owned()).unwrap_or_default();
+        let text = fs::read(Path::new("/lib/modules").join(release).join("modules.alias")).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let aliases = Aliases::parse(&text);
         loop {
-            let new: Vec<String> = present_aliases().filter(|alias| self.tried.insert(alias.clone())).collect();
-            if new.is_empty() {
+            let mut seen = BTreeSet::new();
+            let mut modules: Vec<&str> = new.iter().flat_map(|alias| aliases.modules(alias)).collect();
+            modules.retain(|module| seen.insert(*module) && !Path::new("/sys/module").join(module).exists());
+            if modules.is_empty() {
                 return;
             }
-            modprobe(&new);
+            modprobe(&modules);
+            new = self.new_aliases();
         }
+    }
+
+    /// The aliases that have appeared, sorted, so that the interfaces have the same names at each boot.
+    fn new_aliases(&mut self) -> BTreeSet<String> {
+        present_aliases().filter(|alias| self.tried.insert(alias.clone())).collect()
     }
 }
 
@@ -33,7 +51,7 @@ pub fn load_for_present_devices() {
     Drivers::default().load();
 }
 
-/// Loads modules by name or alias. Most devices have none, so a failure is no error.
+/// Loads modules. A module refuses to load if its hardware is not there after all, so a failure is no error.
 pub fn modprobe(modules: &[impl AsRef<std::ffi::OsStr>]) {
     let mut command = Command::new("/usr/bin/modprobe");
     drop(command.args(["-a", "-b", "-q", "--"]).args(modules).stdin(Stdio::null()).stderr(Stdio::null()).status());
