@@ -109,7 +109,7 @@ group_mesh() {
         # The comparison with a real k3s needs K3S.
         tests k3s --test k3s -- "${in_guests[@]}" --skip a_real_k3s
     } &
-    tests gossip --test gossip --test interop -- "${in_guests[@]}"
+    tests gossip --test gossip --test interop -- "${in_guests[@]}" --skip lossy::
     wait
 }
 

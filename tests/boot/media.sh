@@ -10,14 +10,14 @@ set -uo pipefail
 export APPLIANCE_KERNEL=linux-image-amd64
 # shellcheck source=tests/boot/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-# The bad sector is in the data partition, so the install fails only when the next boot formats that.
+# The bad sector is the first backup superblock of the data partition, which only the boot after the install writes.
 export APPLIANCE_QEMU="-device sdhci-pci -drive if=none,id=sd,format=raw,file=$run/card -device sd-card,drive=sd"
 APPLIANCE_QEMU+=" -drive if=virtio,format=raw,werror=report,file=blkdebug:$run/errors:$run/bad"
 
 # Windows moves the backup GPT to the end of the stick, and may leave the primary one without its entries.
 moved_gpt() {
     truncate -s 2G "$run/card" "$run/bad" && new_disk && install_by_unit /dev/vdb --erase || return
-    printf '[inject-error]\nevent = "write_aio"\niotype = "write"\nerrno = "5"\nsector = "%d"\n' $((547 * 2048)) >"$run/errors"
+    printf '[inject-error]\nevent = "write_aio"\niotype = "write"\nerrno = "5"\nsector = "%d"\n' $(((545 + 128) * 2048)) >"$run/errors"
     sfdisk --quiet --relocate gpt-bak-std "$run/disks/node1.img" &&
         dd if=/dev/zero of="$run/disks/node1.img" bs=512 seek=2 count=32 conv=notrunc status=none &&
         power_on && within 600 shows 'the machine reboots now'

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the gossip tests on networks with loss, delay and reordering, in a QEMU guest with Debian's cloud kernel, which
 # has netem. clusteros-init is the guest's PID 1, and the tests are one of its units. MINUTES is described in
-# tests/gossip/machine.rs, and UNDER_TEST in tests/gossip/cluster.rs. LAB_BIN names a directory of release programs;
+# tests/gossip/lossy.rs, and UNDER_TEST in tests/gossip/cluster.rs. LAB_BIN names a directory of release programs;
 # without it they are built. On an emulated CPU, a debug build encrypts so slowly that the other agents consider it
 # dead.
 #
@@ -26,6 +26,6 @@ table=$(dpkg -L iproute2 | grep '/normal\.dist$') || fail "unable to find normal
 mkdir -p "$root$(dirname "$table")"
 cp "$table" "$root$table"
 modules veth bridge sch_netem virtio_pci virtio_rng
-unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip machine::${ONLY:-} --test-threads=1 --nocapture"
+unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip lossy::${ONLY:-} --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 GUEST_LIMIT=${GUEST_LIMIT:-$((600 + 180 * ${MINUTES:-1}))} boot /init -cpu max -smp 2

@@ -20,7 +20,7 @@ mod floods;
 mod keys;
 mod lan;
 mod lifecycle;
-mod machine;
+mod lossy;
 mod process;
 mod serf_compat;
 mod views;

@@ -15,8 +15,8 @@ mod gso;
 mod host_routes;
 mod kernel;
 mod link;
+mod link_settings;
 mod repair;
-mod settings;
 #[cfg(feature = "userspace")]
 mod sockets;
 #[cfg(feature = "userspace")]
@@ -35,8 +35,8 @@ pub use error::Error;
 pub(super) use host_routes::{held, holdings};
 pub use kernel::weight;
 pub use link::{Link, Links};
+pub use link_settings::{Settings, command};
 pub use repair::repair;
-pub use settings::{Settings, command};
 pub use up::{down, restore, up};
 
 use crate::mesh::ula;
@@ -131,14 +131,14 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
     }
     let mtu = match (settings.mtu, &settings.underlay) {
         (Some(fixed), _) => fixed,
-        (None, None) => settings::mtu(None),
+        (None, None) => link_settings::mtu(None),
         (None, Some(below)) => {
             let below = links.find(below).await.map_err(asked("reading the link below"))?;
-            settings::mtu(below.and_then(|below| below.mtu))
+            link_settings::mtu(below.and_then(|below| below.mtu))
         }
     };
     let in_user_space = link.kind.as_deref() == Some("tun");
-    let mtu = if in_user_space { mtu.min(settings::MAX_USERSPACE_MTU) } else { mtu };
+    let mtu = if in_user_space { mtu.min(link_settings::MAX_USERSPACE_MTU) } else { mtu };
     if link.mtu != Some(mtu) {
         links.set_mtu(index, mtu).await.map_err(asked(&format!("setting the MTU {mtu}")))?;
         changed.push("its MTU");

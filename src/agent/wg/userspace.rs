@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use super::error::Error;
 use super::link::Links;
-use super::settings::MAX_USERSPACE_MTU;
+use super::link_settings::MAX_USERSPACE_MTU;
 use super::sockets::Sockets;
 use super::tun::{Reader, Tun, Writer};
 use super::{Changes, Settings, changes, uapi};

@@ -148,7 +148,7 @@ fn is_long_run() -> bool {
 
 #[test]
 fn loss_delay_and_reordering_split_no_cluster() {
-    need!("machine::loss_delay_and_reordering", no_netem());
+    need!("lossy::loss_delay_and_reordering", no_netem());
     let clusters = clusters("loss", 1, false);
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.start_faults());
@@ -187,7 +187,7 @@ fn loss_delay_and_reordering_split_no_cluster() {
 
 #[test]
 fn a_split_network_becomes_one_cluster_again() {
-    need!("machine::a_split_network", no_networks());
+    need!("lossy::a_split_network", no_networks());
     let clusters = clusters("split", 11, is_long_run());
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(true));
