@@ -4,6 +4,7 @@
 #![deny(unsafe_code)]
 
 #[cfg(feature = "agent")]
+#[cfg_attr(not(feature = "appliance"), allow(dead_code, unused_imports, reason = "only `applianced` uses some items"))]
 pub mod agent;
 #[cfg(feature = "agent")]
 pub mod appliance;

@@ -50,8 +50,10 @@ pub(super) fn download(
         reason = "ring lacks post-quantum key exchange, but the image is verified by its own signature"
     )]
     let provider = rustls::crypto::ring::default_provider();
+    // A damaged file of certificates must not stop a download by http, which needs them only after a redirect.
+    let roots = certificates(paths).or_else(|cause| if url.is_https { Err(cause) } else { Ok(Vec::new()) })?;
     let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&certificates(paths)?))
+        .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(provider));
     let config = Agent::config_builder()
         .tls_config(tls.build())

@@ -38,7 +38,6 @@ pub(crate) const NOT_AN_APPLIANCE: &str = "this node is not a disk appliance; re
 pub(crate) struct RunningImage {
     pub version: Version,
     /// The OS id and the CPU architecture, which an upgrade must match.
-    #[cfg_attr(not(feature = "appliance"), expect(dead_code, reason = "only `applianced` verifies a manifest"))]
     pub product: String,
 }
 
