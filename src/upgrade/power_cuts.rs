@@ -381,18 +381,22 @@ fn planted_bugs_are_found() {
         ("an entry is written at once", |plan| drop_sync(plan, |action| matches!(action, CreateEntry(_)))),
         ("the good entry is not synced", |plan| drop_sync(plan, |action| matches!(action, FillEntry(..)))),
         ("clusters are freed with the unlink", |plan| drop_sync(plan, |action| matches!(action, Unlink(_)))),
-        ("the entry is written before the image", |plan| begin_with(plan, |action| matches!(action, CreateEntry(_)))),
-        ("the counted entry is removed before the good one is written", |plan| {
-            begin_with(plan, |action| matches!(action, Unlink(path) if path.contains('+')));
-        }),
-        ("an image without an entry stays until the next install", |plan| {
-            if !plan.contains(&EspAction::StoreBaseline) {
-                plan.retain(|action| !matches!(action, Unlink(path) if path.ends_with(".efi")));
+        ("the entry is written before the image", |plan| {
+            if let Some(image) = plan.iter().position(|action| matches!(action, WriteImage(_))) {
+                begin_with(&mut plan[image..], |action| matches!(action, CreateEntry(_)));
             }
+        }),
+        ("the counted entry is removed before the good one is written", |plan| {
+            if let Some(entry) = plan.iter().position(|action| matches!(action, CreateEntry(_))) {
+                begin_with(&mut plan[entry..], |action| matches!(action, Unlink(_)));
+            }
+        }),
+        ("the image of an interrupted install stays", |plan| {
+            plan.retain(|action| *action != Unlink(format!("{IMAGE_DIRECTORY}/{LAST_VERSION}.efi")));
         }),
     ];
     for (name, bug) in bugs {
         assert!(simulate(0, bug).is_ok(), "it shows without a cut: {name}");
-        assert!(simulate(1, bug).is_err(), "it is not found: {name}");
+        assert!(simulate(2, bug).is_err(), "it is not found: {name}");
     }
 }

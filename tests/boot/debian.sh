@@ -38,7 +38,8 @@ build_on() {
 runs() {
     within 300 status_has "system     $(version "$1")"$'\n' && within 60 inside initctl status ||
         because "it does not run $(version "$1"): $(inside node-agent status; inside initctl status)" || return
-    ! grep -ahE ' (warning|error): ' "$run/node1/console.log" >"$run/complaints" ||
+    # The test network has no time server.
+    ! grep -ahE ' (warning|error): ' "$run/node1/console.log" | grep -v 'no time server' >"$run/complaints" ||
         because "the boot complains: $(<"$run/complaints")"
 }
 

@@ -31,7 +31,8 @@ cluster() {
     appliance 3 || because "the nodes do not find each other" || return
     identities >"$run/before" 2>&1 || because "the nodes have no identity: $(<"$run/before")" || return
     [ "$(sort -u "$run/before" | grep -c '^node id')" = 3 ] || because "some have one identity: $(<"$run/before")" || return
-    ! grep -ahE ' (warning|error): ' "$run"/node?/console.log >"$run/complaints" ||
+    # The test network has no time server, which a slow machine has reported by now.
+    ! grep -ahE ' (warning|error): ' "$run"/node?/console.log | grep -v 'no time server' >"$run/complaints" ||
         because "an ordinary start complains: $(<"$run/complaints")"
 }
 

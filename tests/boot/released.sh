@@ -6,6 +6,7 @@
 #   tests/boot/released.sh [COMMIT]     the default is 7fafa6c
 #
 # LAB_BIN and RELEASED_BIN name prebuilt programs of this checkout and of COMMIT; without them, cargo builds release ones.
+# A debug build of 7fafa6c needs `--config profile.dev.package.sha2.opt-level=3`, or an upgrade takes half an hour.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
