@@ -353,11 +353,9 @@ fn simulate(max_cuts: usize, bug: Bug) -> Result<usize, String> {
     Ok(remaining.len())
 }
 
-/// `POWER_CUTS` sets another number of cuts.
 #[test]
 fn after_any_two_power_cuts_a_whole_image_boots_and_the_upgrades_complete() {
-    let cuts = std::env::var("POWER_CUTS").map_or(2, |cuts| cuts.parse().unwrap());
-    let disks = simulate(cuts, |_| {}).unwrap();
+    let disks = simulate(2, |_| {}).unwrap();
     assert!(disks > 1000, "{disks}");
 }
 
