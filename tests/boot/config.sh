@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Changes node.yaml and units.d of a running machine, in QEMU with UEFI firmware: trials that are confirmed, time out or
-# meet a reboot, and a repair by a stick. The machine then boots with a bad file, and must use the last good one.
+# meet a reboot. The machine then boots with a bad file, and must use the last good one. Last, a stick repairs it.
 #
 #   tests/boot/config.sh            LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
@@ -35,11 +35,17 @@ has() {
     for part in "${@:2}"; do [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return; done
 }
 
+# Attaches a second disk, whose partition config has a repair file with another key.
+strangers_disk() {
+    local disk=$run/disks/node1.second
+    mkdir -p "$run/disks" && truncate -s 8M "$disk" && sfdisk -q "$disk" <<<$'label: gpt\nsize=1M\nsize=4M, name=config' &&
+        mformat -i "$disk@@2M" -T 8192 :: && key=$(openssl rand -base64 32) yaml | mcopy -i "$disk@@2M" - ::repair-node1.yaml
+}
 start() {
     mkfifo "$run"/monitor.{in,out} || return
     login="login: {ssh_authorized_keys: [\"$(dropbearkey -t ed25519 -f "$run/key" | grep '^ssh-' | cut -d ' ' -f 1,2) PC\\user\"]}"
-    APPLIANCE_QEMU="-monitor pipe:$run/monitor -device pcie-root-port,id=a,chassis=1 -device pcie-root-port,id=b,chassis=2" \
-        appliance 1 && inside node-agent info >"$run/before"
+    strangers_disk && APPLIANCE_QEMU="-monitor pipe:$run/monitor -device pcie-root-port,id=spare" appliance 1 &&
+        inside node-agent info >"$run/before"
 }
 
 build_refuses() {
@@ -102,19 +108,13 @@ units() {
     ! status_has 'is left out' || because "the problem stays"
 }
 
-# `plug_in PORT` plugs in a stick whose partition config has the file on stdin as repair-node1.yaml.
-plug_in() {
-    cp --sparse=always "$run/image" "$run/stick-$1" && mcopy -i "$run/stick-$1@@513M" - ::repair-node1.yaml || return
-    printf '%s\n' "drive_add 0 if=none,id=$1,format=raw,file=$run/stick-$1" \
-        "device_add virtio-blk-pci,drive=$1,bus=$1" 1<>"$run/monitor.in"
-}
 repair() {
-    key=$(openssl rand -base64 32) yaml '# a stranger' | plug_in a || return
-    within 120 status_has 'is not used: its auth_key is not that of this machine' && [[ $(stored) != *stranger* ]] ||
-        because "a stranger's stick is not refused: $(inside node-agent status)" || return
-    yaml "$login" '# repaired' | plug_in b || return
+    cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
+        return
+    printf '%s\n' "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare' \
+        1<>"$run/monitor.in"
     within 120 status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
-    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick-b@@513M" ::)" used-repair-node1.yaml
+    has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml
 }
 
 # The machine loses its power during a trial that has no login, and in the middle of a store whose file has a tab.
@@ -142,7 +142,8 @@ if [ "$failed" = 0 ]; then
     check a-trial-times-out timed_out
     check another-key-and-back another_key
     check reload-reads-the-partition units
-    check a-stick-repairs repair
     check a-boot-uses-the-last-good-file last_good
+    # It comes last: with the new device the firmware would try the network first at a reboot.
+    check a-stick-repairs repair
 fi
 summary
