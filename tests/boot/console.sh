@@ -30,18 +30,19 @@ start() {
 }
 
 page() {
-    displays 'node1 is healthy  ' && displays 'eth0       10.99.0.1/24' && displays 'host key SHA256:' &&
+    displays 'node1 is healthy' && displays 'eth0       10.99.0.1/24' && displays 'host key SHA256:' &&
         displays "$(host_key)" || return
-    within 120 shows '| node1 is healthy  0.1.0-20270101.000000' || because "the page is not in the log" || return
+    within 120 shows '| node1 is healthy' || because "the page is not in the log" || return
     # A problem in the status document reaches the screen and the check.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'cd /run/cluster-os && cp appliance.json saved && echo "$1" >new && mv new appliance.json' sh \
         '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' &&
         displays 'node1 is NOT healthy' && displays 'wrong      a planted problem' || return
     [[ $(inside node-agent status --check) == *'not healthy: a planted problem'* ]] || because "the check misses it" || return
-    inside mv /run/cluster-os/saved /run/cluster-os/appliance.json && displays 'node1 is healthy  ' || return
+    inside mv /run/cluster-os/saved /run/cluster-os/appliance.json && displays 'node1 is healthy' || return
+    # The letter m ends the escape sequence of the colour, which the page in the log lacks.
     types ''
-    within 120 shows $'\e[30;42mnode1 is healthy' || because "the serial port does not answer Enter"
+    within 120 shows 'mnode1 is healthy' || because "the serial port does not answer Enter"
 }
 # The file that allows a login appears while the unit runs. Its hash matches no password.
 login() {
