@@ -80,17 +80,23 @@ fn lead_secs(from: u64, to: u64, built: Option<u64>) -> u64 {
 
 /// The present state of this host's clock.
 pub fn reading(paths: &Paths) -> Reading {
-    let recorded = LastStep::read(paths).map_or(Source::Hardware, |step| step.source);
+    let unset = if check_present(node::now()).is_ok() { Source::Hardware } else { Source::Guess };
+    let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
     let (source, now) = (if is_synchronized() { Source::Server } else { recorded }, node::clocks());
     Reading { unix_ms: now.unix_ms, source, is_established: node::since_boot() >= ESTABLISHED_SECS }
 }
 
+/// Rejects a time that cannot be the present one for this program.
+fn check_present(time: u64) -> Result<(), String> {
+    if time < built().unwrap_or(MIN_UNIX_SECONDS) {
+        return Err("that is before this program was built".to_owned());
+    }
+    check_plausible(time, built())
+}
+
 /// Sets the clock to `to_ms` since 1970, also back. Fails for a time that cannot be the present one.
 pub fn step(to_ms: u64) -> io::Result<()> {
-    if to_ms / 1000 < built().unwrap_or(MIN_UNIX_SECONDS) {
-        return Err(io::Error::other("that is before this program was built"));
-    }
-    check_plausible(to_ms / 1000, built()).map_err(io::Error::other)?;
+    check_present(to_ms / 1000).map_err(io::Error::other)?;
     set_clock(Duration::from_millis(to_ms))
 }
 

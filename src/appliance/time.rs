@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::status::{Problem, Subsystem};
 use crate::cluster::clocks::{Comparison, Correction};
 
-/// The interval between comparisons with the peers while the clocks agree, and while they do not.
-const IDLE_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval between comparisons with the peers while this clock needs no step, and while it does. An idle tunnel
+/// carries a keepalive about once a minute anyway.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const BUSY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The meaning of a line that `openntpd -d -s` writes.
@@ -53,8 +54,7 @@ impl Follower {
     pub fn decide(&mut self, comparison: &Comparison, since_boot: u64) -> (Option<Correction>, Duration) {
         let before = self.proposed.take();
         let Some(correction) = comparison.correction() else {
-            // The peer with the wrong clock is about to correct it, and then the warning must go.
-            return (None, if comparison.warning().is_some() { 3 * BUSY_INTERVAL } else { IDLE_INTERVAL });
+            return (None, IDLE_INTERVAL);
         };
         let since = before.filter(|(before, _)| before.agrees_with(&correction)).map_or(since_boot, |(_, since)| since);
         if since_boot.saturating_sub(since) >= BUSY_INTERVAL.as_secs() {
@@ -74,7 +74,7 @@ pub fn problems(servers: &[String], is_silent: bool, comparison: &Comparison) ->
         ))
     } else if servers.is_empty() && !comparison.has_server() {
         Some(
-            "no time server is known, so the clock may be wrong; set network: {ntp: pool.ntp.org} in node.yaml"
+            "no time server is known, so the clock may be wrong; set network: {ntp: pool.ntp.org} by 'node-agent config edit'"
                 .to_owned(),
         )
     } else {

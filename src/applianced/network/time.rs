@@ -16,6 +16,7 @@ use crate::agent::network::{Store, log_problem};
 use crate::agent::paths::Paths;
 use crate::agent::report::Document;
 use crate::agent::{Failure, clock, files, node, peer_clocks, runtime};
+use crate::appliance::network::wanted::Item;
 use crate::appliance::status::Subsystem;
 use crate::appliance::time::{Follower, problems};
 use crate::cluster::clocks::{Correction, Source};
@@ -23,6 +24,8 @@ use crate::logging::reason;
 
 /// The timeout for the answers of the peers. Half of it is the largest error of a reading.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay after a step that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// Runs until SIGTERM.
 pub fn time(paths: &Paths) -> Result<(), Failure> {
@@ -45,9 +48,10 @@ async fn run(paths: &Paths) -> io::Result<()> {
             (ntpd, due) = (Ntpd::new(network.time_servers()), Instant::now());
         }
         // A new address, route or name server may lead to the servers.
+        let has_address = network.owned.iter().any(|(_, item)| matches!(item, Item::Address(_)));
         let way = Some((network.owned, fs::read(paths.resolv_conf()).ok()));
         if way != last_way {
-            last_way = way;
+            (last_way, due) = (way, Instant::now());
             ntpd.retry_now();
         }
         if ntpd.progress != Progress::Synchronized {
@@ -58,11 +62,15 @@ async fn run(paths: &Paths) -> io::Result<()> {
         if reachable != peers || due <= Instant::now() {
             peers = reachable;
             let comparison = peer_clocks::compare(paths, document.as_ref(), ANSWER_TIMEOUT).await;
-            let problems = problems(&ntpd.servers, ntpd.progress == Progress::Silent, &comparison);
-            report(paths, Subsystem::Clock, problems).iter().for_each(log_problem);
+            // Until the machine has an address, a lease may still bring a time server.
+            if has_address || document.is_some() {
+                let problems = problems(&ntpd.servers, ntpd.progress == Progress::Silent, &comparison);
+                report(paths, Subsystem::Clock, problems).iter().for_each(log_problem);
+            }
             let (correction, mut interval) = follower.decide(&comparison, node::since_boot());
-            if correction.is_some_and(|correction| follow(paths, &correction, comparison.own.unix_ms)) {
-                interval = Duration::ZERO;
+            if let Some(correction) = correction {
+                let is_set = follow(paths, &correction, comparison.own.unix_ms);
+                interval = if is_set { Duration::ZERO } else { RETRY_DELAY };
             }
             due = Instant::now() + interval;
         }
