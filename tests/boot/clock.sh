@@ -48,7 +48,7 @@ network() {
 has_followed() {
     soon is_right 2 date +%s && soon is_right 2 cat /sys/class/rtc/rtc0/since_epoch &&
         soon is_right 2 cat /var/lib/cluster-os/clock && soon has_no_warning 2 &&
-        soon on 2 ping -c 1 node1 && soon on 2 node-agent status --check && soon on 1 node-agent status --check
+        soon on 2 ping -c 1 node1.mesh && soon on 2 node-agent status --check && soon on 1 node-agent status --check
 }
 
 dead_clocks() {
@@ -65,7 +65,7 @@ peer_time() { has_followed && soon has_no_warning 1; }
 local_time() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     on 2 sh -c 'initctl stop time && date -s @$(($(date +%s) + 10800)) && hwclock -w -u &&
-        initctl restart wg0 node-agent' && soon on 2 ping -c 1 node1 && on 2 initctl start time || return
+        initctl restart wg0 node-agent' && soon on 2 ping -c 1 node1.mesh && on 2 initctl start time || return
     soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" && has_followed
 }
 # openntpd reports a step by 0 s if it has no route to its server.

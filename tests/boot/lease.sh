@@ -67,7 +67,7 @@ has() { [[ $(ip -o address show dev eth0) == *" $1 "* ]]; }
 has_route() { [[ $(ip route && ip -6 route) == *"$1 "* ]]; }
 has_mtu() { [ "$(</sys/class/net/eth0/mtu)" = "$1" ]; }
 resolves() { [ "$(paste -s -d ';' $root/etc/resolv.conf)" = "$1" ]; }
-problems() { jq -r '.problems[] | "\(.severity): \(.text)"' $root/run/cluster-os/appliance.json; }
+problems() { jq -r '.problems[] | "\(.severity): \(.text)"' $root/run/appliance/status.json; }
 reports() { [[ $(problems) == *"$1"* ]]; }
 reports_nothing() { [ -z "$(problems)" ]; }
 has_time_server() { [ "$(jq -r '.leases.eth0.ntp[0]' $root/run/cluster-os/network.json)" = "$1" ]; }
