@@ -288,7 +288,7 @@ mod tests {
             ("config --name --password-hash", "--name and --password-hash do not go together"),
             ("config apply", "config apply needs a file, or '-' for standard input"),
             ("config a b", "one argument too many after config"),
-            ("config confirm --timeout 9", "--timeout is for config apply and config edit"),
+            ("config confirm --timeout 90", "--timeout is for config apply and config edit"),
             ("config edit --timeout 0", "--timeout needs a number of seconds from 10 to 3600"),
             ("config confirm --name", "--name does not go with config confirm"),
             ("install --erase", "--erase needs a disk"),
