@@ -152,12 +152,16 @@ advertisements() {
     soon resolves '' && soon has 10.99.2.20/24
 }
 
-for name in first:an-address-by-dhcp options:routes-mtu-and-search-domains microsoft_routes:option-249 \
-    router_off:the-address-stays-without-a-router another_router:a-router-outside-the-subnet to_static:dhcp-to-static \
-    another_static:static-to-static to_dhcp:static-to-dhcp advertisements:name-servers-of-advertisements; do
-    # Each check begins with the state that the one before has left.
-    [ "$failed" != 0 ] || check "${name#*:}" "${name%:*}"
-done
+# Each check begins with the state that the one before has left.
+check an-address-by-dhcp first
+[ "$failed" != 0 ] || check routes-mtu-and-search-domains options
+[ "$failed" != 0 ] || check option-249 microsoft_routes
+[ "$failed" != 0 ] || check the-address-stays-without-a-router router_off
+[ "$failed" != 0 ] || check a-router-outside-the-subnet another_router
+[ "$failed" != 0 ] || check dhcp-to-static to_static
+[ "$failed" != 0 ] || check static-to-static another_static
+[ "$failed" != 0 ] || check static-to-dhcp to_dhcp
+[ "$failed" != 0 ] || check name-servers-of-advertisements advertisements
 [ -z "$daemon" ] || { kill "$daemon" && wait "$daemon"; }
 umount -R $root
 summary
