@@ -166,6 +166,8 @@ group_disk() {
     script install tests/boot/install.sh
     # It uses the programs that the step before has installed.
     script lease tests/boot/lease.sh
+    script config tests/boot/config.sh
+    script console tests/boot/console.sh
     wait
 }
 

@@ -78,8 +78,8 @@ impl Display for Refusal {
             }
             Refusal::FailedBefore(disk) => write!(
                 f,
-                "the last move to {0} has failed, and 'initctl logs kernel' may say why; name another disk, or try \
-                 again: rm /var/{1}; node-agent install {0} --erase",
+                "the last move to {0} has failed, and 'initctl logs kernel-events' may say why; name another disk, \
+                 or try again: rm /var/{1}; node-agent install {0} --erase",
                 disk.display(),
                 Marker::Failed.file_name()
             ),

@@ -1,5 +1,5 @@
-//! The unit `kernel`: logs the kernel's messages, loads the drivers of new devices, and watches the power button. One
-//! process does all three, to save memory and boot time. Each has a thread, because the first two may block.
+//! The unit `kernel-events`: logs the kernel's messages, loads the drivers of new devices, and watches the power
+//! button. One process does all three, to save memory and boot time. Each has a thread, because the first two may block.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -47,7 +47,7 @@ pub fn run() -> Result<(), Failure> {
     let (loader, requests) = mpsc::channel();
     let log = || {
         if let Err(error) = copy_messages() {
-            warn!("unable to log /dev/kmsg: {}; 'initctl restart kernel' tries again", reason(&error));
+            warn!("unable to log /dev/kmsg: {}; 'initctl restart kernel-events' tries again", reason(&error));
         }
     };
     thread::Builder::new().spawn(log).map_err(|error| failed("start a thread", error))?;

@@ -31,7 +31,7 @@ fn machine(name: &str) -> Node {
     let entry = BootEntry { version: "1".parse().unwrap(), tries_left: None };
     let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], key().verifying_key().as_bytes()].concat();
     let disks = serde_json::json!({"boot": "", "node": "", "esp": node.path("esp"), "config": "", "data": ""});
-    node.write("run/cluster-os/appliance.json", &serde_json::json!({"disks": disks}).to_string());
+    node.write("run/appliance/status.json", &serde_json::json!({"disks": disks}).to_string());
     node.write("etc/os-release", "ID=test\nVERSION_ID=1\n");
     node.write("etc/cluster-os/upgrade.pub", &STANDARD.encode(der));
     node.write("esp/loader/entries/clusteros-1.conf", &entry.text());

@@ -84,7 +84,7 @@ timed_out() {
         because "the new address is not in force: $(inside ip address)" || return
     yaml "${lines[@]}" | by_ssh 10.99.0.77 node-agent config apply - --timeout 10 &
     within 240 status_has 'was rolled back' && within 120 has_address 10.99.0.1/24 && within 120 has_ssh ||
-        because "it is not rolled back: $(inside initctl logs -n 9 config) $(inside ip address)" || return
+        because "it is not rolled back: $(inside initctl logs -n 9 node-yaml) $(inside ip address)" || return
     has "$(inside sh -c 'node-agent config confirm 2>&1')" 'it has timed out'
 }
 

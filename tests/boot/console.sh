@@ -19,7 +19,7 @@ on_screen() { [[ $(screen) == *"$1"* ]]; }
 displays() { within 120 on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"; }
 host_key() { inside dropbearkey -y -f /var/lib/cluster-os/ssh_host_key | sed -n 's/^Fingerprint: //p'; }
 # Prints the lines of the kernel's log that contain $1.
-kernel_lines() { inside grep -F -e "$1" /var/log/cluster-os/kernel.log; }
+kernel_lines() { inside grep -F -e "$1" /var/log/cluster-os/kernel-events.log; }
 is_logged() { kernel_lines "$1" >/dev/null; }
 
 start() {
@@ -35,11 +35,11 @@ page() {
     within 120 shows '| node1 is healthy' || because "the page is not in the log" || return
     # A problem in the status document reaches the screen and the check.
     # shellcheck disable=SC2016 # the guest's shell expands it
-    inside sh -c 'cd /run/cluster-os && cp appliance.json saved && echo "$1" >new && mv new appliance.json' sh \
+    inside sh -c 'cd /run/appliance && cp status.json saved && echo "$1" >new && mv new status.json' sh \
         '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' &&
         displays 'node1 is NOT healthy' && displays 'wrong      a planted problem' || return
     [[ $(inside node-agent status --check) == *'not healthy: a planted problem'* ]] || because "the check misses it" || return
-    inside mv /run/cluster-os/saved /run/cluster-os/appliance.json && displays 'node1 is healthy' || return
+    inside mv /run/appliance/saved /run/appliance/status.json && displays 'node1 is healthy' || return
     # The letter m ends the escape sequence of the colour, which the page in the log lacks.
     types ''
     within 120 shows 'mnode1 is healthy' || because "the serial port does not answer Enter"
@@ -82,7 +82,7 @@ hotplug() {
 # `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
 note() { inside sh -c "echo '$1' >/dev/kmsg" && { within 120 is_logged "$1" || because "\"$1\" is not logged"; }; }
 kernel_log() {
-    note 'first note' && note 'second note' && inside initctl restart kernel --wait && note 'third note' || return
+    note 'first note' && note 'second note' && inside initctl restart kernel-events --wait && note 'third note' || return
     [ "$(kernel_lines 'first note' | wc -l)" = 1 ] || because "a restart repeats lines: $(kernel_lines note)"
 }
 

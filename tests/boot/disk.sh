@@ -49,7 +49,7 @@ power_cut() {
     # This unit replaces k3s, and records the state of the upgrade when it starts.
     mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
 [unit.k3s]
-exec = ["sh", "-c", "cp /run/cluster-os/appliance.json /run/k3s-saw; exec sleep 1d"]
+exec = ["sh", "-c", "cp /run/appliance/status.json /run/k3s-saw; exec sleep 1d"]
 when = { program = "k3s" }
 ready = "exec"
 

@@ -112,8 +112,10 @@ impl Machine {
             while !self.load() {}
             let disks = Disks { esp: self.root.join("esp"), ..Disks::default() };
             let status = json!(ApplianceStatus { disks: Some(disks), ..ApplianceStatus::default() });
-            fs::create_dir_all(self.root.join("run/cluster-os")).expect("a directory");
-            fs::write(self.root.join("run/cluster-os/appliance.json"), status.to_string()).expect("the status");
+            for directory in ["run/cluster-os", "run/appliance"] {
+                fs::create_dir_all(self.root.join(directory)).expect("a directory");
+            }
+            fs::write(self.root.join("run/appliance/status.json"), status.to_string()).expect("the status");
         }
         let roles =
             format!("roles:\n  k3s: true\n  enabled: [{}]\n", if self.number == 1 { "server" } else { "compute" });

@@ -57,6 +57,7 @@ const SLEEPS: &[(&str, &str)] = &[
     ("tests/bench/init/main.rs", "the offset between inits that run at once, so that their timers do not coincide"),
     ("tests/bench/init/rig.rs", "the poll interval of the loop that waits for a condition"),
     ("tests/bench/noise.rs", "the length of a measurement: the load of the host"),
+    ("tests/boot/cuts.sh", "the poll interval of a loop in the guest that waits for a condition"),
     ("tests/boot/machines.sh", "the random moment at which a machine loses its power"),
     ("tests/chaos/main.rs", "the time for a random table to take effect; it may be invalid, and then has none"),
     ("tests/kit/check.sh", "the poll interval of the loop that waits for a condition"),
@@ -182,7 +183,9 @@ fn pid_1_has_no_way_to_fall_over() {
 
 #[test]
 fn the_boot_of_a_machine_has_no_way_to_panic() {
-    let is_early = |source: &&Source| BEFORE_PID_1.iter().any(|prefix| source.path.starts_with(prefix));
+    let is_early = |source: &&Source| {
+        BEFORE_PID_1.iter().any(|prefix| source.path.starts_with(prefix)) && !source.path.ends_with("/tests.rs")
+    };
     // The boot may wait for other programs, and has threads.
     let is_panic = |found: &Finding| !["process::Command", "thread::"].iter().any(|allowed| found.0.contains(allowed));
     let found: Vec<_> = rust("src").iter().filter(is_early).flat_map(banned).filter(is_panic).collect();

@@ -1,7 +1,7 @@
 //! The state machine of a change of node.yaml on a running machine.
 //!
-//! A command only states which file is wanted, and the unit `config` converges on it. A change that can cut the owner
-//! off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls it back
+//! A command only states which file is wanted, and the unit `node-yaml` converges on it. A change that can cut the
+//! owner off is a *trial*: it is in force, but is stored only when it is confirmed. So a reboot or a power cut rolls it back
 //! as the timeout does, without any write.
 
 use std::collections::BTreeSet;
@@ -59,7 +59,7 @@ pub enum NoTrial {
     NotActive,
 }
 
-/// The next step of the unit `config`.
+/// The next step of the unit `node-yaml`.
 #[derive(PartialEq, Eq)]
 pub enum Step {
     /// Write the files for this content, perform the effects, and then call [`State::activated`].
@@ -159,7 +159,7 @@ mod tests {
     use super::{Effect, NoTrial, Procedure, State, Step};
     use crate::appliance::config::sample::file;
 
-    /// Runs the unit `config` until it waits. Returns the file that it has activated, and the time that it waits for.
+    /// Runs the unit `node-yaml` until it waits. Returns the file that it has activated, and the time that it waits for.
     fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {
         let mut activated = None;
         loop {

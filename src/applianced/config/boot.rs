@@ -39,7 +39,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
         Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),
         None => State::default(),
     };
-    // A USB stick may have appeared since the boot has listed the disks. The unit `config` searches it.
+    // A USB stick may have appeared since the boot has listed the disks. The unit `node-yaml` searches it.
     let mut media = repair::media();
     media.retain(|medium| {
         repair::config_partitions(medium).iter().all(|device| other_config_partitions.contains(device))

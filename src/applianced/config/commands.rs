@@ -22,7 +22,7 @@ use crate::appliance::status::Severity;
 use crate::config::{NodeYaml, Place, joined};
 use crate::logging::reason;
 
-/// The seconds that a command waits for the unit `config`, which may wait 30 s for units to stop.
+/// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop.
 const ACTIVATION_TIMEOUT_SECONDS: u64 = 90;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -81,7 +81,7 @@ pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64) -> Result<(), Failur
     apply(paths, name, &config_check::read_all(name, io::stdin())?, timeout)
 }
 
-/// Checks a file, shows how it differs, and asks the unit `config` to put it in force.
+/// Checks a file, shows how it differs, and asks the unit `node-yaml` to put it in force.
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), Failure> {
     // A terminal may block, so nothing is printed under the lock: the rollback of a trial needs it.
     let (_, state) = lock_state(paths)?;
@@ -148,7 +148,7 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
     Ok(())
 }
 
-/// Waits until the unit `config` has put the wanted file in force.
+/// Waits until the unit `node-yaml` has put the wanted file in force.
 fn await_activation(paths: &Paths) -> Result<State, Failure> {
     let deadline = state::now() + ACTIVATION_TIMEOUT_SECONDS;
     while state::now() < deadline {
@@ -159,7 +159,8 @@ fn await_activation(paths: &Paths) -> Result<State, Failure> {
         std::thread::sleep(POLL_INTERVAL);
     }
     Err(refusal(
-        "unable to put the change in force: the unit config has not done it; see 'initctl status config'".to_owned(),
+        "unable to put the change in force: the unit node-yaml has not done it; see 'initctl status node-yaml'"
+            .to_owned(),
     ))
 }
 

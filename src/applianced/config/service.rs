@@ -1,5 +1,5 @@
-//! The unit `config`: puts the wanted node.yaml in force, rolls a trial back in time, and repairs from a stick that is
-//! plugged in. It is a unit because a change may end the session of the command that has asked for it.
+//! The unit `node-yaml`: puts the wanted node.yaml in force, rolls a trial back in time, and repairs from a stick that
+//! is plugged in. It is a unit because a change may end the session of the command that has asked for it.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,4 @@
-//! The files in which the commands and the unit `config` share their state, and the lock around them.
+//! The files in which the commands and the unit `node-yaml` share their state, and the lock around them.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -46,7 +46,7 @@ impl Lock {
         Ok(serde_json::from_slice(&Zeroizing::new(fs::read(self.directory.join("state.json"))?))?)
     }
 
-    /// Writes the state, which wakes the unit `config`.
+    /// Writes the state, which wakes the unit `node-yaml`.
     pub fn save(&self, state: &State) -> io::Result<()> {
         let text = Zeroizing::new(serde_json::to_string(state)?);
         files::replace(&self.directory.join("state.json"), &text, true, Location::Run)

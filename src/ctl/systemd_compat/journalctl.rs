@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn invalid_and_unsupported_options_are_reported() {
         for (text, mistake) in [
-            ("-k", "unable to take -k: it is not here; see dmesg, or on the appliance journalctl -u kernel"),
+            ("-k", "unable to take -k: it is not here; see dmesg, or on the appliance journalctl -u kernel-events"),
             ("-p err", "unable to take -p: it is not here; lines have no priority"),
             ("--vacuum-size=1G", "unable to take --vacuum-size: it is not here; a unit's log"),
             (

@@ -73,7 +73,7 @@ pub(super) const COMMAND_SPECIFIC_OPTIONS: &[(&str, &[&str], &str)] = &[
 
 /// Missing options of journalctl.
 pub(in crate::ctl) const JOURNALCTL_OPTIONS: Unsupported = &[
-    (&["-k", "--dmesg"], "see dmesg, or on the appliance journalctl -u kernel"),
+    (&["-k", "--dmesg"], "see dmesg, or on the appliance journalctl -u kernel-events"),
     (&["-p", "--priority", "--facility"], "lines have no priority"),
     (&["-g", "--grep", "--case-sensitive"], "pipe the lines into grep"),
     (&["-r", "--reverse"], "pipe the lines into tac"),
