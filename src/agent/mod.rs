@@ -29,7 +29,7 @@ pub(crate) mod keyring;
 mod keys;
 mod leave;
 mod manual;
-mod membership;
+pub(crate) mod membership;
 pub(crate) mod network;
 mod new_identity;
 pub(crate) mod node;

@@ -26,7 +26,7 @@ pub(super) const KILLING_ORPHANS: &str =
 /// The reasons for a change of state after a reload.
 pub(super) const CHANGED: &str = "its unit was changed";
 pub(super) const SWITCHED_ON: &str = "switched on in the table";
-pub(super) const SWITCHED_OFF: &str = "switched off in the table";
+pub(crate) const SWITCHED_OFF: &str = "switched off in the table";
 pub(super) const NOT_SKIPPED: &str = "its `when` holds now";
 pub(super) const REMOVED: &str = "removed from the table";
 

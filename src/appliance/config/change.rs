@@ -79,6 +79,16 @@ impl State {
         self.trial.as_ref().map_or(&self.confirmed, |trial| &trial.content)
     }
 
+    /// The file to which a trial rolls back.
+    pub fn confirmed(&self) -> &[u8] {
+        &self.confirmed
+    }
+
+    /// Whether a boot would use this file of the partition, and that could cut the owner off.
+    pub fn is_untried(&self, stored: &[u8]) -> bool {
+        self.propose(stored) == Ok(Procedure::Try)
+    }
+
     /// The time at which the trial is rolled back; `None` without a trial.
     pub fn deadline(&self) -> Option<u64> {
         self.trial.as_ref().map(|trial| trial.deadline)
@@ -204,6 +214,13 @@ mod tests {
         state.begin_trial(&second, 180);
         assert_eq!(converge(&mut state, 130), (Some(second), Some(180)));
         assert_eq!(converge(&mut state, 180), (Some(old), None));
+    }
+
+    #[test]
+    fn a_risky_edit_of_the_partition_is_no_way_back() {
+        let state = State::booted(&file(""));
+        assert!(state.is_untried(&file("network: {address: 10.0.0.7/24}")));
+        assert!(!state.is_untried(&file("# a comment")) && !state.is_untried(&file("network: {address: none}")));
     }
 
     #[test]

@@ -65,17 +65,34 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>) -> C
     // Another image may have stored the file, with keys that this one does not know.
     let (content, text) = match last_good.filter(|content| NodeYaml::parse(content).mistakes_alone().is_empty()) {
         Some(content) => {
-            (content, format!("{fault}; the last good file is used until you correct it with 'node-agent config edit'"))
+            let kept = own.map_or("", |own| revoked(&NodeYaml::parse(own), &NodeYaml::parse(content)));
+            (
+                content,
+                format!("{fault}; the last good file is used{kept} until you correct it with 'node-agent config edit'"),
+            )
         }
         None => (own.unwrap_or_default(), fault),
     };
     Choice { content, problem: Some(Problem::error(Subsystem::Config, text)) }
 }
 
+/// Names the access that the last good file grants, and that the owner has removed from the bad one.
+fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
+    let has_old_login = last.login.keys.iter().any(|key| !own.login.keys.contains(key))
+        || last.login.password_hash.is_some() && last.login.password_hash != own.login.password_hash;
+    let has_old_key = own.config.gossip_key().is_some_and(|key| Some(key) != last.config.gossip_key());
+    match (has_old_login, has_old_key) {
+        (true, true) => ", with its former logins and cluster key,",
+        (true, false) => ", with its former logins,",
+        (false, true) => ", with its former cluster key,",
+        (false, false) => "",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Choice, Listed, choose, select};
-    use crate::appliance::config::sample::file;
+    use crate::appliance::config::sample::{OTHER_KEY, SSH_KEY, file};
 
     #[test]
     fn a_misnamed_file_is_used_only_without_the_right_one() {
@@ -88,6 +105,16 @@ mod tests {
         assert_eq!(selected(&[("node.yaml", 1), ("node (1).yaml", 2)]), (Some("node.yaml".into()), true));
         assert_eq!(selected(&[("node.yml", 1), ("node.yaml.txt", 2)]), (Some("node.yaml.txt".into()), true));
         assert_eq!(selected(&[("._node.yaml", 1), ("repair-node1.yaml", 1), ("store.tmp", 1)]), (None, false));
+    }
+
+    #[test]
+    fn a_revocation_that_is_not_in_force_is_named() {
+        let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
+        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login))).problem.unwrap().text;
+        assert!(text(&file("rols:")).contains("is used, with its former logins, until"));
+        assert!(text(&file(&format!("rols:\n{login}"))).contains("is used until"));
+        let rekeyed = format!("cluster: {{auth_key: {OTHER_KEY}}}\nrols:\n{login}");
+        assert!(text(rekeyed.as_bytes()).contains("is used, with its former cluster key, until"));
     }
 
     #[test]

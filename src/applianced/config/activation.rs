@@ -9,15 +9,19 @@ use std::process::{Command, Stdio};
 use log::warn;
 use zeroize::Zeroizing;
 
+use super::way_back;
 use crate::agent::appliance_status;
 use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::appliance::config::difference::Effect;
+use crate::applianced::supervisor;
 use crate::config::NodeYaml;
 use crate::logging::reason;
+use crate::unit::messages::SWITCHED_OFF;
 
 /// Writes the copy of node.yaml, the SSH keys and the password. Without a login its file is removed, which disables it.
 pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
+    way_back::follow(paths, content);
     let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
     let shadow = file.login.password_hash.as_ref().map(|hash| format!("root:{}:20000::::::\n", hash.as_str()));
     let shadow = Zeroizing::new(shadow.unwrap_or_default());
@@ -46,8 +50,15 @@ pub fn generated_name(paths: &Paths) -> Option<String> {
 /// Puts a file in force on a running machine. It waits for no unit to start, so a hanging one cannot delay a rollback.
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io::Result<()> {
     let file = NodeYaml::parse(content);
+    // A request would also start a unit that the owner's table disables.
+    let table = supervisor::status().map(|status| status.units).unwrap_or_default();
+    let is_disabled =
+        |name: &str| table.iter().any(|unit| unit.name == name && unit.why.as_deref() == Some(SWITCHED_OFF));
     let units = |chosen: &[Effect]| -> Vec<&str> {
-        chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied().collect()
+        let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
+        // Without the unit `dhcp`, the unit `network` sets the static addresses.
+        let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
+        all.filter(|name| !is_disabled(name)).collect()
     };
     // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
     let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
@@ -68,7 +79,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io
     } else if effects.contains(&Effect::Ssh) {
         // A reload evaluates `when` of the skipped unit. With --pid it leaves units.d of the partition alone.
         initctl(&["reload"], &["--pid=1"]);
-        initctl(&["start"], Effect::Ssh.units());
+        initctl(&["start"], &units(&[Effect::Ssh]));
     }
     written
 }

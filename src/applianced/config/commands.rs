@@ -12,12 +12,13 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::units;
+use super::{units, way_back};
 use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, appliance_status, config_check, print_text};
 use crate::appliance::config::change::{NoTrial, Procedure, State};
 use crate::appliance::config::difference::{Difference, Effect};
+use crate::appliance::config::store::Write;
 use crate::appliance::status::Severity;
 use crate::config::{NodeYaml, Place, joined};
 use crate::logging::reason;
@@ -25,6 +26,8 @@ use crate::logging::reason;
 /// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop.
 const ACTIVATION_TIMEOUT_SECONDS: u64 = 90;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The name under which a trial keeps a node.yaml that was edited on the partition, and has never been in force.
+const UNTRIED: &str = "before-trial.yaml";
 
 fn refusal(text: String) -> Failure {
     Failure { code: 1, text }
@@ -99,6 +102,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
     match procedure {
         Procedure::Store => store(paths, &partition, &mut state, content)?,
         Procedure::Try => {
+            set_untried_aside(&partition, &state).map_err(unwritable)?;
+            way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
             state.begin_trial(content, state::now().saturating_add(timeout));
         }
@@ -111,6 +116,15 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
         return Err(refusal(text.to_owned()));
     }
     print_text(if procedure == Procedure::Store { "stored, and in force\n" } else { "in force, on trial\n" })
+}
+
+/// Stores the confirmed file again if the owner has edited the partition by hand, or a reboot would be no rollback.
+fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
+    let Some(stored) = partition.node_yaml().content.ok().filter(|stored| state.is_untried(stored)) else {
+        return Ok(());
+    };
+    partition.perform(&[Write::Remove(UNTRIED), Write::Create(UNTRIED, stored.to_vec())])?;
+    partition.store(state.confirmed())
 }
 
 /// Describes a change before it is made, because the session may not survive it.

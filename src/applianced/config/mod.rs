@@ -9,6 +9,7 @@ mod repair;
 mod service;
 mod state;
 mod units;
+mod way_back;
 
 pub use boot::load_at_boot;
 

@@ -9,6 +9,7 @@ use log::warn;
 use nix::time::{ClockId, clock_gettime};
 use zeroize::Zeroizing;
 
+use super::way_back;
 use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, appliance_status};
@@ -82,6 +83,7 @@ pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
 
 /// Keeps a good file on the data partition.
 pub fn keep_as_last_good(paths: &Paths, content: &[u8]) {
+    way_back::close(paths, content);
     let path = paths.last_good_node_yaml();
     if last_good(paths).is_none_or(|kept| *kept != content)
         && let Err(error) = files::replace_bytes(&path, content, true, Location::State)

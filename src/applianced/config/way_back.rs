@@ -1,0 +1,87 @@
+//! Lets the rollback of a new cluster key return the node to its cluster.
+//!
+//! A node that has met others under a new key takes its former key for an outdated one, and stays with them
+//! ([`Stored::judge`]). That is wrong for a trial, so the key to which a trial may return is recorded.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use log::warn;
+
+use crate::agent::files::{self, Location};
+use crate::agent::membership::file;
+use crate::agent::paths::Paths;
+use crate::cluster::membership::{Secret, Stored};
+use crate::config::NodeYaml;
+use crate::logging::reason;
+
+/// The file with the fingerprint of the confirmed key, while another key is on trial.
+fn marker(paths: &Paths) -> PathBuf {
+    paths.resolve(Path::new("/var/lib/cluster-os/config-key-before-trial"))
+}
+
+fn key_of(content: &[u8]) -> Option<Secret> {
+    Secret::new(&NodeYaml::parse(content).config.gossip_key()?)
+}
+
+/// The key of a node.yaml, if it is the recorded one.
+fn recorded(paths: &Paths, content: &[u8]) -> Option<Secret> {
+    let fingerprint = fs::read_to_string(marker(paths)).ok()?;
+    key_of(content).filter(|key| key.fingerprint().to_string() == fingerprint)
+}
+
+/// Whether the cluster of a membership file has had `key`.
+fn has_had(path: &Path, key: &Secret) -> bool {
+    file::read(path).ok().flatten().is_some_and(|stored: Stored| stored.has_had(key))
+}
+
+/// Records the key of `confirmed` before a trial that has another one.
+pub fn record(paths: &Paths, confirmed: &[u8], trial: &[u8]) {
+    let Some(key) = key_of(confirmed).filter(|key| key_of(trial).as_ref() != Some(key)) else { return };
+    if has_had(&paths.membership(), &key)
+        && let Err(error) = files::replace(&marker(paths), &key.fingerprint().to_string(), false, Location::State)
+    {
+        warn!("unable to write {}: {}; a rollback may keep the new key", marker(paths).display(), reason(&error));
+    }
+}
+
+/// Closes the way back if a file with another key has been stored.
+pub fn close(paths: &Paths, stored: &[u8]) {
+    if recorded(paths, stored).is_none() {
+        drop(fs::remove_file(marker(paths)));
+    }
+}
+
+/// Forgets the cluster of the trial if `content` has the recorded key. `node-agent init` then restores the one before.
+/// `node-agent start` must not run.
+pub fn follow(paths: &Paths, content: &[u8]) {
+    let Some(key) = recorded(paths, content) else { return };
+    if !has_had(&paths.membership(), &key) && has_had(&paths.previous_membership(), &key) {
+        drop(fs::remove_file(paths.membership()));
+    }
+    drop(fs::remove_file(marker(paths)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Paths, Stored, close, file, follow, fs, key_of, record};
+
+    #[test]
+    fn only_a_rollback_forgets_the_cluster_of_the_new_key() {
+        let root = std::env::temp_dir().join(format!("clusteros-init-way-back-{}", std::process::id()));
+        let paths = Paths::new(root.clone());
+        let [old, new] = ["A", "Q"].map(|letter| format!("cluster: {{auth_key: {}}}", letter.repeat(44)).into_bytes());
+        let join = |content| file::write(&paths, &Stored::new(key_of(content).unwrap())).unwrap();
+        for is_confirmed in [false, true] {
+            join(&old);
+            record(&paths, &old, &new);
+            follow(&paths, &new);
+            fs::rename(paths.membership(), paths.previous_membership()).unwrap();
+            join(&new);
+            close(&paths, if is_confirmed { &new } else { &old });
+            follow(&paths, &old);
+            assert_eq!(paths.membership().exists(), is_confirmed);
+        }
+        fs::remove_dir_all(root).unwrap();
+    }
+}
