@@ -24,6 +24,9 @@ const NAME_FILE: &str = "/var/lib/cluster-os/name";
 /// The data of k3s, with the original's certificates and its member of etcd.
 const K3S_DIR: &str = "/var/lib/rancher/k3s";
 
+/// The start of the name of the directory with the original's files, which is in the state directory.
+pub const BACKUP_PREFIX: &str = "copied-";
+
 /// Replaces the identity, and reboots.
 pub fn run(paths: &Paths) -> Result<(), Failure> {
     let refused = |cause: String| Failure { code: 1, text: format!("unable to make a new identity: {cause}") };
@@ -67,7 +70,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 /// `path` in one step. After an interruption the node is therefore still a copy, whose status asks for the command again.
 fn replace(paths: &Paths, path: &Path, old: &Identity, new: &Identity) -> io::Result<PathBuf> {
     let id: String = old.node_id().as_str().chars().take(8).collect();
-    let backup = paths.address_json().with_file_name(format!("copied-{id}"));
+    let backup = paths.address_json().with_file_name(format!("{BACKUP_PREFIX}{id}"));
     DirBuilder::new().recursive(true).mode(0o700).create(&backup)?;
     let of_machine = [ssh::HOST_KEY, NAME_FILE, K3S_DIR].map(|file| paths.resolve(Path::new(file)));
     let of_k3s = [paths.k3s_server(), paths.k3s_vote(), paths.k3s_tag(), paths.k3s_address(), paths.k3s_drained()];

@@ -238,6 +238,28 @@ fn a_unit_does_not_install_again_after_a_failed_move() {
 }
 
 #[test]
+fn a_disk_that_loses_the_copy_leaves_the_node_on_the_stick() {
+    let (stick, identity) = used_stick(1);
+    let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
+    machine.fault = Fault::FailAll(|action| matches!(action, Action::Check(device) if !device.ends_with("sda3")));
+    assert!(install(&mut machine, false).is_err());
+    assert_eq!((machine.node_disk(), &machine.identity), (Some(STICK), &Some(identity)));
+}
+
+#[test]
+fn the_owner_is_told_to_keep_a_stick_with_the_last_good_copy() {
+    let (stick, identity) = used_stick(1);
+    let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
+    machine.fault = Fault::FailAll(|action| *action == Action::OverwriteSecrets);
+    assert_eq!(install(&mut machine, false), Ok(()));
+    machine.media.entry(DISK).and_modify(|disk| disk.superblock = None);
+    let mut machine = Machine::new(machine.media, 3);
+    machine.boot(STICK);
+    assert!(matches!(&machine.problems[..], [text] if text.contains("keep the stick")), "{:?}", machine.problems);
+    assert_eq!(machine.media[STICK].files.get(IDENTITY), Some(&identity));
+}
+
+#[test]
 fn a_disk_with_data_or_too_little_space_is_left_as_it_is() {
     let (stick, _) = used_stick(1);
     for (target, refusal) in [

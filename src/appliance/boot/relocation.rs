@@ -22,6 +22,7 @@ pub(super) enum Phase {
     Copy(PathBuf),
     Commit(PathBuf),
     MakeBootable(PathBuf),
+    CheckTarget(PathBuf),
     EmptyStick(PathBuf),
     LeaveStick(PathBuf),
     StayOnStick,
@@ -65,6 +66,16 @@ impl Boot {
             (Phase::MakeBootable(target), Err(cause)) => {
                 let name = target.display();
                 self.notify(format!("this node is on {name} now, which does not boot: {cause}; leave the stick in"));
+                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+            }
+            // The secrets go first, because deleted files could not be overwritten.
+            (Phase::CheckTarget(target), Ok(())) => {
+                let actions = vec![Action::OverwriteSecrets, Action::Sync, Action::DeleteData, Action::Sync];
+                self.relocate(Phase::EmptyStick(target), actions)
+            }
+            (Phase::CheckTarget(target), Err(cause)) => {
+                let name = target.display();
+                self.notify(format!("the data on {name} is damaged: {cause}; keep the stick, which has an older copy"));
                 self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
             }
             (Phase::EmptyStick(target), result) => {
@@ -138,6 +149,8 @@ impl Boot {
             Action::Format(target.partition_path(DATA)),
             Action::CopyData(target.partition_path(DATA)),
             Action::Flush(target.path.clone()),
+            // A disk may lose writes without an error, and after the commit the stick no longer runs the node.
+            Action::Check(target.partition_path(DATA)),
             Action::WriteMarker(Marker::Machine, facts.machine_ids.iter().map(|id| format!("{id}\n")).collect()),
             Action::Sync,
         ];
@@ -165,10 +178,9 @@ impl Boot {
         if !facts.has_state {
             return self.relocate(Phase::LeaveStick(target), vec![Action::Unmount]);
         }
-        // The stick keeps its copy if the one on the disk cannot be read. Deleted files could not be overwritten.
+        // The stick keeps its copy if the one on the disk cannot be read.
         let check = Action::Check(crate::appliance::layout::partition_path(&target, DATA));
-        let actions = vec![check, Action::OverwriteSecrets, Action::Sync, Action::DeleteData, Action::Sync];
-        self.relocate(Phase::EmptyStick(target), actions)
+        self.relocate(Phase::CheckTarget(target), vec![check])
     }
 }
 

@@ -34,6 +34,10 @@ const MESSAGE_TIME: Duration = Duration::from_secs(5);
 pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     modprobe(&MODULES);
     let loader = read_loader();
+    // This precedes the drivers and the disks, because whatever has crashed there would crash again.
+    if is_after_crash && loader.is_trial {
+        return Err(give_up("its boot has crashed"));
+    }
     let mut drivers = Drivers::default();
     drivers.load();
     watchdog::arm();
@@ -42,9 +46,6 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     let mut status = appliance_status::read(paths).unwrap_or_default();
     let mut boot = Boot::new(loader, storage::new_guids());
     if is_after_crash {
-        if loader.is_trial {
-            return Err(give_up("its boot has crashed"));
-        }
         umount(DATA).unwrap_or_default();
         boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
     }

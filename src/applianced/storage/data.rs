@@ -15,6 +15,7 @@ use super::progress::{Display, Progress};
 use super::{mount_ext4, succeed};
 use crate::appliance::facts::{Facts, Marker};
 use crate::applianced::drivers::entries;
+use crate::applianced::new_identity::BACKUP_PREFIX;
 
 /// The directory of the node's state, below the top of the partition.
 const STATE: &str = "lib/cluster-os";
@@ -63,10 +64,13 @@ pub fn copy_node(data: &Path, var: &Path) {
     let (from, to) = (data.join(STATE), var.join(STATE));
     let listed: io::Result<Vec<_>> = fs::read_dir(&from).and_then(Iterator::collect);
     let mut is_whole = listed.is_ok();
-    for path in listed.into_iter().flatten().map(|entry| entry.path()).filter(|path| !is_named(path, "upgrade.part")) {
+    // A download would fill the memory, and so would the data of k3s that `new-identity` has set aside.
+    let is_large = |name: &str| name == "upgrade.part" || name.starts_with(BACKUP_PREFIX);
+    let needed = listed.into_iter().flatten().filter(|entry| !is_large(&entry.file_name().to_string_lossy()));
+    for path in needed.map(|entry| entry.path()) {
         let copy = to.join(path.file_name().unwrap_or_default());
         if copy_tree(&path, &copy).is_err() {
-            drop(fs::remove_file(copy));
+            drop(fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy)));
             is_whole &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
         }
     }
@@ -203,14 +207,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_memory_gets_its_files_but_no_download() {
-        let files =
-            ["identity.json", "keyring", "config/node.yaml", "upgrade.part"].map(|name| format!("data/{STATE}/{name}"));
+    fn a_node_in_memory_gets_its_files_but_no_download_and_no_backup() {
+        let files = ["identity.json", "keyring", "config/node.yaml", "upgrade.part", "copied-a/k3s/image"]
+            .map(|name| format!("data/{STATE}/{name}"));
         let root = tree("memory", &files.each_ref().map(String::as_str));
         fs::create_dir_all(root.join("var").join(STATE)).unwrap();
         copy_node(&root.join("data"), &root.join("var"));
         let copied = files.each_ref().map(|file| root.join(file.replace("data/", "var/")).exists());
-        assert_eq!(copied, [true, true, true, false]);
+        assert_eq!(copied, [true, true, true, false, false]);
         // A directory in the way makes the copy of the keyring fail.
         let keyring = root.join("var").join(STATE).join("keyring");
         fs::remove_file(&keyring).and_then(|()| fs::create_dir(&keyring)).unwrap();
