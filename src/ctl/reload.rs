@@ -4,10 +4,11 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use log::warn;
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, posix_spawn};
+use nix::sys::wait::{WaitStatus, waitpid};
 
 use super::check;
 use super::dispatch::Target;
@@ -72,14 +73,23 @@ fn copy_tables_of_partition(target: &Target) -> Result<(), Error> {
     if !is_own_node || !Path::new("/run/appliance/status.json").exists() || !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    match Command::new("/usr/bin/applianced").args(["config", "units"]).status() {
-        Ok(status) if status.code() == Some(CONFIGURATION.into()) => {
+    match run_applianced() {
+        Ok(WaitStatus::Exited(_, code)) if code == i32::from(CONFIGURATION) => {
             return Err(Error::new(CONFIGURATION, String::new()));
         }
         Ok(_) => {}
-        Err(cause) => warn!("unable to execute applianced: {}; the partition config is not read", reason(&cause)),
+        Err(errno) => {
+            warn!("unable to execute applianced: {}; the partition config is not read", reason(&errno.into()))
+        }
     }
     Ok(())
+}
+
+/// Runs `applianced config units`. `std::process::Command` would make this program 3 % larger.
+fn run_applianced() -> nix::Result<WaitStatus> {
+    let (actions, attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
+    let arguments = [c"applianced", c"config", c"units"];
+    waitpid(posix_spawn(c"/usr/bin/applianced", &actions, &attributes, &arguments, &[c"PATH=/usr/bin"])?, None)
 }
 
 /// Prints the outcome of a reload. Returns the exit code.

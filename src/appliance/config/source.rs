@@ -47,13 +47,14 @@ pub struct Choice<'a> {
 }
 
 /// Chooses between the file of the partition, or the reason why it cannot be read, and the last good one. Without a
-/// last good one, the valid sections of a bad file apply.
-pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>) -> Choice<'a> {
+/// last good one, the valid sections of a bad file apply. With `CLUSTER_AUTH_KEY` on the kernel's command line, the file
+/// needs no key.
+pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
     let fault = match own {
         Err(cause) => cause.to_owned(),
         Ok(content) => {
             let file = NodeYaml::parse(content);
-            match (file.mistakes.is_empty(), file.missing_key()) {
+            match (file.mistakes.is_empty(), file.missing_key().filter(|_| !has_key_variable)) {
                 (true, None) => return Choice { content, problem: None },
                 (true, Some(_)) => {
                     format!("{} has no auth_key below cluster; {}", Place::MACHINE_FILE, value::KEY_ADVICE)
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn a_revocation_that_is_not_in_force_is_named() {
         let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
-        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login))).problem.unwrap().text;
+        let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().text;
         assert!(text(&file("rols:")).contains("is used, with its former logins, until"));
         assert!(text(&file(&format!("rols:\n{login}"))).contains("is used until"));
         let rekeyed = format!("cluster: {{auth_key: {OTHER_KEY}}}\nrols:\n{login}");
@@ -120,18 +121,19 @@ mod tests {
     #[test]
     fn a_bad_file_gives_way_to_the_last_good_one() {
         let (good, last, bad) = (file("# new"), file("# last"), file("network:\n\tntp: 10.0.0.1"));
-        assert_eq!(choose(Ok(&good), Some(&last)), Choice { content: &good, problem: None });
+        assert_eq!(choose(Ok(&good), Some(&last), false), Choice { content: &good, problem: None });
+        assert_eq!(choose(Ok(b"roles:"), Some(&last), true), Choice { content: b"roles:", problem: None });
         for (own, cause) in [
             (Ok(&bad[..]), "has a mistake: line 4: network: the line is indented with a tab"),
             (Ok(b"cluster:\n  auth_key:\n"), "has no auth_key below cluster"),
             (Ok(b""), "has no auth_key below cluster"),
             (Err("unreadable"), "unreadable"),
         ] {
-            let Choice { content, problem } = choose(own, Some(&last));
+            let Choice { content, problem } = choose(own, Some(&last), false);
             let text = problem.unwrap().text;
             assert!(content == last && text.contains(cause) && text.contains("the last good file is used"), "{text}");
             for last_good in [None, Some(&b"later: 1"[..])] {
-                let Choice { content, problem } = choose(own, last_good);
+                let Choice { content, problem } = choose(own, last_good, false);
                 assert!(content == own.unwrap_or_default() && !problem.unwrap().text.contains("last good"));
             }
         }

@@ -102,7 +102,8 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
 
     let last_good = state::last_good(paths);
     let own = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
-    let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice));
+    let has_key_variable = std::env::var_os("CLUSTER_AUTH_KEY").is_some_and(|key| !key.is_empty());
+    let Choice { content, problem } = source::choose(own, last_good.as_deref().map(Vec::as_slice), has_key_variable);
     if problem.is_none() {
         state::keep_as_last_good(paths, content);
     }
