@@ -17,6 +17,7 @@ use crate::cli::Args;
 use crate::config::{NodeYaml, Place, joined, value};
 use crate::logging::reason;
 use crate::mesh::firewall::Policy;
+use crate::mesh::firewall::ports::Protocol;
 
 /// The valid values of `--timeout`.
 const TIMEOUT_SECONDS: RangeInclusive<u64> = 10..=3600;
@@ -186,5 +187,13 @@ pub fn summary(name: &str, file: &NodeYaml) -> String {
         Some(Policy { allow: Some(allow), .. }) => format!("firewall: {}\n", firewall::open_ports(allow)),
         Some(Policy { allow: None, .. }) => String::new(),
     };
-    format!("{name}: no mistakes\n{}{firewall}", file.login.described())
+    let closed = closed_ssh_port(file).map(|text| format!("{text}\n")).unwrap_or_default();
+    format!("{name}: no mistakes\n{}{firewall}{closed}", file.login.described())
+}
+
+/// A warning if the file has SSH keys, and its firewall closes the port of SSH.
+pub fn closed_ssh_port(file: &NodeYaml) -> Option<&'static str> {
+    let allow = file.firewall.policy.as_ref()?.allow.as_ref()?;
+    let is_closed = !file.login.keys.is_empty() && !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp));
+    is_closed.then_some("warning: firewall.allow lacks 22, so SSH works only from the mesh and trusted interfaces")
 }

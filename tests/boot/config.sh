@@ -76,6 +76,15 @@ confirmed() {
     [ "$(pids gossip dhcp)" = "$before" ] || because "a unit has restarted without need"
 }
 
+# The connection that closes the port of SSH stays open, and must not confirm the change.
+old_login() {
+    local said
+    said=$(yaml "$login" 'firewall: {allow: [80]}' |
+        by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1)
+    has "$said" 'firewall.allow lacks 22' 'in force, on trial' 'this SSH connection is older than the change' || return
+    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and in force' && within 120 has_ssh
+}
+
 has_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
 # The change stops SSH, which kills the command that has asked for it.
 timed_out() {
@@ -139,6 +148,7 @@ if [ "$failed" = 0 ]; then
     check the-build-refuses-a-bad-file build_refuses
     check a-harmless-change-is-stored harmless
     check a-trial-is-confirmed confirmed
+    check an-old-login-does-not-confirm old_login
     check a-trial-times-out timed_out
     check another-key-and-back another_key
     check reload-reads-the-partition units

@@ -25,6 +25,8 @@ pub struct State {
     active: Vec<u8>,
     /// The effects of an activation that has not finished.
     due: Option<BTreeSet<Effect>>,
+    /// When the last activation has finished, in clock ticks since boot.
+    activated_ticks: u64,
     /// Whether the last trial has timed out.
     is_rolled_back: bool,
     /// What is wrong with the stored file, or has happened to it.
@@ -57,6 +59,8 @@ pub enum NoTrial {
     RolledBack,
     /// The change is not in force yet, so the owner has not seen it work.
     NotActive,
+    /// The SSH connection is older than the change, so it does not show that the owner can still log in.
+    OldLogin,
 }
 
 /// The next step of the unit `node-yaml`.
@@ -113,11 +117,12 @@ impl State {
         (self.trial, self.is_rolled_back) = (Some(Trial { content: content.to_vec(), deadline }), false);
     }
 
-    /// The file to store for a confirmation at `now`.
-    pub fn confirm(&self, now: u64) -> Result<&[u8], NoTrial> {
+    /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
+    pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
         match &self.trial {
             Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
             Some(_) if !self.is_converged() => Err(NoTrial::NotActive),
+            Some(_) if connection_ticks.is_some_and(|ticks| ticks < self.activated_ticks) => Err(NoTrial::OldLogin),
             Some(trial) => Ok(&trial.content),
             None if self.is_rolled_back => Err(NoTrial::RolledBack),
             None => Err(NoTrial::None),
@@ -146,9 +151,9 @@ impl State {
         }
     }
 
-    /// Records that the last [`Step::Activate`] is done.
-    pub fn activated(&mut self) {
-        self.due = None;
+    /// Records that the last [`Step::Activate`] is done, at this time in clock ticks since boot.
+    pub fn activated(&mut self, ticks: u64) {
+        (self.due, self.activated_ticks) = (None, ticks);
     }
 
     /// Everything that the status shows of the configuration.
@@ -177,7 +182,7 @@ mod tests {
                 Step::Activate(content, _) => activated = Some(content),
                 Step::Wait(deadline) => return (activated, deadline),
             }
-            state.activated();
+            state.activated(now * 100 + 50);
         }
     }
 
@@ -185,22 +190,24 @@ mod tests {
     fn a_risky_change_is_rolled_back_unless_it_is_confirmed() {
         let (old, new) = (file(""), file("firewall: {allow: [80]}"));
         let mut state = State::booted(&old);
-        assert_eq!(state.confirm(0), Err(NoTrial::None));
+        assert_eq!(state.confirm(0, None), Err(NoTrial::None));
         assert_eq!(state.propose(&file("firewall: {allow: [0]}")).unwrap_err().len(), 1);
         assert_eq!(state.propose(&new), Ok(Procedure::Try));
         state.begin_trial(&new, 120);
-        assert_eq!(state.confirm(0), Err(NoTrial::NotActive));
+        assert_eq!(state.confirm(0, None), Err(NoTrial::NotActive));
         assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
         assert_eq!(converge(&mut state, 119), (None, Some(120)));
 
+        assert_eq!((state.confirm(1, Some(49)), state.confirm(1, Some(50))), (Err(NoTrial::OldLogin), Ok(&new[..])));
+
         let mut confirmed = state.clone();
-        assert_eq!(confirmed.confirm(119), Ok(&new[..]));
+        assert_eq!(confirmed.confirm(119, None), Ok(&new[..]));
         confirmed.stored(&new);
         assert_eq!((converge(&mut confirmed, 120), confirmed.problems()), ((None, None), Vec::new()));
 
-        assert_eq!(state.confirm(120), Err(NoTrial::RolledBack));
+        assert_eq!(state.confirm(120, None), Err(NoTrial::RolledBack));
         assert_eq!(converge(&mut state, 120), (Some(old), None));
-        assert_eq!((state.confirm(121), state.problems().len()), (Err(NoTrial::RolledBack), 1));
+        assert_eq!((state.confirm(121, None), state.problems().len()), (Err(NoTrial::RolledBack), 1));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use log::warn;
 use zeroize::Zeroizing;
@@ -18,6 +19,10 @@ use crate::applianced::supervisor;
 use crate::config::NodeYaml;
 use crate::logging::reason;
 use crate::unit::messages::SWITCHED_OFF;
+
+/// How long an activation waits for restarted units to apply the file.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Writes the copy of node.yaml, the SSH keys and the password. Without a login its file is removed, which disables it.
 pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
@@ -47,7 +52,8 @@ pub fn generated_name(paths: &Paths) -> Option<String> {
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-/// Puts a file in force on a running machine. It waits for no unit to start, so a hanging one cannot delay a rollback.
+/// Puts a file in force on a running machine. It returns when the new addresses and the new firewall apply, because a
+/// login before that would prove nothing. A unit that hangs delays it, and a rollback, by at most [`EFFECT_TIMEOUT`].
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io::Result<()> {
     let file = NodeYaml::parse(content);
     // A request would also start a unit that the owner's table disables.
@@ -69,6 +75,10 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io
     {
         nix::unistd::sethostname(name).unwrap_or_default();
     }
+    // Each of these units writes its file after it has changed the kernel.
+    let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
+    let results = results.into_iter().filter(|(effect, _)| !units(&[*effect]).is_empty());
+    let before: Vec<_> = results.map(|(_, path)| (supervisor::stamp(&path), path)).collect();
     initctl(&["restart"], &units(&[Effect::Network]));
     initctl(&["start"], &mesh);
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
@@ -80,6 +90,10 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>) -> io
         // A reload evaluates `when` of the skipped unit. With --pid it leaves units.d of the partition alone.
         initctl(&["reload"], &["--pid=1"]);
         initctl(&["start"], &units(&[Effect::Ssh]));
+    }
+    let began = Instant::now();
+    while before.iter().any(|(stamp, path)| supervisor::stamp(path) == *stamp) && began.elapsed() < EFFECT_TIMEOUT {
+        std::thread::sleep(POLL_INTERVAL);
     }
     written
 }

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
-use super::{units, way_back};
+use super::{login, units, way_back};
 use crate::agent::files::{self, Location};
 use crate::agent::paths::Paths;
 use crate::agent::{Failure, appliance_status, config_check, print_text};
@@ -23,8 +23,9 @@ use crate::appliance::status::Severity;
 use crate::config::{NodeYaml, Place, joined};
 use crate::logging::reason;
 
-/// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop.
-const ACTIVATION_TIMEOUT_SECONDS: u64 = 90;
+/// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
+/// for their effect.
+const ACTIVATION_TIMEOUT_SECONDS: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The name under which a trial keeps a node.yaml that was edited on the partition, and has never been in force.
 const UNTRIED: &str = "before-trial.yaml";
@@ -146,6 +147,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if (file.config.roles.k3s == Some(true)) != status.runs_k3s && status.in_memory.is_none() {
         lines.push("roles.k3s takes effect only after a reboot".to_owned());
     }
+    lines.extend(config_check::closed_ssh_port(&file).map(str::to_owned));
     if procedure == Procedure::Try {
         lines.push(format!("This change can cut you off, so it is rolled back after {timeout} s, or by a reboot."));
         lines.push("To keep it, log in anew and type: node-agent config confirm".to_owned());
@@ -180,15 +182,17 @@ fn await_activation(paths: &Paths) -> Result<State, Failure> {
 
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths) -> Result<(), Failure> {
-    if lock_state(paths)?.1.confirm(state::now()) == Err(NoTrial::NotActive) {
+    let connection = login::ssh_connection_start();
+    if lock_state(paths)?.1.confirm(state::now(), connection) == Err(NoTrial::NotActive) {
         await_activation(paths)?;
     }
     let (lock, mut state) = lock_state(paths)?;
-    let content = Zeroizing::new(state.confirm(state::now()).map(<[u8]>::to_vec).map_err(|why| {
+    let content = Zeroizing::new(state.confirm(state::now(), connection).map(<[u8]>::to_vec).map_err(|why| {
         let cause = match why {
             NoTrial::None => "none is on trial; nothing was changed",
             NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
             NoTrial::NotActive => "it is not in force yet; try again",
+            NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
         };
         refusal(format!("unable to confirm a change: {cause}"))
     })?);

@@ -4,6 +4,7 @@
 mod activation;
 mod boot;
 mod commands;
+mod login;
 mod partition;
 mod repair;
 mod service;

@@ -42,7 +42,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
                 activation::activate(paths, &content, &effects)?;
                 let lock = Lock::take(paths)?;
                 let mut state = lock.load()?;
-                state.activated();
+                state.activated(state::now_ticks());
                 lock.publish(paths, &state)?;
             }
             Step::Wait(deadline) => {

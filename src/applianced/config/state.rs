@@ -76,6 +76,12 @@ pub fn now() -> u64 {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
 }
 
+/// The time since boot in the unit of `/proc/PID/stat`, which is 10 ms.
+pub fn now_ticks() -> u64 {
+    let elapsed = clock_gettime(ClockId::CLOCK_BOOTTIME).map(std::time::Duration::from).unwrap_or_default();
+    u64::try_from(elapsed.as_millis() / 10).unwrap_or(u64::MAX)
+}
+
 /// The last good file; `None` if there is none, or if it cannot be read.
 pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
     files::read_bytes(&paths.last_good_node_yaml()).ok()?
