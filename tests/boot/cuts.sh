@@ -27,9 +27,7 @@ is_whole() {
         because "the boot partition is not whole" || return
     # During the first boot, the power may be cut before the data partition exists.
     [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
-    copy+="?offset=$(data_offset)"
-    e2fsck -p -E journal_only "$copy"
-    e2fsck -f -n "$copy" || because "the data is not whole"
+    has_whole_data "$copy"
 }
 start() {
     local began=$SECONDS

@@ -34,8 +34,7 @@ cut() {
     ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains" || return
     within 120 same_node && power_off || return
     ! has_private_key "$run/disks/node1.img" || because "the stick still has the node's private key" || return
-    e2fsck -p -E journal_only "$run/disks/node1.second?offset=$(data_offset)"
-    e2fsck -f -n "$run/disks/node1.second?offset=$(data_offset)" || because "the data is not whole"
+    has_whole_data "$run/disks/node1.second"
 }
 alone() {
     mv "$run/disks/node1.second" "$run/disks/node1.img" || return

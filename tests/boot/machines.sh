@@ -82,6 +82,13 @@ same_node() {
 }
 # Prints the offset of the data partition on the disk of node1, in bytes.
 data_offset() { echo $(($(sfdisk --json "$run/disks/node1.img" | jq '.partitiontable.partitions[2].start') * 512)); }
+# `has_whole_data IMAGE` checks that a copy of the data partition in IMAGE is clean once its journal is replayed. With an
+# offset into IMAGE, e2fsck would stop after the replay, and not free the files that were deleted while open.
+has_whole_data() {
+    dd if="$1" of="$run/data" bs=1M skip=545 conv=sparse status=none || return
+    e2fsck -p -E journal_only "$run/data"
+    e2fsck -f -n "$run/data" || because "the data is not whole"
+}
 # `has_private_key IMAGE` succeeds if the data partition in IMAGE has a node's private key, also in a deleted file.
 has_private_key() { grep -qaF '"private_key": "' <(dd if="$1" bs=1M skip=545 status=none | tr -s '\0' '\n'); }
 # `new_disk` writes the disk of node1 as images/appliance/run would, so that a test can change it before the first boot.
