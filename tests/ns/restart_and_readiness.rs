@@ -293,7 +293,17 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
     let pids = || names.map(|name| node.unit_pid(name));
     let before = pids();
     // The same as a paused container, except that the units keep running. Their messages wait in the socket.
-    kit::kill(node.pid, 19);
+    // PID 1 notices only a pause that begins while it waits, so one that finds it at work is repeated.
+    kit::wait_until("PID 1 is paused in ppoll", Duration::from_secs(30), || {
+        kit::kill(node.pid, 19);
+        kit::wait_until("PID 1 is paused", Duration::from_secs(30), || kit::fact(node.pid, "State").starts_with('T'));
+        let call = std::fs::read_to_string(format!("/proc/{}/syscall", node.pid)).expect("its system call");
+        let is_waiting = call.starts_with(&format!("{} ", nix::libc::SYS_ppoll));
+        if !is_waiting {
+            kit::kill(node.pid, 18);
+        }
+        is_waiting
+    });
     kit::within(Duration::from_millis(1500), || false);
     kit::kill(node.pid, 18);
     // Waits longer than the watchdog interval: PID 1 would have killed a unit that it considers silent.
