@@ -215,7 +215,7 @@ run_slow() {
     run rest &
     run mesh &
     mesh=$!
-    { run sim; run fuzz; } &
+    run sim &
     run build
     # Another `cargo build` would wait for the lock that the group gate holds.
     [ ! -x "$release/node-agent" ] || export LAB_BIN=${LAB_BIN:-$release}
@@ -228,6 +228,7 @@ run_slow() {
     run image &
     run boot
     wait "$disk"
+    run fuzz &
     run lossy
     wait
 }

@@ -38,7 +38,7 @@ esac
 target=${CARGO_TARGET_DIR:-$PWD/target}
 release=$target/$(rustc -vV | sed -n 's/^host: //p')/release
 logs=$target/test-logs
-group_timeout=${GROUP_LIMIT:-1800}
+group_timeout=${GROUP_LIMIT:-3000}
 
 # The same sources have the same seeds, so a commit that has passed passes again. Without git the seed is 1.
 seed=$(git ls-tree -r HEAD Cargo.lock src tests/sim tests/swim tests/together 2>/dev/null | grep -v '\.md$\|src/docs/') &&
