@@ -2,7 +2,7 @@
 //!
 //! A command records a signed statement. Every node stores the statements (`ledger`), merges them on contact
 //! (`exchange`), decides which of them are valid (`verdict`), and brings its own gossip to the key that follows from
-//! them (`rollout`). No step depends on the node that took the command. `docs/guide/keys.md` has the rules.
+//! them (`rollout`). No step depends on the node that took the command. `docs/reference/keys.md` has the rules.
 //!
 //! The caller passes facts and events, then performs every action of [`Membership::next`], and calls that again at
 //! [`Membership::deadline`].
