@@ -231,7 +231,7 @@ build() {
     say "building the programs with the profile $1" >&2
     # The lab has no machines and downloads no upgrade, and its first build must be quick.
     local features=()
-    [ "$1" != lab ] || features=(--no-default-features --features 'ctl,agent,gossip,userspace')
+    [ "$1" != lab ] || features=(--package clusteros-init --no-default-features --features 'ctl,agent,gossip,userspace')
     (
         trap 'give_back "$repo"' EXIT
         cd "$repo" && cargo build --profile "$1" "${features[@]}" --bins 9>&- >&2

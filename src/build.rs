@@ -1,5 +1,5 @@
 //! Build script. Tells the linker where `clusteros-init` starts (for the reason see `src/sys/entry_point.rs`) and what
-//! to leave out. Tells the compiler the date and the commit of the sources, and whether it optimises. If the libc of
+//! to leave out. Tells the compiler the date and the commit of the sources. If the libc of
 //! this machine supports DT_RELR, a program's relative relocations take a bit each, which saves 60 KB.
 
 use std::env;
@@ -13,10 +13,6 @@ fn main() -> io::Result<()> {
     let target = |key| env::var(format!("CARGO_CFG_TARGET_{key}")).unwrap_or_default();
     if target("OS") == "linux" && matches!(target("ARCH").as_str(), "x86_64" | "aarch64") {
         writeln!(out, "cargo:rustc-link-arg-bin=clusteros-init=-Wl,--entry=clusteros_init_entry")?;
-    }
-    writeln!(out, "cargo:rustc-check-cfg=cfg(unoptimised)")?;
-    if env::var("OPT_LEVEL").as_deref() == Ok("0") {
-        writeln!(out, "cargo:rustc-cfg=unoptimised")?;
     }
     let released = env::var("PROFILE").as_deref() == Ok("release");
     // Elsewhere the programs keep the unwinder, and the start files of gcc refer to the tables.

@@ -1,53 +1,31 @@
-//! `clusteros-init`: a minimal init (PID 1) for containers, appliances, and the nodes of an encrypted cluster.
-//!
-//! `src/ARCHITECTURE.md` lists the modules and the rules for their dependencies.
-#![deny(unsafe_code)]
+//! The crates of clusteros-init under one name, for the tests in `tests/`. The programs do not use this library, and it
+//! is no stable interface. `src/ARCHITECTURE.md` describes the crates.
+#![forbid(unsafe_code)]
 
-#[cfg(feature = "agent")]
-#[cfg_attr(not(feature = "appliance"), allow(dead_code, unused_imports, reason = "only `applianced` uses some items"))]
-pub mod agent;
-#[cfg(feature = "agent")]
-pub mod appliance;
 #[cfg(feature = "appliance")]
-pub mod applianced;
-mod boot;
-#[cfg(feature = "mesh")]
-pub mod cluster;
-#[cfg(any(feature = "agent", feature = "ctl"))]
-mod command_line;
-#[cfg(feature = "agent")]
-pub mod config;
-pub mod control;
+pub use applianced;
+pub use base::{rng, text};
 #[cfg(feature = "ctl")]
-pub mod ctl;
-#[cfg(all(test, any(feature = "agent", feature = "ctl", feature = "gossip")))]
-#[path = "../tests/table/golden.rs"]
-mod golden;
-#[cfg(feature = "gossip")]
-pub mod gossip;
-#[cfg(feature = "gossip")]
-pub mod gossipd;
-pub mod jobs;
-pub mod logd;
-mod logging;
-pub mod logs;
-#[cfg(feature = "mesh")]
-pub mod mesh;
+pub use initctl as ctl;
+pub use units::{control, jobs, logs};
 #[cfg(feature = "agent")]
-pub mod netconf;
-pub mod pid1;
-#[cfg(any(feature = "agent", feature = "ctl", feature = "gossip"))]
-#[cfg_attr(
-    not(all(feature = "agent", feature = "ctl")),
-    allow(dead_code, reason = "each program uses only some items")
-)]
-mod render;
-pub mod rng;
-#[cfg(test)]
-#[path = "../tests/kit/skip.rs"]
-mod skip;
-pub mod sys;
-pub mod text;
-pub mod unit;
+pub use {appliance, config, node::netconf};
 #[cfg(feature = "mesh")]
-pub mod upgrade;
+pub use {cluster, mesh, upgrade};
+#[cfg(feature = "gossip")]
+pub use {gossip, gossipd};
+pub use {logd, pid1, sys};
+
+/// `node-agent`, with the parts of it that are in the crates `node` and `k3s`.
+#[cfg(feature = "agent")]
+pub mod agent {
+    pub use agent::{command, gossip_client as gossip};
+    pub use k3s;
+    pub use node::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure, paths, rpc, wg};
+}
+
+/// The units, with the parts of them that are in the crate `base`.
+pub mod unit {
+    pub use base::{duration, signal};
+    pub use units::unit::*;
+}

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use super::facts::{Disk, Marker};
-use super::gpt::{self, Copy};
-use super::layout::Table;
+use crate::facts::{Disk, Marker};
+use crate::gpt::{self, Copy};
+use crate::layout::Table;
 
 /// The next step of a state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::gpt::{self, Copy};
-use super::layout::{self, ESP, Guid, Partition, SECTOR_BYTES, Table};
+use crate::gpt::{self, Copy};
+use crate::layout::{self, ESP, Guid, Partition, SECTOR_BYTES, Table};
 
 /// The part of the data area that tells an unused one from a damaged file system: the superblock and the first group
 /// descriptors of ext4.

@@ -4,7 +4,7 @@ use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 
 use gptman::{GPT, GPTHeader, GPTPartitionEntry};
 
-use super::layout::{Guid, Partition, SECTOR_BYTES, Table};
+use crate::layout::{Guid, Partition, SECTOR_BYTES, Table};
 
 /// The size of an entry. `gptman` panics on any other.
 const ENTRY_BYTES: u32 = 128;

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use crate::text::format_mac;
-use crate::unit::Goal;
+use base::text::format_mac;
+use units::unit::Goal;
 
 /// A freeze ends by itself after this many seconds, because every writer waits for it, and the host may have crashed.
 pub const FREEZE_TIMEOUT_SECONDS: u64 = 60;

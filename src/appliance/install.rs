@@ -6,9 +6,9 @@ use std::fmt::{self, Display, Formatter};
 use std::ops;
 use std::path::PathBuf;
 
-use super::action::{Action, Range, Step, write_table};
-use super::facts::{Disk, Facts, Marker};
-use super::layout::{BIOS, BOOT_CODE_BYTES, CONFIG, DATA, DATA_NAME, ESP, Guid, NewGuids, SECTOR_BYTES, Table};
+use crate::action::{Action, Range, Step, write_table};
+use crate::facts::{Disk, Facts, Marker};
+use crate::layout::{BIOS, BOOT_CODE_BYTES, CONFIG, DATA, DATA_NAME, ESP, Guid, NewGuids, SECTOR_BYTES, Table};
 
 /// The data partition must hold twice the present data, and this much more.
 const SPARE_BYTES: u64 = 64 << 20;

@@ -1,6 +1,6 @@
 //! The command lines of `reboot`, `poweroff`, `halt` and `shutdown`, and the events of a power button.
 
-use crate::unit::Goal;
+use units::unit::Goal;
 
 /// The text of `--help`.
 pub const USAGE: &str = "\
@@ -109,7 +109,7 @@ pub fn is_power_press(events: &[u8]) -> bool {
 mod tests {
     use super::Urgency::{Hurried, Immediate, Orderly};
     use super::*;
-    use crate::unit::Goal::{Halt, PowerOff, Reboot};
+    use units::unit::Goal::{Halt, PowerOff, Reboot};
 
     fn typed(line: &str) -> Result<Option<(Goal, Urgency)>, String> {
         let words: Vec<&str> = line.split(' ').collect();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::upgrade::UpgradeStatus;
+use upgrade::UpgradeStatus;
 
 /// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::status::{Problem, Subsystem};
-use crate::cluster::clocks::{Comparison, Correction};
+use crate::status::{Problem, Subsystem};
+use cluster::clocks::{Comparison, Correction};
 
 /// The interval between comparisons with the peers while this clock needs no step, and while it does. An idle tunnel
 /// carries a keepalive about once a minute anyway.
@@ -86,8 +86,8 @@ pub fn problems(servers: &[String], is_silent: bool, comparison: &Comparison) ->
 #[cfg(test)]
 mod tests {
     use super::{BUSY_INTERVAL, Follower, IDLE_INTERVAL, NtpdLine, problems};
-    use crate::appliance::status::Severity;
-    use crate::cluster::clocks::{Comparison, Reading, Source};
+    use crate::status::Severity;
+    use cluster::clocks::{Comparison, Reading, Source};
 
     fn comparison(peers: &[(u64, Source)]) -> Comparison {
         let reading = |ahead_secs: u64, source| Reading {

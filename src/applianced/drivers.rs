@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::appliance::aliases::Aliases;
+use appliance::aliases::Aliases;
 
 /// Device classes whose members have an alias, but no bus.
 const CLASSES: [&str; 2] = ["/sys/class/dmi", "/sys/class/input"];

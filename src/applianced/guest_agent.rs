@@ -1,4 +1,4 @@
-//! The unit `guest-agent`: performs [`crate::appliance::guest_agent`] on QEMU's virtio port.
+//! The unit `guest-agent`: performs [`appliance::guest_agent`] on QEMU's virtio port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -16,15 +16,15 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::SockaddrStorage;
 
-use super::drivers::entries;
-use super::power;
-use crate::agent::Failure;
-use crate::appliance::guest_agent::{Action, Agent, FREEZE_TIMEOUT_SECONDS, Interface};
-use crate::appliance::power::Urgency;
-use crate::cluster::k3s::mounts;
-use crate::logging::reason;
-use crate::sys::Errno;
-use crate::sys::device::{freeze_file_system, thaw_file_system};
+use crate::drivers::entries;
+use crate::power;
+use appliance::guest_agent::{Action, Agent, FREEZE_TIMEOUT_SECONDS, Interface};
+use appliance::power::Urgency;
+use base::logging::reason;
+use cluster::k3s::mounts;
+use node::Failure;
+use sys::Errno;
+use sys::device::{freeze_file_system, thaw_file_system};
 
 const PORT_NAME: &str = "org.qemu.guest_agent.0";
 /// The directory in which udev would link the ports by their names.

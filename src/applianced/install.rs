@@ -1,20 +1,20 @@
-//! `node-agent install`: lists the disks, or prepares one and reboots. [`crate::appliance::install`] decides.
+//! `node-agent install`: lists the disks, or prepares one and reboots. [`appliance::install`] decides.
 
 use std::fs::{self, File, TryLockError};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::drivers::Drivers;
-use super::storage::{self, Display, Storage, block};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status, print_text};
-use crate::appliance::action::Step;
-use crate::appliance::fat;
-use crate::appliance::install::{Install, Request};
-use crate::appliance::layout::SECTOR_BYTES;
-use crate::appliance::status::{Disks, Problem, Subsystem};
-use crate::logging::reason;
+use crate::drivers::Drivers;
+use crate::storage::{self, Display, Storage, block};
+use appliance::action::Step;
+use appliance::fat;
+use appliance::install::{Install, Request};
+use appliance::layout::SECTOR_BYTES;
+use appliance::status::{Disks, Problem, Subsystem};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::{Failure, Paths, print_text};
 
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
 pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {

@@ -9,14 +9,15 @@ use std::process::Command;
 
 use zeroize::Zeroizing;
 
-use super::{power, ssh};
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status, disk_facts, node, print_text, random};
-use crate::appliance::power::Urgency;
-use crate::logging::reason;
-use crate::mesh::Identity;
-use crate::unit::Goal;
+use crate::{power, ssh};
+use appliance::power::Urgency;
+use base::logging::reason;
+use mesh::Identity;
+use node::files::{self, Location};
+use node::machine::{appliance_status, disk_facts};
+use node::state::{config_file, local_node};
+use node::{Failure, Paths, print_text, random};
+use units::unit::Goal;
 
 /// The generated host name. The boot generates another if the file is missing.
 const NAME_FILE: &str = "/var/lib/cluster-os/name";
@@ -33,9 +34,9 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     if let Some(trouble) = disk_facts::trouble(paths) {
         return Err(refused(trouble));
     }
-    let (config, _) = node::configuration(paths)?;
+    let (config, _) = config_file::configuration(paths)?;
     let path = paths.resolve(&config.identity.path);
-    let old = node::identity(&path)?.ok_or_else(|| {
+    let old = local_node::identity(&path)?.ok_or_else(|| {
         refused(format!("there is no {} to replace; 'initctl status identity' says why", path.display()))
     })?;
     let mut seed = Zeroizing::new([0; 32]);

@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 use nix::sys::reboot::RebootMode;
 
-use crate::agent::{EXIT_USAGE, Failure, print_text};
-use crate::appliance::power::{self, INPUT_EVENT_BYTES, Urgency};
-use crate::logging::reason;
-use crate::sys::{self, Errno};
-use crate::unit::Goal;
-use crate::unit::signal::RTMIN;
+use appliance::power::{self, INPUT_EVENT_BYTES, Urgency};
+use base::logging::reason;
+use base::signal::RTMIN;
+use node::{EXIT_USAGE, Failure, print_text};
+use sys::Errno;
+use units::unit::Goal;
 
 /// How long `reboot -ff` waits for a disk that makes no progress.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);

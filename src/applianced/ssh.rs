@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 
 use log::{info, warn};
 
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::logging::reason;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::{Failure, Paths};
 
 /// The host key, which stays with the node.
 pub const HOST_KEY: &str = "/var/lib/cluster-os/ssh_host_key";

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::control::Status;
-use crate::control::status::RUNTIME_DIR;
+use units::control::Status;
+use units::control::status::RUNTIME_DIR;
 
 /// The inode and the ctime of a file, which change when it is replaced.
 pub type FileStamp = (u64, i64, i64);

@@ -10,12 +10,12 @@ use std::time::Duration;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::SignalFd;
 
-use super::supervisor;
-use crate::agent::Failure;
-use crate::control::signal::QUIET_STATUS;
-use crate::logging::reason;
-use crate::sys::poll::Wait;
-use crate::sys::signal;
+use crate::supervisor;
+use base::logging::reason;
+use node::Failure;
+use sys::poll::Wait;
+use sys::signal;
+use units::control::signal::QUIET_STATUS;
 
 const DEVICE: &str = "/dev/watchdog";
 

@@ -1,5 +1,6 @@
-//! Entry point of `applianced`, which is in `clusteros_init::applianced`.
+//! Entry point of `applianced`, which is in the crate `applianced`.
 
 fn main() -> std::process::ExitCode {
-    clusteros_init::applianced::command(std::env::args_os())
+    node::clock::set_source_time(option_env!("SOURCE_TIME"));
+    applianced::command(std::env::args_os())
 }

@@ -7,7 +7,7 @@ use std::ffi::{c_char, c_int};
 /// Called by libc; the arguments are read from `std::env`.
 #[unsafe(no_mangle)]
 pub extern "C" fn main(_count: c_int, _arguments: *const *const c_char) -> c_int {
-    clusteros_init::pid1::run().into()
+    pid1::run(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n")).into()
 }
 
-clusteros_init::without_unwinder!();
+sys::without_unwinder!();

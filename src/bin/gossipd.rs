@@ -1,7 +1,7 @@
-//! Entry point of `gossipd`, which is in `clusteros_init::gossipd`.
+//! Entry point of `gossipd`, which is in the crate `gossipd`.
 
 fn main() -> std::process::ExitCode {
-    clusteros_init::gossipd::run(std::env::args_os().skip(1))
+    gossipd::run(std::env::args_os().skip(1), env!("BUILD"))
 }
 
-clusteros_init::without_unwinder!();
+sys::without_unwinder!();

@@ -1,5 +1,6 @@
-//! Entry point of `node-agent`, which is in `clusteros_init::agent`.
+//! Entry point of `node-agent`, which is in the crate `agent`.
 
 fn main() -> std::process::ExitCode {
-    clusteros_init::agent::command(std::env::args_os().skip(1), clusteros_init::netconf::network)
+    node::clock::set_source_time(option_env!("SOURCE_TIME"));
+    agent::command(std::env::args_os().skip(1), env!("BUILD"))
 }

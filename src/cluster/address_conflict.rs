@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use crate::mesh::address::{MAX_ATTEMPTS, address, next};
-use crate::mesh::{NodeId, Subnet};
+use mesh::address::{MAX_ATTEMPTS, address, next};
+use mesh::{NodeId, Subnet};
 
 /// Another node that claims this node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,10 +42,10 @@ mod tests {
     use std::collections::BTreeMap;
     use std::net::Ipv4Addr;
 
-    use crate::cluster::member::tests::{keyring, local, member};
-    use crate::cluster::{LocalNode, Roster};
-    use crate::mesh::address::{address, next};
-    use crate::mesh::{Identity, Record, Subnet};
+    use crate::sample_members::{keyring, local, member};
+    use crate::{LocalNode, Roster};
+    use mesh::address::{address, next};
+    use mesh::{Identity, Record, Subnet};
 
     struct Node {
         identity: Identity,

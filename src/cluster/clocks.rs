@@ -198,9 +198,9 @@ fn difference(one: Reading, other: Reading) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Source::{Guess, Hardware, Server};
-    use super::{Comparison, DATAGRAM_BYTES, Reading, Source, parse_reply, reply, request};
-    use crate::rng::{Rng, SplitMix64};
+    use super::Source::{self, Guess, Hardware, Server};
+    use super::{Comparison, DATAGRAM_BYTES, Reading, parse_reply, reply, request};
+    use base::rng::{Rng, SplitMix64};
 
     const NOW: i64 = 1_800_000_000;
     const HOUR: i64 = 3600;

@@ -2,11 +2,11 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::duplicate_identity::Original;
-use super::member::{Refusal, Status, Verified};
-use super::roster::GRACE_SECS;
-use crate::mesh::NodeId;
-use crate::mesh::record::RecordError;
+use crate::duplicate_identity::Original;
+use crate::member::{Refusal, Status, Verified};
+use crate::roster::GRACE_SECS;
+use mesh::NodeId;
+use mesh::record::RecordError;
 
 /// A change since the last update. Each is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]

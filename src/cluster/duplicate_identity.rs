@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::net::IpAddr;
 
-use super::member::{LocalNode, Member, Refusal, Status};
-use super::roster::Roster;
-use crate::mesh::Record;
+use crate::member::{LocalNode, Member, Refusal, Status};
+use crate::roster::Roster;
+use mesh::Record;
 
 /// The node whose identity this node has copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,10 +88,10 @@ impl DuplicateTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::super::member::tests::{identity, local, member, record};
     use super::*;
-    use crate::mesh::Psk;
-    use crate::mesh::peers::{Observed, ObservedPeer};
+    use crate::sample_members::{identity, local, member, record};
+    use mesh::Psk;
+    use mesh::peers::{Observed, ObservedPeer};
 
     #[test]
     fn when_the_last_copy_has_gone_its_newest_record_must_be_outdone() {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
 
-use super::member::{Member, Status};
-use crate::mesh::keyring::Fingerprint;
-use crate::mesh::{Keyring, Record};
+use crate::member::{Member, Status};
+use mesh::keyring::Fingerprint;
+use mesh::{Keyring, Record};
 
 /// The nodes' answers to gossip's query for their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -240,11 +240,11 @@ impl KeyDistribution {
 #[cfg(test)]
 mod tests {
     use super::{KeyCounts, KeyDistribution, Obstacle};
-    use crate::cluster::member::tests::record;
-    use crate::cluster::{Member, Status};
-    use crate::mesh::keyring::Fingerprint;
-    use crate::mesh::record::Tags;
-    use crate::mesh::{Identity, Keyring, Record};
+    use crate::sample_members::record;
+    use crate::{Member, Status};
+    use mesh::keyring::Fingerprint;
+    use mesh::record::Tags;
+    use mesh::{Identity, Keyring, Record};
 
     fn ring(keys: &[u8]) -> Keyring {
         let keys: Vec<[u8; 32]> = keys.iter().map(|n| [*n; 32]).collect();

@@ -5,12 +5,12 @@ use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use super::duplicate_identity::Original;
-use crate::mesh::endpoints::Announced;
-use crate::mesh::keyring::{Fingerprint, format_fingerprints};
-use crate::mesh::peers::{PeerSpec, WgKey};
-use crate::mesh::record::{Record, RecordError, Tags};
-use crate::mesh::{Expelled, Keyring, NodeId, Psk, Subnet, ula};
+use crate::duplicate_identity::Original;
+use mesh::endpoints::Announced;
+use mesh::keyring::{Fingerprint, format_fingerprints};
+use mesh::peers::{PeerSpec, WgKey};
+use mesh::record::{Record, RecordError, Tags};
+use mesh::{Expelled, Keyring, NodeId, Psk, Subnet, ula};
 
 /// A member as gossip shows it. Nothing in it is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -421,55 +421,16 @@ pub(super) fn contributes(key: &WgKey) -> bool {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
+    use crate::sample_members::{identity, local, member, record};
     use std::sync::Arc;
 
     use x25519_dalek::{PublicKey, StaticSecret};
 
-    use super::{LOW_ORDER, LocalNode, Member, Refusal, Status, contributes, verify};
-    use crate::mesh::address::address;
-    use crate::mesh::record::{Record, RecordError};
-    use crate::mesh::{Expelled, Expulsion, Identity, Keyring, Subnet, WgKey};
+    use super::{LOW_ORDER, Refusal, contributes, verify};
 
-    pub(crate) fn keyring() -> Keyring {
-        Keyring::new([&[7; 32][..]])
-    }
-
-    pub(crate) fn identity(seed: u8) -> Identity {
-        Identity::from_seed(&[seed; 32])
-    }
-
-    pub(crate) fn record(identity: &Identity, name: &str) -> Record {
-        Record {
-            node_id: identity.node_id().clone(),
-            name: name.to_owned(),
-            key: identity.wireguard_key(),
-            address: address(identity.node_id(), Subnet::DEFAULT, 0),
-            port: 51820,
-            generation: 10,
-            keys: keyring().fingerprints(),
-            settled: false,
-            boot_id: None,
-            mtu: None,
-            endpoints: Vec::new(),
-            first: None,
-        }
-    }
-
-    pub(crate) fn member(record: &Record, signer: &Identity) -> Member {
-        Member {
-            name: record.name.clone(),
-            addr: "172.30.0.9".parse().unwrap(),
-            port: 7946,
-            tags: record.tags(signer, &keyring()).into(),
-            status: Status::Alive,
-        }
-    }
-
-    pub(crate) fn local() -> LocalNode {
-        let (record, expelled) = (record(&identity(1), "node1"), Expelled::default());
-        LocalNode { record, subnet: Subnet::DEFAULT, keyring: keyring(), expelled, barred: Default::default() }
-    }
+    use mesh::record::{Record, RecordError};
+    use mesh::{Expulsion, Keyring, Subnet, WgKey};
 
     #[test]
     fn a_good_member_becomes_the_peer_it_says_it_is() {
@@ -478,7 +439,7 @@ pub(crate) mod tests {
         let peer = verified.peer(25);
         assert_eq!(peer.key, other.wireguard_key());
         assert_eq!(peer.endpoint.unwrap().to_string(), "172.30.0.9:51820");
-        let ula = crate::mesh::ula::address(other.node_id(), Subnet::DEFAULT);
+        let ula = mesh::ula::address(other.node_id(), Subnet::DEFAULT);
         assert_eq!(peer.allowed, [(verified.record().address.into(), 32), (ula.into(), 128)]);
         assert_eq!(peer.keepalive, 25);
     }
@@ -542,7 +503,7 @@ pub(crate) mod tests {
         let mut looped = member(&record(&other, "node2"), &other);
         looped.addr = "::ffff:10.42.0.1".parse().unwrap();
         assert_eq!(verify(&looped, &local()), Err(Refusal::Loop("10.42.0.1".parse().unwrap())));
-        looped.addr = crate::mesh::ula::address(other.node_id(), Subnet::DEFAULT).into();
+        looped.addr = mesh::ula::address(other.node_id(), Subnet::DEFAULT).into();
         assert_eq!(verify(&looped, &local()), Err(Refusal::Loop(looped.addr)));
         looped.addr = "0.0.0.0".parse().unwrap();
         assert_eq!(verify(&looped, &local()), Err(Refusal::Unreachable(looped.addr)));

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::member::Verified;
-use super::roster::Roster;
-use crate::mesh::WgKey;
-use crate::mesh::endpoints::EndpointSelector;
-use crate::mesh::peers::{NAT_KEEPALIVE_SECS, Observed, Operation, PeerSpec, diff};
+use crate::member::Verified;
+use crate::roster::Roster;
+use mesh::WgKey;
+use mesh::endpoints::EndpointSelector;
+use mesh::peers::{NAT_KEEPALIVE_SECS, Observed, Operation, PeerSpec, diff};
 
 /// Compares the roster with a device, and remembers which peers have to be compared next.
 #[derive(Clone, Debug, Default)]
@@ -171,12 +171,12 @@ fn added(operation: &Operation) -> Option<WgKey> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::member::tests::{identity, local, member, record};
     use super::Peering;
-    use crate::cluster::roster::GRACE_SECS;
-    use crate::cluster::{Member, Roster, Status};
-    use crate::mesh::device_cache::apply_operations;
-    use crate::mesh::peers::{Observed, Operation};
+    use crate::roster::GRACE_SECS;
+    use crate::sample_members::{identity, local, member, record};
+    use crate::{Member, Roster, Status};
+    use mesh::device_cache::apply_operations;
+    use mesh::peers::{Observed, Operation};
 
     const NOW: u64 = 1_800_000_000;
 

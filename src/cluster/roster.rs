@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::address_conflict::{self, Rival};
-use super::delta::{Delta, push_deltas};
-use super::duplicate_identity::{self, Original};
-use super::member::{LocalNode, Member, Refusal, Status, Verified, verify};
-use crate::mesh::endpoints::Announced;
-use crate::mesh::peers::{Observed, PeerSpec, WgKey};
-use crate::mesh::record::RecordError;
-use crate::mesh::{Keyring, NodeId, Record};
+use crate::address_conflict::{self, Rival};
+use crate::delta::{Delta, push_deltas};
+use crate::duplicate_identity::{self, Original};
+use crate::member::{LocalNode, Member, Refusal, Status, Verified, verify};
+use mesh::endpoints::Announced;
+use mesh::peers::{Observed, PeerSpec, WgKey};
+use mesh::record::RecordError;
+use mesh::{Keyring, NodeId, Record};
 
 /// Maximum number of node ids whose newest generation is remembered. Beyond it, the nodes that are gone are forgotten.
 const MAX_GENERATIONS: usize = 4096;
@@ -498,13 +498,13 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
-    use super::super::member::tests::{identity, local, member, record};
     use super::{Delta, Roster};
-    use crate::cluster::{LocalNode, Member, Refusal, Status, Verified};
-    use crate::mesh::endpoints::Announced;
-    use crate::mesh::peers::{Observed, ObservedPeer};
-    use crate::mesh::{Identity, Keyring, Psk, Record};
-    use crate::rng::{Rng, SplitMix64};
+    use crate::sample_members::{identity, local, member, record};
+    use crate::{LocalNode, Member, Refusal, Status, Verified};
+    use base::rng::{Rng, SplitMix64};
+    use mesh::endpoints::Announced;
+    use mesh::peers::{Observed, ObservedPeer};
+    use mesh::{Identity, Keyring, Psk, Record};
 
     fn joined(seed: u8, name: &str) -> Member {
         let identity = identity(seed);

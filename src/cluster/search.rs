@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::text;
+use base::text;
 
 /// Maximum number of remembered addresses (seeds). One that answers is enough to find all other nodes.
 pub const MAX_SEEDS: usize = 16;

@@ -7,10 +7,10 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
-use super::k3s::condition::Condition;
-use crate::mesh::Keyring;
-use crate::mesh::keyring::MAC_BYTES;
-use crate::text::printable;
+use crate::k3s::condition::Condition;
+use base::text::printable;
+use mesh::Keyring;
+use mesh::keyring::MAC_BYTES;
 
 /// The UDP port on which a node answers, on its mesh address.
 pub const PORT: u16 = 7125;
@@ -147,7 +147,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddrV4};
 
     use super::{Keyring, Kubernetes, MAX_DATAGRAM_BYTES, Summary, parse_reply, parse_request, reply, request};
-    use crate::rng::{Rng, SplitMix64};
+    use base::rng::{Rng, SplitMix64};
 
     #[test]
     fn a_request_needs_a_key_of_the_cluster_and_its_own_addresses() {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Serialize, Serializer};
 
-use super::{Invalid, value};
+use crate::{Invalid, value};
 
 /// The longest DNS name, and the longest label of one (RFC 1035).
 const MAX_NAME_BYTES: usize = 253;

@@ -12,8 +12,8 @@ use serde::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::{Invalid, value};
-use crate::cluster::k3s::token::Token;
+use crate::{Invalid, value};
+use cluster::k3s::token::Token;
 
 /// The prefix of a join key. The dot is not in base64, so an older node refuses the key instead of misreading it.
 const PREFIX: &str = "clusteros1.";

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::Invalid;
-use super::reader::{Field, Reader};
+use crate::Invalid;
+use crate::reader::{Field, Reader};
 
 /// The directories outside of `/var` that a machine keeps on its data partition.
 pub const KEPT_DIRECTORIES: [&str; 4] = ["/mnt", "/opt", "/srv", "/data"];
@@ -132,7 +132,7 @@ fn label(text: &str) -> Result<String, Invalid> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{NodeYaml, Part, joined};
+    use crate::{NodeYaml, Part, joined};
 
     #[test]
     fn entries_are_read_and_written_back_as_they_are_spelt() {

@@ -8,8 +8,8 @@ use serde_json::Value;
 use serde_saphyr::{Error, NonFiniteFloatPolicy, Spanned};
 use zeroize::Zeroizing;
 
-use super::{Invalid, Mistake, SECTIONS, login};
-use crate::text::{self, Encoding};
+use crate::{Invalid, Mistake, SECTIONS, login};
+use base::text::{self, Encoding};
 
 /// Maximum number of top-level keys of a file with a syntax error. The file is parsed once for each.
 const MAX_RECOVERED_SECTIONS: usize = 40;

@@ -1,9 +1,9 @@
 //! The environment variables that configure a node, as ClusterOS names them, and the keys of node.yaml that they set.
 
-use super::auth_key::AuthKey;
-use super::{Config, Invalid, value};
-use crate::mesh::Subnet;
-use crate::unit::suggest::nearest;
+use crate::auth_key::AuthKey;
+use crate::{Config, Invalid, value};
+use base::suggest::nearest;
+use mesh::Subnet;
 
 /// The variables, in the order in which they are applied, each with the key that it sets.
 pub const VARIABLES: [(&str, &str); 12] = [
@@ -89,7 +89,7 @@ fn set(config: &mut Config, variable: &str, key: &str, text: &str) -> Result<(),
         "SERF_BIND_PORT" => config.discovery.bind_port = port(text)?,
         "WIREGUARD_PORT" => config.networking.listen_port = port(text)?,
         "CLUSTER_AUTH_KEY" => config.cluster.auth_key = Some(AuthKey::parse(text)?),
-        "NODE_ADVERTISE" => config.discovery.advertise = Some(super::Advertise::parse(text)?),
+        "NODE_ADVERTISE" => config.discovery.advertise = Some(crate::Advertise::parse(text)?),
         "NODE_SUBNET" => {
             config.networking.subnet = text.parse::<Subnet>().map_err(|cause| format!("{text:?} is {cause}"))?;
         }
@@ -113,7 +113,7 @@ fn port(value: &str) -> Result<u16, String> {
 #[cfg(test)]
 mod tests {
     use super::{Change, apply, misspelt};
-    use crate::config::Config;
+    use crate::Config;
 
     const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 

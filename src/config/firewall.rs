@@ -5,13 +5,13 @@
 
 use serde_json::Value;
 
-use super::Invalid;
-use super::document::Kind;
-use super::reader::{Field, Reader};
-use super::value::parts;
-use crate::mesh::firewall::Policy;
-use crate::mesh::firewall::ports::{Ports, Protocol};
-use crate::mesh::firewall::rule::Interface;
+use crate::Invalid;
+use crate::document::Kind;
+use crate::reader::{Field, Reader};
+use crate::value::parts;
+use mesh::firewall::Policy;
+use mesh::firewall::ports::{Ports, Protocol};
+use mesh::firewall::rule::Interface;
 
 /// Maximum length of an interface name: the kernel's IFNAMSIZ without the NUL byte.
 const MAX_INTERFACE_BYTES: usize = 15;
@@ -124,9 +124,9 @@ fn interface(text: &str) -> Result<Interface, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::Firewall;
-    use crate::config::{NodeYaml, Part};
-    use crate::mesh::firewall::Policy;
-    use crate::mesh::firewall::rule::Interface;
+    use crate::{NodeYaml, Part};
+    use mesh::firewall::Policy;
+    use mesh::firewall::rule::Interface;
 
     fn section(text: &str) -> (Firewall, Vec<String>) {
         let file = NodeYaml::parse(text.as_bytes());

@@ -5,10 +5,10 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::Invalid;
-use super::reader::{Field, Reader};
-use crate::text;
-use crate::upgrade::url::{Url, is_url, redacted};
+use crate::Invalid;
+use crate::reader::{Field, Reader};
+use base::text;
+use base::url::{Url, is_url, redacted};
 
 /// The path of the key.
 pub const KEY: &str = "roles.capabilities.k3s_binary";
@@ -144,7 +144,7 @@ fn read_binary(reader: &mut Reader, field: &Field) -> Option<Binary> {
 #[cfg(test)]
 mod tests {
     use super::K3sBinary;
-    use crate::config::{NodeYaml, Part, joined};
+    use crate::{NodeYaml, Part, joined};
 
     fn parse(value: &str) -> NodeYaml {
         let value = value.replace("SUM", &"0a".repeat(32)).replace("CAPITALS", &"0A".repeat(32));

@@ -4,9 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
-use super::Invalid;
-use super::reader::{Field, Reader};
-use crate::text;
+use crate::Invalid;
+use crate::reader::{Field, Reader};
+use base::text;
 
 /// Advice for a password that is not a hash.
 pub(super) const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";
@@ -182,7 +182,7 @@ fn password_hash(text: &str) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::{Login, password_hash};
-    use crate::config::{NodeYaml, Part};
+    use crate::{NodeYaml, Part};
 
     fn read(text: &str) -> (Login, Vec<String>) {
         let file = NodeYaml::parse(text.as_bytes());

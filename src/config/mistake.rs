@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::text;
+use base::text;
 
 /// Why a value is refused. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Mistake {
             Some("login") => Part::Login,
             Some("firewall") => Part::Firewall,
             Some("disks") => Part::Disks,
-            _ if key.starts_with(super::k3s_binary::KEY) => Part::K3sBinary,
+            _ if key.starts_with(crate::k3s_binary::KEY) => Part::K3sBinary,
             _ => Part::Node,
         };
         Mistake { part, line, key: key.to_owned(), invalid }

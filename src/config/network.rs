@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::reader::{Field, Fields, Reader};
-use super::{Invalid, value};
-use crate::mesh::peers::network;
+use crate::reader::{Field, Fields, Reader};
+use crate::{Invalid, value};
+use mesh::peers::network;
 
 /// The smallest MTU of an interface with IPv6 (RFC 8200). Below it the kernel removes the interface's IPv6 addresses.
 const MIN_IPV6_MTU: u32 = 1280;
@@ -263,7 +263,7 @@ fn router(router: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
 #[cfg(test)]
 mod tests {
     use super::{LinkSettings, Route, Selector, Settings};
-    use crate::config::{NodeYaml, Part};
+    use crate::{NodeYaml, Part};
 
     fn parse(text: &str) -> Result<Settings, Vec<String>> {
         let file = NodeYaml::parse(text.as_bytes());

@@ -12,12 +12,12 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::auth_key::AuthKey;
-use super::disks::{self, WantedDisks};
-use super::reader::{Field, Fields, Reader};
-use super::{Advertise, Invalid, value};
-use crate::cluster::k3s::configuration::ExtraConfig;
-use crate::mesh::{Subnet, record};
+use crate::auth_key::AuthKey;
+use crate::disks::{self, WantedDisks};
+use crate::reader::{Field, Fields, Reader};
+use crate::{Advertise, Invalid, value};
+use cluster::k3s::configuration::ExtraConfig;
+use mesh::{Subnet, record};
 
 /// ClusterOS's gossip port.
 pub const GOSSIP_PORT: u16 = 7946;
@@ -42,7 +42,7 @@ pub struct Config {
     pub discovery: Discovery,
     /// The WireGuard interface.
     pub networking: Networking,
-    /// `network:` as it is written, to be written back. [`super::NodeYaml::network`] has its meaning. Extension.
+    /// `network:` as it is written, to be written back. [`crate::NodeYaml::network`] has its meaning. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<Value>,
     /// `login:` as it is written. Extension.
@@ -199,7 +199,7 @@ pub struct Roles {
     /// Whether k3s runs on this node. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s: Option<bool>,
-    /// As it is written. Only `k3s_binary` in it is used: see [`super::NodeYaml::k3s_binary`].
+    /// As it is written. Only `k3s_binary` in it is used: see [`crate::NodeYaml::k3s_binary`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capabilities: Option<Value>,
 }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::environment::VARIABLES;
-use super::{Mistake, joined};
+use crate::environment::VARIABLES;
+use crate::{Mistake, joined};
 
 /// The kind of node for which advice is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,10 +5,10 @@
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::document::{Entry, Kind, Node};
-use super::{Invalid, Mistake, value};
-use crate::text;
-use crate::unit::suggest::nearest;
+use crate::document::{Entry, Kind, Node};
+use crate::{Invalid, Mistake, value};
+use base::suggest::nearest;
+use base::text;
 
 /// The keys of `network:` that people write below `networking:`.
 const LINK_KEYS: [&str; 7] = ["address", "gateway", "dns", "vlan", "ntp", "links", "routes"];
@@ -135,7 +135,7 @@ impl Reader {
                 ("networking", key) if LINK_KEYS.contains(&key) => {
                     "the addresses of the machine itself are in 'network:'".to_owned()
                 }
-                ("login", "password") => super::login::HASH_ADVICE.to_owned(),
+                ("login", "password") => crate::login::HASH_ADVICE.to_owned(),
                 _ if key.contains(':') => "write a space after the colon".to_owned(),
                 _ => (text::lookalike(key).map(str::to_owned))
                     .or_else(|| {

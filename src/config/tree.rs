@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use super::document::{Document, Kind, Node, chunks, decode, has_content, section_of};
-use super::{Mistake, joined};
+use crate::document::{Document, Kind, Node, chunks, decode, has_content, section_of};
+use crate::{Mistake, joined};
 
 /// Parses a file. A number or a boolean that is not spelt as in JSON stays text, so a name such as `007` survives.
 ///

@@ -8,9 +8,9 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{DecodeError, alphabet};
 use zeroize::Zeroizing;
 
-use super::Invalid;
-use crate::cluster::k3s::election::MAX_EXPECTED_SERVERS;
-use crate::text;
+use crate::Invalid;
+use base::text;
+use cluster::k3s::election::MAX_EXPECTED_SERVERS;
 
 /// Advice for a missing or invalid cluster key.
 pub const KEY_ADVICE: &str =

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::Name;
+use crate::Name;
 
 /// The address to use in place of the advertised one, by the name of the member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

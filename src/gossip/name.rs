@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::text::replace_control;
+use base::text::replace_control;
 
 /// The bytes of a name, as received. Serf compares names by their bytes, which need not be UTF-8.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::unit::Time;
+use base::Time;
 
 /// The shortest time between two lines of one kind.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ impl<K: Ord> RateLimiter<K> {
 #[cfg(test)]
 mod tests {
     use super::RateLimiter;
-    use crate::unit::Time;
+    use base::Time;
     use std::time::Duration;
 
     #[test]

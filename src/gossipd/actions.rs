@@ -4,14 +4,14 @@ use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::event_loop::{Connection, EventLoop, Reloaded, map_for_socket, now};
-use super::logger::timestamp;
-use super::signals::Signal;
-use super::sockets::Stream;
-use super::{address, files};
-use crate::gossip::node::{Action, ConnectionId, Event};
-use crate::gossip::rpc::Level;
-use crate::logging::reason;
+use crate::event_loop::{Connection, EventLoop, Reloaded, map_for_socket, now};
+use crate::logger::timestamp;
+use crate::signals::Signal;
+use crate::sockets::Stream;
+use crate::{address, files};
+use base::logging::reason;
+use gossip::node::{Action, ConnectionId, Event};
+use gossip::rpc::Level;
 
 /// The timeout of a graceful leave after a signal; Serf's value.
 const GRACEFUL_LEAVE_TIMEOUT: Duration = Duration::from_secs(3);

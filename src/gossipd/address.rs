@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, ToSocketAdd
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 
-use crate::gossip::node::{self, Network};
-use crate::logging::reason;
-use crate::sys::address::{addresses, source};
+use base::logging::reason;
+use gossip::node::{self, Network};
+use sys::address::{addresses, source};
 
 /// Serf's default port.
 pub const DEFAULT_PORT: u16 = 7946;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-use crate::gossip::Name;
-use crate::gossip::rpc::EventFilter;
-use crate::gossip::serf::{Event, Member};
-use crate::gossip::wire::tags::Tags;
+use gossip::Name;
+use gossip::rpc::EventFilter;
+use gossip::serf::{Event, Member};
+use gossip::wire::tags::Tags;
 
 /// Only the last this many bytes of a script's output are kept.
 const MAX_OUTPUT_BYTES: usize = 8 << 10;
@@ -295,11 +295,11 @@ mod tests {
     use std::time::Duration;
 
     use super::{LocalNode, Script, Scripts};
-    use crate::gossip::serf::{Event, Member, MemberEventKind};
-    use crate::gossip::swim::Record;
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::tags;
-    use crate::unit::Time;
+    use base::Time;
+    use gossip::serf::{Event, Member, MemberEventKind};
+    use gossip::swim::Record;
+    use gossip::wire::message::Addr;
+    use gossip::wire::tags;
 
     fn own() -> LocalNode {
         let tags = [("role", "web"), ("data-center", "east")].map(|(tag, value)| (tag.into(), value.into()));

@@ -8,22 +8,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::event_handlers::{LocalNode, Scripts};
-use super::files::Snapshot;
-use super::kernel_rng::KernelRng;
-use super::logger::Logger;
-use super::resolver::Resolver;
-use super::signals::Signals;
-use super::sockets::{RpcListener, Stream, next_unreachable};
+use crate::event_handlers::{LocalNode, Scripts};
+use crate::files::Snapshot;
+use crate::kernel_rng::KernelRng;
+use crate::logger::Logger;
+use crate::resolver::Resolver;
+use crate::signals::Signals;
+use crate::sockets::{RpcListener, Stream, next_unreachable};
+use base::Time;
+use base::logging::reason;
+use gossip::node::{ConnectionId, Event, Node};
+use gossip::rpc::Level;
+use gossip::wire::tags::Tags;
 use nix::errno::Errno;
-
-use crate::gossip::node::{ConnectionId, Event, Node};
-use crate::gossip::rpc::Level;
-use crate::gossip::wire::tags::Tags;
-use crate::logging::reason;
-use crate::sys::clock::boottime;
-use crate::sys::poll::Wait;
-use crate::unit::Time;
+use sys::clock::boottime;
+use sys::poll::Wait;
 
 /// Maximum number of datagrams or connections that are accepted in a row.
 const MAX_BATCH: usize = 64;
@@ -49,7 +48,7 @@ pub struct Reloaded {
     /// The node's tags; `None` if a tags file holds them.
     pub tags: Option<Tags>,
     /// The event handlers.
-    pub scripts: Vec<super::event_handlers::Script>,
+    pub scripts: Vec<crate::event_handlers::Script>,
 }
 
 /// Converts an address for the socket: an IPv6 socket that also serves IPv4 (`v6`) needs IPv4 addresses mapped to IPv6.

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-use crate::gossip::Name;
-use crate::gossip::serf::SnapshotWrite;
-use crate::gossip::wire::tags::Tags;
-use crate::text;
+use base::text;
+use gossip::Name;
+use gossip::serf::SnapshotWrite;
+use gossip::wire::tags::Tags;
 
 /// Size limit of a file. The state of 10,000 members takes 3 MB.
 const MAX_FILE_BYTES: u64 = 64 << 20;
@@ -144,7 +144,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::{Snapshot, keyring, keys, read, replace};
-    use crate::gossip::serf::SnapshotWrite;
+    use gossip::serf::SnapshotWrite;
     use zeroize::Zeroizing;
 
     fn directory(name: &str) -> std::path::PathBuf {

@@ -1,6 +1,6 @@
 //! Random numbers from the kernel.
 
-use crate::rng::Rng;
+use base::rng::Rng;
 
 /// Number of random bytes that are read from the kernel at once.
 const BUFFER_BYTES: usize = 256;
@@ -43,7 +43,7 @@ impl Rng for KernelRng {
 #[cfg(test)]
 mod tests {
     use super::KernelRng;
-    use crate::rng::Rng;
+    use base::rng::Rng;
 
     #[test]
     fn no_number_comes_twice() {

@@ -6,9 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::gossip::rpc::{Level, Line};
-use crate::sys::clock;
-use crate::text::printable;
+use base::text::printable;
+use gossip::rpc::{Level, Line};
+use sys::clock;
 
 /// Size limit of a line: `PIPE_BUF`, which a writable pipe takes without blocking.
 const MAX_LINE_BYTES: usize = 4096;
@@ -68,7 +68,7 @@ pub fn timestamp() -> String {
 #[cfg(test)]
 mod tests {
     use super::Logger;
-    use crate::gossip::rpc::Level;
+    use gossip::rpc::Level;
 
     #[test]
     fn a_line_has_the_format_of_serf_and_no_control_characters() {

@@ -1,7 +1,7 @@
 //! The texts of `-help` and of the man page, built from the table of settings.
 
-use super::settings::{SETTINGS, Setting, ValueKind};
-use crate::render::roff::Roff;
+use crate::settings::{SETTINGS, Setting, ValueKind};
+use base::render::roff::Roff;
 
 /// Options that are not in the table of settings, and a special value of `-retry-join`.
 const EXTRA_OPTIONS: [(&str, &str); 3] = [
@@ -68,8 +68,8 @@ pub fn help() -> String {
 }
 
 /// The text of `-version`.
-pub fn version() -> String {
-    format!("gossipd {} ({})\nAgent Protocol: 5 (Understands back to: 2)\n", env!("CARGO_PKG_VERSION"), env!("BUILD"))
+pub fn version(build: &str) -> String {
+    format!("gossipd {} ({})\nAgent Protocol: 5 (Understands back to: 2)\n", env!("CARGO_PKG_VERSION"), build)
 }
 
 /// The man page as roff.
@@ -139,7 +139,7 @@ fn description_with_key(key: &Setting) -> String {
 mod tests {
     use super::{help, page};
     use crate::golden::assert_golden;
-    use crate::gossipd::settings::SETTINGS;
+    use crate::settings::SETTINGS;
 
     #[test]
     fn help_is_as_it_was() {

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::settings::{SETTINGS, Setting, Settings, ValueKind};
-use super::{files, manual};
-use crate::logging::reason;
-use crate::unit::drop_in::{self, DropIn};
+use crate::settings::{SETTINGS, Setting, Settings, ValueKind};
+use crate::{files, manual};
+use base::drop_in::{self, DropIn};
+use base::logging::reason;
 
 /// Size limit of a configuration file.
 const MAX_CONFIG_BYTES: u64 = 1 << 20;
@@ -22,6 +22,8 @@ const MAX_CONFIG_BYTES: u64 = 1 << 20;
 /// The action that the arguments request.
 #[derive(Debug)]
 pub enum Invocation {
+    /// Print the version, and exit.
+    Version,
     /// Run with these settings.
     Run(Box<Settings>),
     /// Print this text, and exit.
@@ -61,7 +63,7 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
         match name {
             "help" | "h" => return Ok(Invocation::Print(manual::help())),
             "man" => return Ok(Invocation::Print(manual::page())),
-            "version" => return Ok(Invocation::Print(manual::version())),
+            "version" => return Ok(Invocation::Version),
             _ => {}
         }
         let key = SETTINGS.iter().find(|key| !key.flag.is_empty() && key.flag == name);
@@ -188,14 +190,15 @@ mod tests {
     use std::ffi::OsString;
 
     use super::{Invocation, OptionsError, keys, parse};
-    use crate::gossip::rpc::Level;
-    use crate::gossip::swim;
-    use crate::gossipd::settings::Settings;
+    use crate::settings::Settings;
+    use gossip::rpc::Level;
+    use gossip::swim;
 
     fn parse_line(text: &str) -> Result<Settings, OptionsError> {
         match parse(text.split_whitespace().map(OsString::from))? {
             Invocation::Run(settings) => Ok(*settings),
             Invocation::Print(text) => panic!("{text}"),
+            Invocation::Version => panic!("the version"),
         }
     }
 

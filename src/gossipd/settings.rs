@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use zeroize::Zeroizing;
 
-use crate::gossip::rpc::Level;
-use crate::gossip::swim::{self, Profile};
-use crate::gossip::wire::message::Addr;
-use crate::gossip::{Name, serf};
+use gossip::rpc::Level;
+use gossip::swim::{self, Profile};
+use gossip::wire::message::Addr;
+use gossip::{Name, serf};
 
 /// All settings.
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 
-use crate::sys::fragmentation;
+use sys::fragmentation;
 
 /// The size of the UDP receive buffer, if the kernel allows it; memberlist's value.
 const RECEIVE_BUFFER_BYTES: usize = 2 << 20;

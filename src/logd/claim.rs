@@ -9,8 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::logs::start_index::{self, INDEX_FILE, LINE_BYTES, STARTS_PER_UNIT, Start};
-use crate::sys::{process, safe_directory};
+use sys::{process, safe_directory};
+use units::logs::start_index::{self, INDEX_FILE, LINE_BYTES, STARTS_PER_UNIT, Start};
 
 /// How long a check that the files are still ours is valid.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

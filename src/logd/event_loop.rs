@@ -12,19 +12,19 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{AccessFlags, access, read};
 
-use super::claim::{Choice, Claim};
-use super::file::{FileEvent, LogFile, Retention};
-use super::layout::OWN_NAME;
-use super::line::{Item, LineSplitter, MAX_LINE_BYTES};
-use super::stage::{Slot, Stage, UnfinishedTurn, newline};
-use super::stdout_writer::{FLUSH_TIMEOUT, HAND_OVER_FLUSH_TIMEOUT, InFile, StdoutWriter};
-use super::{log_to_stderr, syslog};
-use crate::logging::reason;
-use crate::logs::line::{self, Line};
-use crate::logs::output::INIT;
-use crate::logs::process_notice::ProcessNotice;
-use crate::logs::start_index::Start;
-use crate::sys::{clock, descriptor, memory, safe_directory};
+use crate::claim::{Choice, Claim};
+use crate::file::{FileEvent, LogFile, Retention};
+use crate::layout::OWN_NAME;
+use crate::line::{Item, LineSplitter, MAX_LINE_BYTES};
+use crate::stage::{Slot, Stage, UnfinishedTurn, newline};
+use crate::stdout_writer::{FLUSH_TIMEOUT, HAND_OVER_FLUSH_TIMEOUT, InFile, StdoutWriter};
+use crate::{log_to_stderr, syslog};
+use base::logging::reason;
+use sys::{clock, descriptor, memory, safe_directory};
+use units::logs::line::{self, Line};
+use units::logs::output::INIT;
+use units::logs::process_notice::ProcessNotice;
+use units::logs::start_index::Start;
 
 /// If a turn has read fewer bytes than this, logd waits for more. It is a sixteenth of the size of a pipe, so that no
 /// unit has to wait for space in its pipe.
@@ -556,10 +556,10 @@ mod tests {
     use std::path::Path;
 
     use super::{Logd, MAX_LINE_BYTES};
-    use crate::logd::file::{FileState, LogFile, Retention};
-    use crate::logd::stage::Stage;
-    use crate::logs::line::stamp;
-    use crate::sys::{descriptor, memory};
+    use crate::file::{FileState, LogFile, Retention};
+    use crate::stage::Stage;
+    use sys::{descriptor, memory};
+    use units::logs::line::stamp;
 
     /// The contents of the log file after a logd was killed and the next one has run. The first one had written
     /// `written` bytes of its turn; `None`: it had not recorded a mark yet.

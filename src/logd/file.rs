@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::claim::{create_directory, is_same_file};
-use crate::logs::start_index::{self, HEAD_BYTES, Start};
-use crate::unit::Log;
+use crate::claim::{create_directory, is_same_file};
+use units::logs::start_index::{self, HEAD_BYTES, Start};
+use units::unit::Log;
 
 /// How long logd waits before it tries to write a file again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -106,18 +106,16 @@ impl LogFile {
         match (self.write(text, now, mark), self.write_failure.take()) {
             (Ok(()), None) => {
                 let cause = self.rotation_failure.as_mut()?.cause.take()?;
-                Some(FileEvent::Unrotatable(crate::sys::safe_directory::display_path(&self.path), cause))
+                Some(FileEvent::Unrotatable(sys::safe_directory::display_path(&self.path), cause))
             }
             (Ok(()), Some(write_failure)) => {
-                Some(FileEvent::Recovered(crate::sys::safe_directory::display_path(&self.path), write_failure.lost))
+                Some(FileEvent::Recovered(sys::safe_directory::display_path(&self.path), write_failure.lost))
             }
             (Err((error, kept)), before) => {
                 self.open = None;
                 let lost = before.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
                 self.write_failure = Some(WriteFailure { lost, retry_at: now + RETRY_DELAY });
-                before
-                    .is_none()
-                    .then(|| FileEvent::Unwritable(crate::sys::safe_directory::display_path(&self.path), error))
+                before.is_none().then(|| FileEvent::Unwritable(sys::safe_directory::display_path(&self.path), error))
             }
         }
     }

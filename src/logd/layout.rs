@@ -1,9 +1,9 @@
 //! Decides how the lines of each source are shown, and on which stream.
 
-use super::syslog;
-use crate::logs::line::{self, Line};
-use crate::logs::output::{self, INIT, Output};
-use crate::unit::JOBD;
+use crate::syslog;
+use units::logs::line::{self, Line};
+use units::logs::output::{self, INIT, Output};
+use units::unit::JOBD;
 
 /// The name of logd's own lines.
 pub const OWN_NAME: &str = "logd";

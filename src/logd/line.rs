@@ -1,6 +1,6 @@
 //! Splits the bytes of a pipe into lines, and cuts a line that is too long into pieces.
 
-use crate::logs::line::{Line, PROCESS_MARKER};
+use units::logs::line::{Line, PROCESS_MARKER};
 
 /// The maximum length of a line, in bytes; a longer one is split. This is the capacity of a pipe, so one read makes at
 /// most two pieces.

@@ -12,9 +12,9 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use super::file::FileState;
-use super::line::MAX_LINE_BYTES;
-use crate::sys::{Errno, memory};
+use crate::file::FileState;
+use crate::line::MAX_LINE_BYTES;
+use sys::{Errno, memory};
 
 /// The number of slots. Lines of pipes without a slot may be lost if logd is killed.
 const SLOT_COUNT: u64 = 1024;
@@ -292,7 +292,7 @@ mod tests {
     use std::io::{Write, pipe};
 
     use super::*;
-    use crate::unit::parser::MAX_UNITS;
+    use units::unit::parser::MAX_UNITS;
 
     fn twice() -> (Stage, Stage) {
         let file = memory::file(c"test").expect("memory");

@@ -13,9 +13,9 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::event_loop::now;
-use super::layout::{Layout, Stream};
-use crate::logs::line::Line;
+use crate::event_loop::now;
+use crate::layout::{Layout, Stream};
+use units::logs::line::Line;
 
 /// The capacity of the queue in bytes, with `LINE_OVERHEAD_BYTES` for each line. Further lines are dropped.
 const QUEUE_BYTES: usize = 1 << 20;

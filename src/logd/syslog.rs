@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 
-pub use crate::logs::syslog::NAME;
-use crate::logs::syslog::format;
-pub use crate::sys::dev_log::is_socket;
-use crate::sys::{dev_log, process};
+pub use sys::dev_log::is_socket;
+use sys::{dev_log, process};
+pub use units::logs::syslog::NAME;
+use units::logs::syslog::format;
 
 /// The maximum length of a message. A longer one is truncated.
 const MAX_MESSAGE_BYTES: usize = 8192;

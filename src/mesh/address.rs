@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
-use super::identity::NodeId;
-use super::ula;
+use crate::identity::NodeId;
+use crate::ula;
 
 /// The IPv4 network of the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub fn next(id: &NodeId, subnet: Subnet, attempt: u32, taken: &BTreeSet<Ipv4Addr
 #[cfg(test)]
 mod tests {
     use super::{Subnet, address, next};
-    use crate::mesh::identity::Identity;
+    use crate::identity::Identity;
 
     #[test]
     fn subnets_are_read_strictly() {

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::endpoints::has_live_session;
-use super::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
+use crate::endpoints::has_live_session;
+use crate::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
 
 /// Applies `operations` to the state of a device.
 pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
@@ -126,9 +126,9 @@ pub fn restore_endpoints(before: &Observed, after: &Observed) -> Vec<Operation> 
 #[cfg(test)]
 mod tests {
     use super::{apply_operations, carry_over_handshakes, force_keepalives, needs_fresh_read, restore_endpoints};
-    use crate::mesh::endpoints::EndpointSelector;
-    use crate::mesh::keyring::Psk;
-    use crate::mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey, diff};
+    use crate::endpoints::EndpointSelector;
+    use crate::keyring::Psk;
+    use crate::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey, diff};
 
     const NOW: u64 = 1_800_000_000;
 

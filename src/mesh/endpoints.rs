@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::boot_id::BootTracker;
-use super::peers::{ObservedPeer, WgKey};
+use crate::boot_id::BootTracker;
+use crate::peers::{ObservedPeer, WgKey};
 
 /// A session is dead this many seconds after its last handshake (WireGuard's Reject-After-Time).
 pub const SESSION_TIMEOUT_SECS: u64 = 180;
@@ -257,8 +257,8 @@ mod tests {
         ATTEMPT_SECS, Announced, EndpointSelector, MAX_FAST_ATTEMPTS, ObservedPeer, SESSION_TIMEOUT_SECS,
         SLOW_ATTEMPT_SECS,
     };
-    use crate::mesh::keyring::Psk;
-    use crate::mesh::peers::WgKey;
+    use crate::keyring::Psk;
+    use crate::peers::WgKey;
     use std::net::SocketAddr;
 
     const NOW: u64 = 1_800_000_000;

@@ -10,8 +10,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::identity::NodeId;
-use super::peers::WgKey;
+use crate::identity::NodeId;
+use crate::peers::WgKey;
 
 /// Maximum number of expelled identities: each member is compared with all of them.
 pub const MAX_ENTRIES: usize = 1000;
@@ -156,7 +156,7 @@ impl Expelled {
 #[cfg(test)]
 mod tests {
     use super::{Expelled, Expulsion, MAX_ENTRIES};
-    use crate::mesh::Identity;
+    use crate::Identity;
 
     fn one(seed: u16) -> Expulsion {
         let [high, low] = seed.to_be_bytes();
@@ -190,7 +190,7 @@ mod tests {
         let mut all = Expelled::default();
         let other = one(0);
         for at in 0..MAX_ENTRIES {
-            let id = crate::mesh::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));
+            let id = crate::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }
         assert!(all.is_full() && !all.add(other));

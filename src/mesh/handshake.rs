@@ -9,8 +9,8 @@ use chacha20poly1305::{ChaCha20Poly1305, KeyInit as _, Nonce, Tag};
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use super::keyring::Psk;
-use super::peers::WgKey;
+use crate::keyring::Psk;
+use crate::peers::WgKey;
 
 const CONSTRUCTION: &[u8] = b"Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s";
 const IDENTIFIER: &[u8] = b"WireGuard v1 zx2c4 Jason@zx2c4.com";
@@ -148,7 +148,7 @@ fn encrypt(key: &Hash, hash: &[u8], text: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{Handshake, KERNEL_TAI64_OFFSET, RESPONSE_BYTES};
-    use crate::mesh::{Psk, WgKey};
+    use crate::{Psk, WgKey};
 
     /// `tests/mesh/endpoints.rs` checks that real devices answer, and with which preshared key.
     #[test]

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use super::peers::WgKey;
+use crate::peers::WgKey;
 
 /// The label that is hashed before the seed to derive the WireGuard key, as in ClusterOS.
 const WIREGUARD_LABEL: &[u8] = b"wireguard-key-derivation";
@@ -258,7 +258,7 @@ fn reason(error: &serde_json::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::{Identity, IdentityError, NodeId};
-    use crate::mesh::address::{Subnet, address};
+    use crate::address::{Subnet, address};
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
 

@@ -11,7 +11,7 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use super::record::Record;
+use crate::record::Record;
 
 /// Maximum number of keys of a node: the current one, the next one, the last one, and a spare.
 pub const MAX_KEYS: usize = 4;
@@ -217,8 +217,8 @@ impl std::error::Error for NotAFingerprint {}
 #[cfg(test)]
 mod tests {
     use super::{Fingerprint, Keyring, MAX_KEYS, Psk};
-    use crate::mesh::address::{Subnet, address};
-    use crate::mesh::{Identity, Record};
+    use crate::address::{Subnet, address};
+    use crate::{Identity, Record};
 
     fn ring(keys: &[u8]) -> Keyring {
         let keys: Vec<[u8; 32]> = keys.iter().map(|n| [*n; 32]).collect();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::address::Subnet;
+use crate::address::Subnet;
 
 /// An address or route of the host that does not belong to the mesh's interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ pub fn overlap(mesh: Subnet, host_networks: &[HostNetwork]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::{HostNetwork, Overlap, can_continue, overlap};
-    use crate::mesh::address::Subnet;
+    use crate::address::Subnet;
 
     fn address(text: &str, link: &str) -> HostNetwork {
         let (address, length) = text.split_once('/').unwrap();

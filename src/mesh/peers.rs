@@ -11,8 +11,8 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::endpoints::{EndpointSelector, has_live_session};
-use super::keyring::Psk;
+use crate::endpoints::{EndpointSelector, has_live_session};
+use crate::keyring::Psk;
 
 /// Seconds between keepalives through NAT: most routers drop a mapping after 30.
 pub const NAT_KEEPALIVE_SECS: u16 = 25;
@@ -267,7 +267,7 @@ mod tests {
         EndpointSelector, IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, NotAKey, Observed, ObservedPeer, Operation,
         PeerSpec, Psk, WgKey, diff, network,
     };
-    use crate::mesh::endpoints::{ATTEMPT_SECS, Announced};
+    use crate::endpoints::{ATTEMPT_SECS, Announced};
     use std::net::{IpAddr, SocketAddr};
 
     const NOW: u64 = 1_800_000_000;

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-use super::identity::{Identity, NodeId};
-use super::keyring::{self, Fingerprint, Keyring, format_fingerprints};
-use super::peers::WgKey;
+use crate::identity::{Identity, NodeId};
+use crate::keyring::{self, Fingerprint, Keyring, format_fingerprints};
+use crate::peers::WgKey;
 
 /// The version of the tags and of the signed bytes. A record of another version is refused.
 pub const VERSION: &str = "1";
@@ -313,9 +313,9 @@ fn shorten(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{Record, RecordError, TAGS, Tags, encoded_size, fits};
-    use crate::mesh::address::{Subnet, address};
-    use crate::mesh::identity::Identity;
-    use crate::mesh::keyring::Keyring;
+    use crate::address::{Subnet, address};
+    use crate::identity::Identity;
+    use crate::keyring::Keyring;
 
     fn keyring(n: u8) -> Keyring {
         Keyring::new([&[n; 32][..]])

@@ -11,8 +11,8 @@ use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use super::identity::Identity;
-use super::peers::WgKey;
+use crate::identity::Identity;
+use crate::peers::WgKey;
 
 const LABEL: &[u8] = b"clusteros-init sealed message 1";
 const PAIR_LABEL: &[u8] = b"clusteros-init pair key 1";
@@ -91,7 +91,7 @@ fn cipher(own: &Identity, other: WgKey, salt: &[u8; 32], [from, to]: [WgKey; 2])
 #[cfg(test)]
 mod tests {
     use super::{open, seal};
-    use crate::mesh::{Identity, WgKey};
+    use crate::{Identity, WgKey};
 
     #[test]
     fn one_node_alone_reads_it_and_knows_its_sender() {

@@ -1,6 +1,7 @@
 //! Serializes node ids, subnets, public keys and fingerprints as their display strings, and parses them back.
 
 /// Implements `Serialize` by `Display`, and `Deserialize` by `FromStr`.
+#[macro_export]
 macro_rules! serde_as_text {
     ($($type:ty),+) => {$(
         impl serde::Serialize for $type {
@@ -16,6 +17,5 @@ macro_rules! serde_as_text {
         }
     )+};
 }
-pub(crate) use serde_as_text;
 
-serde_as_text!(super::NodeId, super::Subnet, super::WgKey, super::keyring::Fingerprint);
+serde_as_text!(crate::NodeId, crate::Subnet, crate::WgKey, crate::keyring::Fingerprint);

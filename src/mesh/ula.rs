@@ -5,8 +5,8 @@ use std::net::Ipv6Addr;
 
 use sha2::{Digest, Sha256};
 
-use super::address::Subnet;
-use super::identity::NodeId;
+use crate::address::Subnet;
+use crate::identity::NodeId;
 
 /// The length of the mesh's IPv6 network in bits.
 pub const PREFIX_LENGTH: u8 = 64;
@@ -47,8 +47,8 @@ fn hash64(label: &str, text: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{address, contains, network};
-    use crate::mesh::address::Subnet;
-    use crate::mesh::identity::Identity;
+    use crate::address::Subnet;
+    use crate::identity::Identity;
     use std::collections::BTreeSet;
 
     #[test]

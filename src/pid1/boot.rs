@@ -13,10 +13,10 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::{AccessFlags, access, sethostname};
 
-use crate::boot::facts::{EXISTENCE_CHECKS, MOUNT_CHECKS, WRITABLE_CHECKS, mount_points};
-use crate::boot::kernel_modules::{Index, ModuleSpec, wanted};
-use crate::boot::{BootAction, BootStep, Facts, MountFlag, Severity, plan};
-use crate::sys::{Errno, kernel_files, kernel_module, loopback};
+use sys::{Errno, kernel_files, kernel_module, loopback};
+use units::boot::facts::{EXISTENCE_CHECKS, MOUNT_CHECKS, WRITABLE_CHECKS, mount_points};
+use units::boot::kernel_modules::{Index, ModuleSpec, wanted};
+use units::boot::{BootAction, BootStep, Facts, MountFlag, Severity, plan};
 
 /// The list of modules to load, one a line.
 const MODULES_FILE: &str = "/etc/cluster-os/modules";
@@ -222,9 +222,9 @@ mod tests {
     use nix::unistd::{Uid, chdir, chroot, gethostname};
 
     use super::{MOUNTINFO, Modules, facts, perform, run};
-    use crate::boot::facts::mount_points;
-    use crate::boot::kernel_modules::ModuleSpec;
-    use crate::boot::{BootAction, BootStep, Severity};
+    use units::boot::facts::mount_points;
+    use units::boot::kernel_modules::ModuleSpec;
+    use units::boot::{BootAction, BootStep, Severity};
 
     /// Runs `test` in an empty root directory, with its own mount, host name and network namespaces. They belong to a
     /// thread, and end with it. Returns `None` without root.
@@ -254,7 +254,7 @@ mod tests {
     fn a_machine_boots_from_nothing_and_a_second_time_changes_nothing() {
         in_an_empty_root("machine", || {
             fs::create_dir("/var").expect("made");
-            let mut steps = crate::boot::plan(&facts(true).0);
+            let mut steps = units::boot::plan(&facts(true).0);
             let hostname =
                 BootStep { severity: Severity::Should, action: BootAction::Hostname("node7".into()), consequence: "" };
             steps.push(hostname);
@@ -282,7 +282,7 @@ mod tests {
     fn a_container_that_lacks_everything_gets_what_can_be_had() {
         in_an_empty_root("container", || {
             fs::create_dir("/dev").expect("made");
-            assert!(crate::boot::plan(&facts(false).0).iter().all(|step| step.severity == Severity::May));
+            assert!(units::boot::plan(&facts(false).0).iter().all(|step| step.severity == Severity::May));
             let (_, mounts) = run(false);
             assert_eq!(mounts, None);
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));

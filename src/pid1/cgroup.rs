@@ -8,17 +8,16 @@ use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::boot::cgroup::{INIT_SCOPE, Reason, UNIT_SUFFIX, controllers, members};
-use crate::control::Usage;
-use crate::control::resource_usage::{entry, number};
-use crate::sys::cgroup::Membership;
-use crate::sys::{kernel_files, process, signal};
-use crate::unit::cgroup::{Knob, UnenforcedLimits, unenforced_limits};
-use crate::unit::messages::errno_text;
-use crate::unit::{Errno, Kill, Role, Table, Unit};
-
-use super::cgroup_delegation::{Delegation, write_control};
-use super::logger;
+use crate::cgroup_delegation::{Delegation, write_control};
+use crate::logger;
+use sys::cgroup::Membership;
+use sys::{kernel_files, process, signal};
+use units::boot::cgroup::{INIT_SCOPE, Reason, UNIT_SUFFIX, controllers, members};
+use units::control::Usage;
+use units::control::resource_usage::{entry, number};
+use units::unit::cgroup::{Knob, UnenforcedLimits, unenforced_limits};
+use units::unit::messages::errno_text;
+use units::unit::{Errno, Kill, Role, Table, Unit};
 
 /// The maximum depth of cgroups searched below a unit's cgroup. The kernel has no limit, but units do not nest deeper.
 const MAX_DEPTH: usize = 16;

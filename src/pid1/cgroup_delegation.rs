@@ -11,13 +11,12 @@ use std::time::Duration;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
-use crate::boot::cgroup::{Facts, INIT_SCOPE, MOUNT_POINT, Reason, Verdict, controllers, members, verdict};
-use crate::boot::proc_stat::ProcStat;
-use crate::sys::poll::Wait;
-use crate::sys::{Errno, kernel_files, process};
-
-use super::boot::{MOUNTINFO, is_mounted};
-use super::table_files::retry_once;
+use crate::boot::{MOUNTINFO, is_mounted};
+use crate::table_files::retry_once;
+use sys::poll::Wait;
+use sys::{Errno, kernel_files, process};
+use units::boot::cgroup::{Facts, INIT_SCOPE, MOUNT_POINT, Reason, Verdict, controllers, members, verdict};
+use units::boot::proc_stat::ProcStat;
 
 /// How often a refused controller is tried again, and the pause before each attempt. A process that is in the root only
 /// for a moment (`docker exec`) is gone within milliseconds.

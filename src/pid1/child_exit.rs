@@ -5,15 +5,15 @@ use std::os::fd::OwnedFd;
 
 use nix::libc;
 
-use crate::control::CompatInit;
-use crate::control::init_compat::LogEvent;
-use crate::sys::{Errno, process, signal};
-use crate::unit::{Event, ExitReason, Pid, Role, Signal, UnitId};
-
-use super::event_loop::{Node, time};
-use super::process_table::Process;
-use super::unit_members::Orphans;
-use super::{fault_injection, unit_members};
+use crate::event_loop::{Node, time};
+use crate::fault_injection;
+use crate::process_table::Process;
+use crate::unit_members::{self, Orphans};
+use base::signal::Signal;
+use sys::{Errno, process, signal};
+use units::control::CompatInit;
+use units::control::init_compat::LogEvent;
+use units::unit::{Event, ExitReason, Pid, Role, UnitId};
 
 /// The maximum number of children reaped in one turn, before signals are read again.
 const MAX_EXITS_PER_TURN: usize = 512;

@@ -4,20 +4,19 @@ use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::Ordering;
 
-use crate::sys::exec_attributes::Failure;
-use crate::sys::log_pipe::LogPipe;
-use crate::sys::snapshot_memfd::SpawnRecord;
-use crate::sys::spawn::{Spawned, StartReports};
-use crate::sys::{Errno, own_limits, received_fds};
-use crate::unit::attributes::DeniedAttribute;
-use crate::unit::{self, Event, Pid, Ready, Role, SpawnError, UnitId, finish, messages, stop_env};
-
-use super::event_loop::{Node, time};
-use super::process_table::Process;
-use super::ready_fd::ReadyFd;
-use super::spawn::StartSettings;
-use super::unit_members::mark;
-use super::{fault_injection, fd_limit, logger};
+use crate::event_loop::{Node, time};
+use crate::process_table::Process;
+use crate::ready_fd::ReadyFd;
+use crate::spawn::StartSettings;
+use crate::unit_members::mark;
+use crate::{fault_injection, fd_limit, logger};
+use sys::exec_attributes::Failure;
+use sys::log_pipe::LogPipe;
+use sys::snapshot_memfd::SpawnRecord;
+use sys::spawn::{Spawned, StartReports};
+use sys::{Errno, own_limits, received_fds};
+use units::unit::attributes::DeniedAttribute;
+use units::unit::{self, Event, Pid, Ready, Role, SpawnError, UnitId, finish, messages, stop_env};
 
 /// The maximum number of different warnings about limits that units were not granted. Each is logged once, further ones
 /// are not logged.

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use crate::unit::{Table, When};
-
-use super::detect_container::Platform;
-use super::spawn::{self, SpawnContext};
+use crate::detect_container::Platform;
+use crate::spawn::{self, SpawnContext};
+use units::unit::{Table, When};
 
 /// The units to skip, each with the reason why its `when` does not hold. May block on a disk.
 pub fn skips(table: &Table, context: &SpawnContext, platform: Platform) -> BTreeMap<String, String> {

@@ -2,8 +2,8 @@
 
 use std::env;
 
-use crate::sys::{early_start, power, process};
-use crate::unit::named_enum::named;
+use sys::{early_start, power, process};
+use units::unit::named_enum::named;
 
 named! {
     /// The environment in which PID 1 runs. It decides how the node shuts down, and what some signals mean.

@@ -4,33 +4,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use crate::control::{Mode, Reload, WrapOptions, status};
-use crate::sys::poll::Wait;
-use crate::sys::signal::Signals;
-use crate::sys::spawn::Spawned;
-use crate::sys::{self, Errno, clock, memory};
-use crate::text;
-use crate::unit::{
-    self, Action, Event, Goal, Level, Machine, Options, Pid, Signal, SignalScope, Table, Target, Time, UnitId, Verdict,
+use crate::cgroup::Cgroups;
+use crate::detect_container::Platform;
+use crate::fd_limit;
+use crate::log_pipes::LogPipes;
+use crate::log_throttle::LogThrottle;
+use crate::manager_notify::{Announced, Manager};
+use crate::notify_sockets::NotifySockets;
+use crate::process_table::{Process, Processes};
+use crate::reaping::{self, Reaping};
+use crate::reexec::Reexec;
+use crate::runtime_directory::RuntimeDirectory;
+use crate::spawn::SpawnContext;
+use crate::status::StatusWriter;
+use crate::sweep::{self, Sweep};
+use crate::table_files::TableFiles;
+use crate::table_reader::Reader;
+use crate::unit_members::{self, Orphans};
+use base::signal::Signal;
+use base::{Time, text};
+use sys::poll::Wait;
+use sys::signal::Signals;
+use sys::spawn::Spawned;
+use sys::{Errno, clock, memory};
+use units::control::{Mode, Reload, WrapOptions, status};
+use units::unit::{
+    self, Action, Event, Goal, Level, Machine, Options, Pid, SignalScope, Table, Target, UnitId, Verdict,
 };
-
-use super::cgroup::Cgroups;
-use super::detect_container::Platform;
-use super::log_pipes::LogPipes;
-use super::log_throttle::LogThrottle;
-use super::manager_notify::{Announced, Manager};
-use super::notify_sockets::NotifySockets;
-use super::process_table::{Process, Processes};
-use super::reaping::{self, Reaping};
-use super::reexec::Reexec;
-use super::runtime_directory::RuntimeDirectory;
-use super::spawn::SpawnContext;
-use super::status::StatusWriter;
-use super::sweep::Sweep;
-use super::table_files::TableFiles;
-use super::table_reader::Reader;
-use super::unit_members::Orphans;
-use super::{fd_limit, sweep, unit_members};
 
 /// PID 1: the state machine of the units, and the resources with which its actions are performed.
 pub struct Node {

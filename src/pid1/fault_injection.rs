@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::sys::reexec::{Fault, fault};
-use crate::unit::signal::RTMAX;
+use base::signal::RTMAX;
+use sys::reexec::{Fault, fault};
 
 /// A point in the event loop at which a fault can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Raises the limit of open files of PID 1 for many units. Processes of units get the limit that PID 1 was
 //! started with.
 
-use crate::sys::{Errno, descriptor, own_limits};
-use crate::unit::Unit;
-
-use super::detect_container::Platform;
+use crate::detect_container::Platform;
+use sys::{Errno, descriptor, own_limits};
+use units::unit::Unit;
 
 /// The maximum number of descriptors that PID 1 holds for a unit: both ends of its log pipe, its notify socket, the
 /// socket for its readiness, and two each for its main process and for another command.

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::boot::facts::unescape;
-use crate::sys::power::{self, RebootMode};
-use crate::sys::{kernel_files, process};
-use crate::unit::{Goal, Verdict};
-
-use super::detect_container::{self, Platform};
+use crate::detect_container::{self, Platform};
+use sys::power::{self, RebootMode};
+use sys::{kernel_files, process};
+use units::boot::facts::unescape;
+use units::unit::{Goal, Verdict};
 
 /// If the sync makes no progress for this long, the shutdown continues without it. An unmount gets a quarter of this
 /// time, halved after each one that hangs; the root file system gets a full quarter again.

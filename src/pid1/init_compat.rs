@@ -3,16 +3,16 @@
 
 use nix::libc::{SIGSTOP, SIGTERM};
 
-use crate::control::init_compat::{CompatInit, LogEvent};
-use crate::control::{Mode, Recipient};
-use crate::sys::exec_attributes::Failure;
-use crate::sys::signal::SignalState;
-use crate::sys::spawn::{Group, Program};
-use crate::sys::{Errno, process, signal, terminal};
-use crate::unit::{ExitReason, Role, Signal};
-
-use super::event_loop::Node;
-use super::logger;
+use crate::event_loop::Node;
+use crate::logger;
+use base::signal::Signal;
+use sys::exec_attributes::Failure;
+use sys::signal::{self, SignalState};
+use sys::spawn::{Group, Program};
+use sys::{Errno, process, terminal};
+use units::control::init_compat::{CompatInit, LogEvent};
+use units::control::{Mode, Recipient};
+use units::unit::{ExitReason, Role};
 
 impl Node {
     /// Logs `event` in the format of the replaced init, which logs only few events.

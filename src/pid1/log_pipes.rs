@@ -4,15 +4,14 @@
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use crate::logs::line::PROCESS_MARKER;
-use crate::logs::output::INIT as OWN_LOG_NAME;
-use crate::logs::process_notice::ProcessNotice;
-use crate::logs::syslog;
-use crate::sys::log_pipe::LogPipe;
-use crate::sys::{Errno, descriptor, dev_log, memory, own_limits, process};
-use crate::unit::{IdMap, Log, Role, Table, Unit, UnitId};
-
-use super::{fd_limit, logger, saved_state};
+use crate::{fd_limit, logger, saved_state};
+use sys::log_pipe::LogPipe;
+use sys::{Errno, descriptor, dev_log, memory, own_limits, process};
+use units::logs::line::PROCESS_MARKER;
+use units::logs::output::INIT as OWN_LOG_NAME;
+use units::logs::process_notice::ProcessNotice;
+use units::logs::syslog;
+use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
 
 /// The log pipe of a unit or of PID 1.
 struct Pipe {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::unit::Time;
+use base::Time;
 
 /// A signal is not logged again within this time.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use env_logger::Target;
 use log::LevelFilter;
 
-use crate::logs::line::Line;
-use crate::logs::output::{self, Output};
-use crate::sys::descriptor::{self, SharedFileKind};
+use sys::descriptor::{self, SharedFileKind};
+use units::logs::line::Line;
+use units::logs::output::{self, Output};
 
 /// The text of an error, as a clause.
-pub use crate::logging::reason as cause;
+pub use base::logging::reason as cause;
 
 /// The name in front of every line.
 pub const PROGRAM: &str = "clusteros-init";
@@ -35,7 +35,7 @@ static LOST_LINES: AtomicU32 = AtomicU32::new(0);
 /// level later.
 pub fn start(max: LevelFilter) {
     reopen();
-    crate::logging::init(PROGRAM, Target::Pipe(Box::new(LogWriter)), LevelFilter::Debug);
+    sys::logger::init(PROGRAM, Target::Pipe(Box::new(LogWriter)), LevelFilter::Debug);
     log::set_max_level(max);
 }
 

@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;
 
-use super::event_loop::{Node, time};
-use super::logger;
-use crate::sys::sd_notify;
-use crate::unit::Time;
+use crate::event_loop::{Node, time};
+use crate::logger;
+use base::Time;
+use sys::sd_notify;
 
 /// The pause before a message is sent again, if the manager's socket was full.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -6,11 +6,11 @@ use std::fs::{self, File};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use super::options;
-use super::table_files::{self, identity};
-use crate::control::status::{LOCK_FILE, RUNTIME_DIR};
-use crate::sys::lock::{Holder, holder};
-use crate::sys::process;
+use crate::options;
+use crate::table_files::{self, identity};
+use sys::lock::{Holder, holder};
+use sys::process;
+use units::control::status::{LOCK_FILE, RUNTIME_DIR};
 
 /// The ancestor of this process that already runs the unit table `file`, if there is one.
 pub fn ancestor_running(file: &Path) -> Option<i32> {

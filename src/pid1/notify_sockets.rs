@@ -5,14 +5,14 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::event_loop::Node;
-use super::logger;
-use super::process_table::Process;
-use super::saved_state::Socket;
-use crate::sys::received_fds::PeekedMessage;
-use crate::sys::socket::NotifySocket;
-use crate::sys::{kernel_files, process};
-use crate::unit::{Event, IdMap, Notice, NotifyFrom, Pid, Ready, Role, Table, Unit, UnitId, notify};
+use crate::event_loop::Node;
+use crate::logger;
+use crate::process_table::Process;
+use crate::saved_state::Socket;
+use sys::notify_socket::NotifySocket;
+use sys::received_fds::PeekedMessage;
+use sys::{kernel_files, process};
+use units::unit::{Event, IdMap, Notice, NotifyFrom, Pid, Ready, Role, Table, Unit, UnitId, notify};
 
 /// The maximum number of datagrams read from one socket in a turn, so that a unit that floods its socket does not delay
 /// others.

@@ -9,19 +9,19 @@ use std::vec::IntoIter;
 
 use log::LevelFilter;
 
-use crate::control::CompatInit;
-use crate::control::wrap_options::{self, Recipient, WrapOptions};
-use crate::unit::{Signal, duration};
-
-use super::detect_container::Platform;
-use super::sweep::ForeignChild;
+use crate::detect_container::Platform;
+use crate::sweep::ForeignChild;
+use base::duration;
+use base::signal::Signal;
+use units::control::CompatInit;
+use units::control::wrap_options::{self, Recipient, WrapOptions};
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Options {
     /// `--units FILE`: read this unit table instead of the default one.
     pub units: Option<PathBuf>,
-    /// `--mode`: overrides what [`super::detect_container::detect`] finds.
+    /// `--mode`: overrides what [`crate::detect_container::detect`] finds.
     pub platform: Option<Platform>,
     /// `--budget`: the maximum duration of a shutdown; `None` for the default.
     pub budget: Option<Duration>,
@@ -29,7 +29,7 @@ pub struct Options {
     pub command: Vec<OsString>,
     /// What to do.
     pub task: Task,
-    /// `--drill`: signals crash PID 1, see [`super::fault_injection`]. Debug builds only.
+    /// `--drill`: signals crash PID 1, see [`crate::fault_injection`]. Debug builds only.
     pub drill: bool,
     /// How to run the command without a unit table.
     pub wrap: WrapOptions,
@@ -74,11 +74,12 @@ pub fn peer() -> Option<CompatInit> {
     CompatInit::called(std::env::args_os().next()?.as_bytes())
 }
 
-/// The output of `--version`, and the descriptor for it. `docker info` accepts only tini's format from its
-/// `docker-init`; catatonit prints the same format. The version after `git.` must not contain dots.
-pub fn version(peer: Option<CompatInit>) -> (RawFd, &'static str) {
+/// The output of `--version`, which is `own` under our own name, and the descriptor for it. `docker info` accepts only
+/// tini's format from its `docker-init`; catatonit prints the same format. The version after `git.` must not contain
+/// dots.
+pub fn version(peer: Option<CompatInit>, own: &'static str) -> (RawFd, &'static str) {
     match peer {
-        None => (1, concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n")),
+        None => (1, own),
         Some(CompatInit::DumbInit) => (2, concat!("dumb-init v", env!("CARGO_PKG_VERSION"), "_clusteros-init\n")),
         Some(CompatInit::Tini | CompatInit::Catatonit) => (
             1,
@@ -442,12 +443,9 @@ mod tests {
 
     #[test]
     fn docker_understands_its_init() {
-        assert_eq!(
-            version(None),
-            (1, concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (", env!("BUILD"), ")\n"))
-        );
+        assert_eq!(version(None, "ours"), (1, "ours"));
         for peer in [CompatInit::Tini, CompatInit::Catatonit] {
-            let (1, text) = version(Some(peer)) else { panic!("not to stdout") };
+            let (1, text) = version(Some(peer), "ours") else { panic!("not to stdout") };
             let (version, commit) = text.trim().split_once(" - ").unwrap();
             assert_eq!(version, concat!("tini version ", env!("CARGO_PKG_VERSION"), "_clusteros-init"));
             // There is only one dot. Older versions of docker cut their own commit, which has 7 letters, to the length

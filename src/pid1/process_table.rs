@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
 
-use super::ready_fd::ReadyFd;
-use crate::sys::exec_attributes::Failure;
-use crate::sys::spawn::{SharedWithChild, StartReports, exec_outcome};
-use crate::unit::{IdMap, Role, UnitId};
+use crate::ready_fd::ReadyFd;
+use sys::exec_attributes::Failure;
+use sys::spawn::{SharedWithChild, StartReports, exec_outcome};
+use units::unit::{IdMap, Role, UnitId};
 
 /// A process of a unit.
 pub struct Process {

@@ -2,10 +2,10 @@
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use super::event_loop::Node;
-use crate::sys::received_fds::{self, PeekedMessage};
-use crate::sys::{Errno, descriptor};
-use crate::unit::{Event, Pid};
+use crate::event_loop::Node;
+use sys::received_fds::{self, PeekedMessage};
+use sys::{Errno, descriptor};
+use units::unit::{Event, Pid};
 
 /// The number of bytes without a newline after which PID 1 stops reading. s6 programs write just a newline.
 const MAX_BYTES_WITHOUT_NEWLINE: usize = 4096;

@@ -12,14 +12,13 @@ use std::time::Duration;
 use nix::libc::SIGKILL;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
-use crate::sys::pidfd::{self, Pidfd};
-use crate::sys::process;
-use crate::sys::snapshot_memfd::SpawnRecord;
-use crate::sys::spawn::{Program, Spawned, spawn};
-use crate::sys::{Errno, own_limits, signal};
-use crate::unit::{ExitReason, Time};
-
-use super::table_files::retry_once;
+use crate::table_files::retry_once;
+use base::Time;
+use sys::pidfd::{self, Pidfd};
+use sys::snapshot_memfd::SpawnRecord;
+use sys::spawn::{Program, Spawned, spawn};
+use sys::{Errno, own_limits, process, signal};
+use units::unit::ExitReason;
 
 /// `CLUSTEROS_REAP=loop` makes the loop reap, even if the kernel can.
 pub const VARIABLE: &str = "CLUSTEROS_REAP";

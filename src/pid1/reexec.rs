@@ -5,16 +5,16 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStringExt;
 use std::sync::atomic::AtomicI32;
 
-use crate::control::TrialRun;
-use crate::sys::exec_attributes::Failure;
-use crate::sys::snapshot_memfd::{SnapshotFile, SpawnRecord};
-use crate::sys::{self, Errno, reexec};
-use crate::unit::{self, ExitReason, Role, SpawnError, Time, UnitId};
-
-use super::event_loop::{Node, time};
-use super::resume::spawn_key_of;
-use super::snapshot_writer::{self, LastSnapshot, SnapshotError};
-use super::sweep::ForeignChild;
+use crate::event_loop::{Node, time};
+use crate::resume::spawn_key_of;
+use crate::snapshot_writer::{self, LastSnapshot, SnapshotError};
+use crate::sweep::ForeignChild;
+use base::Time;
+use sys::exec_attributes::Failure;
+use sys::snapshot_memfd::{SnapshotFile, SpawnRecord};
+use sys::{Errno, reexec};
+use units::control::TrialRun;
+use units::unit::{self, ExitReason, Role, SpawnError, UnitId};
 
 /// The command line and the path of this program.
 #[derive(Clone, Debug, Default)]

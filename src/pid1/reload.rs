@@ -3,11 +3,11 @@
 //! A separate process ([`Reader`]) reads the files. PID 1 continues as usual until that process has exited, and then
 //! uses its result.
 
-use super::event_loop::{Node, time};
-use super::table_reader::{ReadResult, Reader};
-use super::{fd_limit, logger, table_files, table_loader};
-use crate::control::Change;
-use crate::unit::{Difference, Event, ExitReason, ReloadEffect, ReloadResult, UnitId};
+use crate::event_loop::{Node, time};
+use crate::table_reader::{ReadResult, Reader};
+use crate::{fd_limit, logger, table_files, table_loader};
+use units::control::Change;
+use units::unit::{Difference, Event, ExitReason, ReloadEffect, ReloadResult, UnitId};
 
 /// The maximum number of errors in a table that are logged and shown.
 const MAX_SHOWN_ERRORS: usize = 20;

@@ -1,8 +1,8 @@
 //! Decodes a request that arrived as a signal, and logs its sender.
 
-use crate::control::request;
-use crate::sys::signal::Received;
-use crate::unit::{Request, Table};
+use sys::signal::Received;
+use units::control::request;
+use units::unit::{Request, Table};
 
 /// The request to a unit of the running table that is encoded in the signal `received`. Logs the sender before the
 /// request has any effect.

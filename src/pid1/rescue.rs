@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use nix::libc::{SIGINT, SIGKILL, SIGPWR, SIGQUIT, SIGTERM};
 
-use crate::sys::poll::Wait;
-use crate::sys::process::exit;
-use crate::sys::signal::{self, Signals};
-use crate::sys::{clock, descriptor, power, process, reexec};
-use crate::unit::signal::RTMIN;
-
-use super::detect_container::Platform;
-use super::reexec::SPARE_OPTION;
-use super::sweep::{self, ForeignChild, Sweep};
+use crate::detect_container::Platform;
+use crate::reexec::SPARE_OPTION;
+use crate::sweep::{self, ForeignChild, Sweep};
+use base::signal::RTMIN;
+use sys::poll::Wait;
+use sys::process::{self, exit};
+use sys::signal::{self, Signals};
+use sys::{clock, descriptor, power, reexec};
 
 /// The time from SIGTERM to SIGKILL: within the 10 s that container managers give.
 const TERM_GRACE: Duration = Duration::from_secs(9);
@@ -28,10 +27,10 @@ const EXIT_STATUS: u8 = 70;
 /// Installs the handlers for panics and faults. They log one line. Then this process continues from the last snapshot,
 /// if there is one, or becomes a minimal reaper under the same pid, which does not signal `foreign`.
 pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
-    reexec::install_fault_handler(reaper_arguments(platform, foreign), super::logger::console());
+    reexec::install_fault_handler(reaper_arguments(platform, foreign), crate::logger::console());
     let foreign = foreign.to_vec();
     std::panic::set_hook(Box::new(move |panic| {
-        super::logger::to_console();
+        crate::logger::to_console();
         let cause = panic.payload();
         let cause = cause.downcast_ref::<&str>().copied().or(cause.downcast_ref::<String>().map(String::as_str));
         let at = panic.location().map_or_else(String::new, |at| format!(" at {}:{}", at.file(), at.line()));
@@ -40,15 +39,15 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
         } else {
             "keeping the children and reaping, no unit is started again"
         };
-        super::logger::text(&format!(
+        crate::logger::text(&format!(
             "{}: error: unable to go on: {}{at}; {next}\n",
-            super::logger::PROGRAM,
+            crate::logger::PROGRAM,
             cause.unwrap_or("a panic"),
         ));
         let errno = reexec::recover_from_panic();
-        super::logger::text(&format!(
+        crate::logger::text(&format!(
             "{}: warning: unable to run our own program again: {}; reaping in the broken one\n",
-            super::logger::PROGRAM,
+            crate::logger::PROGRAM,
             errno.desc()
         ));
         exit(reap(platform, foreign.clone()));
@@ -57,7 +56,7 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
 
 /// The arguments that start our program as the reaper.
 fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
-    let fixed = [super::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
+    let fixed = [crate::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
     let fixed = fixed.map(str::to_owned).into_iter().chain(foreign.iter().map(|one| format!("{SPARE_OPTION}{one}")));
     fixed.filter_map(|word| CString::new(word).ok()).collect()
 }

@@ -7,31 +7,30 @@ use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use crate::control::WrapOptions;
-use crate::control::reexec::{answer, too_many_faults};
-use crate::sys::signal::Signals;
-use crate::sys::snapshot_memfd::{PANIC, SnapshotFile};
-use crate::sys::{self, descriptor, inherited, reexec};
-use crate::unit::snapshot::codec::{Codec, Record};
-use crate::unit::{Action, Event, ExitReason, Machine, Pid, Role, Snapshot, Table, UnitId, messages};
-
-use super::cgroup::Cgroups;
-use super::event_loop::{LoopState, MANAGER_SOCKET_VARIABLE, Node, mode, time, wants_kernel_reaping};
-use super::log_pipes::LogPipes;
-use super::manager_notify::Manager;
-use super::notify_sockets::NotifySockets;
-use super::options::Options;
-use super::process_table::{Process, Processes};
-use super::ready_fd::ReadyFd;
-use super::reaping::{Pidfds, Reaping};
-use super::reexec::{Invocation, PROGRAM, RESUME_OPTION, Reexec};
-use super::runtime_directory::RuntimeDirectory;
-use super::saved_state::{self, SavedNode, SavedProcess, SocketsAndPipes};
-use super::spawn::SpawnContext;
-use super::status::StatusWriter;
-use super::sweep::Sweep;
-use super::table_files::{self, TableFiles, identity};
-use super::{assemble, fd_limit, logger, wrapping};
+use crate::cgroup::Cgroups;
+use crate::event_loop::{LoopState, MANAGER_SOCKET_VARIABLE, Node, mode, time, wants_kernel_reaping};
+use crate::log_pipes::LogPipes;
+use crate::manager_notify::Manager;
+use crate::notify_sockets::NotifySockets;
+use crate::options::Options;
+use crate::process_table::{Process, Processes};
+use crate::ready_fd::ReadyFd;
+use crate::reaping::{Pidfds, Reaping};
+use crate::reexec::{Invocation, PROGRAM, RESUME_OPTION, Reexec};
+use crate::runtime_directory::RuntimeDirectory;
+use crate::saved_state::{self, SavedNode, SavedProcess, SocketsAndPipes};
+use crate::spawn::SpawnContext;
+use crate::status::StatusWriter;
+use crate::sweep::Sweep;
+use crate::table_files::{self, TableFiles, identity};
+use crate::{assemble, fd_limit, logger, wrapping};
+use sys::signal::Signals;
+use sys::snapshot_memfd::{PANIC, SnapshotFile};
+use sys::{descriptor, inherited, reexec};
+use units::control::WrapOptions;
+use units::control::reexec::{answer, too_many_faults};
+use units::unit::snapshot::codec::{Codec, Record};
+use units::unit::{Action, Event, ExitReason, Machine, Pid, Role, Snapshot, Table, UnitId, messages};
 
 /// The key under which the log throttle limits the message of a re-exec. It is not a signal number.
 const RESUME_THROTTLE_KEY: i32 = 0;
@@ -95,7 +94,7 @@ pub fn restore(number: RawFd, mut options: Options, call: Invocation) -> Result<
     node.restart_replaced_logd();
     node.restart_replaced_jobd();
     node.save_snapshot();
-    let after = messages::format_duration(time().since(crate::unit::Time::from_nanos(left)));
+    let after = messages::format_duration(time().since(base::Time::from_nanos(left)));
     let version = env!("CARGO_PKG_VERSION");
     if fault == 0 {
         if !node.log_throttle.is_throttled(time(), RESUME_THROTTLE_KEY) {
@@ -263,7 +262,7 @@ impl Node {
         let Some(Pid(pid)) = self.machine.main_process(id) else { return };
         let Some(running) = identity(Path::new(&format!("/proc/{pid}/exe"))) else { return };
         let installed = self.reexec.initctl().and_then(|path| identity(Path::new(&path)));
-        let installed = installed.or_else(|| identity(&super::first_in_path("initctl")?));
+        let installed = installed.or_else(|| identity(&crate::first_in_path("initctl")?));
         if installed.is_some_and(|installed| installed != running) {
             self.machine.restart_replaced(id);
         }
@@ -321,7 +320,7 @@ pub fn spawn_key_of(unit: UnitId, role: Role) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unit::Time;
+    use base::Time;
 
     /// The snapshot of a node of the first release, with a unit in each state and a table with every key.
     const SNAPSHOT: &str = include_str!("../../tests/golden/snapshot.toml");

@@ -15,16 +15,15 @@ use std::time::Duration;
 
 use nix::libc;
 
-use crate::control::status::{
+use crate::event_loop::{Node, time};
+use crate::table_files::PUBLISHED_DIRECTORY;
+use crate::{logger, status};
+use base::Time;
+use sys::lock::{self, Holder};
+use sys::{Errno, descriptor, dnotify, process, safe_directory};
+use units::control::status::{
     FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, NOTIFY_DIR, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX, number_of,
 };
-use crate::sys::lock::{self, Holder};
-use crate::sys::{Errno, descriptor, dnotify, process, safe_directory};
-use crate::unit::Time;
-
-use super::event_loop::{Node, time};
-use super::table_files::PUBLISHED_DIRECTORY;
-use super::{logger, status};
 
 /// The maximum number of PID 1s that share a directory: far more than a machine has containers.
 const MAX_INSTANCES: u32 = 1000;

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
-use crate::control::{Change, Node, ReexecCounts, Reload};
-use crate::sys::signal::{SignalSet, SignalState};
-use crate::unit::snapshot::codec::{Codec, Record, Scalar as _, record};
-use crate::unit::{Pid, Role, Signal, Table, Time, UnitId};
-
-use super::detect_container::Platform;
-use super::log_throttle::LogThrottle;
-use super::manager_notify::Announced;
-use super::table_files::{FileTexts, TableFiles};
+use crate::detect_container::Platform;
+use crate::log_throttle::LogThrottle;
+use crate::manager_notify::Announced;
+use crate::table_files::TableFiles;
+use base::Time;
+use base::signal::Signal;
+use sys::signal::SignalState;
+use units::control::Node;
+use units::unit::snapshot::codec::{Codec, Record, Scalar as _, record};
+use units::unit::{Pid, Role, Table, UnitId};
 
 /// The name of the section for [`SavedNode`].
 pub const NODE_SECTION: &str = "node";
@@ -145,29 +146,7 @@ record! {
         sweep_again: defaulted "sweep-again",
         ignored: flat,
     }
-    Node {
-        program: required "program",
-        pid: skip,
-        started: required "started",
-        requests: skip,
-        table: flat,
-        renewals: flat,
-        locks: skip,
-        time_zone: skip,
-        time_zone_directory: skip,
-    }
-    ReexecCounts { done: defaulted "renewals", refused: defaulted "renewals-refused", refusal: defaulted "refusal", broken: defaulted "broken", }
     Announced { ready: defaulted "announced-ready", stopping: defaulted "announced-stopping", }
-    Reload {
-        generation: required "generation",
-        ended: defaulted "reloads",
-        reading: defaulted "reading",
-        file: defaulted "table-file",
-        mistakes: defaulted "mistakes",
-        error: defaulted "reload-error",
-        changes: list "change",
-    }
-    Change { unit: required "unit", fate: required "fate", keys: scalars "keys" "key", }
     SavedProcess {
         pid: skip,
         unit: flat,
@@ -191,31 +170,9 @@ record! {
     TableFiles { chosen: skip, texts: flat, former: list "former", }
 }
 
-impl Record for SignalState {
-    fn visit(&mut self, codec: &mut Codec<'_>) {
-        let SignalState { mask: SignalSet(mask), ignored: SignalSet(ignored) } = self;
-        codec.required("mask", mask);
-        codec.required("ignored", ignored);
-    }
-}
-
-/// A soft and a hard limit.
-impl Record for (u64, u64) {
-    fn visit(&mut self, codec: &mut Codec<'_>) {
-        codec.required("soft", &mut self.0);
-        codec.required("hard", &mut self.1);
-    }
-}
-
 impl Record for LogThrottle {
     fn visit(&mut self, codec: &mut Codec<'_>) {
         codec.pairs("said", "signal", "at", &mut self.0);
-    }
-}
-
-impl Record for FileTexts {
-    fn visit(&mut self, codec: &mut Codec<'_>) {
-        codec.pairs("file", "name", "text", self);
     }
 }
 
@@ -273,8 +230,11 @@ pub fn write_section(name: &str, part: &mut impl Record, table: &Table, out: &mu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unit::snapshot::DELTA_MARKER;
-    use crate::unit::{ReloadEffect, Snapshot, Unit};
+    use crate::table_files::FileTexts;
+    use sys::signal::SignalSet;
+    use units::control::{Change, ReexecCounts, Reload};
+    use units::unit::snapshot::DELTA_MARKER;
+    use units::unit::{ReloadEffect, Snapshot, Unit};
 
     #[test]
     fn it_comes_back_as_it_was() {

@@ -4,15 +4,15 @@ use std::os::fd::AsRawFd;
 
 use nix::libc::{SIGCONT, SIGIO, SIGPIPE, SIGXFSZ};
 
-use crate::control::init_compat::LogEvent;
-use crate::control::signal::{FORCE_RELOAD, QUIET_STATUS};
-use crate::control::{Mode, Recipient, SignalAction, meaning, wrap_options};
-use crate::sys::process;
-use crate::sys::signal::{FIRST_QUEUED, Received};
-use crate::unit::{self, Event, Goal, Role, Signal};
-
-use super::event_loop::{Node, time};
-use super::{fault_injection, request};
+use crate::event_loop::{Node, time};
+use crate::{fault_injection, request};
+use base::signal::{self, Signal};
+use sys::process;
+use sys::signal::{FIRST_QUEUED, Received};
+use units::control::init_compat::LogEvent;
+use units::control::signal::{FORCE_RELOAD, QUIET_STATUS};
+use units::control::{Mode, Recipient, SignalAction, meaning, wrap_options};
+use units::unit::{Event, Goal, Role};
 
 /// Signals that the kernel sends to a process that writes to a broken pipe, or beyond the file size limit.
 const SELF_INFLICTED: [i32; 2] = [SIGPIPE, SIGXFSZ];
@@ -49,7 +49,7 @@ impl Node {
     /// Does what the signal means in the current mode.
     fn handle_signal(&mut self, received: Received) {
         // A closure, because most signals are not logged and need no name.
-        let name = || unit::signal::name(Signal(received.signal));
+        let name = || signal::name(Signal(received.signal));
         match meaning(received.signal, self.mode) {
             SignalAction::Child => {}
             SignalAction::Shutdown(goal) => {
@@ -84,7 +84,7 @@ impl Node {
         let signal = Signal(received.signal);
         let passed = if received.value == Some(FORCE_RELOAD) { None } else { self.machine.forwards(signal) };
         if !self.log_throttle.is_throttled(time(), received.signal) {
-            let (from, name) = (format!("pid {} user {}", received.pid, received.user), unit::signal::name(signal));
+            let (from, name) = (format!("pid {} user {}", received.pid, received.user), signal::name(signal));
             match &passed {
                 Some(what) => log::info!("{from} sends {name}: {what}; `initctl reload` reads the unit table again"),
                 None => log::info!("{from} asks to reload the unit table ({name})"),
@@ -127,14 +127,14 @@ impl Node {
     /// Sends the signal to the command, or the one that replaces it according to `--rewrite`.
     fn pass_to_command(&mut self, number: i32) {
         let Some(passed) = self.wrap.passes(number) else {
-            log::debug!("{} is dropped, as asked", unit::signal::name(Signal(number)));
+            log::debug!("{} is dropped, as asked", signal::name(Signal(number)));
             return;
         };
         let main = self.processes.iter().find(|(_, process)| {
             process.role == Role::Main && self.machine.unit(process.unit).is_some_and(|unit| unit.main)
         });
         if let Some((pid, _)) = main {
-            log::debug!("passing {} on to pid {pid}", unit::signal::name(passed));
+            log::debug!("passing {} on to pid {pid}", signal::name(passed));
             // ESRCH is not an error: the command is gone.
             let _ = match self.wrap.recipient() {
                 // The terminal has stopped the whole group, so SIGCONT goes to the whole group.

@@ -3,17 +3,18 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use super::event_loop::{Node, time};
-use super::ready_fd::ReadyFd;
-use super::reexec::{RESUME_OPTION, Reexec};
-use super::saved_state::{
+use crate::event_loop::{Node, time};
+use crate::ready_fd::ReadyFd;
+use crate::reexec::{RESUME_OPTION, Reexec};
+use crate::saved_state::{
     self, FILES_SECTION, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes,
 };
-use super::table_files::TableFiles;
-use super::{fault_injection, logger};
-use crate::sys::snapshot_memfd::SnapshotFile;
-use crate::sys::{Errno, own_limits, reexec};
-use crate::unit::{Pid, Role, Table, Time};
+use crate::table_files::TableFiles;
+use crate::{fault_injection, logger};
+use base::Time;
+use sys::snapshot_memfd::SnapshotFile;
+use sys::{Errno, own_limits, reexec};
+use units::unit::{Pid, Role, Table};
 
 /// The content of the last snapshot, for finding what has changed since.
 pub struct LastSnapshot {

@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use nix::libc::{O_DIRECTORY, O_PATH};
 
-use crate::sys::cgroup::Membership;
-use crate::sys::exec_attributes::{EnvironmentFile, ExecAttributes, Groups, UserOrGroup};
-use crate::sys::log_pipe::LogPipe;
-use crate::sys::pid_file::Daemon;
-use crate::sys::signal::SignalState;
-use crate::sys::spawn::{Group, OwnPid, Program, Setup};
-use crate::sys::{Errno, descriptor, process, terminal};
-use crate::unit::attributes::{AUTH_KEY_VARIABLE, Directory};
-use crate::unit::{self, Log, Role, Unit, stop_env};
-
-use super::detect_container::Platform;
+use crate::detect_container::Platform;
+use base::stop_env;
+use sys::cgroup::Membership;
+use sys::exec_attributes::{EnvironmentFile, ExecAttributes, Groups, UserOrGroup};
+use sys::log_pipe::LogPipe;
+use sys::pid_file::Daemon;
+use sys::signal::SignalState;
+use sys::spawn::{Group, OwnPid, Program, Setup};
+use sys::{Errno, descriptor, process, terminal};
+use units::unit::attributes::{AUTH_KEY_VARIABLE, Directory};
+use units::unit::{self, Log, Role, Unit};
 
 /// The search path if there is no `PATH`: a kernel starts PID 1 without one.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -398,7 +398,7 @@ fn c_string(text: &OsStr) -> Result<CString, Errno> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::signal::SignalSet;
+    use sys::signal::SignalSet;
 
     fn context() -> SpawnContext {
         let environment = [("PATH", "/a:/b"), ("EMPTY", ""), ("NOTIFY_SOCKET", "/theirs"), ("LISTEN_FDS", "3")];
@@ -494,7 +494,7 @@ mod tests {
 
     #[test]
     fn only_units_of_root_and_units_that_name_it_get_the_clusters_key() {
-        use unit::attributes::UserOrGroup::{Name, Number};
+        use units::unit::attributes::UserOrGroup::{Name, Number};
         let mut context = context();
         context.environment.extend(variables([(AUTH_KEY_VARIABLE.into(), "k".into())].into_iter()));
         let mut unit = Unit::new("web", vec!["httpd".to_owned()]);

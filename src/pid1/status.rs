@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use crate::control::{Change, Node, Status, Usage};
-use crate::sys::{process, safe_directory};
-use crate::unit::{Machine, Time};
-
-use super::cgroup::Cgroups;
-use super::reexec::PROGRAM;
-use super::{event_loop, logger};
+use crate::cgroup::Cgroups;
+use crate::reexec::PROGRAM;
+use crate::{event_loop, logger};
+use base::Time;
+use sys::{process, safe_directory};
+use units::control::{Change, Node, Status, Usage};
+use units::unit::Machine;
 
 /// The file name of the status document.
 pub const NAME: &str = "status.json";

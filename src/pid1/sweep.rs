@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::{fmt, fs};
 
-use crate::boot::proc_stat::ProcStat;
-use crate::sys::{kernel_files, process, signal};
+use sys::{kernel_files, process, signal};
+use units::boot::proc_stat::ProcStat;
 
 /// A child that this process had before it executed our program, such as a background job of a shell that called
 /// `exec`. It is never signalled.

@@ -5,14 +5,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::logging::dangling;
-use crate::sys::safe_directory;
-use crate::text;
-use crate::unit::Table;
-use crate::unit::drop_in::{self, DropIn};
-use crate::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
-
-use super::logger;
+use crate::logger;
+use base::drop_in::{self, DropIn};
+use base::text;
+use sys::file_error::dangling;
+use sys::safe_directory;
+use units::unit::Table;
+use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
 
 /// The directory of the table.
 pub const TABLE_DIRECTORY: &str = "/etc/cluster-os";

@@ -11,17 +11,16 @@ use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{SFlag, fstat};
 use nix::unistd::{AccessFlags, access};
 
-use crate::control::{Mode, SignalAction, meaning};
-use crate::sys::signal::{MAX_SIGNAL, SignalSet, SignalState};
-use crate::sys::worker_process::{self, Aborted};
-use crate::sys::{Errno, mount};
-use crate::unit::table::SHIPPED_TABLE;
-use crate::unit::{Table, When};
-
-use super::detect_container::Platform;
-use super::spawn::{self, SpawnContext};
-use super::table_files::{self, FileTexts};
-use super::{conditions, logger};
+use crate::detect_container::Platform;
+use crate::spawn::{self, SpawnContext};
+use crate::table_files::{self, FileTexts};
+use crate::{conditions, logger};
+use sys::signal::{MAX_SIGNAL, SignalSet, SignalState};
+use sys::worker_process::{self, Aborted};
+use sys::{Errno, mount};
+use units::control::{Mode, SignalAction, meaning};
+use units::unit::table::SHIPPED_TABLE;
+use units::unit::{Table, When};
 
 /// The timeout for reading the files of the table, at startup and at a reload.
 pub const READ_TIMEOUT_SECONDS: u32 = 30;

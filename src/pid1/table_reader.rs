@@ -9,19 +9,19 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-use super::detect_container::Platform;
-use super::reaping::Reaping;
-use super::spawn::SpawnContext;
-use super::table_files::{self, FileTexts};
-use super::table_loader::READ_TIMEOUT_SECONDS;
-use super::{conditions, logger};
-use crate::sys::exec_attributes::Failure;
-use crate::sys::snapshot_memfd::SpawnRecord;
-use crate::sys::{Errno, descriptor, memory, process, spawn};
-use crate::unit::messages::{describe_exit, errno_text};
-use crate::unit::parser::MAX_TABLE_BYTES;
-use crate::unit::snapshot::codec::{self, Codec, Record, record};
-use crate::unit::{self, ExitReason, Table};
+use crate::detect_container::Platform;
+use crate::reaping::Reaping;
+use crate::spawn::SpawnContext;
+use crate::table_files::{self, FileTexts};
+use crate::table_loader::READ_TIMEOUT_SECONDS;
+use crate::{conditions, logger};
+use sys::exec_attributes::Failure;
+use sys::snapshot_memfd::SpawnRecord;
+use sys::{Errno, descriptor, memory, process, spawn};
+use units::unit::messages::{describe_exit, errno_text};
+use units::unit::parser::MAX_TABLE_BYTES;
+use units::unit::snapshot::codec::{self, Codec, Record, record};
+use units::unit::{self, ExitReason, Table};
 
 /// The option that starts our program as a reader.
 pub const OPTION: &str = "--read-table";

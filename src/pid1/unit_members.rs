@@ -11,13 +11,13 @@ use std::path::Path;
 use nix::libc;
 use nix::sys::stat::SFlag;
 
-use super::event_loop::Node;
-use super::{sweep, table_loader};
-use crate::boot::proc_stat::ProcStat;
-use crate::sys::pidfd::Pidfd;
-use crate::sys::{Errno, kernel_files, pid_file, process, signal};
-use crate::text;
-use crate::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
+use crate::event_loop::Node;
+use crate::{sweep, table_loader};
+use base::text;
+use sys::pidfd::Pidfd;
+use sys::{Errno, kernel_files, pid_file, process, signal};
+use units::boot::proc_stat::ProcStat;
+use units::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
 
 /// The value of `RLIMIT_RTTIME` that marks the processes of the unit `name`.
 pub fn mark(name: &str) -> u64 {
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!(marks.len(), 5);
         assert!(marks.iter().all(|mark| *mark >= 1 << 62 && *mark < 1 << 63));
         let sleep = || std::process::Command::new("sleep").arg("1000").spawn();
-        let mut child = crate::sys::own_limits::with_mark(mark("web"), sleep).expect("a child");
+        let mut child = sys::own_limits::with_mark(mark("web"), sleep).expect("a child");
         let pid = child.id().cast_signed();
         assert!(has_mark(pid, mark("web")) && !has_mark(pid, mark("a")) && !has_mark(process::own_pid(), mark("web")));
         child.kill().and_then(|()| child.wait()).expect("it ends");

@@ -2,7 +2,7 @@
 
 use std::ffi::c_long;
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// Drops all capabilities but `wanted` from the bounding set. Needs no privilege if there is nothing to drop.
 pub(super) fn restrict_bounding_set(wanted: u64) -> Result<(), Errno> {

@@ -3,10 +3,10 @@
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use super::child_io::write;
-use super::exec_attributes::Failure;
-use super::{Errno, check, owned_fd};
-use crate::unit::attributes::Stage;
+use crate::child_io::write;
+use crate::exec_attributes::Failure;
+use crate::{Errno, check, owned_fd};
+use units::unit::attributes::Stage;
 
 /// The cgroup of a new process.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::ffi::CStr;
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// Maps zeroed memory in the new process. It is freed when the process execs or exits.
 pub(super) fn map_zeroed(size: usize) -> Result<&'static mut [u8], Errno> {

@@ -4,14 +4,12 @@ use std::ffi::c_char;
 use std::mem::MaybeUninit;
 use std::os::fd::RawFd;
 
-use super::Errno;
-use super::descriptor;
-use super::exec_attributes::{ExecAttributes, Failure, Scratch, apply};
-use super::log_pipe;
-use super::raw_syscall::call;
-use super::signal::{set_default, set_ignored, set_mask};
-use super::spawn::{Group, Program, Setup};
-use crate::unit::attributes::{DeniedAttribute, Stage};
+use crate::exec_attributes::{ExecAttributes, Failure, Scratch, apply};
+use crate::raw_syscall::call;
+use crate::signal::{set_default, set_ignored, set_mask};
+use crate::spawn::{Group, Program, Setup};
+use crate::{Errno, descriptor, log_pipe};
+use units::unit::attributes::{DeniedAttribute, Stage};
 
 /// A list of C strings with a null at the end.
 pub(super) type CStringList = *const *const c_char;

@@ -4,7 +4,7 @@ use std::ffi::{CStr, c_char};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
 
-use super::Errno;
+use crate::Errno;
 
 /// The size of a stack in bytes.
 const STACK_BYTES: usize = 16 << 10;

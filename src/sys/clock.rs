@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// A clock that shows an earlier time was never set: 2026-11-01, in seconds since the Unix epoch. No program that
 /// stores the time is older.
-#[cfg(any(feature = "agent", feature = "ctl"))]
 pub const MIN_UNIX_SECONDS: u64 = 1_793_491_200;
 
 /// Nanoseconds since boot (`CLOCK_BOOTTIME`). This clock never goes back, and includes suspended time.
@@ -18,7 +17,6 @@ pub fn boottime() -> u64 {
 }
 
 /// Whether an NTP daemon of the host keeps the clock right. A container sees the state of its host.
-#[cfg(feature = "agent")]
 pub fn is_synchronized() -> bool {
     // SAFETY: all fields of a timex are numbers, and zero is valid for each of them.
     let mut state: libc::timex = unsafe { std::mem::zeroed() };
@@ -35,8 +33,7 @@ pub fn deadline_after(span: Duration) -> u64 {
 /// Reads the time zone for [`local`]. Only for a process without a second thread.
 ///
 /// Replaces the name of a zone in `TZ` by the path of its file: libc makes that path with its printf, which
-/// [`super::libc_stubs`] leaves out.
-#[cfg(feature = "gossip")]
+/// [`crate::libc_stubs`] leaves out.
 pub fn load_time_zone() {
     let zone = std::env::var_os("TZ").and_then(|zone| zone.into_string().ok());
     if let Some(zone) = zone {
@@ -49,7 +46,6 @@ pub fn load_time_zone() {
     unsafe { tzset() };
 }
 
-#[cfg(feature = "gossip")]
 fn resolve_zone_path(zone: &str) {
     let directory = std::env::var_os("TZDIR").unwrap_or_else(|| "/usr/share/zoneinfo".into());
     let path = std::path::Path::new(&directory).join(zone.strip_prefix(':').unwrap_or(zone));
@@ -62,7 +58,6 @@ fn resolve_zone_path(zone: &str) {
 
 /// Converts Unix time in seconds to year, month, day, hour, minute and second of the local time zone, as set by `TZ`
 /// or `/etc/localtime`.
-#[cfg(feature = "gossip")]
 pub fn local(seconds: i64) -> [i32; 6] {
     let time: libc::time_t = seconds;
     // SAFETY: all fields of a tm are numbers, but for a pointer, and zero is valid for each of them.

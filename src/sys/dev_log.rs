@@ -8,7 +8,7 @@ use std::os::unix::net::UnixDatagram;
 
 use nix::sys::stat::{SFlag, fstat};
 
-use super::{kernel_files, process};
+use crate::{kernel_files, process};
 
 const PATH: &str = "/dev/log";
 /// The name of the socket until it has its mode.

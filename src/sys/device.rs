@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// Has the kernel read the partition table of a whole disk again.
 ///

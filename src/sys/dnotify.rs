@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// Makes the kernel send SIGIO to this process whenever a file is removed from `directory` or renamed. This ends when
 /// `directory` is closed. It uses dnotify, because inotify has only 128 instances for each user of a machine, which all

@@ -15,9 +15,9 @@ use std::mem::MaybeUninit;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::child_setup::{InterpreterProbe, run_by_shell};
-use super::raw_syscall::call;
-use super::spawn::Spawned;
+use crate::child_setup::{InterpreterProbe, run_by_shell};
+use crate::raw_syscall::call;
+use crate::spawn::Spawned;
 
 /// The pid of the command; 0 if it was not started here.
 static COMMAND_PID: AtomicI32 = AtomicI32::new(0);

@@ -7,11 +7,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::signal::SignalSet;
+use crate::signal::SignalSet;
 
 /// The signals to block.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-static BLOCKED_SIGNALS: u64 = !super::signal::FAULTS.0;
+static BLOCKED_SIGNALS: u64 = !crate::signal::FAULTS.0;
 
 /// The signal mask that this process was given, or [`UNTOUCHED`].
 static INHERITED_MASK: AtomicU64 = AtomicU64::new(UNTOUCHED);
@@ -45,7 +45,7 @@ std::arch::global_asm!(
     "jmp _start",
     all = sym BLOCKED_SIGNALS,
     before = sym INHERITED_MASK,
-    begin = sym super::early_start::start_command,
+    begin = sym crate::early_start::start_command,
 );
 
 // The same call on ARM64, which has no early start. The kernel changes only x0, which libc reads, so x9 keeps it.

@@ -3,9 +3,9 @@
 
 use std::ffi::{CStr, c_char};
 
-use super::Errno;
-use super::child_io::map_zeroed;
-use crate::text;
+use crate::Errno;
+use crate::child_io::map_zeroed;
+use base::text;
 
 /// The environment variables for exec, without duplicate names.
 #[derive(Debug)]

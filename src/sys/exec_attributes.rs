@@ -6,16 +6,16 @@
 
 use std::ffi::{CStr, CString, c_char};
 
-use super::capability::{prctl, restrict_bounding_set, set_capabilities};
-use super::cgroup::Membership;
-use super::child_io::{map_zeroed, read};
-use super::environment::Environment;
-use super::pid_file::Daemon;
-use super::{Errno, check, rlimits, unit_directory};
-use crate::text;
-use crate::unit::account;
-use crate::unit::attributes::{self, DeniedAttribute, Directory, Stage};
-use crate::unit::env_file::{Assignments, MAX_FILE_BYTES};
+use crate::capability::{prctl, restrict_bounding_set, set_capabilities};
+use crate::cgroup::Membership;
+use crate::child_io::{map_zeroed, read};
+use crate::environment::Environment;
+use crate::pid_file::Daemon;
+use crate::{Errno, check, rlimits, unit_directory};
+use base::text;
+use units::unit::account;
+use units::unit::attributes::{self, DeniedAttribute, Directory, Stage};
+use units::unit::env_file::{Assignments, MAX_FILE_BYTES};
 
 /// A user or group, as in the unit table, with a C string for its name.
 pub type UserOrGroup = attributes::UserOrGroup<CString>;

@@ -10,7 +10,6 @@ pub fn allow(socket: &impl AsFd) -> io::Result<()> {
 }
 
 /// Sends packets up to the MTU of the interface whole, whatever the MTU of the route is.
-#[cfg(feature = "agent")]
 pub fn ignore_route_mtu(socket: &impl AsFd) -> io::Result<()> {
     set(socket, libc::IP_PMTUDISC_PROBE)
 }

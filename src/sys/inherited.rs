@@ -6,7 +6,7 @@ use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 
-use super::retry;
+use crate::retry;
 
 /// Takes over the descriptor `number`, which this process has inherited, and makes it close-on-exec.
 ///

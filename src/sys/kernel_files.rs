@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::{Errno, retry};
+use crate::{Errno, retry};
 
 /// The text of the file `path`; `None` if it does not exist, for example because its process has exited.
 ///
@@ -13,7 +13,7 @@ pub fn read_text(path: impl AsRef<Path>) -> Option<String> {
     String::from_utf8(open_and_read(path)?.1).ok()
 }
 
-/// The content of `/proc/PID/stat`, for [`crate::boot::proc_stat`]; empty if there is no such process.
+/// The content of `/proc/PID/stat`, for [`units::boot::proc_stat`]; empty if there is no such process.
 pub fn process_stat(pid: i32) -> Vec<u8> {
     open_and_read(format!("/proc/{pid}/stat")).map(|(_, bytes)| bytes).unwrap_or_default()
 }

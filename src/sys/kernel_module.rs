@@ -3,7 +3,7 @@
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// `MODULE_INIT_COMPRESSED_FILE` (linux/module.h, since Linux 5.17): the kernel decompresses the file itself.
 const COMPRESSED: libc::c_int = 4;

@@ -5,7 +5,7 @@
 
 use std::ffi::{c_char, c_int};
 
-use super::Errno;
+use crate::Errno;
 
 /// Replaces `strerror_r`. Returns the text of an error in English, as libc does if setlocale was not called.
 extern "C" fn error_text(number: c_int, into: *mut c_char, size: usize) -> c_int {

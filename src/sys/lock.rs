@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 
 use nix::fcntl::{FcntlArg, fcntl};
 
-use super::{Errno, retry};
+use crate::{Errno, retry};
 
 /// The process that holds a lock, as seen from the pid namespace of the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Prepares the log pipe of a new process before its exec. Each call here waits as long as another process moves data
 //! into the pipe by splice(2), so PID 1 must not make these calls.
 
-use super::raw_syscall::call;
+use crate::raw_syscall::call;
 
 /// What the process does with the pipe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// Brings up `lo` in this network namespace. The kernel adds its addresses.
 ///

@@ -4,7 +4,7 @@
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{Errno, check, retry};
+use crate::{Errno, check, retry};
 
 /// The limit of open files, soft and hard, that this process was started with; 0 and 0 while that is still the limit.
 static INHERITED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];

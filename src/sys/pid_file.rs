@@ -11,11 +11,11 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::lock::{self, Holder};
-use super::signal::{self, SignalSet, set_default, set_mask};
-use super::{Errno, check, clock, kernel_files, process, sd_notify};
-use crate::boot::proc_stat::ProcStat;
-use crate::unit::{ExitReason, Kill};
+use crate::lock::{self, Holder};
+use crate::signal::{self, SignalSet, set_default, set_mask};
+use crate::{Errno, check, clock, kernel_files, process, sd_notify};
+use units::boot::proc_stat::ProcStat;
+use units::unit::{ExitReason, Kill};
 
 /// The number of times that the file is read until it names a process. Some programs write it after their parent has
 /// exited.

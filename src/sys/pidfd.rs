@@ -4,9 +4,9 @@
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::process::decode_wait_status;
-use super::{Errno, check, descriptor, owned_fd, retry};
-use crate::unit::ExitReason;
+use crate::process::decode_wait_status;
+use crate::{Errno, check, descriptor, owned_fd, retry};
+use units::unit::ExitReason;
 
 /// The kernel's `struct pidfd_info` of Linux 6.15, the first version that reports how a process exited.
 #[repr(C)]
@@ -100,7 +100,7 @@ impl AsFd for Pidfd {
 /// Whether the kernel can return a pidfd for each new process, and reports through it how a process exited that the
 /// kernel itself has reaped.
 pub fn supports_kernel_reaping() -> bool {
-    let signals = Pidfd::of(super::process::own_pid()).is_ok_and(|own| own.send(0).is_ok());
+    let signals = Pidfd::of(crate::process::own_pid()).is_ok_and(|own| own.send(0).is_ok());
     // With a size of zero, clone3 returns `EINVAL`. Without clone3, or if a container's rules forbid it, the error is
     // another one.
     // SAFETY: the size of the arguments is zero, so the kernel reads none.
@@ -111,7 +111,7 @@ pub fn supports_kernel_reaping() -> bool {
 /// Whether a pidfd reports how its process exited, no matter which process has reaped it. Tests this with
 /// `INFO_COREDUMP`, which came one version later: for a living process the kernel never returns `INFO_EXIT`.
 pub fn reports_exit_status() -> bool {
-    let info = Pidfd::of(super::process::own_pid()).and_then(|own| own.get_info(INFO_COREDUMP));
+    let info = Pidfd::of(crate::process::own_pid()).and_then(|own| own.get_info(INFO_COREDUMP));
     info.is_ok_and(|info| info.mask & INFO_COREDUMP != 0)
 }
 
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_running_process_has_no_exit_status_and_takes_signals() {
-        let own = Pidfd::of(super::super::process::own_pid()).unwrap();
+        let own = Pidfd::of(crate::process::own_pid()).unwrap();
         assert_eq!(own.exit_reason(), None);
         assert_eq!(own.send(0), Ok(()));
         assert!(Pidfd::of(0).is_err());

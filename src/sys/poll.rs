@@ -3,7 +3,7 @@
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-use super::{Errno, check};
+use crate::{Errno, check};
 
 /// The descriptors to wait for, and the results of the last wait. The caller keeps this value, so that a wait
 /// allocates nothing.
@@ -25,7 +25,6 @@ impl Wait {
 
     /// Adds `fd`, to wait until it is `readable`, `writable`, or either. Returns its index, for [`Wait::found`] and
     /// [`Wait::broken`].
-    #[cfg(feature = "gossip")]
     pub fn watch(&mut self, fd: RawFd, readable: bool, writable: bool) -> usize {
         let events = if readable { libc::POLLIN } else { 0 } | if writable { libc::POLLOUT } else { 0 };
         self.slots.push(libc::pollfd { fd, events, revents: 0 });
@@ -33,7 +32,6 @@ impl Wait {
     }
 
     /// Whether the descriptor with the index `number`, as returned by [`Wait::watch`], was found broken or closed.
-    #[cfg(feature = "gossip")]
     pub fn broken(&self, number: usize) -> bool {
         let found = self.slots.get(number).map_or(0, |slot| slot.revents);
         found & (libc::POLLERR | libc::POLLHUP | libc::POLLNVAL) != 0
@@ -41,7 +39,6 @@ impl Wait {
 
     /// Whether the descriptor with the index `number`, as returned by [`Wait::watch`], was found readable, and whether
     /// it was found writable. A broken or closed one counts as both.
-    #[cfg(feature = "gossip")]
     pub fn found(&self, number: usize) -> (bool, bool) {
         let found = self.slots.get(number).map_or(0, |slot| slot.revents);
         let broken = self.broken(number);

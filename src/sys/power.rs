@@ -7,7 +7,7 @@ use std::time::Duration;
 pub use nix::sys::reboot::RebootMode;
 use nix::sys::reboot::{reboot, set_cad_enabled};
 
-use super::{Errno, clock, process, retry, signal};
+use crate::{Errno, clock, process, retry, signal};
 
 /// Powers off, reboots or halts the machine. Returns only if the kernel refuses.
 pub fn reboot_with(how: RebootMode) -> Errno {

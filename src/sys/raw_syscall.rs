@@ -70,7 +70,7 @@ pub(super) unsafe fn call<const N: usize>(number: libc::c_long, arguments: [usiz
     let [first, second, third, fourth, fifth, sixth] = pad_arguments(arguments);
     // SAFETY: ensured by the caller.
     match unsafe { libc::syscall(number, first, second, third, fourth, fifth, sixth) } {
-        -1 => -(super::Errno::last() as isize),
+        -1 => -(crate::Errno::last() as isize),
         result => result as isize,
     }
 }

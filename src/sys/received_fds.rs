@@ -7,7 +7,7 @@
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::{Mutex, PoisonError};
 
-use super::{Errno, check, descriptor};
+use crate::{Errno, check, descriptor};
 
 /// The next message of a socket. It is still in the socket.
 #[derive(Debug, PartialEq, Eq)]

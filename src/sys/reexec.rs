@@ -5,10 +5,10 @@ use std::ffi::{CStr, CString, c_char};
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU32, Ordering};
 
-use super::descriptor::{MAX_FD, SharedFileKind};
-use super::signal::FAULTS;
-use super::snapshot_memfd::record_fault;
-use super::{Errno, check};
+use crate::descriptor::{MAX_FD, SharedFileKind};
+use crate::signal::FAULTS;
+use crate::snapshot_memfd::record_fault;
+use crate::{Errno, check};
 
 /// The arguments of our own program as a bare reaper, and those to continue from the last snapshot. Each list ends with
 /// a null and is never freed. The pointers are null until the lists exist.
@@ -114,12 +114,12 @@ unsafe fn exec_self(arguments: *const *const c_char) -> Errno {
 /// Returns only if that fails.
 pub fn recover_from_panic() -> Errno {
     let owner = FAULT_OWNER.load(Ordering::Relaxed);
-    if owner != 0 && owner != super::process::own_pid() {
+    if owner != 0 && owner != crate::process::own_pid() {
         // SAFETY: exits a child before its exec, and runs none of our code.
         unsafe { libc::_exit(127) };
     }
     let resume = resume_argv();
-    if !resume.is_null() && record_fault(super::snapshot_memfd::PANIC) {
+    if !resume.is_null() && record_fault(crate::snapshot_memfd::PANIC) {
         // SAFETY: the list was made by `arguments`, and is never freed.
         unsafe { exec_self(resume) };
     }
@@ -170,7 +170,7 @@ pub fn set_fault_output(output: RawFd) {
 pub fn install_fault_handler(reaper: Vec<CString>, output: RawFd) {
     REAPER_ARGV.store(arguments(reaper), Ordering::Relaxed);
     set_fault_output(output);
-    FAULT_OWNER.store(super::process::own_pid(), Ordering::Relaxed);
+    FAULT_OWNER.store(crate::process::own_pid(), Ordering::Relaxed);
     // SAFETY: the stack exists for ever. All-zero is a valid sigaction. The handler makes only async-signal-safe calls.
     unsafe {
         let stack = libc::stack_t { ss_sp: STACK.0.get().cast(), ss_flags: 0, ss_size: FAULT_STACK_BYTES };
@@ -184,7 +184,7 @@ pub fn install_fault_handler(reaper: Vec<CString>, output: RawFd) {
     }
 }
 
-/// Makes [`super::signal::Signals`] also return a signal of [`FAULTS`] that another process sends. Without this call,
+/// Makes [`crate::signal::Signals`] also return a signal of [`FAULTS`] that another process sends. Without this call,
 /// such a signal is ignored.
 pub fn relay_fault_signals() {
     RELAYS_FAULT_SIGNALS.store(true, Ordering::Relaxed);
@@ -202,7 +202,7 @@ extern "C" fn on_fault(signal: libc::c_int, info: *const libc::siginfo_t, _conte
         // Another process has sent the signal, so this is not a fault. abort() sends the signal from our own process.
         if (*info).si_code <= 0 && (*info).si_pid() != own {
             if RELAYS_FAULT_SIGNALS.load(Ordering::Relaxed) {
-                super::signal::relay(signal);
+                crate::signal::relay(signal);
             }
             return;
         }
@@ -277,7 +277,7 @@ pub fn fault(how: Fault) {
         match how {
             Fault::Address => std::ptr::without_provenance_mut::<u8>(8).write_volatile(0),
             Fault::Bus => {
-                if let Ok(file) = super::memory::file(c"drill") {
+                if let Ok(file) = crate::memory::file(c"drill") {
                     let fd = std::os::fd::AsRawFd::as_raw_fd(&file);
                     let at = libc::mmap(std::ptr::null_mut(), 4096, libc::PROT_READ, libc::MAP_SHARED, fd, 0);
                     let _ = at.cast::<u8>().read_volatile();

@@ -6,9 +6,9 @@
 
 use std::ffi::CStr;
 
-use super::child_io::{read, write};
-use super::{Errno, check, own_limits};
-use crate::unit::attributes::{DeniedAttribute, Stage};
+use crate::child_io::{read, write};
+use crate::{Errno, check, own_limits};
+use units::unit::attributes::{DeniedAttribute, Stage};
 
 /// Sets a resource limit, given as its number, soft limit and hard limit. If the kernel refuses, sets the highest hard
 /// limit that it grants. `detail` tells which limit of the unit this is.

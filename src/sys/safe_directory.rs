@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use super::process;
+use crate::process;
 
 /// The directory in which the kernel shows the open descriptors of a process.
 const PROC_SELF_FD: &str = "/proc/self/fd";

@@ -7,14 +7,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// The variable with the name of the socket.
-#[cfg(feature = "gossip")]
 pub const VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Sends `text` to the supervisor, if there is one.
 ///
 /// # Errors
 /// The message was not sent.
-#[cfg(feature = "gossip")]
 pub fn notify(text: &str) -> io::Result<()> {
     match std::env::var_os(VARIABLE).filter(|name| !name.is_empty()) {
         Some(name) => send(&address(&name)?, text),

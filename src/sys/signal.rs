@@ -5,8 +5,9 @@
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-use super::raw_syscall::call;
-use super::{Errno, check, owned_fd};
+use crate::raw_syscall::call;
+use crate::{Errno, check, owned_fd};
+use units::unit::snapshot::codec::{Codec, Record};
 
 /// A set of signals in the kernel's format: bit N - 1 is signal N.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +74,14 @@ pub struct SignalState {
     pub ignored: SignalSet,
 }
 
+impl Record for SignalState {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        let SignalState { mask: SignalSet(mask), ignored: SignalSet(ignored) } = self;
+        codec.required("mask", mask);
+        codec.required("ignored", ignored);
+    }
+}
+
 /// The kernel's `struct sigaction`.
 #[repr(C)]
 struct Disposition {
@@ -87,10 +96,10 @@ struct Disposition {
 /// faults. Returns the former state.
 pub fn block_all() -> SignalState {
     let blocked = set_mask(SignalSet(!FAULTS.0));
-    let mask = super::entry_point::inherited_mask().unwrap_or(blocked);
+    let mask = crate::entry_point::inherited_mask().unwrap_or(blocked);
     let mut ignored = SignalSet::EMPTY;
     // The dispositions matter only for new processes, and the only one has started. SIGCHLD was checked before that.
-    if super::early_start::has_started() {
+    if crate::early_start::has_started() {
         return SignalState { mask, ignored };
     }
     for signal in 1..=MAX_SIGNAL {
@@ -206,7 +215,7 @@ pub(super) fn relay(signal: i32) {
     // SAFETY: errno belongs to this thread. It is restored, because the interrupted code may be about to read it.
     unsafe {
         let errno = *libc::__errno_location();
-        let _ = queue(super::process::own_pid(), RELAY_SIGNAL, signal);
+        let _ = queue(crate::process::own_pid(), RELAY_SIGNAL, signal);
         *libc::__errno_location() = errno;
     }
 }
@@ -236,7 +245,7 @@ impl Signals {
         let flags = libc::SFD_CLOEXEC | libc::SFD_NONBLOCK;
         // SAFETY: `mask` is a kernel signal set of 8 bytes, and nothing else owns the new descriptor.
         let open = || unsafe { owned_fd(libc::syscall(libc::SYS_signalfd4, -1, &raw const mask, SIGSET_BYTES, flags)) };
-        super::retry(open).map(Signals)
+        crate::retry(open).map(Signals)
     }
 
     /// Reads the next pending signal, without blocking.
@@ -254,7 +263,7 @@ impl Signals {
                     value: (info.ssi_code == libc::SI_QUEUE).then_some(info.ssi_int),
                     kernel: info.ssi_code > 0,
                 };
-                let relayed = received.signal == RELAY_SIGNAL && received.pid == super::process::own_pid();
+                let relayed = received.signal == RELAY_SIGNAL && received.pid == crate::process::own_pid();
                 match received.value.filter(|signal| relayed && FAULTS.has(*signal)) {
                     Some(signal) => Received { signal, value: None, ..received },
                     None => received,
@@ -281,7 +290,7 @@ pub fn send(pid: i32, signal: i32) -> Result<(), Errno> {
 /// Calls kill(2) with the kernel's meaning of `target`.
 fn kill(target: i32, signal: i32) -> Result<(), Errno> {
     // SAFETY: kill touches no memory.
-    super::retry(|| check(unsafe { libc::kill(target, signal) }.into())).map(drop)
+    crate::retry(|| check(unsafe { libc::kill(target, signal) }.into())).map(drop)
 }
 
 /// Sends `signal` with `value` to the process `pid`. Returns `EINVAL` if `pid` is not positive, and `EAGAIN` if the
@@ -309,7 +318,7 @@ pub fn send_group(leader: i32, signal: i32) -> Result<(), Errno> {
 
 /// Sends `signal` to every process of our PID namespace except this one. Returns `EPERM` unless we are its PID 1.
 pub fn send_all(signal: i32) -> Result<(), Errno> {
-    if super::process::own_pid() != 1 {
+    if crate::process::own_pid() != 1 {
         return Err(Errno::EPERM);
     }
     // For the PID 1 of a namespace, -1 stands for the processes of that namespace only.

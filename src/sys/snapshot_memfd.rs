@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
 
-use super::{Errno, check, memory, retry};
+use crate::{Errno, check, memory, retry};
 
 /// The first page. All versions of this program must agree on its layout, and on that of the snapshots.
 #[repr(C)]
@@ -270,7 +270,7 @@ impl SnapshotFile {
 
     /// Records that exec is called now.
     pub fn record_exec_time(&self) {
-        self.header().exec_time.store(super::clock::boottime(), Ordering::Relaxed);
+        self.header().exec_time.store(crate::clock::boottime(), Ordering::Relaxed);
     }
 
     /// The times of the last faults, newest first; 0 for none.
@@ -337,7 +337,7 @@ pub(super) fn record_fault(what: u64) -> bool {
     }
     // SAFETY: the store is armed, so its mapping is never unmapped.
     let header = unsafe { &*header };
-    let now = super::clock::boottime();
+    let now = crate::clock::boottime();
     // Each time moves down the list by one, and the oldest drops out.
     let mut newer = now;
     for time in &header.faults {

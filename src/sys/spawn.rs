@@ -13,16 +13,15 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::child_setup::{CStringList, ChildSetup, REPORT_BYTES, Report, child_main, error, parse_report};
-use super::child_stack::Stack;
-use super::exec_attributes::{ExecAttributes, Failure, Scratch};
-use super::log_pipe::LogPipe;
-use super::pidfd::Pidfd;
-use super::raw_syscall;
-use super::signal::{SignalSet, SignalState};
-use super::snapshot_memfd::SpawnRecord;
-use super::{Errno, cgroup, descriptor};
-use crate::unit::attributes::DeniedAttribute;
+use crate::child_setup::{CStringList, ChildSetup, REPORT_BYTES, Report, child_main, error, parse_report};
+use crate::child_stack::Stack;
+use crate::exec_attributes::{ExecAttributes, Failure, Scratch};
+use crate::log_pipe::LogPipe;
+use crate::pidfd::Pidfd;
+use crate::signal::{SignalSet, SignalState};
+use crate::snapshot_memfd::SpawnRecord;
+use crate::{Errno, cgroup, descriptor, raw_syscall};
+use units::unit::attributes::DeniedAttribute;
 
 /// A program to start.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::os::fd::RawFd;
 
-use super::signal::{self, SignalSet};
+use crate::signal::{self, SignalSet};
 
 /// Whether `fd` is our controlling terminal, and our process group is in its foreground. In a pid namespace in which
 /// neither group is visible, both group ids are 0.
@@ -25,12 +25,11 @@ pub fn detach(fd: RawFd) -> SignalSet {
 }
 
 /// The number of columns and rows of the terminal `fd`; `None` if it is not a terminal, or does not report them.
-#[cfg(any(feature = "appliance", feature = "ctl"))]
 pub fn size(fd: impl std::os::fd::AsFd) -> Option<(usize, usize)> {
     use std::os::fd::AsRawFd;
 
     let mut size = libc::winsize { ws_row: 0, ws_col: 0, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the kernel writes a `winsize` to `size`.
-    super::check(unsafe { libc::ioctl(fd.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) }.into()).ok()?;
+    crate::check(unsafe { libc::ioctl(fd.as_fd().as_raw_fd(), libc::TIOCGWINSZ, &raw mut size) }.into()).ok()?;
     Some((size.ws_col.into(), size.ws_row.into())).filter(|(columns, rows)| *columns > 0 && *rows > 0)
 }

@@ -8,10 +8,10 @@ use std::ffi::{CStr, CString};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use super::child_io::map_zeroed;
-use super::exec_attributes::MAX_GROUPS;
-use super::{Errno, check, owned_fd};
-use crate::unit::attributes::Directory;
+use crate::child_io::map_zeroed;
+use crate::exec_attributes::MAX_GROUPS;
+use crate::{Errno, check, owned_fd};
+use units::unit::attributes::Directory;
 
 /// The maximum number of symlinks in a path, as in the kernel.
 const MAX_SYMLINKS: u32 = 40;

@@ -7,9 +7,9 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use super::raw_syscall::call;
-use super::signal::SignalSet;
-use super::{Errno, check, descriptor};
+use crate::raw_syscall::call;
+use crate::signal::SignalSet;
+use crate::{Errno, check, descriptor};
 
 /// Why the work has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,7 +198,7 @@ mod tests {
                 move || std::fs::File::open(format!("/proc/self/fd/{number}")).map(|mut file| file.read(&mut [0]));
             let late = run(Duration::from_millis(50), SignalSet::EMPTY, hang).err() == Some(Aborted::TimedOut);
             let until = SignalSet::of(&[libc::SIGTERM]);
-            super::super::signal::set_mask(until);
+            crate::signal::set_mask(until);
             // SAFETY: sends a signal to this process, which blocks it.
             unsafe { libc::raise(libc::SIGTERM) };
             let interrupted = run(Duration::from_secs(20), until, hang).err() == Some(Aborted::Interrupted);

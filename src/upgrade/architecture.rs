@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::printable;
+use base::text::printable;
 
 /// An architecture by the kernel's name, such as `aarch64`. It is shown by Debian's name, which the release files have.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

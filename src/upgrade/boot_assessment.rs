@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::status::UnitStatus;
-use crate::unit::UnitState;
+use units::control::status::UnitStatus;
+use units::unit::UnitState;
 
 /// The units that count, and whether they need an address.
 const UNITS: [(&str, bool); 5] =
@@ -98,8 +98,8 @@ impl Baseline {
 #[cfg(test)]
 mod tests {
     use super::{Assessment, Baseline};
-    use crate::control::status::UnitStatus;
-    use crate::unit::UnitState;
+    use units::control::status::UnitStatus;
+    use units::unit::UnitState;
 
     fn units(states: &[(&str, UnitState)]) -> Vec<UnitStatus> {
         let unit = |(name, state): &(&str, UnitState)| UnitStatus {
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn only_what_was_up_and_fails_inside_condemns() {
-        use UnitState::{Backoff, Done, Failed, Starting, Up, Waiting};
+        use units::unit::UnitState::{Backoff, Done, Failed, Starting, Up, Waiting};
         let before = units(&[("network", Done), ("identity", Done), ("wg0", Done), ("gossip", Failed), ("k3s", Up)]);
         let baseline = Baseline::new("2".to_owned(), &before, 1);
         assert_eq!(baseline.units, ["network", "identity", "wg0"]);

@@ -2,7 +2,7 @@
 //! `clusteros-VERSION+LEFT-DONE.conf` for one on trial. systemd-boot counts boot attempts in the file name. It boots
 //! the newest image that is good or has attempts left. So does GRUB, whose files are in `boot_loader`.
 
-use super::Version;
+use crate::Version;
 
 /// Number of boot attempts of a new image before the boot loader rolls back.
 pub const BOOT_ATTEMPTS: u32 = 3;
@@ -81,7 +81,7 @@ pub fn is_retained(entries: &[BootEntry], running: &Version, version: &Version) 
 #[cfg(test)]
 mod tests {
     use super::{BOOT_ATTEMPTS, BootEntry, is_on_trial, is_retained, rolled_back_from};
-    use crate::upgrade::Version;
+    use crate::Version;
 
     fn of(names: &[&str]) -> Vec<BootEntry> {
         names.iter().filter_map(|name| BootEntry::parse(&format!("clusteros-{name}.conf"))).collect()

@@ -9,8 +9,8 @@
 //! An entry of GRUB is an environment block of one sector, which `images/appliance/disk/grub.cfg` reads. GRUB counts a
 //! boot attempt by overwriting that sector in place. It never writes to a good entry, so a torn write costs only the trial.
 
-use super::boot_entry::image_file_name;
-use super::{BootEntry, Version};
+use crate::boot_entry::image_file_name;
+use crate::{BootEntry, Version};
 
 /// The first line of an environment block.
 const BLOCK_SIGNATURE: &str = "# GRUB Environment Block\n";
@@ -125,8 +125,8 @@ pub fn grub_script(command_line: &str) -> String {
 mod tests {
     use super::BootLoader::Grub;
     use super::grub_script;
-    use crate::upgrade::BootEntry;
-    use crate::upgrade::boot_entry::BOOT_ATTEMPTS;
+    use crate::BootEntry;
+    use crate::boot_entry::BOOT_ATTEMPTS;
 
     #[test]
     fn an_entry_of_grub_is_one_sector_and_a_damaged_one_is_skipped() {

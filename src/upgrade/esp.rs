@@ -11,9 +11,9 @@
 //!
 //! No file is renamed, because a cut rename leaves two names for the same clusters.
 
-use super::Version;
-use super::boot_entry::{BOOT_ATTEMPTS, BootEntry, is_retained};
-use super::boot_loader::{BootLoader, Part};
+use crate::Version;
+use crate::boot_entry::{BOOT_ATTEMPTS, BootEntry, is_retained};
+use crate::boot_loader::{BootLoader, Part};
 
 /// The directory of the boot entries.
 pub const ENTRY_DIRECTORY: &str = "loader/entries";
@@ -162,8 +162,8 @@ fn remove<'a>(directory: &str, names: impl Iterator<Item = &'a String>) -> Vec<E
 #[cfg(test)]
 mod tests {
     use super::{EspAction, EspFacts, NotNewer};
-    use crate::upgrade::boot_loader::BootLoader::Grub;
-    use crate::upgrade::{BootEntry, Version};
+    use crate::boot_loader::BootLoader::Grub;
+    use crate::{BootEntry, Version};
 
     fn facts(entries: &[&str], images: &[&str]) -> EspFacts {
         let file = |name: &&str| {

@@ -1,5 +1,5 @@
 //! The signed manifest of an upgrade file. The file begins with six lines of text, of which the last is the signature
-//! of the other five. The image follows: one EFI file. An owner may append [another signature](super::ssh_signature).
+//! of the other five. The image follows: one EFI file. An owner may append [another signature](crate::ssh_signature).
 //!
 //! ```text
 //! clusteros upgrade 1
@@ -14,12 +14,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::Signature;
 
-use super::signers::TrustedKeys;
-use super::{Architecture, Version};
-use crate::text::printable;
+use crate::signers::TrustedKeys;
+use crate::{Architecture, Version};
+use base::text::printable;
 
 /// The first line, which also makes the signature invalid for any other purpose.
-const FORMAT_LINE: &str = "clusteros upgrade 1";
+pub const FORMAT_LINE: &str = "clusteros upgrade 1";
 
 /// Maximum length of a manifest.
 pub const MAX_MANIFEST_BYTES: usize = 1024;
@@ -65,7 +65,7 @@ impl Manifest {
     }
 
     /// Like [`Manifest::parse`], for a caller that verifies a signature of the whole file instead.
-    pub(crate) fn parse_unverified(start: &[u8], product: &str) -> Result<Manifest, String> {
+    pub fn parse_unverified(start: &[u8], product: &str) -> Result<Manifest, String> {
         Manifest::parse_with(start, product, |_, _| Ok(()))
     }
 
@@ -156,30 +156,11 @@ fn take_field<'a>(rest: &mut &'a [u8], name: &str) -> Option<&'a str> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use super::super::signers::ED25519_DER_PREFIX;
-    use super::{Claim, FORMAT_LINE, Manifest, TrustedKeys};
-    use base64::Engine;
-    use base64::engine::general_purpose::STANDARD;
-    use ed25519_dalek::{Signer, SigningKey};
-    use sha2::{Digest, Sha256};
+mod tests {
+    use super::{Claim, Manifest, TrustedKeys};
+    use crate::sample_upgrade_file::{public, upgrade};
 
     const PRODUCT: &str = "cluster-os x86_64";
-
-    /// The public half of the key with this seed, as openssl writes it.
-    pub(crate) fn public(seed: u8) -> String {
-        let der = [&ED25519_DER_PREFIX[..], SigningKey::from_bytes(&[seed; 32]).verifying_key().as_bytes()].concat();
-        format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", STANDARD.encode(der))
-    }
-
-    /// An upgrade to `version` with this `image`.
-    pub(crate) fn upgrade(seed: u8, product: &str, version: &str, image: &[u8]) -> Vec<u8> {
-        let sum: String = Sha256::digest(image).iter().map(|byte| format!("{byte:02x}")).collect();
-        let manifest =
-            format!("{FORMAT_LINE}\nproduct {product}\nversion {version}\nsize {}\nsha256 {sum}\n", image.len());
-        let signature = SigningKey::from_bytes(&[seed; 32]).sign(manifest.as_bytes()).to_bytes();
-        [format!("{manifest}signature {}\n", STANDARD.encode(signature)).as_bytes(), image].concat()
-    }
 
     #[test]
     fn what_is_not_signed_for_this_product_is_refused() {

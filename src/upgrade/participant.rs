@@ -4,7 +4,7 @@
 //! to a node that has rebooted meanwhile and forgotten it. A node therefore stores the ids of its last rollouts, and
 //! installs at most once for each.
 
-use super::rollout::{Phase, RemoteAction, Request};
+use crate::rollout::{Phase, RemoteAction, Request};
 
 /// Number of rollouts whose ids are stored.
 const MAX_STORED_RUNS: usize = 8;
@@ -105,7 +105,7 @@ impl Participant {
 #[cfg(test)]
 mod tests {
     use super::{ImageFacts, MAX_STORED_RUNS, Participant, Reaction};
-    use crate::upgrade::rollout::{Phase, RemoteAction, Request};
+    use crate::rollout::{Phase, RemoteAction, Request};
 
     fn install(run: &str) -> Request {
         Request { run: run.to_owned(), act: RemoteAction::Install { version: "2".into(), url: "http://a/b".into() } }

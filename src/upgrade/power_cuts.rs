@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use super::boot_loader::{BootLoader, Part};
-use super::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
-use super::trial::tests::health;
-use super::trial::{Boot, BootFacts, TrialAction};
-use super::{Baseline, BootEntry, UpgradeStatus, Version};
-use crate::unit::UnitState;
+use crate::boot_loader::{BootLoader, Part};
+use crate::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
+use crate::trial::tests::health;
+use crate::trial::{Boot, BootFacts, TrialAction};
+use crate::{Baseline, BootEntry, UpgradeStatus, Version};
+use units::unit::UnitState;
 
 /// The owner installs these versions in turn. Of them, 2 and 6 panic, and the units of 3 fail.
 const FIRST_VERSION: u8 = 1;

@@ -3,9 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::manifest::Claim;
-use super::progress::Transfer;
-use super::{Architecture, UpgradeStatus, Version};
+use crate::manifest::Claim;
+use crate::progress::Transfer;
+use crate::{Architecture, UpgradeStatus, Version};
 
 /// A request from the coordinator to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -306,7 +306,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::{Claim, MemberState, Phase, Plan, Progress, RemoteAction, Report, Request};
-    use crate::upgrade::UpgradeStatus;
+    use crate::UpgradeStatus;
 
     /// A healthy node with the image `version`.
     fn node(version: &str) -> Report {

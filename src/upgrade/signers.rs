@@ -4,11 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, VerifyingKey};
 
-use super::ssh_signature;
+use crate::ssh_signature;
 
 /// The prefix of every Ed25519 public key in DER.
-pub(super) const ED25519_DER_PREFIX: [u8; 12] =
-    [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+pub const ED25519_DER_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// The line that withdraws the trust in the image's key. An older image takes it for a mistake, and refuses upgrades.
 const ONLY: &str = "only";
@@ -88,8 +87,8 @@ pub fn misnamed<'a>(names: impl IntoIterator<Item = &'a str>) -> Option<&'a str>
 #[cfg(test)]
 mod tests {
     use super::{TrustedKeys, misnamed};
-    use crate::upgrade::manifest::tests::public;
-    use crate::upgrade::ssh_signature::tests::PUBLIC_KEY;
+    use crate::sample_upgrade_file::public;
+    use crate::ssh_signature::tests::PUBLIC_KEY;
 
     #[test]
     fn the_owner_adds_keys_or_replaces_that_of_the_image() {

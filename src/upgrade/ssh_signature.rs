@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::Signature;
 
-use super::TrustedKeys;
+use crate::TrustedKeys;
 
 /// The one type of key that is supported.
 pub(super) const KEY_TYPE: &str = "ssh-ed25519";
@@ -78,10 +78,10 @@ pub(super) mod tests {
     use sha2::{Digest, Sha512};
 
     use super::{TrustedKeys, find, verify};
-    use crate::upgrade::manifest::tests::public;
+    use crate::sample_upgrade_file::public;
 
     /// OpenSSH made this key, and its signatures of the text `content` for upgrades and for git.
-    pub(in crate::upgrade) const PUBLIC_KEY: &str =
+    pub(crate) const PUBLIC_KEY: &str =
         r"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAfwZJFu2MVkKBiPMZKZAgeDSD2Mi+fUmfbJdVbbgEC1 PC\me";
     const SIGNATURE: &str = "-----BEGIN SSH SIGNATURE-----
 U1NIU0lHAAAAAQAAADMAAAALc3NoLWVkMjU1MTkAAAAgB/BkkW7YxWQoGI8xkpkCB4NIPY

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::boot_entry::{is_on_trial, rolled_back_from};
-use super::{Baseline, BootEntry, Version};
+use crate::boot_entry::{is_on_trial, rolled_back_from};
+use crate::{Baseline, BootEntry, Version};
 
 /// The upgrade status of the running image.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -71,7 +71,7 @@ impl UpgradeStatus {
 #[cfg(test)]
 mod tests {
     use super::UpgradeStatus;
-    use crate::upgrade::{Baseline, BootEntry};
+    use crate::{Baseline, BootEntry};
 
     #[test]
     fn the_line_follows_from_the_boot_entries() {

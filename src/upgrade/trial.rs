@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::boot_assessment::Assessment;
-use super::boot_entry::is_on_trial;
-use super::{Baseline, BootEntry, UpgradeStatus, Version};
-use crate::control::status::UnitStatus;
+use crate::boot_assessment::Assessment;
+use crate::boot_entry::is_on_trial;
+use crate::{Baseline, BootEntry, UpgradeStatus, Version};
+use units::control::status::UnitStatus;
 
 /// Time limit for a trial boot to become healthy, unless the unit table sets another.
 pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -129,14 +129,14 @@ pub(super) mod tests {
     use std::time::Duration;
 
     use super::{Boot, BootFacts, Health, Trial, TrialAction};
-    use crate::control::status::UnitStatus;
-    use crate::unit::UnitState;
-    use crate::upgrade::{Baseline, BootEntry};
+    use crate::{Baseline, BootEntry};
+    use units::control::status::UnitStatus;
+    use units::unit::UnitState;
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A machine with an address, whose unit `gossip` is in this state. The other units are up.
-    pub(in crate::upgrade) fn health(gossip: UnitState) -> Health {
+    pub(crate) fn health(gossip: UnitState) -> Health {
         let unit = |name: &str| {
             let state = if name == "gossip" { gossip } else { UnitState::Up };
             UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::boot_loader::grub_script;
+use crate::boot_loader::grub_script;
 
 /// The line in the section `.osrel` of an image that finds its disk without the EFI variables of systemd-boot.
 const SUPPORTS_GRUB: &str = "CLUSTEROS_GRUB=1";
@@ -57,23 +57,9 @@ fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::Parts;
-
-    /// A UKI with this `.osrel`, whose sections are padded.
-    pub(crate) fn uki(osrel: &str) -> Vec<u8> {
-        let mut file = vec![0; 512];
-        (file[0x3c], file[0x46], file[0x54]) = (0x40, 4, 8);
-        file[0x40..0x42].copy_from_slice(b"PE");
-        let sections = [(".osrel", osrel), (".cmdline", "quiet\0"), (".linux", "kernel"), (".initrd", "initramfs")];
-        for (index, (name, content)) in sections.into_iter().enumerate() {
-            let fields = [content.len(), 0, 512, file.len()].map(|field| u32::try_from(field).unwrap().to_le_bytes());
-            let header = [format!("{name:\0<8}").as_bytes(), fields.as_flattened()].concat();
-            file[0x60 + index * 40..][..24].copy_from_slice(&header);
-            file.extend(format!("{content:\0<512}").bytes());
-        }
-        file
-    }
+    use crate::sample_upgrade_file::uki;
 
     #[test]
     fn the_parts_have_no_padding_and_a_cut_file_has_none() {

@@ -1,9 +1,13 @@
-//! Finds forbidden code: in PID 1, in tests, and in all files.
+//! Finds forbidden code: in PID 1, before it, and in all files.
 
-use super::modules::INIT;
-use super::source::{Finding, Source, files, finding, rust, scripts};
+use super::source::{Finding, Source, files, finding, rust};
 
-/// Forbidden in the modules of [`INIT`]: a panic crashes PID 1, printing can cause one, and threads and `Command` wait
+/// The crates of PID 1 and `logd`.
+const INIT: &[&str] = &["base", "units", "sys", "pid1", "logd"];
+/// The parts of those crates that neither program calls.
+const OUTSIDE_OF_INIT: &[&str] = &["src/base/render/", "src/base/url.rs", "src/sys/build.rs"];
+
+/// Forbidden in [`INIT`]: a panic crashes PID 1, printing can cause one, and threads and `Command` wait
 /// for children outside of the event loop.
 const BANNED: &[&str] = &[
     ".unwrap()",
@@ -32,15 +36,15 @@ const BANNED: &[&str] = &[
 const BEFORE_PID_1: &[&str] = &[
     "src/appliance/",
     "src/config/",
-    "src/applianced/mod.rs",
+    "src/applianced/lib.rs",
     "src/applianced/boot/",
     "src/applianced/config",
     "src/applianced/data/",
     "src/applianced/drivers.rs",
     "src/applianced/storage/",
-    "src/agent/appliance_status.rs",
-    "src/agent/files.rs",
-    "src/agent/k3s/binary/",
+    "src/node/machine/appliance_status.rs",
+    "src/node/files.rs",
+    "src/k3s/binary/",
 ];
 
 /// The exceptions to [`BANNED`]: the file, the exact code that it may contain once, and the reason.
@@ -50,36 +54,6 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("src/pid1/fault_injection.rs", "std::panic::panic_any(", "must panic to test the recovery; debug builds only"),
     ("src/sys/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
     ("src/sys/raw_syscall.rs", "const { assert!(N <= 6) }", "is evaluated at compile time"),
-];
-
-/// Tests that may sleep, with the reason. All others wait for a condition with a timeout.
-const SLEEPS: &[(&str, &str)] = &[
-    ("tests/bench/gossip/trial.rs", "the length of a measurement: a cluster at rest; and the pauses between looks"),
-    ("tests/bench/init/figures.rs", "the lengths of measurements, and the idle time or age of an init before one"),
-    ("tests/bench/init/main.rs", "the offset between inits that run at once, so that their timers do not coincide"),
-    ("tests/bench/init/rig.rs", "the poll interval of the loop that waits for a condition"),
-    ("tests/bench/noise.rs", "the length of a measurement: the load of the host"),
-    ("tests/boot/cuts.sh", "the poll interval of a loop in the guest that waits for a condition"),
-    ("tests/boot/machines.sh", "the random moment at which a machine loses its power"),
-    ("tests/boot/volumes.sh", "the poll interval of a loop in the guest that waits for containerd, and an idle pod"),
-    ("tests/chaos/main.rs", "the time for a random table to take effect; it may be invalid, and then has none"),
-    ("tests/image/jobs.sh", "the times of day at which the container is restarted, and the pause between two looks"),
-    ("tests/kit/check.sh", "the poll interval of the loop that waits for a condition"),
-    ("tests/kit/k3s.rs", "the poll interval of the stand-in for k3s, and the delay of its exit that a test asks for"),
-    ("tests/kit/mod.rs", "the poll interval of the loop that waits for a condition"),
-    ("tests/kubernetes/bed.sh", "the poll interval of the loop that waits for a condition"),
-    ("tests/kubernetes/node/k3s", "the poll intervals of the loops that wait for other parts"),
-    ("tests/kubernetes/node/network", "the delay before a watch that has ended is started again"),
-    ("tests/kubernetes/pack.sh", "the command of the images, which runs until SIGTERM"),
-    ("tests/logd/main.rs", "the poll interval of the loop that waits for a condition"),
-    ("tests/ns/endurance.rs", "the lengths of measurements: an idle PID 1 after its startup, and a flood of signals"),
-    ("tests/ns/notify_service.rs", "the interval between the watchdog messages of a service"),
-    ("tests/ns/restart_and_readiness.rs", "a pause of PID 1 that outlasts a watchdog, and the time for that to expire"),
-    ("tests/lab/run.sh", "the length of a measurement: an idle PID 1 for 20 s"),
-    ("tests/mesh/homes.rs", "the poll interval of a wait"),
-    ("tests/mesh/homes/by_hand.rs", "the lengths of measurements"),
-    ("tests/mesh/rest.rs", "the pace of a measurement: one health check a second"),
-    ("tests/table/logs.rs", "the poll interval of the loop that waits for a condition"),
 ];
 
 /// Finds the [`BANNED`] calls and indexing, and outdated entries of [`EXCEPTIONS`].
@@ -114,62 +88,6 @@ fn banned(source: &Source) -> Vec<Finding> {
     found
 }
 
-/// Finds wildcard imports and `allow` attributes.
-fn wildcards_and_allows(source: &Source) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let product = source.product().lines().count();
-    for (number, line) in source.code().lines().enumerate() {
-        let code = line.trim_start();
-        // The tests in a file may import everything from that file.
-        if number >= product && code == "use super::*;" {
-            continue;
-        }
-        if (code.starts_with("use ") || code.starts_with("pub use ")) && line.contains("::*") || code.contains("{*") {
-            found.push(finding(source, number + 1, "a wildcard import"));
-        }
-        if code.contains("[allow(") {
-            found.push(finding(source, number + 1, "allow: say expect, with a reason"));
-        }
-    }
-    found
-}
-
-/// The lines of a test that sleep: a command in a shell script; in Rust a call of `sleep` or `park_timeout`, or a wait
-/// for a condition that is never true.
-fn sleeps(source: &Source) -> Vec<usize> {
-    let code = if source.path.ends_with(".rs") { source.code() } else { source.text.clone() };
-    let sleeping = |line: &str| {
-        if source.path.ends_with(".rs") {
-            let word = |at: usize| !line[..at].ends_with(|letter: char| letter.is_alphanumeric() || letter == '_');
-            let calls = |function: &str| line.match_indices(function).any(|(at, _)| word(at));
-            return calls("sleep(") || calls("park_timeout(") || calls("within(") && line.contains("|| false)");
-        }
-        let line = line.split(" #").next().unwrap_or_default();
-        let words: Vec<_> = line.split_whitespace().collect();
-        let command = |at: usize| {
-            at == 0
-                || ["do", "then", "else", "&&", "||", "!", "{", "("].contains(&words[at - 1])
-                || words[at - 1].ends_with(';')
-        };
-        (0..words.len()).any(|at| words[at] == "sleep" && command(at))
-    };
-    code.lines().enumerate().filter(|(_, line)| sleeping(line)).map(|(number, _)| number + 1).collect()
-}
-
-/// Finds tests that sleep but are not in [`SLEEPS`], and outdated entries of that list.
-fn unlisted_sleeps(sources: &[Source]) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for source in sources {
-        let lines = sleeps(source);
-        match (lines.first(), SLEEPS.iter().any(|(path, _)| *path == source.path)) {
-            (Some(&line), false) => found.push(finding(source, line, "a test sleeps: wait for a condition")),
-            (None, true) => found.push(finding(source, 1, "sleeps no more: take it off the list")),
-            _ => {}
-        }
-    }
-    found
-}
-
 /// Finds absolute paths of the development machine. The path is split here, so that this file does not contain it.
 fn machine_paths(source: &Source) -> Vec<Finding> {
     let directory = concat!("/wo", "rk/");
@@ -183,7 +101,10 @@ fn machine_paths(source: &Source) -> Vec<Finding> {
 
 #[test]
 fn pid_1_cannot_panic_or_block() {
-    let found: Vec<_> = rust("src").iter().filter(|source| INIT.contains(&source.module())).flat_map(banned).collect();
+    let is_init = |source: &&Source| {
+        INIT.contains(&source.crate_name()) && !OUTSIDE_OF_INIT.iter().any(|path| source.path.starts_with(path))
+    };
+    let found: Vec<_> = rust("src").iter().filter(is_init).flat_map(banned).collect();
     super::none(&found);
     for (path, ..) in EXCEPTIONS {
         assert!(!files(path).is_empty(), "{path} does not exist: remove its exception");
@@ -201,25 +122,6 @@ fn the_boot_of_a_machine_has_no_way_to_panic() {
     super::none(&found);
     for prefix in BEFORE_PID_1 {
         assert!(rust("src").iter().any(|source| source.path.starts_with(prefix)), "{prefix} does not exist");
-    }
-}
-
-#[test]
-fn no_wildcards_and_no_allow() {
-    let found: Vec<_> = rust("").iter().flat_map(wildcards_and_allows).collect();
-    super::none(&found);
-}
-
-#[test]
-fn tests_wait_for_conditions() {
-    let mut sources = rust("tests");
-    sources.extend(scripts().into_iter().filter(|source| source.path.starts_with("tests/")));
-    // A script that other scripts source has no `#!` line.
-    sources
-        .extend(files("tests").into_iter().filter(|file| file.path.ends_with(".sh") && !file.text.starts_with("#!")));
-    super::none(&unlisted_sleeps(&sources));
-    for (path, _) in SLEEPS {
-        assert!(sources.iter().any(|source| source.path == *path), "{path} does not exist: take it off the list");
     }
 }
 
@@ -269,17 +171,6 @@ fn planted_breaches_are_found() {
     ] {
         assert_eq!(banned(&Source::planted(path, &text)).len(), count, "{path}: {text}");
     }
-    let wild = "use a::*;\npub use b::*;\n#[allow(dead_code)]\nlet c = 2 * 3;\n";
-    assert_eq!(wildcards_and_allows(&Source::planted("src/a.rs", wild)).len(), 3);
-    let own = "use super::*;\n#[cfg(test)]\nmod tests {\n    use super::*;\n    use a::*;\n}\n";
-    assert_eq!(wildcards_and_allows(&Source::planted("src/a.rs", own)).len(), 2);
-    let rust = Source::planted("tests/a/main.rs", "thread::sleep(x);\nlet a = \"sleep(1)\";");
-    assert_eq!(sleeps(&rust), [1]);
-    let hidden = "thread::park_timeout(x);\nthread::park();\nkit::within(x, || false);\nwithin(x, || done());";
-    assert_eq!(sleeps(&Source::planted("tests/a/main.rs", hidden)), [1, 3]);
-    let shell = "sleep 1\nif a; then sleep 2; fi\nrun sleep 1000\n# sleep 3\nwhile a; do sleep 0.1; done\n";
-    assert_eq!(sleeps(&Source::planted("tests/a.sh", shell)), [1, 2, 5]);
-    assert_eq!(unlisted_sleeps(&[rust, Source::planted("tests/kit/check.sh", "true")]).len(), 2);
     let path = format!("cd {}/x\n", concat!("/wo", "rk"));
     assert_eq!(machine_paths(&Source::planted("a.sh", &path)).len(), 1);
     assert_eq!(machine_paths(&Source::planted("a.sh", concat!("lower,upper,$dir/wo", "rk/x"))), []);

@@ -10,7 +10,13 @@ fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Whether `file` has the test: a function in Rust, a `check` in a script.
 /// `file` is a path below `tests/` or `src/`, with or without its extension.
 fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
-    let paths = [format!("tests/{file}.rs"), format!("src/{file}.rs"), format!("src/{file}/mod.rs"), file.to_owned()];
+    let paths = [
+        format!("tests/{file}.rs"),
+        format!("src/{file}.rs"),
+        format!("src/{file}/mod.rs"),
+        format!("src/{file}/lib.rs"),
+        file.to_owned(),
+    ];
     let is_check = |line: &str| {
         let words: Vec<_> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
         !line.trim_start().starts_with('#')

@@ -3,9 +3,9 @@
 
 mod bans;
 mod checklist;
+mod crates;
 mod licences;
 mod links;
-mod modules;
 mod package;
 mod shape;
 #[path = "../kit/skip.rs"]

@@ -8,7 +8,12 @@ use super::source::{Finding, repo};
 const LINKED: &[&str] = &[
     "bitflags",
     "cfg-if",
+    "clusteros-base",
     "clusteros-init",
+    "clusteros-logd",
+    "clusteros-pid1",
+    "clusteros-sys",
+    "clusteros-units",
     "env_filter",
     "env_logger",
     "errno",
@@ -41,7 +46,7 @@ fn strangers(tree: &str) -> Vec<Finding> {
 pub fn cargo_tree(options: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
-        .args(["tree", "--offline", "--locked", "-e", "normal", "--prefix", "none"])
+        .args(["tree", "--offline", "--locked", "-p", "clusteros-init", "-e", "normal", "--prefix", "none"])
         .args(options)
         .current_dir(repo())
         .output()

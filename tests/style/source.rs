@@ -69,7 +69,7 @@ impl Source {
     }
 
     /// The directory below `src` that contains the file, or the name of a file directly in `src`.
-    pub fn module(&self) -> &str {
+    pub fn crate_name(&self) -> &str {
         let below = self.path.strip_prefix("src/").unwrap_or_default();
         below.split_once('/').map_or(below.trim_end_matches(".rs"), |(module, _)| module)
     }
@@ -81,8 +81,11 @@ impl Source {
 
     /// The same, without the tests at the end of the file.
     pub fn product(&self) -> String {
-        let lines = self.text.lines().take_while(|line| !line.starts_with("#[cfg(test)]"));
-        code(&lines.collect::<Vec<_>>().join("\n"))
+        // A declaration such as `#[cfg(test)] mod tests;` may stand before the product's code.
+        let is_inline =
+            |(at, _): &(usize, &str)| self.text[*at..].lines().nth(1).is_some_and(|line| line.contains('{'));
+        let tests = self.text.match_indices("\n#[cfg(test)]\n").map(|(at, text)| (at + 1, text)).find(is_inline);
+        code(&self.text[..tests.map_or(self.text.len(), |(at, _)| at)])
     }
 
     /// Every path that the code before the tests uses, with its line. Groups are expanded, and `super`
@@ -90,7 +93,7 @@ impl Source {
     pub fn paths(&self) -> Vec<(usize, String)> {
         let mut module: Vec<&str> = vec!["crate"];
         let below = self.path.strip_prefix("src/").unwrap_or_default().trim_end_matches(".rs");
-        module.extend(below.split('/').filter(|part| *part != "mod" && *part != "lib"));
+        module.extend(below.split('/').skip(1).filter(|part| *part != "mod" && *part != "lib"));
         let mut found = Vec::new();
         for (number, tree) in trees(&self.product()) {
             let mut flat = Vec::new();
@@ -236,18 +239,19 @@ fn comments_and_literals_are_blanked() {
     let code = source.code();
     assert!(!code.contains("safe") && !code.contains("nic") && code.contains("'a: loop"), "{code}");
     assert_eq!(code.lines().count(), 2);
-    let tested = Source::planted("src/x.rs", "fn a() {}\n#[cfg(test)]\nmod tests { b() }\n");
+    let tested = Source::planted("src/x.rs", "//!\n#[cfg(test)]\nmod c;\nfn a() {}\n#[cfg(test)]\nmod tests { b() }\n");
+    assert!(tested.product().contains("a()"));
     assert!(tested.code().contains("b()") && !tested.product().contains("b()"));
 }
 
 #[test]
 fn paths_are_expanded_and_resolved() {
     let source = Source::planted(
-        "src/unit/deep.rs",
-        "use std::{env,\n  fs::{self, File}};\nuse super::super::sys::Errno;\nfn f() { std::thread::spawn(g) }\n",
+        "src/units/unit/deep.rs",
+        "use std::{env,\n  fs::{self, File}};\nuse super::super::boot::Plan;\nfn f() { std::thread::spawn(g) }\n",
     );
     let paths: Vec<_> = source.paths().into_iter().map(|(line, path)| format!("{line} {path}")).collect();
-    let expected = ["1 std::env", "1 std::fs::self", "1 std::fs::File", "3 crate::sys::Errno", "4 std::thread::spawn"];
+    let expected = ["1 std::env", "1 std::fs::self", "1 std::fs::File", "3 crate::boot::Plan", "4 std::thread::spawn"];
     assert_eq!(paths, expected);
-    assert_eq!(source.module(), "unit");
+    assert_eq!(source.crate_name(), "units");
 }

@@ -9,6 +9,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, SystemTime};
 
 use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::ctl::display::status_table;
 use clusteros_init::unit::{DependencyNames, History, RequestCounts, Time, UnitState, UnitView};
 
 use crate::golden::{assert_golden, golden};
@@ -319,7 +320,11 @@ fn the_exit_code_says_whether_all_is_well() {
     ] {
         let status = document(state, Duration::ZERO);
         dir.put(&status.to_json());
-        assert_eq!(run(&["status", "--root", dir.root()]), (code, status.fitted(80, false), String::new()), "{state}");
+        assert_eq!(
+            run(&["status", "--root", dir.root()]),
+            (code, status_table::fitted(&status, 80, false), String::new()),
+            "{state}"
+        );
         let json = run(&["status", "--json", "--root", dir.root()]);
         assert_eq!(json, (code, status.to_json(), String::new()), "{state}");
     }
@@ -387,12 +392,12 @@ fn a_terminal_gets_its_width_and_colours() {
     let status: Status = serde_json::from_str(&golden("status-units.json")).expect("a document");
     dir.put(&status.to_json());
     let arguments = ["status", "--root", dir.root()];
-    assert_eq!(on_a_terminal(60, &arguments, &[]), status.fitted(60, true));
-    assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "")]), status.fitted(200, true));
-    assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "1")]), status.fitted(200, false));
-    assert_eq!(on_a_terminal(0, &arguments, &[("TERM", "dumb")]), status.fitted(80, false));
+    assert_eq!(on_a_terminal(60, &arguments, &[]), status_table::fitted(&status, 60, true));
+    assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "")]), status_table::fitted(&status, 200, true));
+    assert_eq!(on_a_terminal(200, &arguments, &[("NO_COLOR", "1")]), status_table::fitted(&status, 200, false));
+    assert_eq!(on_a_terminal(0, &arguments, &[("TERM", "dumb")]), status_table::fitted(&status, 80, false));
     let wide = ["status", "--wide", "--root", dir.root()];
-    assert_eq!(run(&wide).1, status.fitted(usize::MAX, false));
+    assert_eq!(run(&wide).1, status_table::fitted(&status, usize::MAX, false));
 }
 
 #[test]
@@ -527,7 +532,7 @@ fn pid_1_is_asked_for_what_is_true_now() {
     let answer = run(&["status", "--root", dir.root(), "--pid", &own]);
     signal_hook::low_level::unregister(hook);
     player.join().expect("played");
-    assert_eq!(answer, (0, now.fitted(80, false), String::new()));
+    assert_eq!(answer, (0, status_table::fitted(&now, 80, false), String::new()));
 }
 
 #[test]

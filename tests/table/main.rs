@@ -5,6 +5,7 @@
 mod completions;
 #[cfg(feature = "ctl")]
 mod ctl;
+#[path = "../kit/golden.rs"]
 mod golden;
 #[cfg(feature = "ctl")]
 mod logs;

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::ctl::display::status_table;
 use clusteros_init::unit::{
     DependencyNames, ExitReason, Goal, History, Operation, Pid, RequestCounts, Signal, Time, UnitState, UnitView,
 };
@@ -99,8 +100,10 @@ fn everything() -> Vec<UnitView<'static>> {
 #[test]
 fn the_table_for_a_terminal() {
     let status = status(&everything(), None);
-    let pages: Vec<String> =
-        [120, 80, 50, 30].iter().map(|width| format!("{width}:\n{}", status.fitted(*width, false))).collect();
+    let pages: Vec<String> = [120, 80, 50, 30]
+        .iter()
+        .map(|width| format!("{width}:\n{}", status_table::fitted(&status, *width, false)))
+        .collect();
     assert_golden("status-fitted.txt", &pages.join("\n"));
 }
 

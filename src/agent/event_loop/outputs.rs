@@ -5,17 +5,18 @@ use std::net::IpAddr;
 use log::{Level, info, log, warn};
 
 use super::Agent;
-use crate::agent::files::{self, Location};
-use crate::agent::gossip_diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind};
-use crate::agent::hosts::HostsFile;
-use crate::agent::report::Document;
-use crate::agent::staleness::Freshness;
-use crate::agent::wg::{self, Mode};
-use crate::agent::{closed_ports, k3s, nat_advice, new_identity, node, notify, underlay};
-use crate::cluster::k3s::address_change::LanWatch;
-use crate::cluster::{Member, Original, Status};
-use crate::mesh::keyring::Fingerprint;
-use crate::mesh::overlap::Overlap;
+use crate::commands::new_identity;
+use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, nat_advice};
+use cluster::k3s::address_change::LanWatch;
+use cluster::{Member, Original, Status};
+use mesh::keyring::Fingerprint;
+use mesh::overlap::Overlap;
+use node::files::{self, Location};
+use node::report::Document;
+use node::report::staleness::Freshness;
+use node::state::hosts::HostsFile;
+use node::wg::{self, Mode};
+use node::{clock, notify, underlay};
 
 /// Minimum interval between probes of the hosts that call this node with another key.
 const PROBE_INTERVAL_SECS: u64 = 30;
@@ -87,20 +88,20 @@ impl Agent<'_> {
         let shared = self.shares_address(members);
         document.alone_since = history.alone_since;
         document.searching = history.alone_since.is_some() && self.node.config.discovery.lan == Some(true);
-        let mut reasons = self.reasons.borrow().current(history.alone_since.is_some(), node::since_boot());
+        let mut reasons = self.reasons.borrow().current(history.alone_since.is_some(), clock::since_boot());
         // Gossip mistakes the packets that are lost during a key change for a closed UDP port.
         let key = document.membership.key;
         if std::mem::replace(&mut self.outputs.key, key).is_some_and(|before| Some(before) != key) {
-            self.outputs.key_changed = Some(node::since_boot());
+            self.outputs.key_changed = Some(clock::since_boot());
         }
-        if self.outputs.key_changed.is_some_and(|at| node::since_boot() < at + 2 * REASON_LIFETIME_SECS) {
+        if self.outputs.key_changed.is_some_and(|at| clock::since_boot() < at + 2 * REASON_LIFETIME_SECS) {
             reasons.retain(|reason| reason.kind != ReasonKind::Udp);
         }
         // A bootstrap node with an empty disk has no join target to probe, but its old cluster keeps contacting it.
         let callers: Vec<IpAddr> = reasons.iter().filter_map(|reason| reason.host).collect();
-        let is_due = self.outputs.probed.is_none_or(|at| node::since_boot() >= at + PROBE_INTERVAL_SECS);
+        let is_due = self.outputs.probed.is_none_or(|at| clock::since_boot() >= at + PROBE_INTERVAL_SECS);
         if history.alone_since.is_some() && !callers.is_empty() && is_due {
-            self.outputs.probed = Some(node::since_boot());
+            self.outputs.probed = Some(clock::since_boot());
             callers.iter().for_each(|host| self.membership.resolve(host.to_string()));
         }
         if !callers.is_empty() {
@@ -128,9 +129,9 @@ impl Agent<'_> {
         document.warnings.extend(self.advertised_name.warning.clone());
         k3s::lan_address::follow(&mut self.outputs.lan, self.paths, &self.node.config, self.node.subnet);
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
-        document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), node::now());
+        document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), clock::now());
         self.path_mtu.follow(&mut document);
-        nat_advice::correct(&mut reasons, &document, members, local.record.port, node::now());
+        nat_advice::correct(&mut reasons, &document, members, local.record.port, clock::now());
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();

@@ -10,12 +10,12 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::Sender;
 use tokio::time::sleep;
 
-use crate::agent::paths::Paths;
-use crate::agent::wg::{Settings, forwarding};
-use crate::agent::{membership, node};
-use crate::cluster::pathfinder::{MAX_MESSAGE_BYTES, Message, PORT};
-use crate::cluster::reconciler::Event;
-use crate::logging::reason;
+use crate::membership;
+use base::logging::reason;
+use cluster::pathfinder::{MAX_MESSAGE_BYTES, Message, PORT};
+use cluster::reconciler::Event;
+use node::wg::{Settings, forwarding};
+use node::{Paths, clock};
 
 /// The socket for the messages, and the state of forwarding.
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl PathIo {
     pub(super) async fn next_event(&self, deadline_ms: Option<u64>) -> Event {
         let timer = async {
             let Some(deadline_ms) = deadline_ms else { return pending().await };
-            sleep(Duration::from_millis(deadline_ms.saturating_sub(node::clocks().boot_ms))).await;
+            sleep(Duration::from_millis(deadline_ms.saturating_sub(clock::clocks().boot_ms))).await;
         };
         tokio::select! {
             // An answer that waits in the socket must not count as lost.

@@ -17,12 +17,12 @@ use tokio::time::{sleep, timeout};
 
 use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
-use crate::agent::files::{self, Location};
-use crate::agent::gossip::Own;
-use crate::agent::paths::Paths;
-use crate::agent::rpc::Client;
-use crate::cluster::membership::{Action, Command, Event, Reply};
-use crate::cluster::reconciler;
+use crate::gossip_client::Own;
+use cluster::membership::{Action, Command, Event, Reply};
+use cluster::reconciler;
+use node::Paths;
+use node::files::{self, Location};
+use node::rpc::Client;
 
 /// Size limit of a command in bytes.
 const MAX_COMMAND_BYTES: u64 = 64 << 10;

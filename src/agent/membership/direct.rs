@@ -8,11 +8,11 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
 use super::Mailbox;
-use crate::agent::gossip::Own;
-use crate::agent::rpc::{Client, Error};
-use crate::cluster::membership::{Action, Event, NoResponse};
-use crate::cluster::reconciler::socket;
-use crate::gossip::wire::stream::{direct, direct_payload};
+use crate::gossip_client::Own;
+use cluster::membership::{Action, Event, NoResponse};
+use cluster::reconciler::socket;
+use gossip::wire::stream::{direct, direct_payload};
+use node::rpc::{Client, Error};
 
 /// Timeout for a connection. TCP retransmits the SYN after one and after three seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);

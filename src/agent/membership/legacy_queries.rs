@@ -7,13 +7,13 @@ use tokio::time::sleep;
 
 use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
-use crate::agent::expelled::Reader;
-use crate::agent::gossip::Own;
-use crate::agent::paths::Paths;
-use crate::agent::rpc::{Client, Error};
-use crate::cluster::membership::{Action, Event};
-use crate::mesh::{Expelled, expelled};
-use crate::text::printable;
+use crate::gossip_client::Own;
+use base::text::printable;
+use cluster::membership::{Action, Event};
+use mesh::{Expelled, expelled};
+use node::Paths;
+use node::rpc::{Client, Error};
+use node::state::expelled::Reader;
 
 /// Name of the query that carries a sealed order for one node.
 const ORDER_QUERY: &str = "clusteros-expel";

@@ -1,9 +1,8 @@
-//! Performs the actions of [`Membership`](crate::cluster::membership::Membership), and feeds it the requests of other
+//! Performs the actions of [`Membership`](cluster::membership::Membership), and feeds it the requests of other
 //! nodes and of the operator.
 
 pub mod control;
 mod direct;
-pub mod file;
 mod legacy_queries;
 
 use std::collections::BTreeMap;
@@ -14,19 +13,18 @@ use log::{log, warn};
 use tokio::sync::{mpsc, oneshot};
 use zeroize::Zeroizing;
 
-pub(super) use self::direct::resolve;
-use super::gossip::{self, Own};
-use super::node::Node;
-use super::paths::Paths;
-use super::rpc::{Client, Error};
-use super::{Failure, expelled, keys, random, serf_config};
-use crate::cluster::KeyStep;
-use crate::cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored, Ticket};
-use crate::cluster::reconciler;
+use crate::commands::keys;
+use crate::gossip_client::{self, Own};
+use cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored, Ticket};
+use cluster::{KeyStep, reconciler};
+pub(super) use direct::resolve;
+use node::rpc::{Client, Error};
+use node::state::{expelled, membership_file, serf_config};
+use node::{Failure, Node, Paths, random};
 
 /// Loads the initial state of this node's membership state machine.
 pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
-    let stored = match (file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
+    let stored = match (membership_file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
         (Some(stored), _) => stored,
         (None, Some(key)) => Stored::new(key),
         (None, None) => {
@@ -129,7 +127,7 @@ impl Performer {
         match action {
             Action::Log(level, text) => log!(level, "{text}"),
             Action::Store(stored) => {
-                let written = file::write(&self.paths, &stored);
+                let written = membership_file::write(&self.paths, &stored);
                 self.is_stored |= written.is_ok();
                 return Some(Event::Stored(written));
             }
@@ -159,7 +157,11 @@ impl Performer {
                 });
             }
             Action::Join(address) => {
-                tokio::spawn(gossip::join(self.own.clone(), vec![address.to_string()], self.mailbox.events.clone()));
+                tokio::spawn(gossip_client::join(
+                    self.own.clone(),
+                    vec![address.to_string()],
+                    self.mailbox.events.clone(),
+                ));
             }
             Action::Forget(name) => self.spawn(move |own| async move {
                 // If this fails, gossip forgets the member after a day.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use log::info;
 
-use crate::upgrade::progress::{Throttle, Transfer};
+use upgrade::progress::{Throttle, Transfer};
 
 /// Interval between updates on a terminal, and elsewhere.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -15,7 +15,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const ERASE_LINE: &str = "\r\x1b[K";
 
 /// The display of the progress. Its line on a terminal is erased when this value is dropped.
-pub(super) struct Meter {
+pub(crate) struct Meter {
     prefix: String,
     is_terminal: bool,
     began: Instant,
@@ -33,7 +33,7 @@ impl Meter {
     /// A meter for another node.
     pub fn of(node: &str) -> Meter {
         let mut meter = Meter::new();
-        meter.prefix = format!("{}: ", crate::text::printable(node));
+        meter.prefix = format!("{}: ", base::text::printable(node));
         meter
     }
 

@@ -13,19 +13,23 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::super::files::{self, Location};
-use super::super::gossip::Own;
-use super::super::paths::Paths;
-use super::super::rpc::{Client, Error};
-use super::super::{appliance_status, k3s, status};
-use super::rollout::{DRAIN_TIMEOUT, not_rebooted};
-use super::{Failure, Meter, Route, RunningImage, Source, Step, call, fetch, reboot, refused};
-use crate::gossip::node::UPGRADE_QUERY;
-use crate::mesh::record::Tags;
-use crate::upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
-use crate::upgrade::progress::Transfer;
-use crate::upgrade::rollout::{Phase, Report, Request};
-use crate::upgrade::{Architecture, UpgradeStatus, Version};
+use super::{Meter, Source, Step, call, fetch, not_rebooted, refused};
+use crate::gossip_client::Own;
+use crate::health;
+use gossip::node::UPGRADE_QUERY;
+use k3s::drain::DRAIN_TIMEOUT;
+use mesh::record::Tags;
+use node::files::{self, Location};
+use node::http::Route;
+use node::machine::appliance_status;
+use node::machine::image::RunningImage;
+use node::rpc::{Client, Error};
+use node::supervisor::reboot;
+use node::{Failure, Paths};
+use upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
+use upgrade::progress::Transfer;
+use upgrade::rollout::{Phase, Report, Request};
+use upgrade::{Architecture, UpgradeStatus, Version};
 
 /// Delay before reconnecting to gossip.
 const RECONNECT_DELAY: Duration = Duration::from_secs(5);
@@ -200,14 +204,14 @@ fn running_image(paths: &Paths) -> Option<(Version, Option<UpgradeStatus>)> {
 }
 
 /// The state of this node.
-pub(super) fn report(paths: &Paths) -> Report {
+pub(crate) fn report(paths: &Paths) -> Report {
     let mut report = Report { is_coordinator: is_locked(paths).unwrap_or(false), ..Report::default() };
     let Some((version, status)) = running_image(paths) else { return report };
     report.running(&version, status);
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
-    let (health, unreachable) = status::health_and_unreachable(paths);
+    let (health, unreachable) = health::health_and_unreachable(paths);
     report.problem = health.err().map(|failure| truncated(&failure.text, MAX_CAUSE_CHARS));
     // A part of the names would excuse too much, so a list that is too long is left out.
     if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {

@@ -8,14 +8,15 @@ use std::iter;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use super::super::paths::Paths;
-#[cfg(feature = "https")]
-use super::download::download;
-use super::{Failure, read_manifest, refused};
-use crate::logging::reason;
-use crate::upgrade::manifest::Claim;
-use crate::upgrade::progress::Transfer;
-use crate::upgrade::url::{is_plain_http, is_url, redacted};
+use super::refused;
+use base::logging::reason;
+use base::url::{is_plain_http, is_url, redacted};
+use node::http::Route;
+use node::http::download;
+use node::machine::image::read_manifest;
+use node::{Failure, Paths};
+use upgrade::manifest::Claim;
+use upgrade::progress::Transfer;
 
 /// Has the whole URL, while the command line has the redacted one.
 const URL_VARIABLE: &str = "CLUSTEROS_UPGRADE_URL";
@@ -32,36 +33,15 @@ pub(super) fn hide_urls(command: &mut Command) {
     }
 }
 
-/// How a web server is reached.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::agent) enum Route {
-    /// Through the proxy that the environment names, if any.
-    Environment,
-    /// Without a proxy, which could not reach the mesh.
-    Direct,
-    /// Likewise, for a peer that is one of many: it gets little time to accept the connection.
-    Peer,
-}
-
-/// Reads the next bytes of a file, and returns their number, which is 0 at its end. The error has cause and remedy.
-type ReadChunk = dyn FnMut(&mut [u8]) -> Result<usize, String>;
-
-/// A file that is being read or downloaded.
-pub(in crate::agent) struct Stream {
-    /// Its size, if that is known.
-    pub total: Option<u64>,
-    pub read: Box<ReadChunk>,
-}
-
 /// A path or a URL.
-pub(super) struct Source {
+pub(crate) struct Source {
     /// The text for messages.
     pub name: String,
     whole: OsString,
 }
 
 /// An upgrade file that is not verified yet.
-pub(super) struct UpgradeFile {
+pub(crate) struct UpgradeFile {
     pub source: Source,
     pub file: File,
 }
@@ -130,17 +110,4 @@ impl UpgradeFile {
 
 fn unreadable(error: &io::Error) -> String {
     format!("{}; name a file, or an http or https URL", reason(error))
-}
-
-#[cfg(not(feature = "https"))]
-const NO_HTTPS: &str = "this node-agent was built without the feature https; download the file, and name that";
-
-#[cfg(not(feature = "https"))]
-fn download(_: &Paths, _: &str, _: Route, _: &mut dyn FnMut(Transfer)) -> Result<File, String> {
-    Err(NO_HTTPS.to_owned())
-}
-
-#[cfg(not(feature = "https"))]
-pub(in crate::agent) fn open_url(_: &Paths, _: &str, _: Route) -> Result<Stream, String> {
-    Err(NO_HTTPS.to_owned())
 }

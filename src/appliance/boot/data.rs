@@ -1,11 +1,11 @@
 //! The part of the boot that creates, repairs, grows and mounts the data partition of one disk.
 
 use super::{Boot, Outcome};
-use crate::appliance::action::{Action, Step, write_table};
-use crate::appliance::facts::{DataArea, Disk, Facts};
-use crate::appliance::gpt::Copy;
-use crate::appliance::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
-use crate::appliance::status::{Problem, Subsystem};
+use crate::action::{Action, Step, write_table};
+use crate::facts::{DataArea, Disk, Facts};
+use crate::gpt::Copy;
+use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
+use crate::status::{Problem, Subsystem};
 
 /// The partition grows if the disk has more unused sectors than these behind it.
 const MIN_GROWTH_SECTORS: u64 = 4096;

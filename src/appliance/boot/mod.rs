@@ -7,10 +7,10 @@ mod relocation;
 
 use std::path::PathBuf;
 
-use super::action::{Action, Step};
-use super::facts::{Disk, Facts, Marker};
-use super::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
-use super::status::{Disks, Problem};
+use crate::action::{Action, Step};
+use crate::facts::{Disk, Facts, Marker};
+use crate::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
+use crate::status::{Disks, Problem};
 
 /// How often the boot waits 100 ms for its own disk.
 const MAX_DISK_WAITS: u32 = 300;

@@ -7,10 +7,10 @@
 use std::path::PathBuf;
 
 use super::{Boot, Outcome};
-use crate::appliance::action::{Action, Range, Step};
-use crate::appliance::facts::{Disk, Facts, Marker};
-use crate::appliance::layout::{DATA, ESP, SECTOR_BYTES};
-use crate::appliance::status::{Problem, Subsystem};
+use crate::action::{Action, Range, Step};
+use crate::facts::{Disk, Facts, Marker};
+use crate::layout::{DATA, ESP, SECTOR_BYTES};
+use crate::status::{Problem, Subsystem};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
@@ -179,7 +179,7 @@ impl Boot {
             return self.relocate(Phase::LeaveStick(target), vec![Action::Unmount]);
         }
         // The stick keeps its copy if the one on the disk cannot be read.
-        let check = Action::Check(crate::appliance::layout::partition_path(&target, DATA));
+        let check = Action::Check(crate::layout::partition_path(&target, DATA));
         self.relocate(Phase::CheckTarget(target), vec![check])
     }
 }

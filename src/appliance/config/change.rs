@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::difference::{Difference, Effect};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::config::{Mistake, NodeYaml};
+use crate::status::{Problem, Subsystem};
+use config::{Mistake, NodeYaml};
 
 /// The seconds after which an unconfirmed change is rolled back.
 pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
@@ -176,7 +176,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::{Effect, NoTrial, Procedure, State, Step};
-    use crate::appliance::config::sample::file;
+    use crate::config::sample::file;
 
     /// Runs the unit `node-yaml` until it waits. Returns the file that it has activated, and the time that it waits for.
     fn converge(state: &mut State, now: u64) -> (Option<Vec<u8>>, Option<u64>) {

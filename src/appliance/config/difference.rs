@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::config::{NodeYaml, Part, k3s_binary};
-use crate::upgrade::url::redacted;
+use base::url::redacted;
+use config::{NodeYaml, Part, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
 const SECRET_KEYS: [&str; 7] = [
@@ -159,7 +159,7 @@ fn shown(key: &str, value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::Difference;
-    use crate::appliance::config::sample::{OTHER_KEY, SSH_KEY, file};
+    use crate::config::sample::{OTHER_KEY, SSH_KEY, file};
 
     #[test]
     fn only_what_has_changed_restarts() {

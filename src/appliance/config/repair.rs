@@ -5,8 +5,8 @@
 
 use zeroize::Zeroizing;
 
-use crate::config::auth_key::AuthKey;
-use crate::config::{Config, NodeYaml, joined};
+use config::auth_key::AuthKey;
+use config::{Config, NodeYaml, joined};
 
 /// What identifies a machine to a repair file.
 #[derive(Default)]
@@ -62,8 +62,8 @@ pub fn used_name(target: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{Machine, target, used_name};
-    use crate::appliance::config::sample::{OTHER_KEY, file};
-    use crate::config::NodeYaml;
+    use crate::config::sample::{OTHER_KEY, file};
+    use config::NodeYaml;
 
     #[test]
     fn a_repair_needs_the_name_and_the_key_of_the_machine() {

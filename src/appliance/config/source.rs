@@ -1,9 +1,9 @@
 //! Chooses the file that a boot uses: node.yaml, a misnamed one, or the last good one.
 
 use super::store::FILE;
-use crate::appliance::status::{Problem, Subsystem};
-use crate::config::{NodeYaml, Platform, joined, value};
-use crate::text::printable;
+use crate::status::{Problem, Subsystem};
+use base::text::printable;
+use config::{NodeYaml, Platform, joined, value};
 
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::{Choice, Listed, choose, select};
-    use crate::appliance::config::sample::{OTHER_KEY, SSH_KEY, file};
+    use crate::config::sample::{OTHER_KEY, SSH_KEY, file};
 
     #[test]
     fn a_misnamed_file_is_used_only_without_the_right_one() {

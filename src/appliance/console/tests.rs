@@ -2,8 +2,8 @@
 
 use super::{Address, Facts, Peer, Size, Unit};
 use crate::golden::assert_golden;
-use crate::render::columns::width;
-use crate::unit::UnitState;
+use base::render::columns::width;
+use units::unit::UnitState;
 
 const VERSION: &str = "0.1.0-20270101.000000";
 

@@ -7,8 +7,8 @@
 use std::fmt::{self, Display, Formatter};
 
 use super::emptiness::Bytes;
-use crate::config::disks::WantedDisk;
-use crate::text::printable;
+use base::text::printable;
+use config::disks::WantedDisk;
 
 /// The file systems that can be mounted.
 const FILE_SYSTEMS: [&str; 4] = ["ext4", "ext3", "ext2", "xfs"];
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn step(entry: &str, drives: &[Drive], mounted: Option<&str>, is_formatting: bool) -> String {
-        let file = crate::config::NodeYaml::parse(format!("disks: {{/data: {{{entry}}}}}").as_bytes());
+        let file = config::NodeYaml::parse(format!("disks: {{/data: {{{entry}}}}}").as_bytes());
         match next(&file.config.disks["/data"], Facts { drives, mounted, is_formatting }) {
             Step::Mount(volume) => format!("mount {}", volume.number),
             Step::Format(volume) => format!("format {}", volume.number),

@@ -1,7 +1,7 @@
 //! Decides where the files for k3s on the partition `config` are copied. A copy is known by its path or its prefix, so
 //! a file that is removed from the partition is removed there, too, and the owner's other files stay.
 
-use crate::text::{self, printable};
+use base::text::{self, printable};
 
 /// The directory of the copies of `registries.yaml` and `certs`. It is in memory, because they have passwords.
 pub const REGISTRY_DIRECTORY: &str = "/run/appliance/k3s";

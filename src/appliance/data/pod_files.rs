@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::cluster::k3s::mounts::{self, Mount};
-use crate::text::printable;
+use base::text::printable;
+use cluster::k3s::mounts::{self, Mount};
 
 /// The machine, k3s or a CNI plugin writes these anew at each boot.
 const REWRITTEN: [&str; 9] = [
@@ -47,7 +47,7 @@ pub fn warning(pod: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{is_lost, volumes_in_memory};
-    use crate::cluster::k3s::mounts::read;
+    use cluster::k3s::mounts::read;
 
     #[test]
     fn only_writable_volumes_in_memory_count() {

@@ -12,8 +12,8 @@ mod tests;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::status::{Problem, Subsystem};
-use crate::config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
+use crate::status::{Problem, Subsystem};
+use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 
 /// The architecture of this program, as node.yaml names it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };

@@ -2,7 +2,7 @@
 //! refused as an upgrade. If an older image has installed it, its trial boot fails.
 
 use super::ARCHITECTURE;
-use crate::config::k3s_binary::KEY;
+use config::k3s_binary::KEY;
 
 /// What an image has of k3s.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

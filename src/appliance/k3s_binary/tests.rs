@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use super::{ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, program, select_at_boot};
-use crate::appliance::status::Severity;
-use crate::config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
+use crate::status::Severity;
+use config::k3s_binary::{Binary, Checksum, K3sBinary, Source};
 
 const OLD: Checksum = Checksum([1; 32]);
 const NEW: Checksum = Checksum([2; 32]);

@@ -1,6 +1,6 @@
 //! Decides which interface of the host gets which settings.
 
-use crate::config::network::{LinkSettings, Selector};
+use config::network::{LinkSettings, Selector};
 
 /// An interface of the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::default_route;
 use super::{NextHop, is_domain, is_unicast};
-use crate::mesh::peers::network;
+use mesh::peers::network;
 
 /// udhcpc's names of the options that it does not request by default: 42, 26, 119, 121 and 249.
 pub const REQUESTED_OPTIONS: [&str; 5] = ["ntpsrv", "mtu", "search", "staticroutes", "msstaticroutes"];

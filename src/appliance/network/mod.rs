@@ -16,10 +16,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::status::{Problem, Subsystem};
-use crate::mesh::peers::network;
+use crate::status::{Problem, Subsystem};
 use advertisement::Advertised;
 use lease::Lease;
+use mesh::peers::network;
 use plan::Plan;
 use wanted::KernelState;
 
@@ -125,8 +125,8 @@ mod tests {
     use super::lease::Lease;
     use super::plan::Plan;
     use super::wanted::{Item, Step, steps};
-    use crate::appliance::status::Severity;
-    use crate::config::NodeYaml;
+    use crate::status::Severity;
+    use config::NodeYaml;
 
     fn interfaces() -> Vec<Interface> {
         let nic = |name: &str, index, carrier| Interface {

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::assignment::{Assignment, Interface, assignments};
 use super::{NextHop, Prefix, contains};
-use crate::config::network::{LinkSettings, Selector, Settings};
-use crate::text::format_mac;
+use base::text::format_mac;
+use config::network::{LinkSettings, Selector, Settings};
 
 /// The metric of an interface's routes is this value plus the interface index, so the first NIC with a route is
 /// preferred.

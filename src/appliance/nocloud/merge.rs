@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use super::Seed;
-use crate::config::{NodeYaml, tree};
-use crate::text::to_hex;
+use base::text::to_hex;
+use config::{NodeYaml, tree};
 
 /// A part of node.yaml that a volume sets as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]

@@ -3,7 +3,7 @@
 //! The volume is no second configuration. The boot writes what is new on it into node.yaml, once. So the owner's later
 //! edits stay, and the volume may be removed, as virt-install does after the first boot.
 
-mod merge;
+pub mod merge;
 mod network;
 mod seed;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{field, is_on, items, other_keys, text};
-use crate::config::Invalid;
+use config::Invalid;
 
 /// A part that has no effect, with the cause and the remedy.
 pub type Ignored = (String, &'static str);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::merge::Setting;
 use super::{field, is_on, items, network, other_keys, text};
-use crate::config::{Invalid, NodeYaml, joined, tree, value};
+use config::{Invalid, NodeYaml, joined, tree, value};
 
 /// The keys of cloud-config that are used, or that ask for nothing that this machine lacks. Proxmox always writes
 /// `manage_etc_hosts` and `package_upgrade`.

@@ -2,8 +2,8 @@
 
 use super::volume::{Attachment, Format, is_unclaimed, recognise};
 use super::{Applied, Files, Seed, merge};
-use crate::config::network::Settings;
-use crate::config::{NodeYaml, joined};
+use config::network::Settings;
+use config::{NodeYaml, joined};
 
 const TEMPLATE: &str = include_str!("../../../images/appliance/disk/config/node.yaml");
 const CLUSTER: &str = "cluster:\n  auth_key: a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=\n";

@@ -1,6 +1,6 @@
 //! Recognises a volume `cidata`, and decides whether it may configure the machine.
 
-use crate::config::NodeYaml;
+use config::NodeYaml;
 
 const LABEL: &[u8] = b"cidata";
 /// The primary volume descriptor of ISO 9660 is in sector 16 of 2048 bytes.

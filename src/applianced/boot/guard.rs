@@ -4,7 +4,7 @@ use std::fs;
 use std::thread::{Builder, sleep};
 use std::time::Duration;
 
-use crate::applianced::storage::Display;
+use crate::storage::Display;
 
 /// A step of the boot may take longer than this if it reads or writes a disk, or collects entropy. A disk controller
 /// may be silent for 3 minutes while its driver loads.

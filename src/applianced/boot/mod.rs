@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 
 use nix::mount::{MsFlags, mount};
 
-use super::storage::Display;
-use crate::agent::paths::Paths;
-use crate::agent::{EXIT_USAGE, Failure, appliance_status};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::logging::reason;
+use crate::storage::Display;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::{EXIT_USAGE, Failure, Paths};
 pub use prepare::prepare;
 
 /// This program.

@@ -1,4 +1,4 @@
-//! The child of `/init`: loads the drivers, mounts `/var` as [`crate::appliance::boot`] decides, applies the
+//! The child of `/init`: loads the drivers, mounts `/var` as [`appliance::boot`] decides, applies the
 //! configuration, and records the result in the status document. The machine boots as far as it can.
 
 use std::fs;
@@ -9,16 +9,16 @@ use nix::mount::{MsFlags, mount, umount};
 use nix::sys::reboot::{RebootMode, reboot};
 
 use super::watchdog;
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status};
-use crate::appliance::boot::{Boot, Loader, Outcome};
-use crate::appliance::layout::{CONFIG, Guid};
-use crate::appliance::status::{ApplianceStatus, Problem, Severity, Subsystem};
-use crate::applianced::config;
-use crate::applianced::drivers::{Drivers, modprobe};
-use crate::applianced::storage::{self, Display, Storage};
-use crate::logging::reason;
+use crate::config;
+use crate::drivers::{Drivers, modprobe};
+use crate::storage::{self, Display, Storage};
+use appliance::boot::{Boot, Loader, Outcome};
+use appliance::layout::{CONFIG, Guid};
+use appliance::status::{ApplianceStatus, Problem, Severity, Subsystem};
+use base::logging::reason;
+use node::files::{self, Location};
+use node::machine::appliance_status;
+use node::{Failure, Paths};
 
 /// The file systems of the boot. ext4 does not name the checksum as a dependency.
 const MODULES: [&str; 6] = ["efivarfs", "crc32c_generic", "ext4", "vfat", "nls_cp437", "nls_ascii"];
@@ -73,12 +73,12 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     if loader.is_trial {
         drop(fs::copy("/usr/libexec/cluster-os/trial.toml", "/etc/cluster-os/units.d/99-trial.toml"));
     }
-    crate::applianced::guest_agent::link_port();
+    crate::guest_agent::link_port();
     let generated = generated_name();
     nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
     status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
     status.problems.extend(loaded.problems);
-    status.problems.extend(crate::applianced::data::prepare(paths, status.in_memory.is_none()));
+    status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none()));
     for problem in &status.problems {
         Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.text);
     }

@@ -11,14 +11,14 @@ use log::warn;
 use zeroize::Zeroizing;
 
 use super::way_back;
-use crate::agent::appliance_status;
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::appliance::config::difference::Effect;
-use crate::applianced::supervisor::{self, FileStamp};
-use crate::config::NodeYaml;
-use crate::logging::reason;
-use crate::unit::messages::SWITCHED_OFF;
+use crate::supervisor::{self, FileStamp};
+use appliance::config::difference::Effect;
+use base::logging::reason;
+use config::NodeYaml;
+use node::Paths;
+use node::files::{self, Location};
+use node::machine::appliance_status;
+use units::unit::messages::SWITCHED_OFF;
 
 /// How long an activation waits for restarted units to apply the file.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use super::partition::{Partition, Stored, explain};
 use super::state::{self, Lock, TRIAL_MARKER};
 use super::{activation, nocloud, repair, units};
-use crate::agent::paths::Paths;
-use crate::appliance::config::change::State;
-use crate::appliance::config::source::{self, Choice};
-use crate::appliance::config::store::{self, JOURNAL};
-use crate::appliance::status::{Disks, Problem, Subsystem};
-use crate::config::NodeYaml;
-use crate::logging::reason;
+use appliance::config::change::State;
+use appliance::config::source::{self, Choice};
+use appliance::config::store::{self, JOURNAL};
+use appliance::status::{Disks, Problem, Subsystem};
+use base::logging::reason;
+use config::NodeYaml;
+use node::Paths;
 
 /// What the boot needs of the configuration.
 #[derive(Debug, Default)]

@@ -13,15 +13,15 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock, TRIAL_MARKER, failure};
 use super::{login, units, way_back};
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status, config_check, print_text};
-use crate::appliance::config::change::{NoTrial, Procedure, State};
-use crate::appliance::config::difference::{Difference, Effect};
-use crate::appliance::config::store::Write;
-use crate::appliance::status::Severity;
-use crate::config::{NodeYaml, Platform, joined};
-use crate::logging::reason;
+use appliance::config::change::{NoTrial, Procedure, State};
+use appliance::config::difference::{Difference, Effect};
+use appliance::config::store::Write;
+use appliance::status::Severity;
+use base::logging::reason;
+use config::{NodeYaml, Platform, joined};
+use node::files::{self, Location};
+use node::machine::appliance_status;
+use node::{Failure, Paths, config_summary, print_text};
 
 /// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
 /// for their effect.
@@ -77,7 +77,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
         None if Difference::between(state.wanted(), &content).lines.is_empty() => String::new(),
         None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
     };
-    print_text(&(config_check::summary(Platform::MACHINE_FILE, &file) + &note))
+    print_text(&(config_summary::summary(Platform::MACHINE_FILE, &file) + &note))
 }
 
 /// Writes a file of the partition to stdout.
@@ -91,7 +91,7 @@ pub fn read(paths: &Paths, name: &str) -> Result<(), Failure> {
 
 /// Applies the file on stdin, which the owner knows as `name`.
 pub fn apply_stdin(paths: &Paths, name: &str, timeout: u64) -> Result<(), Failure> {
-    apply(paths, name, &config_check::read_all(name, io::stdin())?, timeout)
+    apply(paths, name, &config_summary::read_all(name, io::stdin())?, timeout)
 }
 
 /// Checks a file, shows how it differs, and asks the unit `node-yaml` to put it in force.
@@ -156,7 +156,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if (file.config.roles.k3s == Some(true)) != status.runs_k3s && status.in_memory.is_none() {
         lines.push("roles.k3s takes effect only after a reboot".to_owned());
     }
-    lines.extend(config_check::closed_ssh_port(&file).map(str::to_owned));
+    lines.extend(config_summary::closed_ssh_port(&file).map(str::to_owned));
     if procedure == Procedure::Try {
         lines.push(format!("This change can cut you off, so it is rolled back after {timeout} s, or by a reboot."));
         lines.push("To keep it, log in anew and type: node-agent config confirm".to_owned());

@@ -1,5 +1,5 @@
 //! Mirrors `registries.yaml`, `certs`, `manifests` and `images` of the partition `config` to where k3s reads them.
-//! [`crate::appliance::data::k3s_files`] decides.
+//! [`appliance::data::k3s_files`] decides.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,16 +11,16 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::Lock;
-use crate::agent::appliance_status;
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::appliance::data::k3s_files::{
+use crate::data::{files_below, publish};
+use appliance::data::k3s_files::{
     self, IMAGE_DIRECTORY, IMAGE_PREFIX, MANIFEST_DIRECTORY, REGISTRIES, REGISTRY_DIRECTORY,
 };
-use crate::appliance::status::{Problem, Subsystem};
-use crate::applianced::data::{files_below, publish};
-use crate::logging::reason;
-use crate::text::printable;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use base::text::printable;
+use node::Paths;
+use node::files::{self, Location};
+use node::machine::appliance_status;
 
 /// The directory in which k3s looks for `registries.yaml`.
 const K3S_CONFIG_DIRECTORY: &str = "/etc/rancher/k3s";

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::boot::proc_stat::ProcStat;
+use units::boot::proc_stat::ProcStat;
 
 /// dropbear serves each connection in a process of its own.
 const SSH_SERVER: &str = "/usr/bin/dropbear";

@@ -1,5 +1,5 @@
 //! The configuration of a machine: reads the partition `config` at boot, and changes node.yaml while the machine runs.
-//! [`crate::appliance::config`] decides.
+//! [`appliance::config`] decides.
 
 mod activation;
 mod boot;
@@ -18,8 +18,7 @@ mod way_back;
 pub use boot::load_at_boot;
 pub use upgrade_keys::{EDIT_ADVICE, upgrade_keys};
 
-use crate::agent::paths::Paths;
-use crate::agent::{EXIT_USAGE, Failure};
+use node::{EXIT_USAGE, Failure, Paths};
 
 /// Runs `applianced config WORDS`.
 pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Finds a volume `cidata` at boot, and stores the node.yaml that [`crate::appliance::nocloud`] makes of it.
+//! Finds a volume `cidata` at boot, and stores the node.yaml that [`appliance::nocloud`] makes of it.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -9,18 +9,18 @@ use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
-use crate::agent::appliance_status;
-use crate::agent::paths::Paths;
-use crate::appliance::config::source;
-use crate::appliance::config::store::Write;
-use crate::appliance::layout::SECTOR_BYTES;
-use crate::appliance::nocloud::volume::{self, Attachment, Format};
-use crate::appliance::nocloud::{self, Applied, Files, Seed};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::applianced::drivers::{entries, modprobe};
-use crate::applianced::storage::block;
-use crate::logging::reason;
-use crate::text::printable;
+use crate::drivers::{entries, modprobe};
+use crate::storage::block;
+use appliance::config::source;
+use appliance::config::store::Write;
+use appliance::layout::SECTOR_BYTES;
+use appliance::nocloud::volume::{self, Attachment, Format};
+use appliance::nocloud::{self, Applied, Files, Seed};
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use base::text::printable;
+use node::Paths;
+use node::machine::appliance_status;
 
 /// The record of the last volume. It is beside node.yaml, so that a boot without `/var` does not undo the owner's edits.
 /// The two names take turns, so that a power cut leaves one record whole.

@@ -11,12 +11,12 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use zeroize::Zeroizing;
 
 use super::state::Lock;
-use crate::agent::files;
-use crate::appliance::config::source::{self, Listed};
-use crate::appliance::config::store::{self, JOURNAL, Write};
-use crate::appliance::status::Problem;
-use crate::config::Platform;
-use crate::logging::reason;
+use appliance::config::source::{self, Listed};
+use appliance::config::store::{self, JOURNAL, Write};
+use appliance::status::Problem;
+use base::logging::reason;
+use config::Platform;
+use node::files;
 
 /// The type and the mount options of FAT. After a power cut, a file may have clusters that are marked free. Its removal
 /// must not end all writes.

@@ -9,13 +9,13 @@ use zeroize::Zeroizing;
 use super::activation;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
-use crate::agent::keyring;
-use crate::agent::paths::Paths;
-use crate::appliance::config::repair::{self, Machine};
-use crate::appliance::config::store::Write;
-use crate::appliance::status::{Problem, Subsystem};
-use crate::config::NodeYaml;
-use crate::text::printable;
+use appliance::config::repair::{self, Machine};
+use appliance::config::store::Write;
+use appliance::status::{Problem, Subsystem};
+use base::text::printable;
+use config::NodeYaml;
+use node::Paths;
+use node::state::keyring;
 
 /// The name under which a repair keeps the file that it replaces.
 const REPLACED: &str = "before-repair.yaml";

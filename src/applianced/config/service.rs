@@ -12,13 +12,13 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use super::activation::Awaited;
+use super::activation::{self, Awaited};
+use super::repair;
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{activation, repair};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status};
-use crate::appliance::config::change::{State, Step};
-use crate::logging::reason;
+use appliance::config::change::{State, Step};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::{Failure, Paths};
 
 /// The time that the kernel gets to read the partition table of a new disk.
 const PARTITION_SCAN_TIME: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use nix::time::{ClockId, clock_gettime};
 use zeroize::Zeroizing;
 
 use super::way_back;
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status};
-use crate::appliance::config::change::State;
-use crate::appliance::status::Subsystem;
-use crate::logging::reason;
+use appliance::config::change::State;
+use appliance::status::Subsystem;
+use base::logging::reason;
+use node::files::{self, Location};
+use node::machine::appliance_status;
+use node::{Failure, Paths};
 
 /// Exists during a trial, so that the next boot can say that it has rolled one back.
 pub const TRIAL_MARKER: &str = "/var/lib/cluster-os/config-on-trial";

@@ -12,10 +12,10 @@ use std::process::{Command, Stdio};
 
 use super::partition::Partition;
 use super::state::Lock;
-use crate::agent::files::{Location, replace_bytes};
-use crate::agent::paths::Paths;
-use crate::appliance::status::{Problem, Subsystem};
-use crate::logging::reason;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use node::Paths;
+use node::files::{Location, replace_bytes};
 
 /// The contents of the files of a directory, by name.
 type Files = BTreeMap<OsString, Vec<u8>>;

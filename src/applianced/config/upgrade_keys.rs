@@ -6,10 +6,10 @@ use std::path::Path;
 
 use super::partition::{Partition, explain};
 use super::state::Lock;
-use crate::agent::paths::Paths;
-use crate::agent::{appliance_status, files};
-use crate::text::printable;
-use crate::upgrade::signers;
+use base::text::printable;
+use node::machine::appliance_status;
+use node::{Paths, files};
+use upgrade::signers;
 
 const FILE: &str = "upgrade.pub";
 

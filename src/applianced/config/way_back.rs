@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use log::warn;
 
-use crate::agent::files::{self, Location};
-use crate::agent::membership::file;
-use crate::agent::paths::Paths;
-use crate::cluster::membership::{Secret, Stored};
-use crate::config::NodeYaml;
-use crate::logging::reason;
+use base::logging::reason;
+use cluster::membership::{Secret, Stored};
+use config::NodeYaml;
+use node::Paths;
+use node::files::{self, Location};
+use node::state::membership_file;
 
 /// The file with the fingerprint of the confirmed key, while another key is on trial.
 fn marker(paths: &Paths) -> PathBuf {
@@ -32,7 +32,7 @@ fn recorded(paths: &Paths, content: &[u8]) -> Option<Secret> {
 
 /// Whether the cluster of a membership file has had `key`.
 fn has_had(path: &Path, key: &Secret) -> bool {
-    file::read(path).ok().flatten().is_some_and(|stored: Stored| stored.has_had(key))
+    membership_file::read(path).ok().flatten().is_some_and(|stored: Stored| stored.has_had(key))
 }
 
 /// Records the key of `confirmed` before a trial that has another one.
@@ -64,14 +64,14 @@ pub fn follow(paths: &Paths, content: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Paths, Stored, close, file, follow, fs, key_of, record};
+    use super::{Paths, Stored, close, follow, fs, key_of, membership_file, record};
 
     #[test]
     fn only_a_rollback_forgets_the_cluster_of_the_new_key() {
         let root = std::env::temp_dir().join(format!("clusteros-init-way-back-{}", std::process::id()));
         let paths = Paths::new(root.clone());
         let [old, new] = ["A", "Q"].map(|letter| format!("cluster: {{auth_key: {}}}", letter.repeat(44)).into_bytes());
-        let join = |content| file::write(&paths, &Stored::new(key_of(content).unwrap())).unwrap();
+        let join = |content| membership_file::write(&paths, &Stored::new(key_of(content).unwrap())).unwrap();
         for is_confirmed in [false, true] {
             join(&old);
             record(&paths, &old, &new);

@@ -9,16 +9,17 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
 use super::has_login;
-use crate::agent::paths::Paths;
-use crate::agent::problems::Problems;
-use crate::agent::report::{self, Document};
-use crate::agent::tunnel_state::State;
-use crate::agent::{appliance_status, node, status};
-use crate::appliance::console::{Address, Facts, Peer, Unit};
-use crate::applianced::supervisor::{self, FileStamp};
-use crate::config::Platform;
-use crate::logs::line::TIMESTAMP_PREFIX_BYTES;
-use crate::unit::UnitState;
+use crate::supervisor::{self, FileStamp};
+use appliance::console::{Address, Facts, Peer, Unit};
+use config::Platform;
+use k3s::readiness;
+use node::machine::problems::Problems;
+use node::machine::{appliance_status, image};
+use node::report::tunnel_state::State;
+use node::report::{self, Document};
+use node::{Paths, clock, health};
+use units::logs::line::TIMESTAMP_PREFIX_BYTES;
+use units::unit::UnitState;
 
 /// How much of the end of a log is searched for its last line.
 const LOG_TAIL_BYTES: u64 = 4096;
@@ -56,12 +57,12 @@ impl Inputs {
     /// Adds the state of the node, as `node-agent status --check` sees it.
     pub fn facts(&self, paths: &Paths) -> Facts {
         let has_ssh = self.units.iter().any(|unit| unit.name == "ssh" && unit.state == UnitState::Up);
-        let version = node::version(paths);
-        let system = status::system(paths).filter(|system| *system != version);
+        let version = image::version(paths);
+        let system = image::state(paths).filter(|system| *system != version);
         let mut facts = Facts {
             name: host_name(),
             version,
-            uptime_secs: node::since_boot(),
+            uptime_secs: clock::since_boot(),
             addresses: self.addresses.clone(),
             ssh_fingerprint: appliance_status::read(paths)
                 .and_then(|status| status.ssh_fingerprint)
@@ -74,7 +75,7 @@ impl Inputs {
             ..Facts::default()
         };
         // Until the agent has written a report, the units say what is missing.
-        if let Ok(document) = status::with_kubernetes(paths, node::now(), true) {
+        if let Ok(document) = readiness::with_kubernetes(paths, clock::now(), true) {
             add_report(&mut facts, paths, &document);
         }
         facts
@@ -82,7 +83,7 @@ impl Inputs {
 }
 
 fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
-    let check = status::assess(paths, document);
+    let check = health::assess(paths, document);
     facts.passes_check = check.is_ok();
     facts.errors.clone_from(&document.trouble);
     facts.warnings.clone_from(&document.warnings);
@@ -92,7 +93,7 @@ fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
     facts.details.extend(document.kubernetes.as_ref().map(|condition| ("kubernetes", condition.text())));
     let mistakes = document.firewall.iter().flat_map(|firewall| &firewall.mistakes);
     facts.notes.extend(mistakes.map(|mistake| ("mistake", format!("node.yaml, {mistake}"))));
-    let notes = status::notes(document, facts.uptime_secs).into_iter();
+    let notes = health::notes(document, facts.uptime_secs).into_iter();
     facts.notes.extend(notes.map(|(label, text)| (label, Platform::Machine.advice(&text))));
     for own in &mut facts.addresses {
         own.is_mesh = own.interface == document.own.interface;

@@ -1,4 +1,4 @@
-//! The units `screen` and `serial`, which show the page of [`crate::appliance::console`] and offer a login.
+//! The units `screen` and `serial`, which show the page of [`appliance::console`] and offer a login.
 
 mod facts;
 pub mod screen;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use log::warn;
 
-use crate::logging::reason;
+use base::logging::reason;
 
 /// Whether node.yaml allows a login by password. That changes while the machine runs.
 fn has_login() -> bool {

@@ -9,12 +9,11 @@ use nix::sys::termios::{InputFlags, LocalFlags, SetArg, SpecialCharacterIndices,
 
 use super::facts::{self, Inputs};
 use super::{has_login, log_in, open_terminal};
-use crate::agent::Failure;
-use crate::agent::paths::Paths;
-use crate::appliance::console::{Facts, Size, shutdown_page};
-use crate::applianced::supervisor;
-use crate::sys::poll::Wait;
-use crate::sys::terminal;
+use crate::supervisor;
+use appliance::console::{Facts, Size, shutdown_page};
+use node::{Failure, Paths};
+use sys::poll::Wait;
+use sys::terminal;
 
 const TERMINAL: &str = "tty1";
 

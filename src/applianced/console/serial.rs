@@ -10,9 +10,8 @@ use nix::sys::termios::{ControlFlags, InputFlags, LocalFlags, SetArg, tcdrain, t
 
 use super::facts::Inputs;
 use super::{has_login, log_in, open_terminal};
-use crate::agent::Failure;
-use crate::agent::paths::Paths;
-use crate::logging::reason;
+use base::logging::reason;
+use node::{Failure, Paths};
 
 /// The pause after each answer, so that a noisy line does not keep the machine busy.
 const ANSWER_INTERVAL: Duration = Duration::from_secs(1);

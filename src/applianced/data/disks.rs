@@ -1,4 +1,4 @@
-//! Formats, checks, mounts and unmounts the disks of node.yaml, as [`crate::appliance::data::disks`] decides.
+//! Formats, checks, mounts and unmounts the disks of node.yaml, as [`appliance::data::disks`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -11,14 +11,14 @@ use nix::mount::{MntFlags, MsFlags, mount, umount, umount2};
 
 use super::mount_points;
 use super::probe::{self, Listed};
-use crate::agent::files::{self, Location};
-use crate::appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
-use crate::appliance::status::{ApplianceStatus, Problem, Subsystem};
-use crate::applianced::drivers::entries;
-use crate::applianced::storage;
-use crate::config::disks::{WantedDisk, WantedDisks};
-use crate::logging::reason;
-use crate::text::printable;
+use crate::drivers::entries;
+use crate::storage;
+use appliance::data::disks::{self, Drive, Facts, Obstacle, Step, Volume};
+use appliance::status::{ApplianceStatus, Problem, Subsystem};
+use base::logging::reason;
+use base::text::printable;
+use config::disks::{WantedDisk, WantedDisks};
+use node::files::{self, Location};
 
 /// The serial numbers of the disks whose format has begun, and that were not mounted since, one on each line.
 const FORMATTING: &str = "/var/lib/cluster-os/formatting";

@@ -10,11 +10,11 @@ use std::process::Command;
 use log::warn;
 use sha2::{Digest, Sha256};
 
-use crate::agent::files::{self, Location};
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, node};
-use crate::applianced::drivers::{entries, modprobe};
-use crate::logging::reason;
+use crate::drivers::{entries, modprobe};
+use base::logging::reason;
+use node::files::{self, Location};
+use node::state::{config_file, local_node};
+use node::{Failure, Paths};
 
 /// Longhorn checks that these are loaded. The kernel loads all others on demand.
 const MODULES: [&str; 3] = ["iscsi_tcp", "dm_crypt", "nfs"];
@@ -25,8 +25,8 @@ const LINK_DIRECTORY: &str = "/dev/disk/by-path";
 /// Returns only if it fails.
 pub fn iscsid(paths: &Paths) -> Result<(), Failure> {
     let failed = |cause: String| Failure::internal(format!("unable to start iscsid: {cause}; trying again"));
-    let (config, _) = node::configuration(paths)?;
-    let identity = node::identity(&paths.resolve(&config.identity.path))?;
+    let (config, _) = config_file::configuration(paths)?;
+    let identity = local_node::identity(&paths.resolve(&config.identity.path))?;
     let identity = identity.ok_or_else(|| failed("this node has no identity".to_owned()))?;
     let line = format!("InitiatorName={}\n", initiator_name(identity.node_id().as_str()));
     files::replace(Path::new(NAME_FILE), &line, false, Location::Configuration)

@@ -1,5 +1,5 @@
 //! The owner's data on a machine: the kept directories, the disks of node.yaml, and the volumes of pods.
-//! [`crate::appliance::data`] decides.
+//! [`appliance::data`] decides.
 
 mod disks;
 mod iscsi;
@@ -18,14 +18,14 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use super::drivers::entries;
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status, files, notify};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::config::NodeYaml;
-use crate::config::disks::WantedDisks;
-use crate::logging::reason;
+use crate::drivers::entries;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use config::NodeYaml;
+use config::disks::WantedDisks;
 pub use iscsi::iscsid;
+use node::machine::appliance_status;
+use node::{Failure, Paths, files, notify};
 
 /// How long k3s waits for a missing disk. A disk on USB may need 10 s to spin up.
 const MISSING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,7 +41,7 @@ const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 pub fn prepare(paths: &Paths, is_on_disk: bool) -> Vec<Problem> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
     if is_on_disk {
-        crate::agent::k3s::binary::select_at_boot(paths);
+        k3s::binary::select_at_boot(paths);
     }
     // The unit `data-disks` tries again, and reports a failure.
     wanted(paths).unwrap_or_default().keys().for_each(|point| drop(mount_points::guard(point)));

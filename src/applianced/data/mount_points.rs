@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 
-use crate::appliance::status::{Problem, Subsystem};
-use crate::cluster::k3s::mounts::{self, Mount};
-use crate::config::disks::{KEPT_DIRECTORIES, mount_point};
-use crate::logging::reason;
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use cluster::k3s::mounts::{self, Mount};
+use config::disks::{KEPT_DIRECTORIES, mount_point};
 
 /// The path of the kept directories on the data partition.
 const KEPT: &str = "/var/kept";

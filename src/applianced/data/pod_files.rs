@@ -1,13 +1,13 @@
-//! Finds the files that pods have written to memory, as [`crate::appliance::data::pod_files`] decides.
+//! Finds the files that pods have written to memory, as [`appliance::data::pod_files`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 use super::{files_below, mount_points};
-use crate::appliance::data::pod_files;
-use crate::appliance::status::{Problem, Subsystem};
-use crate::applianced::drivers::entries;
+use crate::drivers::entries;
+use appliance::data::pod_files;
+use appliance::status::{Problem, Subsystem};
 
 /// A file that has the mtime of all files of the image.
 const FILE_OF_IMAGE: &str = "/usr/bin/busybox";

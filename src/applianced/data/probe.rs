@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::appliance::data::disks::{Drive, Volume};
-use crate::appliance::data::emptiness::{self, Bytes};
-use crate::appliance::layout::{CONFIG, SECTOR_BYTES};
-use crate::applianced::drivers::entries;
-use crate::applianced::storage::block;
+use crate::drivers::entries;
+use crate::storage::block;
+use appliance::data::disks::{Drive, Volume};
+use appliance::data::emptiness::{self, Bytes};
+use appliance::layout::{CONFIG, SECTOR_BYTES};
 
 /// blkid's exit status for a device without a signature.
 const NOTHING_FOUND: i32 = 2;

@@ -11,9 +11,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gethostname};
 use tokio::time::Instant;
 
-use crate::appliance::network::NetworkState;
-use crate::appliance::network::lease::REQUESTED_OPTIONS;
-use crate::logging::reason;
+use appliance::network::NetworkState;
+use appliance::network::lease::REQUESTED_OPTIONS;
+use base::logging::reason;
 
 /// udhcpc's hook, an interface to this program.
 const HOOK: &str = "/usr/libexec/cluster-os/lease";

@@ -12,15 +12,14 @@ use tokio::time::{Instant, sleep_until};
 use super::clients::Clients;
 use super::kernel_events::{KernelEvent, KernelEvents, solicit_routers};
 use super::{failed, publish};
-use crate::agent::paths::Paths;
-use crate::agent::wg::Links;
-use crate::agent::{Failure, firewall, node, runtime};
-use crate::appliance::network::Prefix;
-use crate::appliance::network::advertisement::DnsOption;
-use crate::appliance::network::assignment::Interface;
-use crate::appliance::network::plan::Plan;
-use crate::config::network::Settings;
-use crate::netconf::{Store, converge, interfaces, read_interfaces, read_settings};
+use appliance::network::Prefix;
+use appliance::network::advertisement::DnsOption;
+use appliance::network::assignment::Interface;
+use appliance::network::plan::Plan;
+use config::network::Settings;
+use node::netconf::{Store, converge, interfaces, read_interfaces, read_settings};
+use node::wg::Links;
+use node::{Failure, Paths, clock, firewall, runtime};
 
 /// The delay before steps that the kernel has refused are repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -48,11 +47,11 @@ async fn run(paths: &Paths) -> io::Result<()> {
     };
     daemon.configure().await?;
     // A change of node.yaml may leave the stored state as it is.
-    crate::agent::files::touch(&paths.network_json());
+    node::files::touch(&paths.network_json());
     loop {
         let state = Store::read(paths);
         daemon.clients.update(&state);
-        let expiry = state.advertised.next_expiry().map(|at| at.saturating_sub(node::since_boot()));
+        let expiry = state.advertised.next_expiry().map(|at| at.saturating_sub(clock::since_boot()));
         let expiry = expiry.map(|secs| Instant::now() + Duration::from_secs(secs));
         let deadline = [expiry, daemon.retry, daemon.clients.next_restart()].into_iter().flatten().min();
         tokio::select! {
@@ -130,7 +129,7 @@ impl Daemon<'_> {
 
     /// Takes the option of a router advertisement, unless it comes from a pod, and removes the expired ones.
     fn learn(&self, option: Option<DnsOption>) {
-        let (mut store, now) = (Store::open(self.paths), node::since_boot());
+        let (mut store, now) = (Store::open(self.paths), clock::since_boot());
         store.state.advertised.expire(now);
         if let Some(option) = option
             && let Some((name, _)) = self.seen.iter().find(|(_, link)| link.index == option.index)

@@ -9,7 +9,7 @@ use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket, protocols};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt};
 use nix::sys::socket::{socket, sockopt};
 
-use crate::appliance::network::advertisement::DnsOption;
+use appliance::network::advertisement::DnsOption;
 
 /// The size of `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;

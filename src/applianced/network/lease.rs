@@ -5,11 +5,10 @@ use std::env;
 use log::warn;
 
 use super::{failed, publish};
-use crate::agent::paths::Paths;
-use crate::agent::wg::Links;
-use crate::agent::{Failure, runtime};
-use crate::appliance::network::lease::Lease;
-use crate::netconf::{Store, converge};
+use appliance::network::lease::Lease;
+use node::netconf::{Store, converge};
+use node::wg::Links;
+use node::{Failure, Paths, runtime};
 
 /// Handles one event of udhcpc.
 pub fn lease(paths: &Paths, event: &str) -> Result<(), Failure> {

@@ -1,5 +1,5 @@
-//! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`crate::appliance::network`] makes the decisions, and
-//! [`crate::netconf`] changes the kernel.
+//! The units `dhcp` and `time`, and udhcpc's hook `lease`. [`appliance::network`] makes the decisions, and
+//! [`node::netconf`] changes the kernel.
 
 mod clients;
 mod dhcp;
@@ -17,11 +17,11 @@ pub use dhcp::dhcp;
 pub use lease::lease;
 pub use time::time;
 
-use crate::agent::paths::Paths;
-use crate::agent::{Failure, appliance_status, files, supervisor};
-use crate::appliance::status::{Problem, Subsystem};
-use crate::logging::reason;
-use crate::netconf::{Store, log_problem};
+use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::netconf::{Store, log_problem};
+use node::{Failure, Paths, files, supervisor};
 
 /// Stores the state, and passes its name servers and problems on. The unit `time` watches the stored state.
 /// `has_new_address`: an interface has gained an address.

@@ -12,8 +12,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, Split};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, sleep_until};
 
-use crate::appliance::time::NtpdLine;
-use crate::logging::reason;
+use appliance::time::NtpdLine;
+use base::logging::reason;
 
 const CONFIGURATION: &str = "/run/ntpd.conf";
 /// The directories that openntpd needs, and does not create.

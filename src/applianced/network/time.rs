@@ -11,16 +11,16 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ntpd::{Ntpd, Progress};
 use super::{failed, report};
-use crate::agent::file_watch::FileWatch;
-use crate::agent::paths::Paths;
-use crate::agent::report::Document;
-use crate::agent::{Failure, clock, files, node, peer_clocks, runtime};
-use crate::appliance::network::wanted::Item;
-use crate::appliance::status::Subsystem;
-use crate::appliance::time::{Follower, problems};
-use crate::cluster::clocks::{Correction, Source};
-use crate::logging::reason;
-use crate::netconf::{Store, log_problem};
+use appliance::network::wanted::Item;
+use appliance::status::Subsystem;
+use appliance::time::{Follower, problems};
+use base::logging::reason;
+use cluster::clocks::{Correction, Source};
+use node::file_watch::FileWatch;
+use node::netconf::{Store, log_problem};
+use node::probe::peer_clocks;
+use node::report::Document;
+use node::{Failure, Paths, clock, files, runtime};
 
 /// The timeout for the answers of the peers. Half of it is the largest error of a reading.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
                 let problems = problems(&ntpd.servers, ntpd.progress == Progress::Silent, &comparison);
                 report(paths, Subsystem::Clock, problems).iter().for_each(log_problem);
             }
-            let (correction, mut interval) = follower.decide(&comparison, node::since_boot());
+            let (correction, mut interval) = follower.decide(&comparison, clock::since_boot());
             if let Some(correction) = correction {
                 let is_set = follow(paths, &correction, comparison.own.unix_ms);
                 interval = if is_set { Duration::ZERO } else { RETRY_DELAY };
@@ -91,7 +91,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
 /// Steps the clock, which has just shown `own_ms`, to the time of a peer. Returns whether it has.
 fn follow(paths: &Paths, correction: &Correction, own_ms: u64) -> bool {
     let to_ms = own_ms.saturating_add_signed(correction.offset_ms);
-    let (from, to, peer) = (clock::date(node::now()), clock::date(to_ms / 1000), &correction.peer);
+    let (from, to, peer) = (clock::date(clock::now()), clock::date(to_ms / 1000), &correction.peer);
     match clock::step(to_ms) {
         Ok(()) => {
             info!("the clock is set from {from} to {to}, the time of {peer}");

@@ -11,11 +11,11 @@ use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::progress::{Display, Progress};
-use crate::appliance::action::Range;
-use crate::appliance::facts::Disk;
-use crate::appliance::layout::SECTOR_BYTES;
-use crate::applianced::drivers::entries;
-use crate::logging::reason;
+use crate::drivers::entries;
+use appliance::action::Range;
+use appliance::facts::Disk;
+use appliance::layout::SECTOR_BYTES;
+use base::logging::reason;
 
 /// Block devices with these prefixes are no disks, or none to boot from.
 const NO_DISKS: [&str; 8] = ["loop", "ram", "zram", "sr", "fd", "dm-", "md", "mtd"];
@@ -82,12 +82,12 @@ fn open_uncached(device: &Path) -> io::Result<File> {
 pub fn reread_partitions(disk: &Path) -> io::Result<()> {
     let disk = File::open(disk)?;
     for _ in 1..REREAD_ATTEMPTS {
-        match crate::sys::device::reread_partitions(disk.as_fd()) {
+        match sys::device::reread_partitions(disk.as_fd()) {
             Err(Errno::EBUSY) => std::thread::sleep(REREAD_INTERVAL),
             result => return Ok(result?),
         }
     }
-    Ok(crate::sys::device::reread_partitions(disk.as_fd())?)
+    Ok(sys::device::reread_partitions(disk.as_fd())?)
 }
 
 /// Copies ranges of one disk to another.

@@ -13,9 +13,9 @@ use nix::sys::statvfs::statvfs;
 
 use super::progress::{Display, Progress};
 use super::{mount_ext4, succeed};
-use crate::appliance::facts::{Facts, Marker};
-use crate::applianced::drivers::entries;
-use crate::applianced::new_identity::BACKUP_PREFIX;
+use crate::drivers::entries;
+use crate::new_identity::BACKUP_PREFIX;
+use appliance::facts::{Facts, Marker};
 
 /// The directory of the node's state, below the top of the partition.
 const STATE: &str = "lib/cluster-os";

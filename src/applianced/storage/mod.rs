@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use nix::mount::{MsFlags, mount, umount};
 
-use super::drivers::Drivers;
-use crate::appliance::action::{Action, Step};
-use crate::appliance::facts::{Facts, Marker};
-use crate::appliance::layout::{Guid, NewGuids};
-use crate::logging::reason;
+use crate::drivers::Drivers;
+use appliance::action::{Action, Step};
+use appliance::facts::{Facts, Marker};
+use appliance::layout::{Guid, NewGuids};
+use base::logging::reason;
 pub use data::{INSTALLED, used_bytes};
 pub use progress::Display;
 
@@ -134,7 +134,7 @@ fn machine_ids() -> Vec<String> {
     let is_built_in = |link: &PathBuf| {
         fs::canonicalize(link.join("device")).is_ok_and(|device| !device.to_string_lossy().contains("/usb"))
     };
-    let cards = super::drivers::entries(Path::new("/sys/class/net")).filter(is_built_in);
+    let cards = crate::drivers::entries(Path::new("/sys/class/net")).filter(is_built_in);
     let addresses: Vec<String> = cards.filter_map(|link| read(&link.join("address"))).collect();
     if addresses.is_empty() {
         read(Path::new("/sys/class/dmi/id/product_uuid")).into_iter().collect()

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
-use crate::text;
+use base::text;
 
 /// The interval between two lines of progress where a line cannot be overwritten.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
 //! Mounts the EFI system partition (ESP) while it is used, reads its files, and performs the plans of
-//! [`crate::upgrade::esp`].
+//! [`upgrade::esp`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -11,9 +11,9 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::syncfs;
 
 use super::payload::Payload;
-use crate::agent::paths::Paths;
-use crate::logging::reason;
-use crate::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
+use base::logging::reason;
+use node::Paths;
+use upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
 
 /// After a power cut, a leftover may point to free clusters. By default its removal would make the ESP read-only.
 const MOUNT_OPTIONS: &str = "umask=077,errors=continue";

@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use log::warn;
 
-use crate::agent::files::{self, Location};
-use crate::agent::k3s::binary;
-use crate::agent::paths::Paths;
-use crate::control::status::{Status, UnitStatus};
-use crate::sys::address::addresses;
-use crate::upgrade::Baseline;
-use crate::upgrade::trial::Health;
+use k3s::binary;
+use node::Paths;
+use node::files::{self, Location};
+use sys::address::addresses;
+use units::control::status::{Status, UnitStatus};
+use upgrade::Baseline;
+use upgrade::trial::Health;
 
 /// The health of the machine now.
 pub(super) fn current(paths: &Paths) -> Health {

@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt;
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{health, signature};
-use crate::agent::k3s::binary;
-use crate::agent::paths::Paths;
-use crate::agent::upgrade::{RunningImage, read_manifest};
-use crate::appliance::k3s_binary::supply::Supply;
-use crate::logging::reason;
-use crate::upgrade::progress::{Stage, Transfer};
-use crate::upgrade::{Baseline, Manifest, ssh_signature, uki};
+use appliance::k3s_binary::supply::Supply;
+use base::logging::reason;
+use k3s::binary;
+use node::Paths;
+use node::machine::image::{RunningImage, read_manifest};
+use upgrade::progress::{Stage, Transfer};
+use upgrade::{Baseline, Manifest, ssh_signature, uki};
 
 /// The size of one read. A smaller one would make the sync of each chunk slow on a USB stick.
 pub(super) const CHUNK_BYTES: usize = 4 << 20;

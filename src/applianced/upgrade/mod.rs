@@ -1,4 +1,4 @@
-//! Installs an image on the ESP, and ends its trial boot. [`crate::upgrade`] makes the decisions.
+//! Installs an image on the ESP, and ends its trial boot. [`upgrade`] makes the decisions.
 //!
 //! ```text
 //! applianced trial-boot [SECONDS] [--root DIR]     the unit `upgrade`, and `node-agent upgrade --confirm`
@@ -21,17 +21,17 @@ use std::time::Duration;
 
 use log::warn;
 
-use crate::agent::paths::Paths;
-use crate::agent::upgrade::{NOT_AN_APPLIANCE, RunningImage};
-use crate::agent::{EXIT_USAGE, Failure, appliance_status};
-use crate::logging::reason;
-use crate::upgrade::esp::NotNewer;
-use crate::upgrade::progress::{Message, Transfer};
-use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
-use crate::upgrade::{Architecture, UpgradeStatus, Version};
+use base::logging::reason;
 use esp::Esp;
 use image::NewImage;
+use node::machine::appliance_status;
+use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
+use node::{EXIT_USAGE, Failure, Paths};
 use payload::Payload;
+use upgrade::esp::NotNewer;
+use upgrade::progress::{Message, Transfer};
+use upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
+use upgrade::{Architecture, UpgradeStatus, Version};
 
 /// Runs one of the commands above.
 pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
@@ -111,13 +111,13 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{Esp, command, health, upgrade};
-    use crate::agent::appliance_status;
-    use crate::agent::paths::Paths;
-    use crate::appliance::status::Disks;
-    use crate::upgrade::manifest::tests::{public, upgrade as signed};
-    use crate::upgrade::progress::{Stage, Transfer};
-    use crate::upgrade::uki::tests::uki;
-    use crate::upgrade::{BootEntry, UpgradeStatus};
+    use crate::sample_upgrade_file::uki;
+    use crate::sample_upgrade_file::{public, upgrade as signed};
+    use appliance::status::Disks;
+    use node::Paths;
+    use node::machine::appliance_status;
+    use upgrade::progress::{Stage, Transfer};
+    use upgrade::{BootEntry, UpgradeStatus};
 
     /// A machine that runs the version 2, and whose ESP is a directory.
     struct Machine {

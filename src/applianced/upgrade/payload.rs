@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 
 use super::image::{CHUNK_BYTES, NewImage};
-use crate::logging::reason;
-use crate::upgrade::boot_loader::{BootLoader, Part};
-use crate::upgrade::progress::{Stage, Transfer};
-use crate::upgrade::uki::Parts;
+use base::logging::reason;
+use upgrade::boot_loader::{BootLoader, Part};
+use upgrade::progress::{Stage, Transfer};
+use upgrade::uki::Parts;
 
 /// A verified image, in the form that the disk's boot loader needs.
 pub(super) struct Payload<'a> {

@@ -5,12 +5,11 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::agent::files;
-use crate::agent::paths::Paths;
-use crate::applianced::config;
-use crate::logging::reason;
-use crate::upgrade::TrustedKeys;
-use crate::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
+use crate::config;
+use base::logging::reason;
+use node::{Paths, files};
+use upgrade::TrustedKeys;
+use upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// The keys of the image and of the owner. It fails if the owner's are not known, since they may exclude the image's.
 pub(super) fn trusted_keys(paths: &Paths) -> Result<TrustedKeys, String> {

@@ -1,4 +1,4 @@
-//! The unit `upgrade`: performs the decisions of [`crate::upgrade::trial`].
+//! The unit `upgrade`: performs the decisions of [`upgrade::trial`].
 
 use std::path::Path;
 use std::thread::sleep;
@@ -8,13 +8,14 @@ use log::{info, warn};
 
 use super::esp::Esp;
 use super::{health, publish, publish_current};
-use crate::agent::paths::Paths;
-use crate::agent::upgrade::{RunningImage, reboot};
-use crate::agent::{Failure, appliance_status};
-use crate::logging::reason;
-use crate::upgrade::esp::{EspAction, EspFacts};
-use crate::upgrade::trial::{Boot, BootFacts, Trial, TrialAction};
-use crate::upgrade::{UpgradeStatus, Version};
+use base::logging::reason;
+use node::machine::appliance_status;
+use node::machine::image::RunningImage;
+use node::supervisor::reboot;
+use node::{Failure, Paths};
+use upgrade::esp::{EspAction, EspFacts};
+use upgrade::trial::{Boot, BootFacts, Trial, TrialAction};
+use upgrade::{UpgradeStatus, Version};
 
 /// Interval between polls of the units.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

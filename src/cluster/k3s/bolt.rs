@@ -35,7 +35,7 @@ fn size64(from: &[u8], at: usize) -> Option<usize> {
 /// The transaction, page size and root page of the meta page at `at`, if its checksum (FNV-1a) is right.
 fn meta(file: &[u8], at: usize) -> Option<(u64, usize, usize)> {
     let meta = file.get(at..)?.get(HEADER_BYTES..)?;
-    let sum = crate::text::hash(bytes::<META_BYTES>(meta, 0)?);
+    let sum = base::text::hash(bytes::<META_BYTES>(meta, 0)?);
     let is_valid = bytes(meta, 0)? == MAGIC.to_ne_bytes() && bytes(meta, META_BYTES)? == sum.to_ne_bytes();
     is_valid.then_some((u64::from_ne_bytes(bytes(meta, 48)?), size32(meta, 8)?, size64(meta, 16)?))
 }
@@ -116,7 +116,7 @@ mod tests {
     fn meta(transaction: u64, root: u64) -> Vec<u8> {
         let head = [MAGIC, 2, 256, 0].map(u32::to_ne_bytes).concat();
         let meta = [head, [root, 0, 0, 0, transaction].map(u64::to_ne_bytes).concat()].concat();
-        let sum = crate::text::hash(meta.clone());
+        let sum = base::text::hash(meta.clone());
         [&[0; 16][..], &meta, &sum.to_ne_bytes()].concat()
     }
 

@@ -195,7 +195,7 @@ pub fn accept_v1(facts: &Facts) -> Option<Fix> {
 #[cfg(test)]
 mod tests {
     use super::{Cgroup, foreign_pods_reason, unit_cgroup};
-    use crate::cluster::k3s::mounts::read;
+    use crate::k3s::mounts::read;
 
     #[test]
     fn a_check_by_hand_judges_the_cgroup_of_the_unit() {

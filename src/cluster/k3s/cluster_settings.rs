@@ -34,7 +34,7 @@ pub fn settings(server: &ExtraConfig) -> ExtraConfig {
 #[cfg(test)]
 mod tests {
     use super::KEYS;
-    use crate::cluster::k3s::{Role, config_keys};
+    use crate::k3s::{Role, config_keys};
 
     #[test]
     fn every_key_may_be_set_on_a_server() {

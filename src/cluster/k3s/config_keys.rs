@@ -2,7 +2,7 @@
 //! server only warns, and an agent exits. Here it is refused, with the most similar key as a suggestion.
 
 use super::role::Role;
-use crate::unit::suggest::nearest;
+use base::suggest::nearest;
 
 /// Keys for servers and agents.
 const COMMON_KEYS: &[&str] = &[
@@ -203,7 +203,7 @@ pub fn check(role: Role, key: &str, help: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::{AGENT_KEYS, COMMON_KEYS, RESERVED_KEYS, SERVER_KEYS, check};
-    use crate::cluster::k3s::Role;
+    use crate::k3s::Role;
 
     #[test]
     fn keys_are_checked_by_role() {

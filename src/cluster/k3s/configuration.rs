@@ -157,9 +157,9 @@ fn yaml(all: &BTreeMap<String, Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::{ExtraConfig, Inputs, mistakes, text};
-    use crate::cluster::k3s::ranges::Ranges;
-    use crate::cluster::k3s::role::{Role, Start};
-    use crate::mesh::Subnet;
+    use crate::k3s::ranges::Ranges;
+    use crate::k3s::role::{Role, Start};
+    use mesh::Subnet;
     use serde_json::json;
 
     fn extra(value: serde_json::Value) -> ExtraConfig {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::bolt::Bucket;
-use crate::unit::signal;
+use base::signal;
 
 /// The extension in which containerd's CRI plugin stores the request that has created a container.
 const EXTENSION: &str = "io.cri-containerd.container.metadata";
@@ -205,7 +205,7 @@ fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
                 _ => format!("%{byte:02X}"),
             };
             let path = format!("/{}", path.trim_start_matches('/').bytes().map(escape).collect::<String>());
-            let headers = http_headers.into_iter().map(|Header { name, value }| (name, crate::text::printable(&value)));
+            let headers = http_headers.into_iter().map(|Header { name, value }| (name, base::text::printable(&value)));
             Hook::Http(HttpGet { is_https: scheme == "HTTPS", host, port, path, headers: headers.collect() })
         }
     })

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use super::TAG;
 use super::configuration::API_PORT;
 use super::role::Role;
-use crate::mesh::record::Tags;
+use mesh::record::Tags;
 
 /// The line of node.yaml that closes the API on the outer interfaces.
 const FIREWALL_SETTING: &str = "'firewall: {allow: [...]}' without 6443";

@@ -5,7 +5,7 @@ use super::checker::{Check, Checker};
 use super::containerd;
 use super::facts::Facts;
 use super::finding::{Finding, Fix, Need};
-use crate::mesh::hosts::is_hostname;
+use mesh::hosts::is_hostname;
 
 /// The `RLIMIT_NOFILE` of k3s's own systemd unit.
 const WANTED_OPEN_FILES: u64 = 1_048_576;

@@ -132,7 +132,7 @@ fn bundled_program<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::{LINKS, descendants, is_k3s, is_k3s_name, is_lease, is_shim, mounts, rules, trees};
-    use crate::cluster::k3s::mounts::read;
+    use crate::k3s::mounts::read;
 
     #[test]
     fn version_1_has_a_tree_for_each_controller() {

@@ -3,41 +3,41 @@
 //! fixes.
 
 pub mod address_change;
-pub(crate) mod advice;
+pub mod advice;
 mod bolt;
-pub(crate) mod certificates;
-pub(crate) mod cgroups;
-pub(crate) mod checker;
-pub(crate) mod cluster_settings;
-pub(crate) mod condition;
+pub mod certificates;
+pub mod cgroups;
+pub mod checker;
+pub mod cluster_settings;
+pub mod condition;
 mod config_keys;
-pub(crate) mod configuration;
-pub(crate) mod containerd;
-pub(crate) mod containers;
-pub(crate) mod disabled_components;
-pub(crate) mod drain;
+pub mod configuration;
+pub mod containerd;
+pub mod containers;
+pub mod disabled_components;
+pub mod drain;
 pub mod election;
-pub(crate) mod environment;
+pub mod environment;
 pub mod exposure;
-pub(crate) mod facts;
-pub(crate) mod finding;
+pub mod facts;
+pub mod finding;
 mod host;
 mod kernel;
-pub(crate) mod kubeconfig;
-pub(crate) mod leftovers;
-pub(crate) mod mounts;
+pub mod kubeconfig;
+pub mod leftovers;
+pub mod mounts;
 mod network;
-pub(crate) mod plan;
-pub(crate) mod ranges;
-pub(crate) mod renewal;
-pub(crate) mod restore;
-pub(crate) mod role;
-pub(crate) mod snapshot;
-pub(crate) mod stop_budget;
+pub mod plan;
+pub mod ranges;
+pub mod renewal;
+pub mod restore;
+pub mod role;
+pub mod snapshot;
+pub mod stop_budget;
 mod storage;
-pub(crate) mod table;
-pub(crate) mod token;
-pub(crate) mod version;
+pub mod table;
+pub mod token;
+pub mod version;
 
 /// The gossip tag with the node's role in k3s. It is not signed, but only a holder of the cluster key can set it, and
 /// by default the token is derived from that key anyway. The node's address is signed.

@@ -69,17 +69,17 @@ pub(super) fn environment(checker: &Checker<'_>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::{NAMES, plan};
-    use crate::cluster::k3s::advice::NodeKind;
-    use crate::cluster::k3s::cgroups::accept_v1;
-    use crate::cluster::k3s::checker::Failures;
-    use crate::cluster::k3s::containerd::{ConfigFiles, DROP_IN, OLD_TEMPLATE, TEMPLATE};
-    use crate::cluster::k3s::facts::{CHECKED_PATHS, Cgroup, DataDir, Facts, Link, Password, SYSCTLS};
-    use crate::cluster::k3s::finding::{Finding, Fix, Need, State};
-    use crate::cluster::k3s::ranges::Ranges;
-    use crate::cluster::k3s::role::Role;
-    use crate::cluster::k3s::version::Version;
-    use crate::cluster::k3s::{mounts, table};
-    use crate::mesh::Subnet;
+    use crate::k3s::advice::NodeKind;
+    use crate::k3s::cgroups::accept_v1;
+    use crate::k3s::checker::Failures;
+    use crate::k3s::containerd::{ConfigFiles, DROP_IN, OLD_TEMPLATE, TEMPLATE};
+    use crate::k3s::facts::{CHECKED_PATHS, Cgroup, DataDir, Facts, Link, Password, SYSCTLS};
+    use crate::k3s::finding::{Finding, Fix, Need, State};
+    use crate::k3s::ranges::Ranges;
+    use crate::k3s::role::Role;
+    use crate::k3s::version::Version;
+    use crate::k3s::{mounts, table};
+    use mesh::Subnet;
 
     const MOUNTS: &str = "1 0 0:1 / / rw shared:1 - overlay overlay rw\n\
         2 1 0:2 / /proc rw - proc proc rw\n3 1 0:3 / /sys rw - sysfs sysfs rw\n\

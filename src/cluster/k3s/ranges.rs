@@ -4,7 +4,7 @@
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::mesh::Subnet;
+use mesh::Subnet;
 
 /// The candidate networks, in order of preference; each list begins with k3s's default. One that overlaps the mesh is
 /// skipped, as 10.42.0.0/16 is by default.
@@ -89,7 +89,7 @@ impl Ranges {
 #[cfg(test)]
 mod tests {
     use super::Ranges;
-    use crate::mesh::Subnet;
+    use mesh::Subnet;
 
     fn chosen(mesh: &str, pods: Option<&str>, services: Option<&str>) -> String {
         match Ranges::choose(mesh.parse().expect("a subnet"), pods, services) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::unit::stop_env::Reason;
+use base::stop_env::Reason;
 
 /// The time budget if PID 1 has given none, because an operator runs the command.
 const MANUAL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -19,8 +19,8 @@ pub struct StopBudget {
 }
 
 impl StopBudget {
-    /// Creates it from the values of [`REASON_VARIABLE`](crate::unit::stop_env::REASON_VARIABLE) and
-    /// [`TIMEOUT_VARIABLE`](crate::unit::stop_env::TIMEOUT_VARIABLE). Without them, an operator has run the command.
+    /// Creates it from the values of [`REASON_VARIABLE`](base::stop_env::REASON_VARIABLE) and
+    /// [`TIMEOUT_VARIABLE`](base::stop_env::TIMEOUT_VARIABLE). Without them, an operator has run the command.
     pub fn new(reason: Option<&str>, span: Option<&str>) -> StopBudget {
         let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
         StopBudget { shutdown: reason == Some(Reason::Shutdown.word()), within: span.unwrap_or(MANUAL_TIMEOUT) }

@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 
 use zeroize::Zeroizing;
 
-use crate::mesh::keyring::derive_hex;
+use mesh::keyring::derive_hex;
 
 /// Separates the token from other secrets that are derived from the cluster key.
 const LABEL: &[u8] = b"clusteros-init k3s token 1";

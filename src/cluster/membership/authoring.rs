@@ -9,7 +9,7 @@ use super::ledger::Merged;
 use super::secret::{KeyId, Secret};
 use super::statement::{Barrier, Body, Digest, NewKey, Reason, Statement};
 use super::verdict::Anchors;
-use crate::mesh::{Expulsion, NodeId};
+use mesh::{Expulsion, NodeId};
 
 impl Membership {
     /// Signs a barrier. False if the ledger is full.

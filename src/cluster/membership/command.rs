@@ -11,8 +11,8 @@ use super::sighting::Sighting;
 use super::statement::{Join, Reason, is_name};
 use super::status::{Standing, Status};
 use super::{Action, Membership};
-use crate::mesh::keyring::{self, Fingerprint};
-use crate::mesh::{Expulsion, NodeId, WgKey, expelled};
+use mesh::keyring::{self, Fingerprint};
+use mesh::{Expulsion, NodeId, WgKey, expelled};
 
 /// After first contact with its cluster, a node waits at most this long for a member's statements before it accepts
 /// commands. A barrier excludes every identity that its author does not know.

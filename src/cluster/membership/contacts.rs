@@ -9,9 +9,9 @@ use super::sighting::Sighting;
 use super::statement::{Bytes, Join};
 use super::status::Dispute;
 use super::{Action, Membership};
-use crate::cluster::Status;
-use crate::cluster::reconciler::socket;
-use crate::mesh::WgKey;
+use crate::Status;
+use crate::reconciler::socket;
+use mesh::WgKey;
 
 /// Maximum number of requests in flight.
 const MAX_PARALLEL_REQUESTS: usize = 32;

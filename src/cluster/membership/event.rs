@@ -6,8 +6,8 @@ use super::command::{Command, Reply};
 use super::order::OrderStep;
 use super::secret::Secret;
 use super::stored::Stored;
-use crate::cluster::KeyStep;
-use crate::mesh::Expelled;
+use crate::KeyStep;
+use mesh::Expelled;
 
 /// Pairs an action with the event that answers it, or an event with the action that answers it.
 pub type Ticket = u64;

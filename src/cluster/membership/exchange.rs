@@ -16,7 +16,7 @@ use super::statement::{Barrier, Body, Bytes, Digest, Statement};
 use super::status::Dispute;
 use super::verdict::Anchors;
 use super::{Action, Membership};
-use crate::mesh::WgKey;
+use mesh::WgKey;
 
 /// Maximum number of addresses of one target that are probed.
 const MAX_PROBED_ADDRESSES: usize = 4;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
 use super::verdict::{self, Anchors, Bodies};
-use crate::mesh::{Expelled, NodeId, WgKey};
+use mesh::{Expelled, NodeId, WgKey};
 
 /// Size limit of all statements in bytes. They fit into one message, together with their digests.
 pub const MAX_LEDGER_BYTES: usize = 3 << 20;

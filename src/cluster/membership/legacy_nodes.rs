@@ -15,8 +15,8 @@ use super::sighting::Sighting;
 use super::statement::{Reason, is_name};
 use super::status::Wait;
 use super::{Action, Membership, RETRY_MS};
-use crate::cluster::KeyStep;
-use crate::mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
+use crate::KeyStep;
+use mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
 
 /// The node that chose the key delivers it to the legacy nodes. Another node takes over after this time.
 const TAKEOVER_MS: u64 = 10_000;

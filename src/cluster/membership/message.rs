@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use super::guests::GuestReport;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Bytes, Digest, Statement};
-use crate::mesh::{Identity, WgKey, sealed};
+use mesh::{Identity, WgKey, sealed};
 
 /// The first byte of a sealed request, of its sealed response, of a probe, and of the answer to a probe.
 pub(super) const REQUEST: u8 = 1;

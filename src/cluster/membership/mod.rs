@@ -34,27 +34,27 @@ use std::sync::Arc;
 use log::Level;
 use zeroize::Zeroizing;
 
-pub use self::command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
-use self::contacts::Contacts;
-pub use self::event::{Action, Event, KeySet, KeyUse, NoResponse, Ticket};
-use self::guests::Guests;
-pub use self::guests::{
+use crate::Member;
+use crate::reconciler::Now;
+pub use command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
+use contacts::Contacts;
+pub use event::{Action, Event, KeySet, KeyUse, NoResponse, Ticket};
+use guests::Guests;
+pub use guests::{
     Concern, EntryNode, Guest, GuestDevice, GuestLine, GuestRefusal, GuestRequest, Overview, Profile, Renewal, Review,
     is_guest_name,
 };
-pub use self::ledger::Ledger;
-use self::legacy_nodes::LegacyState;
-pub use self::order::{Order, OrderStep};
-use self::rollout::Rollout;
-use self::secret::Generator;
-pub use self::secret::{KeyId, Secret};
-use self::sighting::Sighting;
-pub use self::status::{Dispute, Standing, Status, Wait};
-pub use self::stored::{Configured, Stored};
-use super::Member;
-use super::reconciler::Now;
-use crate::mesh::keyring::Fingerprint;
-use crate::mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
+pub use ledger::Ledger;
+use legacy_nodes::LegacyState;
+use mesh::keyring::Fingerprint;
+use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
+pub use order::{Order, OrderStep};
+use rollout::Rollout;
+use secret::Generator;
+pub use secret::{KeyId, Secret};
+use sighting::Sighting;
+pub use status::{Dispute, Standing, Status, Wait};
+pub use stored::{Configured, Stored};
 
 /// The gossip tag of a node that takes direct requests. A node without it is older, or runs a `serf agent`.
 pub const TAG: &str = "m";

@@ -4,7 +4,7 @@
 use zeroize::Zeroizing;
 
 use super::secret::Secret;
-use crate::mesh::Expulsion;
+use mesh::Expulsion;
 
 /// What a node is to do with the new key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Order {
 #[cfg(test)]
 mod tests {
     use super::{Order, OrderStep, Secret};
-    use crate::mesh::{Expulsion, Identity};
+    use mesh::{Expulsion, Identity};
 
     #[test]
     fn an_order_is_read_as_it_is_written_and_fits_a_query() {

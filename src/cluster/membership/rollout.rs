@@ -13,7 +13,7 @@ use super::secret::{KeyId, Secret};
 use super::sighting::Sighting;
 use super::statement::{Digest, Reason};
 use super::{Action, Membership, RETRY_MS};
-use crate::mesh::{Expulsion, NodeId};
+use mesh::{Expulsion, NodeId};
 
 /// After gossip has come up, a node waits this long for its members before it decides anything for the cluster.
 const STARTUP_WAIT_MS: u64 = 3_000;

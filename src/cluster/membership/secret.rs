@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::mesh::keyring::Fingerprint;
-use crate::mesh::{Identity, Keyring, NodeId};
+use mesh::keyring::Fingerprint;
+use mesh::{Identity, Keyring, NodeId};
 
 const SIGNER_LABEL: &[u8] = b"clusteros-init key signer 1";
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use super::secret::Secret;
 use super::statement::{Statement, is_name};
 use super::{Action, Membership, TAG};
-use crate::cluster::member::claimed_id;
-use crate::cluster::{Member, Status};
-use crate::mesh::keyring::Fingerprint;
-use crate::mesh::record::{self, Tags};
-use crate::mesh::{NodeId, Record};
+use crate::member::claimed_id;
+use crate::{Member, Status};
+use mesh::keyring::Fingerprint;
+use mesh::record::{self, Tags};
+use mesh::{NodeId, Record};
 
 /// Gossip forgets an outsider only when the statements have not changed for this long. A node that has just returned
 /// may follow a void expulsion for a moment, and gossip can lose a living member for good when it is told to forget it.

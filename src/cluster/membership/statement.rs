@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::secret::{KeyId, Secret};
-use crate::mesh::record::{TAGS, Tags};
-use crate::mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
+use mesh::record::{TAGS, Tags};
+use mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
 
 /// The start of the signed bytes: the signature is not valid for any other purpose.
 const LABEL: &[u8] = b"clusteros-init membership statement 1\0";

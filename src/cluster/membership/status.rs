@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Membership;
 use super::guests::Review;
 use super::ledger::MAX_ROUTINE_BYTES;
-use crate::mesh::keyring::Fingerprint;
+use mesh::keyring::Fingerprint;
 
 /// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
 const PEER_INFO_TTL_MS: u64 = 120_000;

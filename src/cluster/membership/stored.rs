@@ -10,8 +10,8 @@ use super::guests::Book;
 use super::ledger::{Entry, Ledger};
 use super::secret::Secret;
 use super::statement::Digest;
-use crate::mesh::NodeId;
-use crate::mesh::keyring::Fingerprint;
+use mesh::NodeId;
+use mesh::keyring::Fingerprint;
 
 /// The version of the format.
 const VERSION: u32 = 1;

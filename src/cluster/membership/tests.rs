@@ -11,9 +11,9 @@ use super::ledger::{Ledger, MAX_ROUTINE_BYTES};
 use super::message::{Message, Probe, REQUEST, RESPONSE};
 use super::statement::{Body, Bytes, Statement};
 use super::{Action, Command, Configured, Event, Membership, Now, Refused, Secret, Setup, Standing, Stored, TAG};
-use crate::cluster::member::tests::{identity, member, record};
-use crate::cluster::{Member, Status};
-use crate::mesh::Record;
+use crate::sample_members::{identity, member, record};
+use crate::{Member, Status};
+use mesh::Record;
 
 const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
 
@@ -232,7 +232,7 @@ fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
     let mut one = Node::new(1, &[2]);
     for ring in [&[7, 8][..], &[8], &[8, 9], &[9]] {
         let keys: Vec<Secret> = ring.iter().copied().map(key).collect();
-        one.0.set_keyring(one.0.now, &crate::mesh::Keyring::new(keys.iter().map(Secret::bytes)));
+        one.0.set_keyring(one.0.now, &mesh::Keyring::new(keys.iter().map(Secret::bytes)));
     }
     one.meet(&[1, 2], &key(9));
     one.at(40_000).drain();

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey};
-use crate::mesh::NodeId;
+use mesh::NodeId;
 
 /// The bodies of statements, by digest.
 pub(super) type Bodies<'a> = BTreeMap<Digest, &'a Body>;

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::failover::Flow;
 use super::message::{Heartbeat, Route};
-use crate::cluster::{Status, Verified};
-use crate::mesh::sealed::PairKey;
-use crate::mesh::{Identity, WgKey};
+use crate::{Status, Verified};
+use mesh::sealed::PairKey;
+use mesh::{Identity, WgKey};
 
 /// A path is broken when this many pings in a row are unanswered.
 const MAX_MISSED_PINGS: u32 = 4;

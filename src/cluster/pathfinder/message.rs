@@ -134,7 +134,7 @@ fn endpoint(bytes: &[u8]) -> Option<Option<SocketAddr>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::{Rng, SplitMix64};
+    use base::rng::{Rng, SplitMix64};
 
     #[test]
     fn messages_are_decoded_as_they_were_encoded_and_cut_ones_are_refused() {

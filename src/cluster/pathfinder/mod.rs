@@ -18,14 +18,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use self::link::Link;
-pub use self::link::is_private;
-pub use self::message::{Heartbeat, MAX_MESSAGE_BYTES, Message, Note, PORT, Route};
-use super::reconciler::Now;
-use super::{Member, Roster, membership};
-use crate::mesh::endpoints::has_live_session;
-use crate::mesh::peers::Observed;
-use crate::mesh::{Identity, WgKey};
+use crate::reconciler::Now;
+use crate::{Member, Roster, membership};
+use link::Link;
+pub use link::is_private;
+use mesh::endpoints::has_live_session;
+use mesh::peers::Observed;
+use mesh::{Identity, WgKey};
+pub use message::{Heartbeat, MAX_MESSAGE_BYTES, Message, Note, PORT, Route};
 
 /// What the caller has to do.
 #[derive(Debug, PartialEq, Eq)]

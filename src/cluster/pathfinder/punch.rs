@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::{Note, Output, Pathfinder, backoff_ms};
-use crate::mesh::WgKey;
+use mesh::WgKey;
 
 /// The duration of a round. It covers three handshakes: WireGuard sends one every five seconds.
 const ROUND_MS: u64 = 12_000;

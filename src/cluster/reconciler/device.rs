@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use super::schedule::{MAX_ATTEMPT_INTERVAL_MS, MAX_INTERVAL_MS, MAX_RETRY_MS, Schedule};
 use super::{Action, DeviceFailure, Notice, Probe, Reconciler, Step};
-use crate::cluster::{Difference, Peering, Roster};
-use crate::mesh::WgKey;
-use crate::mesh::device_cache::{apply_operations, needs_fresh_read};
-use crate::mesh::peers::{IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, Observed, Operation};
+use crate::{Difference, Peering, Roster};
+use mesh::WgKey;
+use mesh::device_cache::{apply_operations, needs_fresh_read};
+use mesh::peers::{IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, Observed, Operation};
 
 /// An interface that is missing for this long has been deleted: a restart of its unit recreates it sooner.
 const LINK_GRACE_MS: u64 = 2000;

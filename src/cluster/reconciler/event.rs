@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{Notice, OwnRecord};
-use crate::cluster::{Member, membership, pathfinder};
-use crate::mesh::firewall::guests::GuestFilter;
-use crate::mesh::peers::{Observed, Operation};
-use crate::mesh::record::Tags;
-use crate::mesh::{Expelled, Keyring, Psk, WgKey};
+use crate::{Member, membership, pathfinder};
+use mesh::firewall::guests::GuestFilter;
+use mesh::peers::{Observed, Operation};
+use mesh::record::Tags;
+use mesh::{Expelled, Keyring, Psk, WgKey};
 
 /// A moment on both clocks of the host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum Event {
     /// The stored seeds: the answer to [`Action::ReadSeeds`], and to [`Action::StoreSeeds`] if it succeeds.
     Seeds(Vec<String>),
     /// The answer to [`Action::ReadK3sTag`].
-    K3sTag(crate::cluster::k3s::TagValues),
+    K3sTag(crate::k3s::TagValues),
     /// The answer to [`Action::CheckDevice`].
     DeviceChecked {
         /// The state of the device.

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{Action, Reconciler, socket};
-use crate::cluster::clocks;
-use crate::cluster::membership::{Guest, GuestDevice};
-use crate::mesh::device_cache::apply_operations;
-use crate::mesh::firewall::guests::GuestFilter;
-use crate::mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec};
-use crate::mesh::{Psk, WgKey};
+use crate::clocks;
+use crate::membership::{Guest, GuestDevice};
+use mesh::device_cache::apply_operations;
+use mesh::firewall::guests::GuestFilter;
+use mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec};
+use mesh::{Psk, WgKey};
 
 /// The agents use the UDP and TCP ports from [`clocks::PORT`] up to this one.
 const LAST_AGENT_PORT: u16 = clocks::PORT + 2;

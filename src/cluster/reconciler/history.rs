@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Now;
-use crate::cluster::{Roster, Status};
-use crate::mesh::WgKey;
-use crate::mesh::peers::Observed;
+use crate::{Roster, Status};
+use mesh::WgKey;
+use mesh::peers::Observed;
 
 /// What this run of the agent has seen.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::discovery::{Discovery, socket};
 use super::{Action, Notice, Now};
-use crate::cluster::search::remembered;
-use crate::cluster::{Member, Refusal, Roster, Search, Status};
+use crate::search::remembered;
+use crate::{Member, Refusal, Roster, Search, Status};
 
 /// A node that is alone joins its targets at this interval.
 const ALONE_INTERVAL_MS: u64 = 10_000;

@@ -25,21 +25,21 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use self::device::Device;
-pub use self::discovery::{Discovery, socket};
-pub use self::event::{Action, DeviceFailure, Event, Host, Now, Probe};
-use self::guests::GuestPeers;
-pub use self::history::{History, Lost};
-use self::joins::Joins;
-pub use self::notice::Notice;
-pub use self::own::{OwnRecord, endpoints};
-pub use self::roaming::CLOCK_STEP_SECS;
-use self::roaming::Roaming;
-use super::membership::{self, Membership};
-use super::pathfinder::Pathfinder;
-use super::{DuplicateTracker, LocalNode, Member, Peering, Roster};
-use crate::mesh::peers::Observed;
-use crate::mesh::record::Tags;
+use crate::membership::{self, Membership};
+use crate::pathfinder::Pathfinder;
+use crate::{DuplicateTracker, LocalNode, Member, Peering, Roster};
+use device::Device;
+pub use discovery::{Discovery, socket};
+pub use event::{Action, DeviceFailure, Event, Host, Now, Probe};
+use guests::GuestPeers;
+pub use history::{History, Lost};
+use joins::Joins;
+use mesh::peers::Observed;
+use mesh::record::Tags;
+pub use notice::Notice;
+pub use own::{OwnRecord, endpoints};
+pub use roaming::CLOCK_STEP_SECS;
+use roaming::Roaming;
 
 /// Keeps this node's record, its seeds and the peers of its device consistent with the membership.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub struct Reconciler {
     own: OwnRecord,
     /// `own` as the roster sees it. It is cached, because deriving the WireGuard key takes as long as a handshake.
     local: LocalNode,
-    k3s_tag: super::k3s::TagValues,
+    k3s_tag: crate::k3s::TagValues,
     tags: Tags,
     gossip_connected: bool,
     /// The last membership; `None` until gossip has answered.
@@ -121,7 +121,7 @@ impl Reconciler {
     pub fn new(
         now: Now,
         own: OwnRecord,
-        k3s_tag: super::k3s::TagValues,
+        k3s_tag: crate::k3s::TagValues,
         discovery: Discovery,
         setup: membership::Setup,
     ) -> Reconciler {

@@ -3,8 +3,8 @@
 use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::cluster::Delta;
-use crate::mesh::Keyring;
+use crate::Delta;
+use mesh::Keyring;
 
 /// A change that the log reports.
 #[derive(Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::cluster::{LocalNode, k3s, membership};
-use crate::mesh::record::{self, Tags};
-use crate::mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
+use crate::{LocalNode, k3s, membership};
+use mesh::record::{self, Tags};
+use mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
 
 /// The state from which this node makes its record and its tags.
 #[derive(Clone, Debug)]

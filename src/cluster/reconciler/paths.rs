@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Action, Notice, Probe, Reconciler};
-use crate::cluster::pathfinder::{Output, Pathfinder};
+use crate::pathfinder::{Output, Pathfinder};
 
 impl Reconciler {
     /// The paths to the peers.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
-use crate::cluster::{LocalNode, Member, Status, membership};
-use crate::mesh::{NodeId, WgKey, expelled};
+use crate::{LocalNode, Member, Status, membership};
+use mesh::{NodeId, WgKey, expelled};
 
 /// Interval at which an unchanged list of a legacy member is fetched again. The digests may differ for good, because
 /// this node may refuse some entries.

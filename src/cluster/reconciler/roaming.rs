@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::{Discovery, Host, Now};
-use crate::mesh::address_change::AddressTracker;
+use mesh::address_change::AddressTracker;
 
 /// If the clock is set back by at least this many seconds, peers reject new handshakes as replays: WireGuard starts one
 /// every five seconds.

@@ -1,6 +1,6 @@
 //! Decides when the device is read. All times are milliseconds since boot.
 
-use crate::mesh::endpoints::ATTEMPT_SECS;
+use mesh::endpoints::ATTEMPT_SECS;
 
 /// The interval between checks starts at this value after a change, and doubles up to [`MAX_INTERVAL_MS`].
 const MIN_INTERVAL_MS: u64 = 1000;

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
-use crate::cluster::member::tests::{identity, keyring, member, record};
-use crate::cluster::membership::{Secret, Setup, Stored};
-use crate::cluster::roster::SETTLE_SECS;
-use crate::cluster::{Member, Status, k3s};
-use crate::mesh::device_cache::apply_operations;
-use crate::mesh::peers::{Observed, Operation};
-use crate::mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
+use crate::membership::{Secret, Setup, Stored};
+use crate::roster::SETTLE_SECS;
+use crate::sample_members::{identity, keyring, member, record};
+use crate::{Member, Status, k3s};
+use mesh::device_cache::apply_operations;
+use mesh::peers::{Observed, Operation};
+use mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
 
 const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
 
@@ -341,7 +341,7 @@ fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
 
 #[test]
 fn the_version_is_announced_outside_the_signature_if_there_is_space() {
-    use crate::mesh::record::{Record, SOFTWARE_TAG, announced_version};
+    use mesh::record::{Record, SOFTWARE_TAG, announced_version};
 
     let fake = FakeHost::start(&[], Observed::default());
     let own = fake.reconciler.own();

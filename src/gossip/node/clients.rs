@@ -3,11 +3,11 @@
 use super::Node;
 use super::event::{Action, ConnectionId};
 use super::join::Origin;
-use crate::gossip::rpc::{ForceLeave, Join, Level, NewEvent, NodeRequest, NodeResponse, Session, Stats, TagChange};
-use crate::gossip::serf::Refusal;
-use crate::gossip::wire::coordinate::Coordinate;
-use crate::gossip::wire::message::Addr;
-use crate::unit::Time;
+use crate::rpc::{ForceLeave, Join, Level, NewEvent, NodeRequest, NodeResponse, Session, Stats, TagChange};
+use crate::serf::Refusal;
+use crate::wire::coordinate::Coordinate;
+use crate::wire::message::Addr;
+use base::Time;
 
 /// Maximum number of concurrent RPC clients.
 const MAX_CLIENTS: usize = 256;

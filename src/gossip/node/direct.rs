@@ -7,10 +7,10 @@
 use super::Node;
 use super::event::ConnectionId;
 use super::peer_connection::Awaiting;
-use crate::gossip::rpc::NodeResponse;
-use crate::gossip::wire::stream::direct;
-use crate::gossip::{Name, serf};
-use crate::unit::Time;
+use crate::rpc::NodeResponse;
+use crate::wire::stream::direct;
+use crate::{Name, serf};
+use base::Time;
 
 /// The query name under which a client receives a direct request.
 pub const DIRECT_QUERY: &str = "direct";

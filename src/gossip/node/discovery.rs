@@ -11,13 +11,13 @@ use std::time::Duration;
 use super::Node;
 use super::event::Action;
 use super::join::{Origin, host};
-use crate::gossip::rpc::Level;
-use crate::gossip::serf::{Member, Status};
-use crate::gossip::wire::crypt::AuthTag;
-use crate::gossip::wire::message::{Message, Ping, PingSource};
-use crate::gossip::wire::{Layers, packet};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::rpc::Level;
+use crate::serf::{Member, Status};
+use crate::wire::crypt::AuthTag;
+use crate::wire::message::{Message, Ping, PingSource};
+use crate::wire::{Layers, packet};
+use base::Time;
+use base::rng::Rng;
 
 /// The delays after the first pings, which are sent at 0, 1, 3, 9 and 33 s. The last ping is for `serf agent`, which
 /// accepts a failed member at a new address only after 30 s.

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use zeroize::Zeroizing;
 
 use super::discovery::Network;
-use crate::gossip::rpc::{Level, Line};
-use crate::gossip::serf;
-use crate::gossip::wire::tags::Tags;
+use crate::rpc::{Level, Line};
+use crate::serf;
+use crate::wire::tags::Tags;
 
 /// Identifies a connection: of an RPC client, or a stream from or to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,11 +2,11 @@
 
 use super::Node;
 use super::event::{Action, ConnectionId};
-use crate::gossip::Name;
-use crate::gossip::rpc::{Level, NodeResponse, OwnKey};
-use crate::gossip::serf::{KeyChange, KeyOutcome, KeyReport};
-use crate::gossip::wire::crypt::{Key, Keyring};
-use crate::unit::Time;
+use crate::Name;
+use crate::rpc::{Level, NodeResponse, OwnKey};
+use crate::serf::{KeyChange, KeyOutcome, KeyReport};
+use crate::wire::crypt::{Key, Keyring};
+use base::Time;
 
 /// The operation id of a change to the local keyring only. Serf's ids for cluster-wide operations count up from 1.
 const OWN_KEYS_OPERATION: u64 = u64::MAX;

@@ -1,5 +1,5 @@
-//! One state machine for a whole node: memberlist's failure detection ([`swim`](super::swim)), Serf's layer
-//! ([`serf`](super::serf)), the keyring, the streams to other nodes, and the RPC clients.
+//! One state machine for a whole node: memberlist's failure detection ([`swim`](crate::swim)), Serf's layer
+//! ([`serf`](crate::serf)), the keyring, the streams to other nodes, and the RPC clients.
 //!
 //! The caller reports events by [`Node::handle`], and new connections by [`Node::accept`] and [`Node::client`]. Then it
 //! performs every action that [`Node::next`] returns, and sleeps until [`Node::deadline`]. For each connection it
@@ -29,25 +29,24 @@ pub use event::{Action, ConnectionId, Event};
 pub use join::host;
 pub use streams::MAX_INBOUND_STREAMS;
 
-use self::discovery::Discovery;
-use self::join::{Joins, Origin};
-use self::peer_connection::{PeerConnection, Purpose};
-use self::refusals::{Refusals, kind, topic};
-use self::replay_filter::ReplayFilter;
-use self::seeds::Seeds;
-use self::unknown_node::UnknownNode;
-use super::Name;
-use super::rpc::{Level, Line, Secret, Session};
-use super::serf::{self, Output, Serf, SnapshotState};
-use super::swim::{self, Local, Profile, Swim};
-use super::wire::crypt::{Key, Keyring};
-use super::wire::message::Message;
-use super::wire::packet;
-use super::wire::tags::Tags;
-use super::wire::{Layers, Refusal};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::Name;
+use crate::rpc::{Level, Line, Secret, Session};
+use crate::serf::{self, Output, Serf, SnapshotState};
+use crate::swim::{self, Local, Profile, Swim};
+use crate::wire::crypt::{Key, Keyring};
+use crate::wire::message::Message;
+use crate::wire::tags::Tags;
+use crate::wire::{Layers, Refusal, packet};
+use base::Time;
+use base::rng::Rng;
+use discovery::Discovery;
+use join::{Joins, Origin};
+use peer_connection::{PeerConnection, Purpose};
+use refusals::{Refusals, kind, topic};
+use replay_filter::ReplayFilter;
+use seeds::Seeds;
 use swim::Event as swim_event;
+use unknown_node::UnknownNode;
 
 /// Number of past log lines that a new monitor gets.
 const LOG_HISTORY_LINES: usize = 512;

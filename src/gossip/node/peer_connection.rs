@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use super::join::Attempt;
-use crate::gossip::Name;
-use crate::gossip::swim::ProbeId;
-use crate::gossip::wire::stream::{Incoming, Reply, Request};
-use crate::unit::Time;
+use crate::Name;
+use crate::swim::ProbeId;
+use crate::wire::stream::{Incoming, Reply, Request};
+use base::Time;
 
 /// The purpose of a connection that this node opened.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use crate::gossip::rate_limit::RateLimiter;
-use crate::gossip::swim::Warning;
-use crate::gossip::wire::Refusal;
-use crate::unit::Time;
+use crate::rate_limit::RateLimiter;
+use crate::swim::Warning;
+use crate::wire::Refusal;
+use base::Time;
 
 /// The total number of refusals, and the rate limiter for their log lines.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ mod tests {
     use std::time::Duration;
 
     use super::Refusals;
-    use crate::unit::Time;
+    use base::Time;
 
     #[test]
     fn a_flood_is_a_line_a_minute() {

@@ -1,6 +1,6 @@
 //! Detects replayed messages: an attacker can record an encrypted message and send it again, and it still decrypts.
 
-use crate::gossip::wire::crypt::AuthTag;
+use crate::wire::crypt::AuthTag;
 
 /// Number of slots for authentication tags; a new tag overwrites the one in its slot. An idle node receives two
 /// datagrams a second, so the filter covers half an hour. A replay of an older message carries only stale state.

@@ -6,9 +6,9 @@ use super::Node;
 use super::event::Action;
 use super::join::{JoinId, Origin, Outcome};
 use super::peer_connection::Purpose;
-use crate::gossip::rpc::{Level, NodeResponse};
-use crate::gossip::serf::{Event, MemberEventKind, Status};
-use crate::unit::Time;
+use crate::rpc::{Level, NodeResponse};
+use crate::serf::{Event, MemberEventKind, Status};
+use base::Time;
 
 /// The first retry delay. It is short, since nodes that start together miss each other only narrowly. Each later delay
 /// doubles, up to the configured interval.

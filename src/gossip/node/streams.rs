@@ -9,14 +9,14 @@ use super::event::{Action, ConnectionId};
 use super::join::Attempt;
 use super::peer_connection::{Awaiting, PeerConnection, Purpose};
 use super::{Node, swim_event};
-use crate::gossip::rpc::Level;
-use crate::gossip::swim::{Delegate, Outcome, ProbeId};
-use crate::gossip::wire::message::{Ack, Ping};
-use crate::gossip::wire::push_pull::PushPull;
-use crate::gossip::wire::stream::{Incoming, Reply, Request};
-use crate::gossip::wire::{Layers, Refusal};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::rpc::Level;
+use crate::swim::{Delegate, Outcome, ProbeId};
+use crate::wire::message::{Ack, Ping};
+use crate::wire::push_pull::PushPull;
+use crate::wire::stream::{Incoming, Reply, Request};
+use crate::wire::{Layers, Refusal};
+use base::Time;
+use base::rng::Rng;
 
 /// Maximum number of concurrent inbound streams; memberlist's limit for push/pulls.
 pub const MAX_INBOUND_STREAMS: usize = 128;

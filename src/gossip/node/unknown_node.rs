@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Node;
-use crate::gossip::Name;
-use crate::gossip::wire::message::Ping;
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::Ping;
+use base::Time;
 
 /// How long to wait for the alive message about an unknown node before joining through it.
 const UNKNOWN_NODE_DELAY: Duration = Duration::from_secs(2);

@@ -2,9 +2,9 @@
 
 use regex_lite::Regex;
 
-use crate::gossip::serf::{Event, Member, MemberEventKind};
-use crate::gossip::wire::tags::Tags;
-use crate::gossip::{Name, go_regex};
+use crate::serf::{Event, Member, MemberEventKind};
+use crate::wire::tags::Tags;
+use crate::{Name, go_regex};
 
 const MEMBER_EVENT_KINDS: [MemberEventKind; 5] = [
     MemberEventKind::Join,
@@ -115,10 +115,10 @@ impl EventFilter {
 #[cfg(test)]
 mod tests {
     use super::{EventFilter, MemberFilter};
-    use crate::gossip::Name;
-    use crate::gossip::serf::{Event, Member, MemberEventKind, Status};
-    use crate::gossip::swim::Record;
-    use crate::gossip::wire::tags;
+    use crate::Name;
+    use crate::serf::{Event, Member, MemberEventKind, Status};
+    use crate::swim::Record;
+    use crate::wire::tags;
 
     fn filter(name: &str, status: &str, tags: &[(&str, &str)]) -> Option<MemberFilter> {
         let names = |(tag, text): &(&str, &str)| (Name::from(*tag), Name::from(*text));

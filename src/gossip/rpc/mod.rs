@@ -17,4 +17,4 @@ pub use response::NodeResponse;
 pub use session::{Secret, Session};
 pub use stats::Stats;
 
-pub use super::level::{Level, Line};
+pub use crate::level::{Level, Line};

@@ -1,8 +1,8 @@
 //! Encodes the records that a client receives for its stream, monitor or query. Each has a header and a body.
 
 use super::response::{List, begin};
-use crate::gossip::Name;
-use crate::gossip::serf::{Event, Reply};
+use crate::Name;
+use crate::serf::{Event, Reply};
 
 /// Encodes an event for a stream. `seq` is the sequence number of the client's request. If the event is a query, the
 /// client's response must contain `id`.

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use zeroize::Zeroizing;
 
 use super::filter::MemberFilter;
-use crate::gossip::serf::{KeyOperation, QueryParams};
-use crate::gossip::wire::crypt::Key;
-use crate::gossip::wire::msgpack::{Malformed, Objects, Reader, Unpack, read, record};
-use crate::gossip::wire::stream::MAX_DIRECT_BYTES;
-use crate::gossip::wire::tags::Tags;
-use crate::gossip::{Detours, Name};
+use crate::serf::{KeyOperation, QueryParams};
+use crate::wire::crypt::Key;
+use crate::wire::msgpack::{Malformed, Objects, Reader, Unpack, read, record};
+use crate::wire::stream::MAX_DIRECT_BYTES;
+use crate::wire::tags::Tags;
+use crate::{Detours, Name};
 
 /// Size limit of one msgpack object from a client. The largest response to a direct request fits.
 const MAX_OBJECT_BYTES: usize = MAX_DIRECT_BYTES + 1024;
@@ -86,7 +86,7 @@ pub enum NodeRequest {
     Query(QueryParams),
     /// Respond to a query.
     Respond {
-        /// The node's key of the query, from [`Event::Query`](crate::gossip::serf::Event::Query).
+        /// The node's key of the query, from [`Event::Query`](crate::serf::Event::Query).
         key: u64,
         /// The response.
         payload: Vec<u8>,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::Line;
 use super::stats::Stats;
-use crate::gossip::Name;
-use crate::gossip::serf::{KeyReport, Member};
-use crate::gossip::wire::coordinate::Coordinate;
-use crate::gossip::wire::msgpack::{Flavour, Pack, Writer};
+use crate::Name;
+use crate::serf::{KeyReport, Member};
+use crate::wire::coordinate::Coordinate;
+use crate::wire::msgpack::{Flavour, Pack, Writer};
 
 /// The node's response to a request.
 #[derive(Debug)]

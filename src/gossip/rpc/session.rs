@@ -6,12 +6,11 @@ use zeroize::Zeroizing;
 
 use super::filter::{EventFilter, MemberFilter};
 use super::outbox::Outbox;
-use super::record;
 use super::request::{Command, Header, NodeRequest, RequestBuffer, Response};
 use super::response::{self, NodeResponse};
-use super::{Level, Line};
-use crate::gossip::serf::{Event, KeyReport, Reply};
-use crate::unit::Time;
+use super::{Level, Line, record};
+use crate::serf::{Event, KeyReport, Reply};
+use base::Time;
 
 /// The only version of the RPC.
 const RPC_VERSION: i64 = 1;
@@ -386,9 +385,9 @@ mod tests {
     use std::time::Duration;
 
     use super::{Event, Level, Line, NodeRequest, NodeResponse, RPC_VERSION, Reply, Secret, Session};
-    use crate::gossip::rpc::response::Fields;
-    use crate::gossip::wire::msgpack::{Flavour, Pack, written};
-    use crate::unit::Time;
+    use crate::rpc::response::Fields;
+    use crate::wire::msgpack::{Flavour, Pack, written};
+    use base::Time;
     use zeroize::Zeroizing;
 
     fn request(command: &str, seq: u64, body: Option<&dyn Pack>) -> Vec<u8> {

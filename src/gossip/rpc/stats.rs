@@ -1,8 +1,8 @@
 //! The statistics of a node for `serf info`: sections of keys and values.
 
-use crate::gossip::Name;
-use crate::gossip::serf::SerfStats;
-use crate::gossip::wire::tags::Tags;
+use crate::Name;
+use crate::serf::SerfStats;
+use crate::wire::tags::Tags;
 
 /// The statistics of a node.
 #[derive(Clone, Debug, Default)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::event::{Event, MemberEventKind};
 use super::member::Member;
-use crate::gossip::Name;
-use crate::gossip::swim::Record;
-use crate::unit::Time;
+use crate::Name;
+use crate::swim::Record;
+use base::Time;
 
 /// The coalesce period and the quiescent period for user events, as in Serf.
 const USER_EVENT_WINDOW: Window = Window { max_delay: Duration::from_secs(3), quiet_period: Duration::from_secs(1) };
@@ -150,9 +150,9 @@ mod tests {
     use std::time::Duration;
 
     use super::{Coalescer, Event, MAX_DELAYED_EVENTS, MemberEventKind};
-    use crate::gossip::serf::Member;
-    use crate::gossip::swim::Record;
-    use crate::unit::Time;
+    use crate::serf::Member;
+    use crate::swim::Record;
+    use base::Time;
 
     fn at(millis: u64) -> Time {
         Time::ZERO + Duration::from_millis(millis)

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::gossip::Name;
-use crate::gossip::wire::message::Addr;
-use crate::gossip::wire::tags::Tags;
+use crate::Name;
+use crate::wire::message::Addr;
+use crate::wire::tags::Tags;
 
 /// The timeout of each step of a leave: the broadcast of the intent, then memberlist's leave.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,10 +7,9 @@ use super::machine::Serf;
 use super::output::Output;
 use super::query::{Purpose, QueryParams};
 use super::warning::WarningKind;
-use crate::gossip::Level;
-use crate::gossip::swim;
-use crate::gossip::wire::serf::SerfMessage;
-use crate::unit::Time;
+use crate::wire::serf::SerfMessage;
+use crate::{Level, swim};
+use base::Time;
 
 /// The responses so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,12 +100,12 @@ impl Serf {
 #[cfg(test)]
 mod tests {
     use super::Votes;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
-    use crate::gossip::serf::{Output, Serf};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::serf::{ConflictMember, Query, QueryResponse, SerfMessage};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
+    use crate::serf::{Output, Serf};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::message::Addr;
+    use crate::wire::serf::{ConflictMember, Query, QueryResponse, SerfMessage};
 
     fn conflict(serf: &mut Serf, name: &str) {
         serf.notice(at(0), &Notice::Conflict { known: known(name, 1), other: known(name, 66) });

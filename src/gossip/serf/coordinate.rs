@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::gossip::Name;
-use crate::gossip::wire::Malformed;
-use crate::gossip::wire::coordinate::{self as wire, DIMENSIONS};
-use crate::rng::Rng;
+use crate::Name;
+use crate::wire::coordinate::DIMENSIONS;
+use crate::wire::{Malformed, coordinate as wire};
+use base::rng::Rng;
 
 /// The maximum error, which is also that of a new node.
 const MAX_ERROR: f64 = 1.5;
@@ -218,8 +218,8 @@ mod tests {
     use std::time::Duration;
 
     use super::{Coordinate, DIMENSIONS, Vivaldi};
-    use crate::gossip::Name;
-    use crate::rng::{Rng, SplitMix64};
+    use crate::Name;
+    use base::rng::{Rng, SplitMix64};
 
     #[test]
     fn a_new_coordinate_is_the_origin() {

@@ -7,12 +7,12 @@ use super::coordinate::Coordinate;
 use super::machine::Serf;
 use super::queues::push;
 use super::warning::WarningKind;
-use crate::gossip::Name;
-use crate::gossip::swim::{Delegate, Notice};
-use crate::gossip::wire::Malformed;
-use crate::gossip::wire::coordinate::Coordinate as Payload;
-use crate::gossip::wire::serf::SerfMessage;
-use crate::unit::Time;
+use crate::Name;
+use crate::swim::{Delegate, Notice};
+use crate::wire::Malformed;
+use crate::wire::coordinate::Coordinate as Payload;
+use crate::wire::serf::SerfMessage;
+use base::Time;
 
 /// Size limit of a received message. Serf sends its messages as datagrams, but a stream can carry longer ones.
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
@@ -115,11 +115,11 @@ impl Delegate for Serf {
 mod tests {
     use std::time::Duration;
 
-    use crate::gossip::serf::Coordinate;
-    use crate::gossip::serf::machine::tests::{at, drain, lines, receive, serf};
-    use crate::gossip::swim::Delegate;
-    use crate::gossip::wire::coordinate::Coordinate as Payload;
-    use crate::gossip::wire::serf::{SerfMessage, UserEvent, UserState};
+    use crate::serf::Coordinate;
+    use crate::serf::machine::tests::{at, drain, lines, receive, serf};
+    use crate::swim::Delegate;
+    use crate::wire::coordinate::Coordinate as Payload;
+    use crate::wire::serf::{SerfMessage, UserEvent, UserState};
 
     #[test]
     fn acks_contain_coordinates() {

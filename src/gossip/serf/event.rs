@@ -1,8 +1,8 @@
 //! The events that the node reports to event handlers and clients.
 
 use super::member::Member;
-use crate::gossip::Name;
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
 
 /// The kind of a change of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -8,14 +8,12 @@ use super::machine::tests::{at, drain, known, queued};
 use super::member::Status;
 use super::output::{KeyChange, Output};
 use super::{Event, KeyOutcome, Serf, SnapshotState};
-use crate::gossip::swim::{Delegate, Member, Notice, Record};
-use crate::gossip::wire::Layers;
-use crate::gossip::wire::crypt::{Key, Keyring};
-use crate::gossip::wire::message::{Addr, Message};
-use crate::gossip::wire::packet;
-use crate::gossip::wire::serf::{LeaveIntent, QueryResponse, SerfMessage};
-use crate::gossip::wire::tags;
-use crate::rng::SplitMix64;
+use crate::swim::{Delegate, Member, Notice, Record};
+use crate::wire::crypt::{Key, Keyring};
+use crate::wire::message::{Addr, Message};
+use crate::wire::serf::{LeaveIntent, QueryResponse, SerfMessage};
+use crate::wire::{Layers, packet, tags};
+use base::rng::SplitMix64;
 
 fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex")).collect()
@@ -198,7 +196,7 @@ fn the_coordinate_of_a_real_agent() {
     serf.ping_complete(at(0), &"a2".into(), Duration::from_micros(300), &ack.payload);
     let coordinate = serf.coordinate(&"a2".into()).expect("a coordinate");
     assert!((coordinate.error - 1.431_449_397_602_025_3).abs() < 1e-15);
-    assert_eq!(crate::gossip::wire::coordinate::Coordinate::from(&coordinate).encode(), ack.payload);
+    assert_eq!(crate::wire::coordinate::Coordinate::from(&coordinate).encode(), ack.payload);
     assert_ne!(serf.coordinate(&"a1".into()), Some(Coordinate::default()));
 }
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::config::INTENT_TIMEOUT;
-use crate::gossip::Name;
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
 
 /// The announcement in an intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{IntentKind, Intents};
-    use crate::unit::Time;
+    use base::Time;
 
     #[test]
     fn only_the_newest_intent_counts_and_only_once() {

@@ -6,9 +6,9 @@ use super::member::Member;
 use super::output::{KeyChange, Output};
 use super::received_query::ReceivedQuery;
 use super::warning::WarningKind;
-use crate::gossip::wire::serf::{ConflictMember, KeyResponse, QueryResponse, SerfMessage};
-use crate::gossip::{Level, Name};
-use crate::unit::Time;
+use crate::wire::serf::{ConflictMember, KeyResponse, QueryResponse, SerfMessage};
+use crate::{Level, Name};
+use base::Time;
 
 /// Maximum number of listed keys: Serf estimates 25 bytes for the shortest one.
 const MAX_LISTED_KEYS: usize = MAX_RESPONSE_BYTES / 25;
@@ -160,11 +160,11 @@ mod tests {
     use std::time::Duration;
 
     use super::KeyOutcome;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, lines, receive, serf, serf_with};
-    use crate::gossip::serf::{KeyChange, Output, Serf};
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, lines, receive, serf, serf_with};
+    use crate::serf::{KeyChange, Output, Serf};
+    use crate::wire::message::Addr;
+    use crate::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
 
     fn ask(serf: &mut Serf, name: &str, payload: Vec<u8>) -> Vec<Output> {
         let query = Query {

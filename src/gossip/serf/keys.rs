@@ -5,9 +5,9 @@ use zeroize::Zeroizing;
 use super::machine::Serf;
 use super::output::{KeyOperation, KeyReport, Refusal};
 use super::query::{Purpose, QueryParams};
-use crate::gossip::wire::serf::{KeyRequest, SerfMessage};
-use crate::gossip::{Level, Name};
-use crate::unit::Time;
+use crate::wire::serf::{KeyRequest, SerfMessage};
+use crate::{Level, Name};
+use base::Time;
 
 /// The responses so far.
 #[derive(Debug)]
@@ -136,12 +136,12 @@ impl Serf {
 #[cfg(test)]
 mod tests {
     use super::base64;
-    use crate::gossip::Name;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, known, queued, receive, serf, serf_with};
-    use crate::gossip::serf::{KeyChange, KeyOperation, KeyOutcome, KeyReport, Output, Refusal, Serf};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
+    use crate::Name;
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, known, queued, receive, serf, serf_with};
+    use crate::serf::{KeyChange, KeyOperation, KeyOutcome, KeyReport, Output, Refusal, Serf};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
 
     const KEY: &[u8] = b"dGVzdGtleTE2Ynl0ZXMhIQ==";
 

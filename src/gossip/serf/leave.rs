@@ -4,10 +4,10 @@ use super::config::LEAVE_PROPAGATE_DELAY;
 use super::machine::Serf;
 use super::output::Output;
 use super::queues::push;
-use crate::gossip::Level;
-use crate::gossip::swim::broadcast::Ticket;
-use crate::gossip::wire::serf::{LeaveIntent, SerfMessage};
-use crate::unit::Time;
+use crate::Level;
+use crate::swim::broadcast::Ticket;
+use crate::wire::serf::{LeaveIntent, SerfMessage};
+use base::Time;
 
 /// The progress of the leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,11 +111,11 @@ impl Serf {
 
 #[cfg(test)]
 mod tests {
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, known, receive, serf, serf_with};
-    use crate::gossip::serf::{Output, SnapshotWrite, Status};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::serf::{LeaveIntent, SerfMessage};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, known, receive, serf, serf_with};
+    use crate::serf::{Output, SnapshotWrite, Status};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::serf::{LeaveIntent, SerfMessage};
 
     #[test]
     fn a_leave_is_broadcast_before_the_node_leaves() {

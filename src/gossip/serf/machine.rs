@@ -1,6 +1,6 @@
 //! The state machine of everything that Serf adds to memberlist.
 //!
-//! It gets members and messages as memberlist's [`Delegate`](crate::gossip::swim::Delegate) and requests from the node,
+//! It gets members and messages as memberlist's [`Delegate`](crate::swim::Delegate) and requests from the node,
 //! and returns [`Output`]s. The caller passes the time, and once a seed for random numbers.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,12 +22,12 @@ use super::received_query::ReceivedQuery;
 use super::ring::Ring;
 use super::snapshot::{SnapshotState, SnapshotWriter};
 use super::warning::WarningKind;
-use crate::gossip::rate_limit::RateLimiter;
-use crate::gossip::wire::message::{Addr, VSN};
-use crate::gossip::wire::tags::{self, Tags};
-use crate::gossip::{Detours, Level, Name};
-use crate::rng::{Rng, SplitMix64, shuffle};
-use crate::unit::Time;
+use crate::rate_limit::RateLimiter;
+use crate::wire::message::{Addr, VSN};
+use crate::wire::tags::{self, Tags};
+use crate::{Detours, Level, Name};
+use base::Time;
+use base::rng::{Rng, SplitMix64, shuffle};
 
 /// Statistics for `serf info`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -324,14 +324,14 @@ pub(super) mod tests {
     use std::time::Duration;
 
     use super::{Config, Output, Serf, SnapshotState};
-    use crate::gossip::Name;
-    use crate::gossip::serf::{Event, Refusal};
-    use crate::gossip::swim::{Delegate, Member, Notice, Record, State};
-    use crate::gossip::wire::message::{Addr, VSN};
-    use crate::gossip::wire::serf::SerfMessage;
-    use crate::gossip::wire::tags::{self, Tags};
-    use crate::rng::SplitMix64;
-    use crate::unit::Time;
+    use crate::Name;
+    use crate::serf::{Event, Refusal};
+    use crate::swim::{Delegate, Member, Notice, Record, State};
+    use crate::wire::message::{Addr, VSN};
+    use crate::wire::serf::SerfMessage;
+    use crate::wire::tags::{self, Tags};
+    use base::Time;
+    use base::rng::SplitMix64;
 
     /// This many milliseconds after the start.
     pub fn at(millis: u64) -> Time {

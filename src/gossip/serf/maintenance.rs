@@ -6,9 +6,9 @@ use super::config::{MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING, 
 use super::machine::Serf;
 use super::member::Status;
 use super::output::Output;
-use crate::gossip::{Level, Name};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::{Level, Name};
+use base::Time;
+use base::rng::Rng;
 
 /// The times of the periodic work. If there is nothing to do, it sets no deadline.
 #[derive(Debug)]
@@ -150,15 +150,13 @@ impl Serf {
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{
-        at, config, drain, events, known, lines, queued, receive, serf, serf_with,
-    };
-    use crate::gossip::serf::queues::push;
-    use crate::gossip::serf::{Output, Serf, SnapshotState};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
-    use crate::rng::SplitMix64;
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, events, known, lines, queued, receive, serf, serf_with};
+    use crate::serf::queues::push;
+    use crate::serf::{Output, Serf, SnapshotState};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
+    use base::rng::SplitMix64;
 
     const DAY: u64 = 24 * 3600 * 1000;
 

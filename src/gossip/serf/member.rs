@@ -6,10 +6,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::coordinate::Coordinate;
-use crate::gossip::Name;
-use crate::gossip::swim::Record;
-use crate::gossip::wire::tags::{self, Tags};
-use crate::unit::Time;
+use crate::Name;
+use crate::swim::Record;
+use crate::wire::tags::{self, Tags};
+use base::Time;
 
 /// The status of a member. The numbers are those that Serf sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -168,7 +168,7 @@ impl Members {
 #[cfg(test)]
 mod tests {
     use super::{Member, MemberEntry, Members, Record, Status};
-    use crate::gossip::wire::message::Addr;
+    use crate::wire::message::Addr;
 
     fn entry(name: &str, status: Status) -> MemberEntry {
         let record = Record { name: name.into(), ..Record::default() };

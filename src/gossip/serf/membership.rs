@@ -8,11 +8,10 @@ use super::machine::Serf;
 use super::member::{Member, MemberEntry, Status};
 use super::queues::push;
 use super::warning::WarningKind;
-use crate::gossip::swim;
-use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
-use crate::gossip::{Level, Name};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
+use crate::{Level, Name, swim};
+use base::Time;
+use base::rng::Rng;
 
 /// A member from memberlist, with this status.
 fn member(node: &swim::Member, status: Status) -> Member {
@@ -213,15 +212,15 @@ mod tests {
     use std::sync::Arc;
 
     use super::Status;
-    use crate::gossip::Name;
-    use crate::gossip::serf::Serf;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{
+    use crate::Name;
+    use crate::serf::Serf;
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{
         at, config, drain, events, known, lines, queued, receive, serf, serf_with, tags,
     };
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::message::Addr;
+    use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
 
     fn join(node: &str, ltime: u64) -> SerfMessage {
         SerfMessage::Join(JoinIntent { ltime, node: node.into() })

@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use super::event::Event;
 use super::snapshot::SnapshotWrite;
-use crate::gossip::wire::message::Addr;
-use crate::gossip::{Level, Name};
+use crate::wire::message::Addr;
+use crate::{Level, Name};
 
 /// An action for the node.
 #[derive(Clone, Debug, PartialEq)]

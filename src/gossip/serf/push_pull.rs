@@ -4,9 +4,9 @@ use super::machine::Serf;
 use super::member::Status;
 use super::ring::SLOT_COUNT;
 use super::warning::WarningKind;
-use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserEvent, UserState};
-use crate::gossip::{Name, wire};
-use crate::unit::Time;
+use crate::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserEvent, UserState};
+use crate::{Name, wire};
+use base::Time;
 
 impl Serf {
     /// Encodes this node's state.
@@ -90,10 +90,10 @@ impl Serf {
 
 #[cfg(test)]
 mod tests {
-    use crate::gossip::serf::machine::tests::{at, drain, events, known, lines, queued, receive, serf};
-    use crate::gossip::serf::{Serf, Status};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserState};
+    use crate::serf::machine::tests::{at, drain, events, known, lines, queued, receive, serf};
+    use crate::serf::{Serf, Status};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserState};
 
     fn slot(ltime: u64, names: &[&str]) -> Slot {
         let events = names.iter().map(|name| PastEvent { name: (*name).into(), payload: b"x".to_vec() }).collect();

@@ -10,12 +10,12 @@ use super::machine::Serf;
 use super::output::{Output, Refusal, Reply};
 use super::queues::push;
 use super::warning::WarningKind;
-use crate::gossip::Name;
-use crate::gossip::swim::broadcast::digits;
-use crate::gossip::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag};
-use crate::gossip::wire::tags::Tags;
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::Name;
+use crate::swim::broadcast::digits;
+use crate::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag};
+use crate::wire::tags::Tags;
+use base::Time;
+use base::rng::Rng;
 
 /// A query accepts at least this many responses, however small the cluster.
 const MIN_REPLY_LIMIT: usize = 256;
@@ -193,12 +193,12 @@ mod tests {
     use std::time::Duration;
 
     use super::QueryParams;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
-    use crate::gossip::serf::{Event, Output, Refusal, Reply, Serf};
-    use crate::gossip::swim::{Delegate, Notice};
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::serf::{Filter, Query, QueryResponse, SerfMessage};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
+    use crate::serf::{Event, Output, Refusal, Reply, Serf};
+    use crate::swim::{Delegate, Notice};
+    use crate::wire::message::Addr;
+    use crate::wire::serf::{Filter, Query, QueryResponse, SerfMessage};
 
     fn load() -> QueryParams {
         QueryParams { name: "load".into(), payload: Some(b"hello".to_vec()), ack: true, ..QueryParams::default() }
@@ -244,7 +244,7 @@ mod tests {
             addr: Addr(vec![10, 0, 0, 1]),
             port: 7946,
             source: "me".into(),
-            filters: crate::gossip::wire::serf::Filters(filters),
+            filters: crate::wire::serf::Filters(filters),
             flags: 1,
             relay_factor: 2,
             timeout: Duration::from_millis(3200),

@@ -1,7 +1,7 @@
 //! Serf's three queues of broadcasts. A packet is filled with intents first, then with queries, then with user events.
 
-use crate::gossip::swim::Queue;
-use crate::gossip::swim::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
+use crate::swim::Queue;
+use crate::swim::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
 
 /// Size limit of a message. A longer one fits into no packet and would stay queued for ever: of memberlist's 1400
 /// bytes, encryption takes 29 and the framing 5.

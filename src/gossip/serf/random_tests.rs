@@ -5,15 +5,15 @@ use std::time::Duration;
 use super::config::{Config, MAX_PENDING_QUERIES, MAX_RECENT_EVENT_BYTES, MAX_RECENT_QUERIES};
 use super::machine::tests::{at, known};
 use super::{KeyOperation, KeyOutcome, Output, QueryParams, Serf, SnapshotState, Status};
-use crate::gossip::Name;
-use crate::gossip::swim::{Delegate, Member, Notice, Record};
-use crate::gossip::wire::message::Addr;
-use crate::gossip::wire::serf::{
+use crate::Name;
+use crate::swim::{Delegate, Member, Notice, Record};
+use crate::wire::message::Addr;
+use crate::wire::serf::{
     ConflictMember, Filter, Filters, JoinIntent, KeyRequest, KeyResponse, LeaveIntent, PastEvent, Query, QueryResponse,
     Relay, Ring, SerfMessage, Slot, UserEvent, UserState,
 };
-use crate::rng::{Rng, SplitMix64};
-use crate::unit::Time;
+use base::Time;
+use base::rng::{Rng, SplitMix64};
 
 /// Maximum number of members; few, so that the limit is often reached.
 const MAX_MEMBERS: usize = 12;

@@ -9,11 +9,11 @@ use super::member::Status;
 use super::output::{Output, Refusal};
 use super::ring::Admission;
 use super::warning::WarningKind;
-use crate::gossip::wire::message::Addr;
-use crate::gossip::wire::serf::{Filter, Query, QueryResponse, Relay, SerfMessage, flag};
-use crate::gossip::{Level, Name, go_regex};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::wire::message::Addr;
+use crate::wire::serf::{Filter, Query, QueryResponse, Relay, SerfMessage, flag};
+use crate::{Level, Name, go_regex};
+use base::Time;
+use base::rng::Rng;
 
 /// Size limit of a compiled regular expression: the cost of matching grows with it.
 const MAX_REGEX_BYTES: usize = 64 * 1024;
@@ -238,11 +238,11 @@ mod tests {
     use std::time::Duration;
 
     use super::regex_matches;
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, lines, queued, receive, serf, serf_with, tags};
-    use crate::gossip::serf::{Event, Output, Refusal, Serf};
-    use crate::gossip::wire::message::Addr;
-    use crate::gossip::wire::serf::{Filter, Filters, Query, QueryResponse, Relay, SerfMessage};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, lines, queued, receive, serf, serf_with, tags};
+    use crate::serf::{Event, Output, Refusal, Serf};
+    use crate::wire::message::Addr;
+    use crate::wire::serf::{Filter, Filters, Query, QueryResponse, Relay, SerfMessage};
 
     fn query(id: u32) -> Query {
         Query {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::gossip::wire::serf::RING_SLOTS;
+use crate::wire::serf::RING_SLOTS;
 
 /// Number of slots, and how far an item may be behind the clock.
 pub const SLOT_COUNT: usize = RING_SLOTS;

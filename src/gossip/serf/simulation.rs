@@ -8,10 +8,10 @@ use std::time::Duration;
 use super::config::Config;
 use super::machine::tests::{at, known};
 use super::{Event, KeyOperation, KeyOutcome, MemberEventKind, Output, QueryParams, Reply, Serf, SnapshotState};
-use crate::gossip::swim::{Delegate, Notice};
-use crate::gossip::wire::message::Addr;
-use crate::rng::{Rng, SplitMix64, shuffle};
-use crate::unit::Time;
+use crate::swim::{Delegate, Notice};
+use crate::wire::message::Addr;
+use base::Time;
+use base::rng::{Rng, SplitMix64, shuffle};
 
 /// A cluster. Its network loses one in `loss` packets, or none if `loss` is 0.
 struct Cluster {

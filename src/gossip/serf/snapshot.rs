@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::gossip::Name;
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
 
 /// The maximum delay before a change of the member clock is recorded.
 const CLOCK_RECORD_DELAY: Duration = Duration::from_millis(500);
@@ -220,7 +220,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{MIN_COMPACTION_BYTES, SnapshotState, SnapshotWrite, SnapshotWriter};
-    use crate::unit::Time;
+    use base::Time;
 
     const GOLDEN: &[u8] = include_bytes!("../../../tests/golden/serf/snapshot.txt");
 

@@ -7,9 +7,9 @@ use super::output::Refusal;
 use super::queues::push;
 use super::ring::Admission;
 use super::warning::WarningKind;
-use crate::gossip::wire::serf::{SerfMessage, UserEvent};
-use crate::gossip::{Level, Name};
-use crate::unit::Time;
+use crate::wire::serf::{SerfMessage, UserEvent};
+use crate::{Level, Name};
+use base::Time;
 
 /// Estimated memory of a remembered event, without its name and payload.
 const EVENT_OVERHEAD_BYTES: usize = 96;
@@ -72,11 +72,11 @@ impl Serf {
 
 #[cfg(test)]
 mod tests {
-    use crate::gossip::serf::config::Config;
-    use crate::gossip::serf::machine::tests::{at, config, drain, events, lines, queued, receive, serf, serf_with};
-    use crate::gossip::serf::{Event, Output, Refusal, Serf, SnapshotState};
-    use crate::gossip::swim::Delegate;
-    use crate::gossip::wire::serf::{SerfMessage, UserEvent, UserState};
+    use crate::serf::config::Config;
+    use crate::serf::machine::tests::{at, config, drain, events, lines, queued, receive, serf, serf_with};
+    use crate::serf::{Event, Output, Refusal, Serf, SnapshotState};
+    use crate::swim::Delegate;
+    use crate::wire::serf::{SerfMessage, UserEvent, UserState};
 
     fn event(ltime: u64, name: &str) -> UserEvent {
         UserEvent { ltime, name: name.into(), payload: b"v1".to_vec(), coalesce: true }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn events_from_before_the_snapshot_are_not_reported_again() {
         let past = SnapshotState { event_clock: 5, query_clock: 3, clock: 9, ..SnapshotState::default() };
-        let rng = &mut crate::rng::SplitMix64(1);
+        let rng = &mut base::rng::SplitMix64(1);
         let mut serf = Serf::new(config(), past, at(0), rng).expect("a configuration");
         let numbers = serf.stats();
         assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (10, 6, 4));

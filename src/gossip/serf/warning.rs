@@ -1,6 +1,6 @@
 //! The kinds of warnings about messages of other nodes.
 
-use crate::gossip::Level;
+use crate::Level;
 
 /// The kind of a warning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use crate::gossip::Name;
+use crate::Name;
 
 /// The number of decimal digits of `members`, which equals ceil(log10(members + 1)); at least 1.
 pub fn digits(members: usize) -> u32 {

@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::machine::{Context, Swim};
 use super::member::{Member, State};
 use super::member_table::{MemberTable, Slot};
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Dead, Message};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Dead, Message};
+use base::Time;
+use base::rng::Rng;
 
 /// Number of dead notices that all nodes together send to a failed member in one probe interval.
 const NOTICES_PER_INTERVAL: f64 = 3.0;
@@ -158,13 +158,13 @@ fn dead_notice(member: &Member, from: &Name) -> Vec<u8> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
-    use super::super::{Action, Event, LAN, State};
     use super::{MAX_CORRECTIONS_PER_INTERVAL, MAX_TRACKED_FAILURES};
-    use crate::gossip::wire::message::{Alive, Message, Ping, PingSource};
+    use crate::swim::test_support::{Fixture, address_of, alive, dead, suspect};
+    use crate::swim::{Action, Event, LAN, State};
+    use crate::wire::message::{Alive, Message, Ping, PingSource};
 
     /// Counts the datagrams to `b` that contain only the dead notice about `b`.
-    fn count_notices(actions: &[(crate::unit::Time, Action)]) -> usize {
+    fn count_notices(actions: &[(base::Time, Action)]) -> usize {
         let to_b = |action: &Action| {
             matches!(action, Action::Send { to, parts, .. }
                 if *to == address_of("b") && parts.len() == 1 && Message::decode(&parts[0]) == Ok(dead("b", 1, "me")))

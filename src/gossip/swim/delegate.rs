@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::event::Notice;
-use crate::gossip::Name;
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
 
 /// The layer above memberlist, called the delegate. Its methods are called from within [`super::Swim::handle`] and
 /// similar calls.

@@ -6,10 +6,10 @@ use super::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
 use super::event::Action;
 use super::machine::{Context, Swim};
 use super::member::State;
-use crate::gossip::Name;
-use crate::gossip::wire::crypt::ENCRYPTION_OVERHEAD_BYTES;
-use crate::gossip::wire::message::{Message, kind};
-use crate::gossip::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHEAD_BYTES};
+use crate::Name;
+use crate::wire::crypt::ENCRYPTION_OVERHEAD_BYTES;
+use crate::wire::message::{Message, kind};
+use crate::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHEAD_BYTES};
 
 /// Above this queue length, messages that were sent at least once are dropped, as in Serf. With 4096 members, sending
 /// 4096 messages once takes 10 s and a suspicion lasts 14 s, so a longer queue would hold stale messages.
@@ -98,12 +98,12 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use super::super::dead_notice::DeadNotices;
-    use super::super::test_support::{Fixture, address_of, alive, dead};
-    use super::super::{Action, Config, Event, LAN};
     use super::MAX_QUEUE_DEPTH;
-    use crate::gossip::Name;
-    use crate::gossip::wire::message::{Alive, Message};
+    use crate::Name;
+    use crate::swim::dead_notice::DeadNotices;
+    use crate::swim::test_support::{Fixture, address_of, alive, dead};
+    use crate::swim::{Action, Config, Event, LAN};
+    use crate::wire::message::{Alive, Message};
 
     fn sizes(actions: &[Action]) -> Vec<usize> {
         let size = |action: &Action| match action {
@@ -167,7 +167,7 @@ mod tests {
     fn a_detour_goes_by_the_name_and_only_for_the_member_itself() {
         let mut fixture = Fixture::among(&["b"]);
         let detour = SocketAddr::new([10, 42, 0, 2].into(), address_of("b").port());
-        fixture.swim.set_detours(crate::gossip::Detours([("b".into(), detour.ip())].into()));
+        fixture.swim.set_detours(crate::Detours([("b".into(), detour.ip())].into()));
         fixture.receive(Message::Alive(alive("b", 2)));
         assert!(matches!(&gossip(&mut fixture)[..], [Action::Send { to, .. }] if *to == detour));
         assert_eq!(fixture.swim.route_to(Some(&"b".into()), address_of("b")), detour);
@@ -229,8 +229,8 @@ mod tests {
     #[test]
     fn the_largest_member_fits_in_a_datagram() {
         let mut fixture = Fixture::with(Config { encrypted: true, ..Config::default() });
-        let node = crate::gossip::Name::from(&[b'x'; 512][..]);
-        let addr = crate::gossip::wire::message::Addr(vec![1; 16]);
+        let node = crate::Name::from(&[b'x'; 512][..]);
+        let addr = crate::wire::message::Addr(vec![1; 16]);
         fixture.receive(Message::Alive(Alive { meta: vec![0; 512], node, addr, ..alive("b", u32::MAX / 2) }));
         fixture.receive(Message::Alive(alive("c", 1)));
         for _ in 0..20 {

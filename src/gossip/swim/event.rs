@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::member::Member;
 use super::version::Incompatible;
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Addr, Message, Ping};
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Addr, Message, Ping};
+use base::Time;
 
 /// Identifies a probe that requested a ping over TCP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

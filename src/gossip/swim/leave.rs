@@ -6,8 +6,8 @@ use super::broadcast::Ticket;
 use super::event::Action;
 use super::machine::{Context, Swim};
 use super::relocation::Relocation;
-use crate::gossip::wire::message::Dead;
-use crate::unit::Time;
+use crate::wire::message::Dead;
+use base::Time;
 
 /// The progress of this node's leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,9 +70,9 @@ impl Swim {
 mod tests {
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, alive, dead, suspect};
-    use super::super::{Action, Event, State};
-    use crate::gossip::wire::message::{Alive, Message};
+    use crate::swim::test_support::{Fixture, alive, dead, suspect};
+    use crate::swim::{Action, Event, State};
+    use crate::wire::message::{Alive, Message};
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -21,10 +21,10 @@ use super::refused_connections::RefusedConnections;
 use super::relocation::Relocation;
 use super::transitions::Suspicions;
 use super::version::Versions;
-use crate::gossip::wire::message::{Addr, Message};
-use crate::gossip::{Detours, Name};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::wire::message::{Addr, Message};
+use crate::{Detours, Name};
+use base::Time;
+use base::rng::Rng;
 
 /// Maximum number of pending warnings; further ones are dropped.
 pub(super) const MAX_PENDING_WARNINGS: usize = 16;
@@ -63,7 +63,7 @@ pub struct Local {
     pub port: u16,
     /// The metadata of the delegate.
     pub meta: Vec<u8>,
-    /// [`crate::gossip::wire::message::VSN`], possibly with other versions of the delegate.
+    /// [`crate::wire::message::VSN`], possibly with other versions of the delegate.
     pub vsn: Versions,
 }
 

@@ -5,10 +5,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::version::Versions;
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Addr, Alive};
-use crate::gossip::wire::push_pull::{self, NodeState};
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Addr, Alive};
+use crate::wire::push_pull::{self, NodeState};
+use base::Time;
 
 /// What a member announces about itself. It is replaced as a whole, so it can be shared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::member::{Member, State};
-use crate::gossip::Name;
-use crate::rng::{Rng, shuffle};
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
+use base::rng::{Rng, shuffle};
 
 /// The index of a member. It is reused after the member was forgotten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -220,12 +220,12 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::super::member::{Member, Record, State};
     use super::{ME, MemberTable, Retention};
-    use crate::gossip::Name;
-    use crate::gossip::wire::message::{Addr, VSN};
-    use crate::rng::SplitMix64;
-    use crate::unit::Time;
+    use crate::Name;
+    use crate::swim::member::{Member, Record, State};
+    use crate::wire::message::{Addr, VSN};
+    use base::Time;
+    use base::rng::SplitMix64;
 
     const RETENTION: Retention = Retention { dead: Duration::from_secs(30), left: Duration::from_secs(3600) };
 

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use super::machine::Swim;
 use super::member::State;
 use super::ping::source_of;
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Message, Ping, PingSource, Suspect};
+use crate::Name;
+use crate::wire::message::{Message, Ping, PingSource, Suspect};
 
 /// The origins of the members that have a detour.
 pub(super) type Origins = BTreeMap<Name, SocketAddr>;
@@ -50,10 +50,10 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, PORT, alive, suspect};
-    use super::super::{Event, State};
-    use crate::gossip::Detours;
-    use crate::gossip::wire::message::{Ack, IndirectPing, Message, Ping, PingSource};
+    use crate::Detours;
+    use crate::swim::test_support::{Fixture, PORT, alive, suspect};
+    use crate::swim::{Event, State};
+    use crate::wire::message::{Ack, IndirectPing, Message, Ping, PingSource};
 
     fn origin(name: &str) -> SocketAddr {
         SocketAddr::from(([203, 0, 113, name.as_bytes()[0]], 40_000))

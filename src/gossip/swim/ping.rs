@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use super::event::Warning;
 use super::machine::{Context, Swim};
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Ack, IndirectPing, Message, Nack, Ping, PingSource};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, PingSource};
+use base::Time;
+use base::rng::Rng;
 
 /// Maximum number of pending indirect pings that this node relays.
 const MAX_PENDING_RELAYS: usize = 1024;
@@ -147,10 +147,10 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, PORT, address_of, alive};
-    use super::super::{Event, Warning};
     use super::MAX_PENDING_RELAYS;
-    use crate::gossip::wire::message::{Ack, Addr, IndirectPing, Message, Nack, Ping, PingSource};
+    use crate::swim::test_support::{Fixture, PORT, address_of, alive};
+    use crate::swim::{Event, Warning};
+    use crate::wire::message::{Ack, Addr, IndirectPing, Message, Nack, Ping, PingSource};
 
     fn source(name: &str) -> Option<PingSource> {
         Some(PingSource { addr: alive(name, 1).addr, port: PORT, node: name.into() })

@@ -6,9 +6,9 @@ use super::member::State;
 use super::member_table::Retention;
 use super::ping::source_of;
 use super::refused_connections::ack_grace_period;
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Suspect};
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Suspect};
+use base::Time;
 
 /// The first protocol version that answers pings over TCP.
 const MIN_TCP_PING_VERSION: u8 = 3;
@@ -215,10 +215,10 @@ mod tests {
     use std::net::SocketAddr;
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
-    use super::super::{Action, Event, Outcome, State, Warning};
-    use crate::gossip::wire::message::{Ack, Alive, IndirectPing, Message, Nack, Ping};
-    use crate::unit::Time;
+    use crate::swim::test_support::{Fixture, address_of, alive, dead, suspect};
+    use crate::swim::{Action, Event, Outcome, State, Warning};
+    use crate::wire::message::{Ack, Alive, IndirectPing, Message, Nack, Ping};
+    use base::Time;
 
     fn millis(millis: u64) -> Duration {
         Duration::from_millis(millis)

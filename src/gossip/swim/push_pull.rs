@@ -5,10 +5,10 @@ use super::event::{Action, Warning};
 use super::machine::{Context, Swim};
 use super::member::State;
 use super::version::{Incompatible, VersionRange, versions};
-use crate::gossip::wire::message::{Alive, Dead, Suspect};
-use crate::gossip::wire::push_pull::{self, NodeState, PushPull};
-use crate::rng::Rng;
-use crate::unit::Time;
+use crate::wire::message::{Alive, Dead, Suspect};
+use crate::wire::push_pull::{self, NodeState, PushPull};
+use base::Time;
+use base::rng::Rng;
 
 impl Swim {
     /// Returns the state that this node sends in a push/pull. In an answer, `join` repeats that of the request.
@@ -79,10 +79,10 @@ impl Swim {
 mod tests {
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
-    use super::super::{Action, LAN, Member, State};
-    use crate::gossip::wire::message::{Alive, VSN};
-    use crate::gossip::wire::push_pull::{self, NodeState, PushPull};
+    use crate::swim::test_support::{Fixture, address_of, alive, dead, suspect};
+    use crate::swim::{Action, LAN, Member, State};
+    use crate::wire::message::{Alive, VSN};
+    use crate::wire::push_pull::{self, NodeState, PushPull};
 
     fn node(name: &str, incarnation: u32, state: push_pull::State) -> NodeState {
         let Alive { node: name, addr, port, meta, vsn, .. } = alive(name, incarnation);
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_dead_member_of_a_merged_state_is_only_suspected() {
-        use push_pull::State::{Alive, Dead, Left, Other, Suspect};
+        use crate::wire::push_pull::State::{Alive, Dead, Left, Other, Suspect};
         let mut fixture = Fixture::among(&["b", "c", "d", "e"]);
         let nodes = [("b", Dead), ("c", Suspect), ("d", Left), ("e", Other(9)), ("f", Alive), ("g", Dead), ("h", Left)];
         let nodes = nodes.map(|(name, state)| node(name, 1, state));
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_wrong_merged_state_of_this_node_is_refuted() {
-        use push_pull::State::{Alive, Dead, Left, Suspect};
+        use crate::wire::push_pull::State::{Alive, Dead, Left, Suspect};
         for (state, incarnation) in [(Alive, 5), (Dead, 3), (Suspect, 3), (Left, 3)] {
             let mut fixture = Fixture::among(&["b"]);
             let addr = fixture.swim.me().map(|me| me.addr.clone()).expect("it knows");

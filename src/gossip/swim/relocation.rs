@@ -12,8 +12,8 @@ use super::event::Notice;
 use super::machine::{Context, Swim};
 use super::member::Record;
 use super::member_table::ME;
-use crate::gossip::wire::message::{Addr, Dead, Message};
-use crate::unit::Time;
+use crate::wire::message::{Addr, Dead, Message};
+use base::Time;
 
 /// Number of former addresses to remember. A stale alive message with one of them is about this node, and is no name
 /// conflict.
@@ -101,9 +101,9 @@ impl Swim {
 mod tests {
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, alive, dead, suspect};
-    use super::super::{Event, State};
-    use crate::gossip::wire::message::{Addr, Alive, Message, VSN};
+    use crate::swim::test_support::{Fixture, alive, dead, suspect};
+    use crate::swim::{Event, State};
+    use crate::wire::message::{Addr, Alive, Message, VSN};
 
     const TIMEOUT: Duration = Duration::from_secs(5);
     const HERE: [u8; 4] = [10, 0, 0, 1];

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::gossip::Name;
-use crate::unit::Time;
+use crate::Name;
+use base::Time;
 
 /// The suspicion that a member is dead, unless it refutes that in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ mod tests {
     use std::time::Duration;
 
     use super::Suspicion;
-    use crate::unit::Time;
+    use base::Time;
 
     const START: Time = Time::from_nanos(5_000_000_000);
 

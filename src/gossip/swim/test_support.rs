@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Action, Config, Delegate, Event, Local, Notice, State, Swim, Warning};
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Addr, Alive, Dead, Message, Suspect, VSN};
-use crate::rng::SplitMix64;
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Addr, Alive, Dead, Message, Suspect, VSN};
+use base::Time;
+use base::rng::SplitMix64;
 
 /// The port of all nodes.
 pub const PORT: u16 = 7946;

@@ -11,9 +11,9 @@ use super::member::{Member, Record, State};
 use super::member_table::{ME, Retention, Slot};
 use super::suspicion::Suspicion;
 use super::version::versions;
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Alive, Dead, Message, Suspect};
-use crate::unit::Time;
+use crate::Name;
+use crate::wire::message::{Alive, Dead, Message, Suspect};
+use base::Time;
 
 /// Size limit of a name. A longer one would not fit into every datagram.
 const MAX_NAME_BYTES: usize = 512;
@@ -369,11 +369,11 @@ fn unusable(alive: &Alive, before: Option<u32>) -> Option<&'static str> {
 mod tests {
     use std::time::Duration;
 
-    use super::super::test_support::{Fixture, address_of, alive, dead, suspect};
-    use super::super::{Config, Event, LAN, Profile, State, Warning};
     use super::{HIGH_INCARNATION, MAX_INCARNATION_STEP, MAX_META_BYTES, MAX_NAME_BYTES, Retention};
-    use crate::gossip::Name;
-    use crate::gossip::wire::message::{Addr, Alive, Message, VSN};
+    use crate::Name;
+    use crate::swim::test_support::{Fixture, address_of, alive, dead, suspect};
+    use crate::swim::{Config, Event, LAN, Profile, State, Warning};
+    use crate::wire::message::{Addr, Alive, Message, VSN};
 
     fn secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -519,7 +519,7 @@ mod tests {
     fn warnings_are_bounded() {
         let mut fixture = Fixture::new();
         (0..1000).for_each(|_| fixture.receive(Message::Alive(Alive { port: 0, ..alive("b", 1) })));
-        assert_eq!(fixture.warnings().len(), super::super::machine::MAX_PENDING_WARNINGS);
+        assert_eq!(fixture.warnings().len(), crate::swim::machine::MAX_PENDING_WARNINGS);
         fixture.receive(Message::Alive(Alive { port: 0, ..alive("b", 1) }));
         assert_eq!(fixture.warnings().len(), 1);
     }

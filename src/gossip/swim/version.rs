@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::gossip::Name;
+use crate::Name;
 
 /// Minimum, maximum and current version of memberlist's protocol, then of the delegate's.
 pub type Versions = [u8; 6];

@@ -8,7 +8,7 @@ use super::push_pull::PushPull;
 use super::serf::SerfMessage;
 use super::stream::{Incoming, Reply, Request};
 use super::{lzw, packet, tags};
-use crate::rng::SplitMix64;
+use base::rng::SplitMix64;
 
 /// The parts whose bytes differ when they are encoded again. Go writes maps with several keys in random order; here
 /// they are sorted. Go's compressor clears its full table one code earlier than ours.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::crypt::{Keyring, NONCE_BYTES, Version};
 use super::msgpack::Malformed;
-use crate::rng::Rng;
+use base::rng::Rng;
 
 /// The layers that a node adds to its messages, and removes from received ones.
 #[derive(Clone, Copy, Debug, Default)]

@@ -85,7 +85,7 @@ pub fn decompressed(body: &[u8], max_bytes: usize) -> Result<Vec<u8>, Malformed>
 #[cfg(test)]
 mod tests {
     use super::{body, compressed, decompressed};
-    use crate::rng::{Rng, SplitMix64};
+    use base::rng::{Rng, SplitMix64};
 
     fn small(bytes: &[u8]) -> Vec<u8> {
         body(&compressed(bytes).unwrap()[1..]).unwrap().into_owned()

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::msgpack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, read, record};
-use crate::gossip::Name;
+use crate::Name;
 
 /// The type bytes of messages.
 pub mod kind {
@@ -19,7 +19,7 @@ pub mod kind {
     pub const ALIVE: u8 = 4;
     /// [`super::Dead`].
     pub const DEAD: u8 = 5;
-    /// [`super::super::push_pull::PushPull`]; only in streams.
+    /// [`crate::wire::push_pull::PushPull`]; only in streams.
     pub const PUSH_PULL: u8 = 6;
     /// A compound of several messages.
     pub const COMPOUND: u8 = 7;
@@ -341,7 +341,7 @@ mod tests {
     use std::net::IpAddr;
 
     use super::{Ack, Addr, Alive, IndirectPing, Message, Ping, PingSource};
-    use crate::gossip::Name;
+    use crate::Name;
 
     #[test]
     fn an_address_is_the_bytes_it_came_in() {

@@ -4,7 +4,7 @@ use super::layers::{Layers, Refusal, sealed};
 use super::message::{Message, kind};
 use super::msgpack::Malformed;
 use super::{crypt, lzw};
-use crate::rng::Rng;
+use base::rng::Rng;
 
 /// Size limit of a datagram before compression. The headers of memberlist and Serf are included.
 pub const MAX_PACKET_BYTES: usize = 1400;
@@ -184,12 +184,12 @@ enum Unpacked<'a> {
 #[cfg(test)]
 mod tests {
     use super::{Packet, decode, encode};
-    use crate::gossip::wire::crypt::{Key, Keyring, Version};
-    use crate::gossip::wire::layers::{Layers, Refusal};
-    use crate::gossip::wire::lzw;
-    use crate::gossip::wire::message::{Message, Nack, kind};
-    use crate::gossip::wire::msgpack::Malformed;
-    use crate::rng::SplitMix64;
+    use crate::wire::crypt::{Key, Keyring, Version};
+    use crate::wire::layers::{Layers, Refusal};
+    use crate::wire::lzw;
+    use crate::wire::message::{Message, Nack, kind};
+    use crate::wire::msgpack::Malformed;
+    use base::rng::SplitMix64;
 
     const PLAIN: Layers<'_> = Layers { keyring: None, compress: false };
 

@@ -2,7 +2,7 @@
 
 use super::message::{Addr, kind};
 use super::msgpack::{Flavour, Malformed, Pack, Reader, Unpack, Writer, record};
-use crate::gossip::Name;
+use crate::Name;
 
 /// Maximum number of nodes in a state: about 1.5 times the limit of members, to allow for dead and left ones.
 pub const MAX_NODES: usize = 16_384;

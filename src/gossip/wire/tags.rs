@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::msgpack::{Reader, gossiped};
-use crate::gossip::Name;
+use crate::Name;
 
 /// Size limit of a node's encoded tags.
 pub const MAX_TAGS_BYTES: usize = 512;
@@ -45,7 +45,7 @@ pub fn decode(meta: &[u8]) -> Tags {
 #[cfg(test)]
 mod tests {
     use super::{Tags, decode, encode, encode_role};
-    use crate::gossip::Name;
+    use crate::Name;
 
     fn tags(pairs: &[(&str, &str)]) -> Tags {
         pairs.iter().map(|(key, value)| (Name::from(*key), Name::from(*value))).collect()

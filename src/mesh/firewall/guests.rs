@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use super::ports::Protocol;
 use super::rule::{Chain, ChainName, Interface, Match, Verdict};
 use super::{VXLAN_PORT, rule};
-use crate::mesh::Subnet;
+use crate::Subnet;
 
 /// The UDP ports of flannel's VXLAN, of standard VXLAN and of Geneve. They would carry any packet to the pods.
 const OVERLAY_PORTS: [u16; 3] = [VXLAN_PORT, 4789, 6081];

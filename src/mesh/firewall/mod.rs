@@ -4,14 +4,14 @@
 //! An interface is *inner* if only this host, its pods, its containers or members of the mesh can send on it. Every
 //! other interface is *outer*, so one that appears later is closed without a new rule.
 
-pub(crate) mod guests;
-pub(crate) mod ports;
-pub(crate) mod rule;
+pub mod guests;
+pub mod ports;
+pub mod rule;
 
 use std::net::Ipv4Addr;
 
-use super::overlap::HostNetwork;
-use super::{Subnet, ula};
+use crate::overlap::HostNetwork;
+use crate::{Subnet, ula};
 use ports::{Ports, Protocol};
 use rule::{Chain, ChainName, Interface, Match, Network, Rule, Verdict};
 
@@ -193,8 +193,8 @@ mod tests {
     use super::ports::Protocol;
     use super::rule::{ChainName, Interface, Match, Verdict};
     use super::{Host, Policy, chains, hidden_addresses, inner_interfaces, routed_lans};
-    use crate::mesh::Subnet;
-    use crate::mesh::overlap::HostNetwork;
+    use crate::Subnet;
+    use crate::overlap::HostNetwork;
 
     /// A node without k3s that has these addresses, each as `INTERFACE ADDRESS/LENGTH`.
     fn host(addresses: &[&str]) -> Host {

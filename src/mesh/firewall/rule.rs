@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use super::ports::Protocol;
-use crate::mesh::Subnet;
+use crate::Subnet;
 
 /// The name of one interface, or the prefix of several.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -87,7 +87,7 @@ impl Outcome {
             (true, false) => format!("drained {node}; {}", parts.join("; ")),
             (false, false) => format!("unable to move all pods of {node} to other nodes: {}", parts.join("; ")),
         };
-        crate::text::printable(&text)
+        base::text::printable(&text)
     }
 }
 

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::objects::{Claim, Node, VolumeClaim};
 use super::{Method, Removal};
-use crate::cluster::k3s::version::Version;
+use crate::k3s::version::Version;
 
 /// The name under which the API records the fields that these requests set.
 const FIELD_MANAGER: &str = "clusteros";

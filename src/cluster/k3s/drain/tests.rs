@@ -7,7 +7,7 @@ use serde_json::{Value, from_value, json};
 
 use super::outcome::{Fate, Obstacle, Outcome};
 use super::{Action, Drain, Event, Method, Purpose, Removal, View};
-use crate::rng::{Rng, SplitMix64};
+use base::rng::{Rng, SplitMix64};
 
 /// The drained node is number 0.
 const NAMES: [&str; 3] = ["a", "b", "c"];

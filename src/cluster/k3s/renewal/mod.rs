@@ -11,9 +11,9 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use self::lock::{Cluster, Lock};
 use super::certificates::{Certificates, DAY_SECS, Stage};
 use super::role::Role;
+use lock::{Cluster, Lock};
 
 /// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.
 const LOCK_TIMEOUT_SECS: u64 = 1800;

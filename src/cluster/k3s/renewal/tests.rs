@@ -3,9 +3,9 @@
 
 use super::lock::{Cluster, Lock};
 use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
-use crate::cluster::k3s::Role;
-use crate::cluster::k3s::certificates::{Certificate, Certificates, DAY_SECS, Validity};
-use crate::rng::{Rng, SplitMix64};
+use crate::k3s::Role;
+use crate::k3s::certificates::{Certificate, Certificates, DAY_SECS, Validity};
+use base::rng::{Rng, SplitMix64};
 
 const TICK_SECS: u64 = 300;
 const ISSUED: u64 = 20_000 * DAY_SECS;

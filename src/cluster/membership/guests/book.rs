@@ -8,10 +8,10 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::member::contributes;
-use crate::cluster::membership::statement::{Bytes, Digest};
-use crate::cluster::membership::{KeyId, Ledger};
-use crate::mesh::{Identity, NodeId, Subnet, WgKey};
+use crate::member::contributes;
+use crate::membership::statement::{Bytes, Digest};
+use crate::membership::{KeyId, Ledger};
+use mesh::{Identity, NodeId, Subnet, WgKey};
 
 /// The start of the signed bytes: the signature is not valid for any other purpose.
 const LABEL: &[u8] = b"clusteros-init guest statement 1\0";
@@ -258,7 +258,7 @@ pub fn is_guest_name(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{Book, Change, Digest, Ledger, MAX_STATEMENTS, Signed};
-    use crate::cluster::member::tests::identity;
+    use crate::sample_members::identity;
 
     #[test]
     fn void_removals_are_not_taken_and_do_not_fill_the_book() {

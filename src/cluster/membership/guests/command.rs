@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::book::{Change, Guest, MAX_GUESTS, Signed, is_endpoint, is_guest_name};
 use super::entries::{EntryNode, Profile};
-use crate::cluster::member::contributes;
-use crate::cluster::membership::statement::Digest;
-use crate::cluster::membership::{Membership, Refused};
-use crate::mesh::{NodeId, Subnet, WgKey, address};
+use crate::member::contributes;
+use crate::membership::statement::Digest;
+use crate::membership::{Membership, Refused};
+use mesh::{NodeId, Subnet, WgKey, address};
 
 /// Stands for an endpoint that cannot be recorded.
 const PLACEHOLDER: &str = "HOST";
@@ -94,7 +94,7 @@ impl From<GuestRefusal> for Refused {
 impl Membership {
     /// Adds a guest, and returns the contents of its file. A guest with the same name and key is replaced, and keeps
     /// its Services, its address if that is still free, and its gateway if that still serves and no other is named.
-    pub(in crate::cluster::membership) fn add_guest(&mut self, request: GuestRequest) -> Result<Profile, Refused> {
+    pub(in crate::membership) fn add_guest(&mut self, request: GuestRequest) -> Result<Profile, Refused> {
         self.check_authority()?;
         let GuestRequest { name, key, key_made_here, mesh, services, via, endpoint } = request;
         let guests = || self.listed_guests().map(|(_, guest)| guest);
@@ -142,7 +142,7 @@ impl Membership {
     }
 
     /// Removes every guest with this name.
-    pub(in crate::cluster::membership) fn remove_guest(&mut self, name: &str) -> Result<(), Refused> {
+    pub(in crate::membership) fn remove_guest(&mut self, name: &str) -> Result<(), Refused> {
         self.check_authority()?;
         let statements = self.removals(name);
         if statements.is_empty() {

@@ -11,9 +11,9 @@ use zeroize::Zeroizing;
 
 use super::book::{Guest, MAX_ENTRIES};
 use super::command::GuestRefusal;
-use crate::cluster::membership::Membership;
-use crate::mesh::peers::NAT_KEEPALIVE_SECS;
-use crate::mesh::{NodeId, Subnet, WgKey};
+use crate::membership::Membership;
+use mesh::peers::NAT_KEEPALIVE_SECS;
+use mesh::{NodeId, Subnet, WgKey};
 
 /// A laptop roams through networks with tunnels of their own, and every one of them carries this MTU.
 const MTU: u16 = 1280;

@@ -13,17 +13,17 @@ mod replication;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-pub(super) use self::book::Book;
-pub use self::book::{Guest, is_guest_name};
-pub use self::command::{GuestRefusal, GuestRequest};
-pub use self::entries::{EntryNode, Profile};
-pub use self::overview::{Concern, GuestLine, Overview, Renewal, Review};
-pub(super) use self::replication::GuestReport;
-use self::replication::Peer;
 use super::Membership;
 use super::statement::Digest;
-use crate::cluster::reconciler::Now;
-use crate::mesh::{NodeId, WgKey};
+use crate::reconciler::Now;
+pub(super) use book::Book;
+pub use book::{Guest, is_guest_name};
+pub use command::{GuestRefusal, GuestRequest};
+pub use entries::{EntryNode, Profile};
+use mesh::{NodeId, WgKey};
+pub use overview::{Concern, GuestLine, Overview, Renewal, Review};
+pub(super) use replication::GuestReport;
+use replication::Peer;
 
 /// What a node derives from its [`Book`], and what it knows of the books of the others.
 #[derive(Debug, Default)]

@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use super::book::{Guest, is_guest_name};
-use crate::cluster::membership::Membership;
-use crate::cluster::membership::statement::Digest;
-use crate::mesh::{NodeId, Subnet, WgKey};
+use crate::membership::Membership;
+use crate::membership::statement::Digest;
+use mesh::{NodeId, Subnet, WgKey};
 
 /// All guests, and the members that differ from this node, each list by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -148,7 +148,7 @@ impl Display for Review {
 
 impl Membership {
     /// The guests that the owner should review, by name.
-    pub(in crate::cluster::membership) fn guest_reviews(&self) -> Vec<Review> {
+    pub(in crate::membership) fn guest_reviews(&self) -> Vec<Review> {
         let review = |(digest, guest): (&Digest, &Guest)| {
             let concern = self.concern(digest, guest)?;
             Some(Review { guest: guest.name.clone(), renewal: self.renewal(guest, &concern), concern })
@@ -159,7 +159,7 @@ impl Membership {
     }
 
     /// Why this node admits no guest, if a guest's file has it.
-    pub(in crate::cluster::membership) fn entry_failure(&self) -> Option<String> {
+    pub(in crate::membership) fn entry_failure(&self) -> Option<String> {
         self.guests.device.failure.clone().filter(|_| self.is_entry(self.wireguard))
     }
 
@@ -204,7 +204,7 @@ impl Membership {
     }
 
     /// All guests, and the members that differ from this node.
-    pub(in crate::cluster::membership) fn guest_overview(&self) -> Overview {
+    pub(in crate::membership) fn guest_overview(&self) -> Overview {
         let line = |(digest, guest): (&Digest, &Guest)| GuestLine {
             name: guest.name.clone(),
             key: guest.key,

@@ -8,9 +8,9 @@ use log::Level;
 use serde::{Deserialize, Serialize};
 
 use super::book::{Change, Signed, state_of};
-use crate::cluster::membership::Membership;
-use crate::cluster::membership::statement::Digest;
-use crate::mesh::WgKey;
+use crate::membership::Membership;
+use crate::membership::statement::Digest;
+use mesh::WgKey;
 
 /// A handshake this far in the future comes from a wrong clock, and would hide all later ones.
 const MAX_CLOCK_LEAD_SECS: u64 = 300;
@@ -51,7 +51,7 @@ pub(super) struct Peer {
 
 impl Membership {
     /// The report for the member with the key `to`.
-    pub(in crate::cluster::membership) fn guest_report(&self, to: WgKey) -> GuestReport {
+    pub(in crate::membership) fn guest_report(&self, to: WgKey) -> GuestReport {
         let book = &self.stored.guests;
         GuestReport {
             statements: book.shared(&self.guests.counted).map(|(digest, one)| (*digest, one.clone())).collect(),
@@ -69,7 +69,7 @@ impl Membership {
     }
 
     /// Merges the part on guests of a report by the member with the key `from`.
-    pub(in crate::cluster::membership) fn take_guests(&mut self, from: WgKey, report: Option<GuestReport>) {
+    pub(in crate::membership) fn take_guests(&mut self, from: WgKey, report: Option<GuestReport>) {
         let Some(GuestReport { statements, handshakes, joined_endpoints, survey, checked_ago_ms, failure }) = report
         else {
             // It is asked again after the next change. After an upgrade it asks by itself.
@@ -131,14 +131,14 @@ impl Membership {
     }
 
     /// Whether the member with this key has yet to show this node's statements, or to answer a survey.
-    pub(in crate::cluster::membership) fn lacks_guests(&self, member: WgKey) -> bool {
+    pub(in crate::membership) fn lacks_guests(&self, member: WgKey) -> bool {
         let peer = self.guests.peers.get(&member);
         let is_behind = self.guests.state.is_some() && peer.and_then(|peer| peer.state) != self.guests.state;
         self.is_member() && (is_behind || peer.is_some_and(|peer| peer.is_surveyed))
     }
 
     /// Asks this node's device and every living member for the present state of the guests.
-    pub(in crate::cluster::membership) fn survey_guests(&mut self) {
+    pub(in crate::membership) fn survey_guests(&mut self) {
         let living = self.living().filter(|(.., sighting)| sighting.direct);
         let keys: Vec<WgKey> = living.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
         for key in keys {

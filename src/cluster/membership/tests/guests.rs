@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use serde_json::Value;
 
 use super::{Node, four, key, shown};
-use crate::cluster::Member;
-use crate::cluster::member::tests::identity;
-use crate::cluster::membership::message::{Message, REQUEST};
-use crate::cluster::membership::statement::Bytes;
-use crate::cluster::membership::{
+use crate::Member;
+use crate::membership::message::{Message, REQUEST};
+use crate::membership::statement::Bytes;
+use crate::membership::{
     Action, Command, Concern, Event, GuestDevice, GuestRefusal, GuestRequest, Membership, NoResponse, Profile, Refused,
     Setup, Stored, TAG,
 };
-use crate::mesh::{Record, Subnet, WgKey};
+use crate::sample_members::identity;
+use mesh::{Record, Subnet, WgKey};
 
 fn request(name: &str, seed: u8) -> GuestRequest {
     let (name, key) = (name.to_owned(), identity(seed).wireguard_key());

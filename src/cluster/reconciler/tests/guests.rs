@@ -1,11 +1,11 @@
 //! Tests how guests get onto the device, and off it.
 
 use super::{FakeHost, ip, node, signed};
-use crate::cluster::member::tests::{identity, record};
-use crate::cluster::membership::{self, Command, Concern, GuestRequest};
-use crate::cluster::reconciler::{Action, Event};
-use crate::mesh::peers::Operation;
-use crate::mesh::{Record, Subnet};
+use crate::membership::{self, Command, Concern, GuestRequest};
+use crate::reconciler::{Action, Event};
+use crate::sample_members::{identity, record};
+use mesh::peers::Operation;
+use mesh::{Record, Subnet};
 
 impl FakeHost {
     /// A running node with the peer `node2`, which is told to add a guest.

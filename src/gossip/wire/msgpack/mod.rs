@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use crate::gossip::Name;
+use crate::Name;
 
 pub use extent::{Extent, Objects};
 pub use reader::Reader;
@@ -82,18 +82,19 @@ pub fn read<T: Unpack>(bytes: &[u8]) -> Result<T, Malformed> {
 
 /// Implements [`Pack`] and [`Unpack`] for a struct, as a map: `record!(Type { "Field" => field, ... })`, with Go's
 /// names in Go's order of declaration. The struct needs `Default`.
+#[macro_export]
 macro_rules! record {
     ($type:ty { $($name:literal => $field:ident),+ $(,)? }) => {
-        impl $crate::gossip::wire::msgpack::Pack for $type {
-            fn pack(&self, out: &mut $crate::gossip::wire::msgpack::Writer) {
+        impl $crate::wire::msgpack::Pack for $type {
+            fn pack(&self, out: &mut $crate::wire::msgpack::Writer) {
                 out.fields(&mut [$(($name, &self.$field)),+]);
             }
         }
 
-        impl $crate::gossip::wire::msgpack::Unpack for $type {
+        impl $crate::wire::msgpack::Unpack for $type {
             fn unpack(
-                reader: &mut $crate::gossip::wire::msgpack::Reader<'_>,
-            ) -> Result<Self, $crate::gossip::wire::msgpack::Malformed> {
+                reader: &mut $crate::wire::msgpack::Reader<'_>,
+            ) -> Result<Self, $crate::wire::msgpack::Malformed> {
                 let mut record = Self::default();
                 reader.fields(&[$($name),+], |name, reader| {
                     match name {
@@ -107,7 +108,7 @@ macro_rules! record {
         }
     };
 }
-pub(crate) use record;
+pub use record;
 
 macro_rules! numbers {
     ($($type:ty),+) => {$(
@@ -295,7 +296,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{Flavour, Malformed, Objects, Reader, Unpack, Writer, gossiped, read, written};
-    use crate::gossip::Name;
+    use crate::Name;
 
     #[derive(Debug, Default, PartialEq)]
     struct Thing {

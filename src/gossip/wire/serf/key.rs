@@ -4,8 +4,8 @@ use std::fmt;
 
 use zeroize::Zeroizing;
 
-use crate::gossip::Name;
-use crate::gossip::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
+use crate::Name;
+use crate::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
 
 /// A request about the keyring of each member: the payload of a query. The name of the query tells what to do.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -9,7 +9,7 @@ mod state;
 use super::message::{Addr, typed};
 use super::msgpack::{Malformed, read, record};
 use super::tags::Tags;
-use crate::gossip::Name;
+use crate::Name;
 
 pub use key::{KeyRequest, KeyResponse};
 pub use query::{Filter, Filters, Query, QueryResponse, flag};
@@ -166,8 +166,8 @@ mod tests {
     use super::{
         Filter, Filters, KeyRequest, KeyResponse, PastEvent, Query, Relay, Ring, SerfMessage, Slot, UserState,
     };
-    use crate::gossip::Name;
-    use crate::gossip::wire::message::Addr;
+    use crate::Name;
+    use crate::wire::message::Addr;
 
     fn back(message: &SerfMessage) -> SerfMessage {
         SerfMessage::decode(&message.encode()).unwrap()

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Addr, typed};
-use crate::gossip::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, read, record};
+use crate::Name;
+use crate::wire::message::{Addr, typed};
+use crate::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, read, record};
 
 /// A condition for a node to handle a query.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Encodes and decodes messages that a member forwards to another node.
 
-use crate::gossip::Name;
-use crate::gossip::wire::message::{Addr, typed};
-use crate::gossip::wire::msgpack::{Malformed, Reader, record};
-
 use super::kind;
+use crate::Name;
+use crate::wire::message::{Addr, typed};
+use crate::wire::msgpack::{Malformed, Reader, record};
 
 /// A message to forward.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::gossip::Name;
-use crate::gossip::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
+use crate::Name;
+use crate::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
 
 /// Number of slots in Serf's ring of recent events, and in that of recent queries.
 pub const RING_SLOTS: usize = 512;

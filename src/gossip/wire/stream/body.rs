@@ -2,9 +2,9 @@
 //! decoded values stay in memory.
 
 use super::{Content, Failure, MAX_ENCRYPTED_BYTES, MAX_STREAM_BYTES, UserHeader};
-use crate::gossip::wire::message::kind;
-use crate::gossip::wire::msgpack::{Malformed, Objects, read};
-use crate::gossip::wire::push_pull::{Header, MAX_NODES, NodeState, PushPull};
+use crate::wire::message::kind;
+use crate::wire::msgpack::{Malformed, Objects, read};
+use crate::wire::push_pull::{Header, MAX_NODES, NodeState, PushPull};
 
 /// Size limit of one value: a node, a ping or an error.
 const MAX_VALUE_BYTES: usize = 64 * 1024;

@@ -4,11 +4,11 @@ use std::fmt;
 
 use super::body::Body;
 use super::{Content, MAX_ENCRYPTED_BYTES, MAX_STREAM_BYTES, Reply, Request, direct_payload, head};
-use crate::gossip::wire::crypt::AuthTag;
-use crate::gossip::wire::layers::{Layers, Refusal};
-use crate::gossip::wire::message::kind;
-use crate::gossip::wire::msgpack::{Extent, Malformed};
-use crate::gossip::wire::{crypt, lzw};
+use crate::wire::crypt::{self, AuthTag};
+use crate::wire::layers::{Layers, Refusal};
+use crate::wire::lzw;
+use crate::wire::message::kind;
+use crate::wire::msgpack::{Extent, Malformed};
 
 /// Compressed bytes may expand to this many times their length, plus [`EXPANSION_SLACK_BYTES`]. Legitimate messages
 /// rarely compress that well.
@@ -206,15 +206,15 @@ fn opened(buffer: &mut Vec<u8>, layers: &Layers<'_>) -> Result<Option<(Vec<u8>, 
 #[cfg(test)]
 mod tests {
     use super::Incoming;
-    use crate::gossip::Name;
-    use crate::gossip::wire::crypt::{Key, Keyring};
-    use crate::gossip::wire::layers::{Layers, Refusal};
-    use crate::gossip::wire::lzw;
-    use crate::gossip::wire::message::{Ack, Addr, Ping, VSN};
-    use crate::gossip::wire::msgpack::Malformed;
-    use crate::gossip::wire::push_pull::{NodeState, PushPull, State};
-    use crate::gossip::wire::stream::{Reply, Request};
-    use crate::rng::SplitMix64;
+    use crate::Name;
+    use crate::wire::crypt::{Key, Keyring};
+    use crate::wire::layers::{Layers, Refusal};
+    use crate::wire::lzw;
+    use crate::wire::message::{Ack, Addr, Ping, VSN};
+    use crate::wire::msgpack::Malformed;
+    use crate::wire::push_pull::{NodeState, PushPull, State};
+    use crate::wire::stream::{Reply, Request};
+    use base::rng::SplitMix64;
 
     const PLAIN: Layers<'_> = Layers { keyring: None, compress: false };
 

@@ -7,8 +7,8 @@ use super::layers::{Layers, Refusal, sealed};
 use super::message::{Ack, Ping, kind, typed};
 use super::msgpack::{Malformed, record};
 use super::push_pull::PushPull;
-use crate::gossip::Name;
-use crate::rng::Rng;
+use crate::Name;
+use base::rng::Rng;
 
 pub use incoming::Incoming;
 

@@ -1,0 +1,487 @@
+//! The command line of `node-agent`. clap shows the doc comments of the commands and options as their help.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
+
+use super::config::Request;
+use super::guest::GuestArgs;
+use cli::help::{self, ExitCodes, Shell};
+use cli::{Invocation, lossy_text, seconds_or};
+use node::{EXIT_USAGE, Failure};
+use upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
+
+/// Manages the identity of a node, its interface wg0, and the peers.
+#[derive(Debug, Parser)]
+#[command(
+    name = "node-agent",
+    after_help = "`node-agent COMMAND --help` says more, `node-agent --version` the version."
+)]
+pub(super) struct CommandLine {
+    /// Use /etc, /var/lib and /run under DIR; processes, cgroups and interfaces remain those of the host.
+    #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath, allow_hyphen_values = true)]
+    #[arg(display_order = 100)]
+    pub root: Option<PathBuf>,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+// An option that would be ignored conflicts with the others: the user would expect it to have an effect. The structs of
+// arguments have no doc comments, because clap would show those instead of the description of the command.
+#[derive(Debug, Subcommand)]
+#[command(defer = true)]
+pub(super) enum Command {
+    /// Create the files of this node from the environment.
+    ///
+    /// Creates identity.json and the keyring if they are missing, updates node.yaml from the environment, and writes
+    /// serf.json for gossip. Existing files are kept. A damaged one is reported, and not replaced.
+    Init,
+    /// Bring wg0 up or down.
+    ///
+    /// Brings the WireGuard interface up, and reports that to PID 1. If the kernel has no WireGuard, the command keeps
+    /// running, and carries the packets in user space.
+    Wg0 {
+        /// Bring it down.
+        #[arg(long)]
+        down: bool,
+        /// Use WireGuard in user space even if the kernel has it.
+        #[arg(long, conflicts_with = "down")]
+        userspace: bool,
+    },
+    /// Configure lo and the addresses of a machine.
+    ///
+    /// Brings lo up, and gives the interface NODE_INTERFACE the address NODE_ADDRESS and the gateway NODE_GATEWAY.
+    /// Without NODE_ADDRESS it sets what `network:` in node.yaml says.
+    Network {
+        /// Also print the interfaces that need an address by DHCP.
+        #[arg(long)]
+        dhcp: bool,
+    },
+    /// Check node.yaml, or change it on a machine.
+    ///
+    /// Prints every mistake of FILE with its line, and then exits with 78. Shows which logins the file allows, without
+    /// the hash of the password. Without FILE it checks this node's own file: on a machine, the one that the next boot
+    /// reads. '-' is standard input.
+    ///
+    /// On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and put it in force.
+    /// A change that can cut you off is rolled back after two minutes, or by a reboot, unless you type `config
+    /// confirm`.
+    Config(ConfigArgs),
+    /// Move this node from a stick to a disk.
+    ///
+    /// For a machine that booted from a stick with clusteros.img. The command reboots the machine, and that boot moves
+    /// the node. The stick can become another node.
+    Install {
+        /// The disk, such as /dev/sda; without it the command lists the disks.
+        #[arg(value_hint = ValueHint::FilePath)]
+        disk: Option<OsString>,
+        /// Also if the disk has data, which is lost.
+        #[arg(long, requires = "disk")]
+        erase: bool,
+    },
+    /// Make a copy of a machine's disk a node of its own.
+    ///
+    /// For a cloned virtual machine. Replaces the identity, the SSH host key and the generated name, sets the data of
+    /// k3s aside, and reboots. The cluster's keys stay. The old files are kept in /var/lib/cluster-os/copied-ID.
+    NewIdentity,
+    /// Keep the peers of wg0 up to date.
+    ///
+    /// Runs until it is stopped. Makes each member of gossip with a valid record a peer of wg0, follows changes of the
+    /// keyring, keeps the names of the mesh in /etc/hosts, and writes its report to /run/cluster-os/peers.json. The
+    /// tunnels stay when it ends.
+    Start,
+    /// Prepare the host for k3s, then execute k3s.
+    ///
+    /// Checks the requirements of k3s, repairs what it can, writes the configuration of k3s, and executes k3s.
+    /// NODE_K3S_IGNORE=NAME,... overrides requirements.
+    K3s(K3sArgs),
+    /// Print a kubeconfig for another computer.
+    ///
+    /// For a server of k3s. The file has the credentials of the cluster's admin, which last up to a year, and this
+    /// server's LAN address. Keep it readable by its owner alone.
+    Kubeconfig {
+        /// Use the mesh address, for a computer in the mesh.
+        #[arg(long)]
+        mesh: bool,
+    },
+    /// Save or restore the datastore of Kubernetes.
+    ///
+    /// For a server of k3s. `save` writes a verified snapshot to FILE, or else among the snapshots of k3s.
+    ///
+    /// `restore` verifies FILE, and makes it the etcd of the cluster. The other servers stop k3s meanwhile, and then
+    /// join again. Each server keeps its old data in /var/lib/rancher/k3s/server/db/etcd.before-ID. The restore goes on
+    /// if the command ends, and after a reboot. If it fails, all servers continue with their old data.
+    Etcd(EtcdArgs),
+    /// Leave the cluster, and end gossip.
+    ///
+    /// As the stop command of the unit gossip it does so only when the node shuts down.
+    Leave(Format),
+    /// Show the identity of this node.
+    ///
+    /// It prints no secrets.
+    Info(Format),
+    /// Show the peers and their tunnels.
+    ///
+    /// Prints a line for each member: its addresses, and whether its tunnel is connected, or why not.
+    Peers(Format),
+    /// Show this node, gossip and the peers.
+    ///
+    /// Shows the last report of `node-agent start`, with the present state of wg0. For a node that is alone it shows
+    /// the addresses that are tried. On a machine it also shows the problems of its disk, configuration and network.
+    Status {
+        /// Print in one line whether this node is in the mesh; exit 1 if not.
+        #[arg(long, conflicts_with = "json")]
+        check: bool,
+        /// As JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Draw the cluster as this node sees it.
+    ///
+    /// Prints a picture, or nodes and edges as JSON.
+    Mesh(MeshArgs),
+    /// Show the health of every node.
+    ///
+    /// Asks all nodes through the mesh, and prints the health and the first problem of each, its version, uptime, load,
+    /// memory, disk, and state in Kubernetes. Names the nodes that have not answered within 1.5 s. Exits with 1 unless
+    /// all are healthy.
+    Nodes {
+        /// Repeat every two seconds.
+        #[arg(long)]
+        watch: bool,
+        /// As JSON; with --watch, one line each time.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print the mesh as metrics for Prometheus.
+    ///
+    /// Prints this node's health, its members and the tunnel to each peer in the text format, for the textfile
+    /// collector of node_exporter. `initctl metrics` has the units.
+    Metrics,
+    /// Write an archive for a bug report.
+    ///
+    /// Writes a tar file with the status, the ends of the logs, and the configuration, and prints its path. Keys,
+    /// tokens and passwords are removed, also from the logs, and so is every word that looks like a key. Names and
+    /// addresses stay, and so does all else that your services log: read it before you publish it.
+    Support {
+        /// A new file, or '-' for standard output; default: clusteros-support-TIME.tar.
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: Option<PathBuf>,
+    },
+    /// Print the configuration of a new node.
+    ///
+    /// Prints a node.yaml with which a new node joins this cluster now, as an agent if the cluster runs k3s. Its one
+    /// secret is cluster.auth_key: the configured key, or a join key once the cluster's key or the token of k3s has
+    /// changed. It is valid for any number of nodes, until the next such change. Keep it readable by root alone.
+    Invite {
+        /// Print variables instead, for `docker run --env-file` or a shell.
+        #[arg(long)]
+        env: bool,
+    },
+    /// Join the cluster through these nodes.
+    ///
+    /// To join at every start, set NODE_JOIN.
+    Join {
+        /// A host, or host:port, such as 10.0.0.1 or node1:7946.
+        #[arg(required = true, value_name = "ADDRESS", value_hint = ValueHint::Hostname, value_parser = address)]
+        addresses: Vec<String>,
+        /// As JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Manage the keys of the cluster.
+    ///
+    /// `list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` has every member
+    /// change to a new key, and waits for those that are up. The change goes on if the command ends, and a member that
+    /// is away fetches the key when it is back. No tunnel is lost.
+    ///
+    /// `install`, `use` and `remove` change to a key of your own step by step, on every node that answers. A step is
+    /// refused if it would split the cluster, or if an expelled node could read or has the key.
+    Keys(KeysArgs),
+    /// Expel a node that was stolen, lost or sold.
+    ///
+    /// All other nodes refuse the identity of NAME for good, and change to a new key of the cluster, which NAME does
+    /// not get. The command lists the nodes that get the key, and waits for those that are up. The change goes on if
+    /// the command ends. On a server of k3s the node is also deleted from Kubernetes; elsewhere the command prints what
+    /// to type there.
+    Expel {
+        /// The name or the node id of any node that was ever a member, as `node-agent peers` shows it.
+        #[arg(value_parser = lossy_text())]
+        name: String,
+        /// As JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Let a laptop with stock WireGuard into the mesh.
+    ///
+    /// `add NAME` prints a file for wg-quick, and on a terminal a QR code for a phone. The guest reaches the mesh address
+    /// of every node through one of them, its gateway. It is no member, and never gets the cluster's key. With its name
+    /// and its --public-key, `add` prints a new file for an existing guest.
+    ///
+    /// `list` shows the last handshake of each guest, and those to review after an expulsion. `remove NAME` locks one
+    /// out on every node. `hosts` prints the names of the nodes for a guest's /etc/hosts or ~/.ssh/config.
+    Guest(GuestArgs),
+    /// Install a new image on a machine that boots from a disk.
+    ///
+    /// The image must be signed with the key of the running one, and be newer. The next boot tries it. If its units are
+    /// not up in three trial boots, the machine rolls back, and `status` says why.
+    ///
+    /// The keys in upgrade.pub on the partition config are trusted too, or alone if it has the line `only`. To sign a
+    /// file with an ed25519 key of SSH: `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
+    ///
+    /// With `--all` every machine of the cluster installs it and reboots, one after another. The next one begins when
+    /// the one before is healthy again; with k3s it is drained first. This node is the last one. The first failure
+    /// stops the run; the same command goes on from there.
+    Upgrade(UpgradeArgs),
+    /// Print a completion script for a shell.
+    ///
+    /// For the running shell: `source <(node-agent completions bash)`, or in fish: `node-agent completions fish |
+    /// source`.
+    Completions {
+        /// The shell.
+        shell: Shell,
+    },
+    /// Print the man page.
+    ///
+    /// It is in roff. To read it: `node-agent man | man -l -`
+    Man,
+    /// Show this page, or that of a command.
+    Help {
+        /// The command.
+        #[arg(value_parser = help::topics(&CommandLine::command(), &[]), hide_possible_values = true)]
+        command: Option<String>,
+    },
+    /// Show the version.
+    Version,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Format {
+    /// As JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct MeshArgs {
+    /// As JSON.
+    #[arg(long)]
+    pub json: bool,
+    /// As SVG, for a browser.
+    #[arg(long)]
+    pub svg: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("option"))]
+pub(super) struct ConfigArgs {
+    /// The file to check; or `apply FILE`, `edit` or `confirm`.
+    #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub operands: Vec<OsString>,
+    /// Print the name that it gives this node, if any.
+    #[arg(long, group = "option")]
+    pub name: bool,
+    /// Print whether it says that k3s runs on this node: true or false.
+    #[arg(long, group = "option")]
+    pub k3s: bool,
+    /// Print the SSH keys that may log in.
+    #[arg(long, group = "option")]
+    pub ssh_keys: bool,
+    /// Print the hash of the password for a login.
+    #[arg(long, group = "option")]
+    pub password_hash: bool,
+    /// The time to confirm a change; default: 120.
+    #[arg(long, group = "option", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..=3600))]
+    pub timeout: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("action").conflicts_with_all(["check", "json"]))]
+pub(super) struct K3sArgs {
+    /// Show the requirements without changing anything; exit 1 if k3s would not start.
+    #[arg(long)]
+    pub check: bool,
+    /// When k3s has stopped: end its pods, and remove their mounts, interfaces and cgroups.
+    #[arg(long, group = "action")]
+    pub down: bool,
+    /// Before k3s starts: remove what pods left after a crash, unless a pod still runs.
+    #[arg(long, group = "action")]
+    pub clear: bool,
+    /// Cordon this node, and move its pods to other nodes.
+    #[arg(long, group = "action")]
+    pub drain: bool,
+    /// Uncordon this node, if --drain has cordoned it.
+    #[arg(long, group = "action")]
+    pub uncordon: bool,
+    /// On a machine: fetch the k3s that node.yaml names, switch to it, and serve it to peers.
+    #[arg(long, group = "action")]
+    pub fetch: bool,
+    /// With --check: as JSON.
+    #[arg(long, requires = "check")]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct EtcdArgs {
+    /// What to do.
+    pub action: EtcdAction,
+    /// The snapshot; '-' is standard output or input.
+    #[arg(value_hint = ValueHint::FilePath)]
+    pub file: Option<PathBuf>,
+    /// Instead of FILE: recover a lost quorum with the data of this server.
+    #[arg(long, conflicts_with = "file")]
+    pub own_data: bool,
+    /// Restore; without it `restore` only checks.
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// The first operand of `node-agent etcd`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum EtcdAction {
+    Save,
+    Restore,
+}
+
+impl EtcdArgs {
+    /// Rejects an option that the action does not take, and a restore without a source.
+    fn validate(&self) -> Result<(), String> {
+        match self.action {
+            EtcdAction::Save if self.own_data || self.yes => Err("etcd save has no options".to_owned()),
+            EtcdAction::Restore if self.file.is_none() && !self.own_data => {
+                Err("etcd restore needs a snapshot, '-' to read it from standard input, or --own-data".to_owned())
+            }
+            EtcdAction::Save | EtcdAction::Restore => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct KeysArgs {
+    /// What to do.
+    pub action: KeysAction,
+    /// 16, 24, 32 or more bytes in base64, `-` to read that from standard input, or the fingerprint of a known key.
+    #[arg(conflicts_with = "file", value_parser = lossy_text())]
+    pub key: Option<String>,
+    /// As JSON.
+    #[arg(long)]
+    pub json: bool,
+    /// Read the KEY from FILE.
+    #[arg(long, value_hint = ValueHint::FilePath, allow_hyphen_values = true)]
+    pub file: Option<PathBuf>,
+    /// Also give the key to member NAME, a serf agent without node-agent; may be repeated.
+    #[arg(long = "serf-agent", value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
+    pub serf_agents: Vec<String>,
+}
+
+/// The first operand of `node-agent keys`. It is not a subcommand, because options may precede it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum KeysAction {
+    List,
+    Install,
+    Use,
+    Remove,
+    Rotate,
+}
+
+impl KeysArgs {
+    /// Rejects a key or an option that the action does not take, and a missing key.
+    fn validate(&self) -> Result<(), String> {
+        let action = format!("{:?}", self.action).to_lowercase();
+        let takes_key = !matches!(self.action, KeysAction::List | KeysAction::Rotate);
+        if self.file.is_some() && !takes_key {
+            Err(format!("keys {action} has no option --file"))
+        } else if !self.serf_agents.is_empty() && matches!(self.action, KeysAction::List | KeysAction::Remove) {
+            Err(format!("keys {action} has no option --serf-agent"))
+        } else if self.key.is_some() && !takes_key {
+            Err("one argument too many after keys".to_owned())
+        } else if self.key.is_none() && self.file.is_none() && takes_key {
+            Err(format!("keys {action} needs a key, '-' to read it from standard input, or --file FILE"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct UpgradeArgs {
+    /// The .upgrade file of a release or a build, or its http or https URL.
+    #[arg(required_unless_present = "confirm", value_hint = ValueHint::FilePath)]
+    pub file: Option<OsString>,
+    /// With --all: the files or URLs for the machines of other architectures.
+    #[arg(requires = "all", value_hint = ValueHint::FilePath)]
+    pub more: Vec<OsString>,
+    /// Upgrade the machines of all nodes, and reboot them.
+    #[arg(long)]
+    pub all: bool,
+    /// With --all: leave node NAME as it is; may be repeated.
+    #[arg(long, value_name = "NAME", requires = "all", value_parser = lossy_text(), allow_hyphen_values = true)]
+    pub without: Vec<String>,
+    /// As a unit: mark a new image good once its units are up, or reboot after SECONDS; default: 600.
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]
+    #[arg(conflicts_with_all = ["file", "all", "without"])]
+    pub confirm: Option<Duration>,
+}
+
+/// The exit codes of all commands.
+pub(super) const EXIT_CODES: ExitCodes = &[
+    (0, "done"),
+    (1, "not done, or not in the mesh"),
+    (k3s::EXIT_PODS_TERMINATING, "k3s --drain: the pods were moved, and some still end here"),
+    (node::EXIT_USAGE, "the command line is wrong"),
+    (node::EXIT_INTERNAL, "an internal fault, or a lack of resources; trying again may help"),
+    (node::EXIT_CONFIG, "the configuration is wrong: trying again would not help"),
+];
+
+/// Parses the `arguments` after the program's name. The error says what is wrong with them.
+pub(super) fn parse(arguments: Vec<OsString>) -> Result<Invocation<CommandLine>, String> {
+    let invocation = cli::parse::<CommandLine>(arguments)?;
+    match &invocation {
+        Invocation::Run(CommandLine { command: Command::Etcd(etcd), .. }) => etcd.validate()?,
+        Invocation::Run(CommandLine { command: Command::Guest(guest), .. }) => guest.validate()?,
+        Invocation::Run(CommandLine { command: Command::Keys(keys), .. }) => keys.validate()?,
+        Invocation::Run(CommandLine { command: Command::Config(config), .. }) => Request::parse(config).map(|_| ())?,
+        _ => {}
+    }
+    Ok(invocation)
+}
+
+/// The help of the command `name`, or else of the program.
+pub(super) fn help_page(name: &str) -> String {
+    let codes = if Command::has_subcommand(name) { &[] } else { EXIT_CODES };
+    help::page(CommandLine::command(), name, &help::section("Exit codes", codes))
+}
+
+/// Validates an operand of `join`.
+fn address(text: &str) -> Result<String, String> {
+    config::value::target(text).map(|_| text.to_owned()).map_err(|invalid| invalid.to_string())
+}
+
+/// The error for an invalid command line.
+pub(crate) fn usage_error(mistake: String) -> Failure {
+    Failure { code: EXIT_USAGE, text: format!("unable to read the command line: {mistake}; run 'node-agent help'") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command_line::words;
+    use crate::golden::{assert_golden, golden};
+
+    #[test]
+    fn help_is_as_it_was() {
+        crate::command_line::check(&CommandLine::command());
+        assert_golden("node-agent-help.txt", &help_page(""));
+        assert_golden("node-agent-help-keys.txt", &help_page("keys"));
+    }
+
+    #[test]
+    fn released_command_lines_keep_their_meaning() {
+        let table = crate::command_line::meanings(&golden("command-lines/node-agent.txt"), |line| parse(words(line)));
+        assert_golden("command-lines/node-agent.txt", &table);
+    }
+}

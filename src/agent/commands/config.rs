@@ -1,0 +1,162 @@
+//! `node-agent config`: validates a node.yaml, and prints single values of it. `applianced` performs what only a
+//! machine can do.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use super::arguments::{ConfigArgs, usage_error};
+use appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
+use base::logging::reason;
+use config::{NodeYaml, Platform, joined, value};
+use node::config_summary::{read_all, summary, unreadable};
+use node::state::config_file;
+use node::{Failure, Paths, print_text};
+
+/// The meaning of a command line.
+pub(super) enum Request<'a> {
+    /// Checks a file, or else the node's own.
+    Check(Option<&'a OsStr>),
+    /// Prints a value of a file, or else of the one in force.
+    Print(Query, Option<&'a OsStr>),
+    /// Applies a file, with the seconds to confirm it.
+    Apply(&'a OsStr, u64),
+    /// Edits the machine's file, with the seconds to confirm it.
+    Edit(u64),
+    /// Keeps the change that is on trial.
+    Confirm,
+}
+
+/// A value of node.yaml that an option prints.
+#[derive(Clone, Copy)]
+pub(super) enum Query {
+    Name,
+    K3s,
+    SshKeys,
+    PasswordHash,
+}
+
+impl Request<'_> {
+    /// Interprets the operands. Fails if they do not go with the options.
+    pub(super) fn parse(args: &ConfigArgs) -> Result<Request<'_>, String> {
+        let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
+        let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+        let request = match (&*word, args.operands.as_slice()) {
+            ("apply", [_]) => return Err("config apply needs a file, or '-' for standard input".to_owned()),
+            ("apply", [_, file]) => Request::Apply(file, timeout),
+            ("edit", [_]) => Request::Edit(timeout),
+            ("confirm", [_]) => Request::Confirm,
+            (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
+            _ => return Err("one argument too many after config".to_owned()),
+        };
+        let queries = [
+            (args.name, "--name", Query::Name),
+            (args.k3s, "--k3s", Query::K3s),
+            (args.ssh_keys, "--ssh-keys", Query::SshKeys),
+            (args.password_hash, "--password-hash", Query::PasswordHash),
+        ];
+        match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
+            (Request::Check(_) | Request::Confirm, _) if args.timeout.is_some() => {
+                Err("--timeout is for config apply and config edit".to_owned())
+            }
+            (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
+            (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),
+            (request, None) => Ok(request),
+        }
+    }
+}
+
+/// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
+pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
+    let is_machine = config_file::platform(paths) == Platform::Machine && !has_root;
+    match Request::parse(args).map_err(usage_error)? {
+        Request::Check(Some(source)) => check_file(source),
+        Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
+        Request::Check(None) => check_own(paths),
+        Request::Print(query, source) => print_value(paths, query, source),
+        _ if !is_machine => Err(Failure {
+            code: 1,
+            text: format!(
+                "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
+                 'node-agent config', and start the node again",
+                paths.node_yaml().display()
+            ),
+        }),
+        Request::Apply(source, timeout) => {
+            let stdin = if source == "-" { Stdio::inherit() } else { open(source)?.into() };
+            Err(applianced(&["apply", &timeout.to_string(), &name_of(source)], stdin))
+        }
+        Request::Edit(timeout) => Err(applianced(&["edit", &timeout.to_string()], Stdio::inherit())),
+        Request::Confirm => Err(applianced(&["confirm"], Stdio::inherit())),
+    }
+}
+
+/// Executes `applianced config`. Returns only if that fails.
+fn applianced(words: &[&str], stdin: Stdio) -> Failure {
+    let error = Command::new("/usr/bin/applianced").arg("config").args(words).stdin(stdin).exec();
+    Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))
+}
+
+fn name_of(source: &OsStr) -> String {
+    if source == "-" { "standard input".to_owned() } else { source.to_string_lossy().into_owned() }
+}
+
+/// Opens a file that the user has named. It may be a link or a pipe.
+fn open(source: &OsStr) -> Result<File, Failure> {
+    File::open(source).map_err(|error| unreadable(&name_of(source), &error))
+}
+
+fn parse_file(source: &OsStr) -> Result<NodeYaml, Failure> {
+    let name = name_of(source);
+    let content = if source == "-" { read_all(&name, io::stdin()) } else { read_all(&name, open(source)?) };
+    content.map(|content| NodeYaml::parse(&content))
+}
+
+/// Fails if the file that the user has named has a mistake.
+fn require_good(source: &OsStr, file: &NodeYaml) -> Result<(), Failure> {
+    match file.mistakes_alone().as_slice() {
+        [] => Ok(()),
+        mistakes => Err(Failure::configuration(format!("unable to use {}: {}", name_of(source), joined(mistakes)))),
+    }
+}
+
+/// Checks a file that may be meant for another node, so this node's variables do not count.
+fn check_file(source: &OsStr) -> Result<(), Failure> {
+    let file = parse_file(source)?;
+    require_good(source, &file)?;
+    print_text(&summary(&name_of(source), &file))
+}
+
+/// Checks the file of a node that is no machine. A variable may supply its key.
+fn check_own(paths: &Paths) -> Result<(), Failure> {
+    let name = paths.node_yaml().display().to_string();
+    let Some(file) = config_file::read(paths)? else {
+        return print_text(&format!("{name}: no such file; the environment and the defaults apply\n"));
+    };
+    let has_variable = std::env::var("CLUSTER_AUTH_KEY").is_ok_and(|key| !key.trim().is_empty());
+    let mistakes = if has_variable { file.mistakes.clone() } else { file.mistakes_alone() };
+    if mistakes.is_empty() { print_text(&summary(&name, &file)) } else { Err(config_file::unusable(paths, &mistakes)) }
+}
+
+/// Prints a value if it is valid. Then fails with every mistake in the file.
+fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<(), Failure> {
+    let file = source.map_or_else(|| config_file::read(paths).map(Option::unwrap_or_default), parse_file)?;
+    let lines: Vec<String> = match query {
+        Query::Name => {
+            let variable = std::env::var("NODE_NAME").ok().filter(|_| source.is_none());
+            let name = variable.and_then(|name| value::name(name.trim()).ok());
+            name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
+        }
+        Query::K3s => vec![(file.config.roles.k3s == Some(true)).to_string()],
+        Query::SshKeys => file.login.keys.clone(),
+        Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
+    };
+    lines.iter().try_for_each(|line| print_text(&format!("{line}\n")))?;
+    match source {
+        Some(source) => require_good(source, &file),
+        None if file.mistakes.is_empty() => Ok(()),
+        None => Err(config_file::unusable(paths, &file.mistakes)),
+    }
+}

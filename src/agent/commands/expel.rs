@@ -1,0 +1,176 @@
+//! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
+//! the expelled node does not get.
+
+use std::time::Duration;
+
+use log::{info, warn};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::keys::key_change::{self, INVITE_HINT, KeyChange};
+use base::text::printable;
+use cluster::Member;
+use cluster::k3s::exposure::Exposure;
+use cluster::membership::{Command, Review};
+use mesh::NodeId;
+use mesh::keyring::Fingerprint;
+use node::rpc::Client;
+use node::state::config_file;
+use node::state::serf_config::Gossip;
+use node::{Failure, Paths, firewall, print_json, print_text, runtime};
+
+/// The port of Kubernetes's API.
+const API_PORT: u16 = 6443;
+/// Timeout for the member list from gossip, which is only needed to find the node's role in k3s.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of `expel`, as printed by `--json`.
+#[derive(Serialize)]
+struct ExpelResult {
+    version: u32,
+    expelled: String,
+    /// The latest identity of that name; `None` for a member of gossip without a record.
+    node_id: Option<NodeId>,
+    /// All identities that are refused.
+    node_ids: Vec<NodeId>,
+    key: Fingerprint,
+    #[serde(flatten)]
+    changed: KeyChange,
+    kubernetes: Deletion,
+    /// The Kubernetes credentials that the expelled node still holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    k3s: Option<Exposure>,
+    /// The guests that an expelled node added, or knows the key of, or is a peer of.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guests_to_review: Vec<Review>,
+}
+
+/// Whether the node was deleted from Kubernetes.
+#[derive(Clone, Copy, Serialize)]
+enum Deletion {
+    #[serde(rename = "deleted")]
+    Deleted,
+    #[serde(rename = "by hand")]
+    ByHand,
+    #[serde(rename = "none")]
+    NoK3s,
+}
+
+/// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
+pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
+    let members = members(paths).unwrap_or_default();
+    let (recorded, progress) =
+        key_change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
+    let name = recorded.expelled.first().map_or(wanted, |one| &one.name).to_owned();
+    if recorded.expelled.is_empty() {
+        warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
+    }
+    info!("{}", key_change::recipients_line(&progress));
+    // If an earlier identity was expelled by id, the Kubernetes node of that name belongs to a current member.
+    let is_taken = progress.nodes.iter().any(|node| node.name == name);
+    let guests_to_review = progress.status.guests_to_review.clone();
+    let mut changed = key_change::follow(paths, progress).map_err(failed)?;
+    changed.strangers.retain(|stranger| *stranger != name);
+    let deleted = if is_taken { Ok(false) } else { k3s::forget_node(paths, &name) };
+    let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
+    let config = config_file::configuration(paths).map(|(config, _)| config).unwrap_or_default();
+    let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
+    let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
+    let done = ExpelResult {
+        version: 1,
+        expelled: name,
+        node_id: node_ids.first().cloned(),
+        node_ids,
+        key: changed.key,
+        changed,
+        kubernetes: match deleted {
+            Ok(true) => Deletion::Deleted,
+            Ok(false) if exposure.is_none() || is_taken => Deletion::NoK3s,
+            Ok(false) | Err(_) => Deletion::ByHand,
+        },
+        k3s: exposure,
+        guests_to_review,
+    };
+    if json { print_json(&done) } else { print_text(&done.text()) }?;
+    deleted.map(drop)
+}
+
+fn members(paths: &Paths) -> Option<Vec<Member>> {
+    let gossip = Gossip::read(paths).ok()?;
+    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.members().await };
+    runtime().ok()?.block_on(async { timeout(GOSSIP_TIMEOUT, asked).await }).ok()?.ok()
+}
+
+/// Whether this node's firewall closes Kubernetes's API on the external interfaces.
+fn is_api_closed(paths: &Paths) -> bool {
+    firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT))
+}
+
+impl ExpelResult {
+    /// The result for the user.
+    fn text(&self) -> String {
+        let (name, KeyChange { nodes, strangers, .. }) = (printable(&self.expelled), &self.changed);
+        let refuse = match self.node_ids.len() {
+            0 => String::new(),
+            1 => "refuse its identity for good, and ".to_owned(),
+            count => format!("refuse its {count} identities for good, and "),
+        };
+        let count = nodes.len();
+        let mut text = format!("{name} is expelled: {count} of {count} nodes {refuse}use another key, {}\n", self.key);
+        text += &format!("with the new key: {}\n{}", nodes.join(", "), self.changed.away_lines());
+        if !strangers.is_empty() {
+            text += &format!("without a valid record, and told no key: {}\n", strangers.join(", "));
+        }
+        let lowercase = name.to_ascii_lowercase();
+        match self.kubernetes {
+            Deletion::Deleted => text += &format!("Kubernetes: node {lowercase} is deleted\n"),
+            Deletion::ByHand => {
+                text += &format!("Kubernetes: on a server, type: k3s kubectl delete node {lowercase}\n")
+            }
+            Deletion::NoK3s => {}
+        }
+        text.extend(self.k3s.as_ref().map(ToString::to_string));
+        text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
+        text + INVITE_HINT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Deletion, ExpelResult, Fingerprint, KeyChange};
+    use mesh::Identity;
+
+    #[test]
+    fn the_result_names_every_node_and_keeps_its_released_fields() {
+        let (key, node_id) = (Fingerprint([0x45, 0xe4, 0xcf, 0x33]), Identity::from_seed(&[3; 32]).node_id().clone());
+        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+        let (nodes, away) = (names(&["node1", "node2"]), names(&["node4", "node5"]));
+        let done = ExpelResult {
+            version: 1,
+            expelled: "Node3".to_owned(),
+            node_id: Some(node_id.clone()),
+            node_ids: vec![node_id.clone()],
+            key,
+            changed: KeyChange { key, nodes, away, older: names(&["node5"]), strangers: names(&["printer"]) },
+            kubernetes: Deletion::ByHand,
+            k3s: None,
+            guests_to_review: Vec::new(),
+        };
+        assert_eq!(
+            done.text(),
+            "Node3 is expelled: 2 of 2 nodes refuse its identity for good, and use another key, 45e4cf33\n\
+             with the new key: node1, node2\n\
+             away: node4; each gets the key by itself when it is back\n\
+             away, and of an older version: node5; upgrade each, and it gets the key by itself\n\
+             without a valid record, and told no key: printer\n\
+             Kubernetes: on a server, type: k3s kubectl delete node node3\n\
+             a new node needs the new key: 'node-agent invite' prints its configuration\n"
+        );
+        let released = serde_json::json!({
+            "version": 1, "expelled": "Node3", "node_id": node_id, "node_ids": [node_id], "key": "45e4cf33",
+            "nodes": ["node1", "node2"], "away": ["node4", "node5"], "strangers": ["printer"], "kubernetes": "by hand",
+        });
+        assert_eq!(serde_json::to_value(&done).unwrap(), released);
+    }
+}

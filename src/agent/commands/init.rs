@@ -1,0 +1,147 @@
+//! `node-agent init`: creates the files that a node needs before gossip and WireGuard start, from the environment and
+//! the existing files. Running it again with the same environment changes nothing. Also `node-agent info`.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use zeroize::Zeroizing;
+
+use crate::own_record::{store_record, write_serf_json};
+use config::Config;
+use config::environment::{Change, misspelt};
+use mesh::Identity;
+use node::failure::unwritable;
+use node::files::{self, Location, restrict_secret_file};
+use node::machine::disk_facts;
+use node::state::host_address::reachable;
+use node::state::{advertised_name, config_file, keyring, local_node, serf_config};
+use node::{Failure, Node, Paths, random};
+
+/// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
+pub fn init(paths: &Paths) -> Result<(), Failure> {
+    let (mut config, changes) = config_file::configuration(paths)?;
+    for (name, meant) in misspelt(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
+        warn!("{name} has no effect; is NODE_{meant} meant?");
+    }
+    serf_config::gossip_key(&config)
+        .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
+    let identity = identity(paths, &paths.resolve(&config.identity.path))?;
+    keyring::ensure(paths, &config, local_node::keyring_source(paths))?;
+    advertised_name::resolve(paths, &mut config);
+    let mut node = Node::new(paths, config, identity)?;
+    node.follow_configured();
+    store_configuration(paths, &node.config, &changes);
+    // A failure, for example on a full disk, is only logged: the identity is already stored.
+    store_record(paths, &node);
+
+    await_address(&node);
+    write_serf_json(paths, &node)?;
+    info!("node {}: id {}, mesh address {}", node.name, node.identity.node_id(), node.address);
+    if k3s::is_missing(&node.config) {
+        info!("K3S: skipped: there is no k3s in PATH");
+    }
+    Ok(())
+}
+
+/// Reads the identity from the file at `path`. Creates a new one if there is no file, unless the disk appears to have
+/// lost it.
+fn identity(paths: &Paths, path: &Path) -> Result<Identity, Failure> {
+    if let Some(identity) = local_node::identity(path)? {
+        restrict_secret_file(path, "this node's private key");
+        return Ok(identity);
+    }
+    if let Some(why) = disk_facts::lost_identity(paths) {
+        return Err(Failure::configuration(format!(
+            "unable to find {}, and no new one is made: {why}",
+            path.display()
+        )));
+    }
+    let mut seed = Zeroizing::new([0; 32]);
+    random(&mut seed)?;
+    let identity = Identity::from_seed(&seed);
+    match files::create(path, &identity.text()) {
+        Ok(()) => info!("made {}: this node's id is {} from now on", path.display(), identity.node_id()),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            return Err(Failure::internal(format!(
+                "unable to write {}: it appeared just now; trying again",
+                path.display()
+            )));
+        }
+        Err(error) => return Err(unwritable(path, &error)),
+    }
+    Ok(identity)
+}
+
+/// Whether node.yaml contained a key before the environment was applied.
+fn has_key(config: &Config, changes: &[Change]) -> bool {
+    let from_environment = changes.iter().any(|change| change.key == "cluster.auth_key");
+    let of_gossip = config.discovery.encrypt_key.is_some();
+    of_gossip || config.cluster.auth_key.is_some() && !from_environment
+}
+
+/// Writes node.yaml if it does not exist or if the environment has changed it. A failure is only logged: every command
+/// also reads the environment.
+fn store_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
+    let path = paths.node_yaml();
+    let exists = path.exists();
+    if exists && has_key(config, changes) {
+        restrict_secret_file(&path, "the cluster's key");
+    }
+    if exists && changes.is_empty() {
+        return;
+    }
+    if config_file::read(paths).is_ok_and(|file| file.is_some_and(|file| file.is_partial)) {
+        return warn!("{} has a syntax error, and is not updated; run 'node-agent config'", path.display());
+    }
+    let written = config.text().and_then(|text| {
+        files::replace(&path, &text, true, Location::Configuration).map_err(|error| error.to_string())
+    });
+    match written {
+        Ok(()) if exists => {
+            for Change { variable, key } in changes {
+                info!("{}: {key} is now what {variable} says", path.display());
+            }
+        }
+        Ok(()) => info!("made {} from the environment", path.display()),
+        Err(cause) => {
+            warn!("unable to write {}: {cause}; the environment counts for as long as this node runs", path.display())
+        }
+    }
+}
+
+/// Waits until this node has an address to announce. Gives up after [`ADDRESS_TIMEOUT`].
+fn await_address(node: &Node) {
+    let has_one = || reachable(&node.config, node.subnet).is_some();
+    if has_one() {
+        return;
+    }
+    info!("waiting for an address: no interface has one that other nodes can reach");
+    let end = Instant::now() + ADDRESS_TIMEOUT;
+    while !has_one() && Instant::now() < end {
+        sleep(Duration::from_millis(50));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Config;
+    use node::state::host_address::peers;
+
+    #[test]
+    fn routes_are_looked_up_only_for_targets_that_gossip_can_send_to() {
+        let mut config = Config::default();
+        config.discovery.bootstrap_peers =
+            ["10.0.0.1", "10.0.0.2:7946", "10.0.0.1:7947", "node1", "[fd00::1]:7946"].map(str::to_owned).to_vec();
+        assert_eq!(peers(&config).len(), 4);
+        config.discovery.bind_addr = "10.0.0.9".parse().unwrap();
+        assert_eq!(peers(&config).len(), 3);
+        config.discovery.bind_addr = "::".parse().unwrap();
+        assert_eq!(peers(&config).len(), 4);
+    }
+}

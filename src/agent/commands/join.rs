@@ -1,0 +1,155 @@
+//! `node-agent join`: joins other nodes once. `NODE_JOIN` is used at every start.
+
+use std::net::ToSocketAddrs;
+use std::time::Duration;
+
+use log::info;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::diagnostics::failed_joins;
+use crate::membership::control;
+use cluster::membership::Command;
+use cluster::{Status, reconciler};
+use config::GOSSIP_PORT;
+use mesh::keyring::Fingerprint;
+use node::rpc::{Client, Error};
+use node::state::config_file;
+use node::state::serf_config::Gossip;
+use node::{Failure, Paths, print_json, print_text, runtime, underlay};
+
+/// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
+/// node, and a `serf agent` after half a minute.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Timeout for fetching a key that this node has missed, which takes a few round trips.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+const OWN_ADDRESS_ADVICE: &str = "name the address of another one";
+
+/// The result of `join`, as printed by `--json`.
+#[derive(Serialize)]
+struct Joined {
+    version: u32,
+    asked: usize,
+    answered: u64,
+}
+
+/// Tells gossip to join through `targets`, and prints how many answered, as JSON if `json`. Exit code 1 if none did.
+pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure> {
+    let all = targets.join(", ");
+    let failed =
+        |cause: String, next: &str| Failure { code: 1, text: format!("unable to join {all}: {cause}; {next}") };
+    let running = "is the unit gossip up?";
+    let own = "that is this node itself";
+    let port = config_file::configuration(paths).map_or(GOSSIP_PORT, |(config, _)| config.discovery.bind_port);
+    let addresses = underlay::own();
+    let is_own = |target: &String| {
+        reconciler::socket(target, port)
+            .is_some_and(|at| at.port() == port && addresses.contains(&at.ip().to_canonical()))
+    };
+    let leads_here = |target: &String| {
+        let found = target.to_socket_addrs().or_else(|_| (target.as_str(), port).to_socket_addrs());
+        found.is_ok_and(|mut found| found.all(|at| addresses.contains(&at.ip().to_canonical())))
+    };
+    let others: Vec<String> = targets.iter().filter(|target| !is_own(target)).cloned().collect();
+    if others.is_empty() {
+        return Err(failed(own.to_owned(), OWN_ADDRESS_ADVICE));
+    }
+    let gossip = Gossip::read(paths).map_err(|cause| failed(cause, running))?;
+    let asked = async {
+        let mut client = Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?;
+        let started = Instant::now();
+        let (joined, outcome) = loop {
+            // The agent may fetch a key by itself while gossip still tries the former one.
+            let former = key_after(paths, &Command::Progress);
+            let joined = match client.join(&others).await {
+                Err(Error::Rejected(_)) if fetches_key(paths, &others, former).await => client.join(&others).await?,
+                joined => joined?,
+            };
+            let members = client.members().await?;
+            let alive = members.iter().filter(|member| member.status == Status::Alive).count();
+            if alive > 1 {
+                break (joined, Ok(()));
+            }
+            // A host name may also resolve to this node.
+            if members.len() < 2 || others.iter().all(leads_here) {
+                break (joined, Err((own, OWN_ADDRESS_ADVICE)));
+            }
+            if started.elapsed() > RETRY_TIMEOUT {
+                break (
+                    joined,
+                    Err(("it answers, but gossip does not accept its new address yet", "run the same again")),
+                );
+            }
+            if started.elapsed() < RETRY_INTERVAL {
+                info!("the other nodes have new addresses: gossip accepts these 10 s after it has lost the nodes");
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        // An error is ignored: without this event the other nodes read the membership one second later.
+        drop(client.broadcast_refresh().await);
+        Ok((joined, outcome))
+    };
+    let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
+        Error::Rejected(cause) => failed(
+            one_line(&cause),
+            "is it the address of a node's gossip, is its port open for TCP and UDP, is the cluster key the same?",
+        ),
+        error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
+    })?;
+    outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
+    if json {
+        return print_json(&Joined { version: 1, asked: targets.len(), answered: joined });
+    }
+    print_text(&format!(
+        "joined through {joined} of {}; 'node-agent peers' shows the members that come in\n",
+        targets.len()
+    ))
+}
+
+/// Sends `command` to the agent, and returns the fingerprint of the key that it uses.
+fn key_after(paths: &Paths, command: &Command) -> Option<Fingerprint> {
+    control::ask(paths, command).ok()?.progress.status.key
+}
+
+/// Makes the agent ask `targets` for a key that this node has missed. Returns whether it has another one than `former`.
+async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerprint>) -> bool {
+    let Some(present) = key_after(paths, &Command::Probe { targets: targets.to_vec() }) else { return false };
+    let before = former.unwrap_or(present);
+    let started = Instant::now();
+    while started.elapsed() < FETCH_TIMEOUT {
+        sleep(FETCH_TIMEOUT / 20).await;
+        if key_after(paths, &Command::Progress).is_some_and(|now| now != before) {
+            return true;
+        }
+    }
+    false
+}
+
+/// The text of gossip's error without the framing of Go's `multierror`.
+fn one_line(error: &str) -> String {
+    let failed: Vec<(&str, &str)> = failed_joins(error).collect();
+    match *failed {
+        [] => error.trim().replace('\n', " "),
+        [(_, cause)] => cause.to_owned(),
+        _ => failed.iter().map(|(target, cause)| format!("{target}: {cause}")).collect::<Vec<_>>().join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::one_line;
+
+    #[test]
+    fn an_error_of_gossip_is_one_line() {
+        let one = "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: connect: no route to host\n";
+        assert_eq!(one_line(&format!("1 error occurred:\n\t{one}\n")), "no route to host");
+        assert_eq!(
+            one_line(&format!("2 errors occurred:\n\t{one}\t* Failed to resolve seed: lookup seed: no such host\n\n")),
+            "10.0.0.9: no route to host, seed: lookup seed: no such host"
+        );
+        assert_eq!(one_line("no such command\n"), "no such command");
+    }
+}

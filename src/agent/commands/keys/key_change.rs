@@ -1,0 +1,213 @@
+//! Asks the running agent to record a change of the cluster key, and polls its progress. The change does not depend on
+//! this process: if the command exits early, the nodes still complete it.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::info;
+use serde::Serialize;
+
+use crate::membership::control;
+use base::text::printable;
+use cluster::membership::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply, Standing};
+use mesh::keyring::Fingerprint;
+use node::Paths;
+
+/// Interval between progress requests to the agent.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time limit for a new agent to learn its cluster, and for a restarting agent to answer again.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time limit for the agent to start listening on its socket.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for all live nodes to switch to the new key.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time limit for an obstacle that probably needs an operator, and for gossip to show what a node has reported.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(8);
+/// An obstacle is logged once it has lasted this long.
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+
+/// The last line of `expel` and `rotate`.
+pub(crate) const INVITE_HINT: &str = "a new node needs the new key: 'node-agent invite' prints its configuration\n";
+
+/// A change of the key that has reached every node that is up.
+#[derive(Debug, Serialize)]
+pub(crate) struct KeyChange {
+    /// The key that the cluster uses now.
+    #[serde(skip)]
+    pub(crate) key: Fingerprint,
+    /// The nodes that use it.
+    pub(crate) nodes: Vec<String>,
+    /// The members that could not be reached. They fetch the key when they are back.
+    pub away: Vec<String>,
+    /// The unreachable members that run an older version, which does not fetch the key.
+    #[serde(skip)]
+    pub older: Vec<String>,
+    /// The members of gossip without a valid record.
+    pub(crate) strangers: Vec<String>,
+}
+
+/// Sends a command, and repeats it while the agent is not ready for it. The error has the cause and the next step.
+pub(crate) fn record(paths: &Paths, command: &Command) -> Result<(Recorded, Progress), String> {
+    let started = Instant::now();
+    loop {
+        match control::ask(paths, command) {
+            Ok(Reply { outcome: Ok(recorded), progress }) => return Ok((recorded, progress)),
+            Ok(Reply { outcome: Err(Refused::NotYet), .. }) if started.elapsed() < AGENT_TIMEOUT => {}
+            Ok(Reply { outcome: Err(refused), .. }) => {
+                return Err(printable(&format!("{refused} (nothing was changed)")));
+            }
+            Err(error) if is_absent(&error) && started.elapsed() < START_TIMEOUT => {}
+            Err(error) if is_absent(&error) => {
+                return Err("node-agent does not run; start the unit node-agent (nothing was changed)".to_owned());
+            }
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                return Err(format!("{}: {error}; run as root (nothing was changed)", paths.agent_socket().display()));
+            }
+            Err(error) => {
+                return Err(format!("node-agent does not answer: {error}; look at its unit, and run this again"));
+            }
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Whether the error means that no agent is listening.
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+}
+
+/// Waits until every node that is up uses the cluster's key, and logs lasting obstacles. The error has the cause and
+/// the next step.
+pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> Result<KeyChange, String> {
+    let (started, mut answered) = (Instant::now(), Instant::now());
+    let (mut last, mut since, mut logged) = (None, Instant::now(), BTreeSet::new());
+    let strangers = progress.strangers.clone();
+    while let Some(obstacle) = Obstacle::of(&progress) {
+        if last.replace(obstacle.text.clone()).as_ref() != Some(&obstacle.text) {
+            since = Instant::now();
+        }
+        let timeout = if obstacle.kind == ObstacleKind::Transient { CHANGE_TIMEOUT } else { OBSTACLE_TIMEOUT };
+        if obstacle.kind == ObstacleKind::Fatal || since.elapsed() >= timeout || started.elapsed() >= CHANGE_TIMEOUT {
+            match obstacle.kind {
+                ObstacleKind::Cosmetic => break,
+                ObstacleKind::Fatal => return Err(obstacle.text),
+                ObstacleKind::Transient | ObstacleKind::Persistent => {
+                    return Err(format!("it is recorded, and goes on by itself, but waits for {}", obstacle.text));
+                }
+            }
+        }
+        if since.elapsed() >= PROGRESS_DELAY && logged.insert(obstacle.text.clone()) {
+            info!("waiting for {}", obstacle.text);
+        }
+        sleep(POLL_INTERVAL);
+        match control::ask(paths, &Command::Progress) {
+            Ok(reply) => (progress, answered) = (reply.progress, Instant::now()),
+            Err(_) if answered.elapsed() < AGENT_TIMEOUT => {}
+            Err(error) => {
+                return Err(format!(
+                    "it is recorded, but node-agent does not answer any more: {error}; start its unit"
+                ));
+            }
+        }
+    }
+    let key = progress.target.ok_or("the cluster has no key yet; see 'node-agent status'")?;
+    let (present, away): (Vec<&NodeProgress>, Vec<_>) =
+        progress.nodes.iter().partition(|node| node.reach <= Reach::Switched);
+    // Omit an earlier identity whose name a live node now has. The list of recipients has shown both with their ids.
+    let away: Vec<_> = away.into_iter().filter(|node| present.iter().all(|other| other.name != node.name)).collect();
+    let older = names(away.iter().copied().filter(|node| node.older));
+    Ok(KeyChange { key, nodes: names(present), away: names(away), older, strangers })
+}
+
+/// The names of nodes.
+fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeProgress>) -> Vec<String> {
+    nodes.into_iter().map(|node| node.name.clone()).collect()
+}
+
+/// Formats the line that lists the recipients of the new key. A name that several identities share is followed by the
+/// node id, so that the operator can expel one of them by id.
+pub(crate) fn recipients_line(progress: &Progress) -> String {
+    let shown = |node: &NodeProgress| {
+        let is_ambiguous = progress.nodes.iter().filter(|other| other.name == node.name).count() > 1;
+        if is_ambiguous { format!("{} ({})", node.name, node.node_id) } else { node.name.clone() }
+    };
+    format!("the new key goes to: {}", printable(&progress.nodes.iter().map(shown).collect::<Vec<_>>().join(", ")))
+}
+
+impl KeyChange {
+    /// Formats the lines about unreachable members.
+    pub(crate) fn away_lines(&self) -> String {
+        let returning: Vec<&str> =
+            self.away.iter().filter(|name| !self.older.contains(name)).map(String::as_str).collect();
+        let mut text = String::new();
+        if !returning.is_empty() {
+            text += &format!("away: {}; each gets the key by itself when it is back\n", returning.join(", "));
+        }
+        if !self.older.is_empty() {
+            text += &format!(
+                "away, and of an older version: {}; upgrade each, and it gets the key by itself\n",
+                self.older.join(", ")
+            );
+        }
+        text
+    }
+}
+
+/// What keeps a change from being complete.
+#[derive(Debug, PartialEq, Eq)]
+struct Obstacle {
+    kind: ObstacleKind,
+    text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ObstacleKind {
+    /// The nodes have the key, and only gossip does not show it yet.
+    Cosmetic,
+    /// The obstacle clears without intervention.
+    Transient,
+    /// The obstacle probably needs an operator.
+    Persistent,
+    /// This node has been excluded from the cluster in the meantime.
+    Fatal,
+}
+
+impl Obstacle {
+    fn of(progress: &Progress) -> Option<Obstacle> {
+        let obstacle = |kind, text: String| Some(Obstacle { kind, text: printable(&text) });
+        let at = |reach: Reach| names(progress.nodes.iter().filter(|node| node.reach == reach)).join(", ");
+        let status = &progress.status;
+        if let Some(dispute) = status.disputes.iter().find(|dispute| dispute.member) {
+            return obstacle(ObstacleKind::Fatal, dispute.to_string());
+        }
+        if status.standing != Standing::Member {
+            return obstacle(ObstacleKind::Fatal, Refused::Outsider(status.standing.clone()).to_string());
+        }
+        if let Some(wait) = &status.waiting {
+            return obstacle(
+                if wait.needs_owner() { ObstacleKind::Persistent } else { ObstacleKind::Transient },
+                wait.to_string(),
+            );
+        }
+        let unsaved = progress.nodes.iter().find_map(|node| Some((&node.name, node.unsaved.as_ref()?)));
+        match (at(Reach::Behind), at(Reach::NoAgent), unsaved, at(Reach::Switched)) {
+            (nodes, ..) if !nodes.is_empty() => {
+                obstacle(ObstacleKind::Transient, format!("{nodes} to take the new key"))
+            }
+            (_, nodes, ..) if !nodes.is_empty() => obstacle(
+                ObstacleKind::Persistent,
+                format!("{nodes}, where gossip runs and node-agent does not answer: start it there"),
+            ),
+            (_, _, Some((node, cause)), _) => obstacle(
+                ObstacleKind::Persistent,
+                format!("{node} to store the new key, which it uses: {cause}; repair its disk"),
+            ),
+            (.., nodes) if !nodes.is_empty() => {
+                obstacle(ObstacleKind::Cosmetic, format!("gossip to show {nodes} with the new key"))
+            }
+            _ => None,
+        }
+    }
+}

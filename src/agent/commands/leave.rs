@@ -1,0 +1,89 @@
+//! `node-agent leave`: leaves the cluster gracefully, so that the other nodes see this one as `left` and not as
+//! `failed`.
+
+use std::env;
+use std::time::Duration;
+
+use log::{info, warn};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use base::stop_env::{REASON_VARIABLE, Reason, TIMEOUT_VARIABLE};
+use node::rpc::{Client, Error};
+use node::state::serf_config::Gossip;
+use node::state::{hosts, local_node};
+use node::{Failure, Paths, print_json, print_text, runtime};
+
+/// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Tells gossip to leave, and waits until the other nodes are informed; gossip then exits. As the `stop` command of a
+/// unit it does this only when the host shuts down: if only the unit restarts or stops, the tunnels must stay open.
+/// Prints the result as JSON if `json`.
+pub fn leave(paths: &Paths, json: bool) -> Result<(), Failure> {
+    let [reason, span] = [REASON_VARIABLE, TIMEOUT_VARIABLE].map(|name| env::var(name).ok());
+    let by_hand = reason.is_none();
+    if reason.is_some_and(|reason| reason != Reason::Shutdown.word()) {
+        return Ok(());
+    }
+    let failed = |cause: String| Failure {
+        code: 1,
+        text: format!("unable to leave the cluster: {cause}; the others see this node as failed until it is back"),
+    };
+    let gossip = Gossip::read(paths).map_err(failed)?;
+    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
+    runtime()?
+        .block_on(async { timeout(leave_timeout(span.as_deref()), asked).await.unwrap_or(Err(Error::Timeout)) })
+        .map_err(|error| failed(format!("gossip at {}: {error}", gossip.rpc_addr)))?;
+    info!("left the cluster");
+    // An etcd is registered under the address for good.
+    if !k3s::has_etcd(paths)
+        && let Err(error) = local_node::unsettle(paths)
+    {
+        warn!(
+            "unable to write {}: {error}; this node claims its address again when it is back",
+            paths.address_json().display()
+        );
+    }
+    if let Err(error) = hosts::clear(paths) {
+        warn!("unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere now");
+    }
+    if json {
+        return print_json(&Left { version: 1, left: true });
+    }
+    if by_hand {
+        print_text(
+            "the other nodes close their tunnels to this one; it is back when PID 1 starts gossip again: 'initctl stop gossip' keeps it out\n",
+        )?;
+    }
+    Ok(())
+}
+
+/// The result of `leave`, as printed by `--json`.
+#[derive(Serialize)]
+struct Left {
+    version: u32,
+    left: bool,
+}
+
+/// The timeout for leaving. Uses at most three quarters of `span`, the stop timeout from PID 1 in microseconds: the
+/// rest is for the signal that follows.
+fn leave_timeout(span: Option<&str>) -> Duration {
+    let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
+    span.map_or(LEAVE_TIMEOUT, |span| LEAVE_TIMEOUT.min(span * 3 / 4))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::leave_timeout;
+
+    #[test]
+    fn what_is_granted_is_not_all_used() {
+        assert_eq!(leave_timeout(None), Duration::from_secs(5));
+        assert_eq!(leave_timeout(Some("10000000")), Duration::from_secs(5));
+        assert_eq!(leave_timeout(Some("1000000")), Duration::from_millis(750));
+        assert_eq!(leave_timeout(Some("soon")), Duration::from_secs(5));
+    }
+}

@@ -1,0 +1,116 @@
+//! `node-agent metrics`: prints this node's view of the mesh in Prometheus's text format.
+
+use log::warn;
+
+use base::text::printable;
+use cluster::Status;
+use k3s::readiness;
+use node::machine::image;
+use node::report::tunnel_state::State;
+use node::report::{Document, Peer};
+use node::state::config_file;
+use node::{Failure, Paths, clock, firewall, health, print_text};
+
+/// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
+type PeerMetric = (&'static str, &'static str, fn(&Peer) -> Option<f64>);
+
+const PEER_METRICS: &[PeerMetric] = &[
+    ("connected", "Whether the peer is reached through the mesh.", |peer| Some(flag(peer.connected))),
+    ("forwarded", "Whether another node forwards its packets.", |peer| Some(flag(peer.via.is_some()))),
+    ("alive", "Whether gossip shows the peer as alive.", |peer| Some(flag(peer.status == Status::Alive.word()))),
+    ("last_handshake_time_seconds", "Unix time of the last WireGuard handshake.", |peer| Some(peer.handshake? as f64)),
+    ("round_trip_seconds", "Round-trip time, as gossip estimates it.", |peer| Some(peer.round_trip_us? as f64 / 1e6)),
+    ("path_mtu_bytes", "MTU of the path, if it is below that of the interface.", |peer| peer.mtu.map(f64::from)),
+    ("received_bytes_total", "Bytes received through the peer's tunnel.", |peer| Some(peer.rx as f64)),
+    ("sent_bytes_total", "Bytes sent through the peer's tunnel.", |peer| Some(peer.tx as f64)),
+];
+
+/// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
+pub(super) fn print(paths: &Paths) -> Result<(), Failure> {
+    // The health is unknown to a user who cannot read the configuration.
+    config_file::configuration(paths)?;
+    let document =
+        readiness::with_kubernetes(paths, clock::now(), true).inspect_err(|failure| warn!("{}", failure.text));
+    let is_healthy = document.as_ref().is_ok_and(|document| health::assess(paths, document).is_ok());
+    print_text(&text(document.ok().as_ref(), is_healthy, &image::version(paths), clock::since_boot()))
+}
+
+fn text(document: Option<&Document>, is_healthy: bool, version: &str, since_boot: u64) -> String {
+    let single = |name, help, value: Option<f64>| family(name, help, value.map(|value| (String::new(), value)));
+    let mut text = single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy)));
+    let Some(document) = document else { return text };
+    let own = &document.own;
+    let address = own.address.to_string();
+    let info = labels(&[("node", &own.name), ("address", &address), ("wireguard", &own.mode), ("version", version)]);
+    text += &family("info", "This node, and its implementation of WireGuard.", [(info, 1.0)]);
+    let age = document.news.heard.map(|at| since_boot.saturating_sub(at) as f64);
+    text += &single("membership_age_seconds", "Time since the agent last read the members from gossip.", age);
+    text += &single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from));
+    text += &single("warnings", "Problems that leave the node healthy.", Some(document.warnings.len() as f64));
+    let is_closed = document.firewall.as_ref().map(|status| flag(status.mesh == firewall::Mesh::Closed));
+    text += &single("firewall_closed", "Whether the firewall closes the mesh to outer interfaces.", is_closed);
+    let is_ready = document.kubernetes.as_ref().map(|condition| flag(condition.ready == Some(true)));
+    text += &single("kubernetes_ready", "Whether this node is Ready in Kubernetes.", is_ready);
+
+    let members = [Status::Alive, Status::Leaving, Status::Left, Status::Failed].map(|status| {
+        (labels(&[("status", status.word())]), document.gossip.get(status.word()).copied().unwrap_or(0) as f64)
+    });
+    text += &family("members", "Members of gossip, including this node.", members);
+    let peers = State::ALL.map(|state| {
+        let count = document.peers.iter().filter(|peer| State::of(peer) == state).count();
+        (labels(&[("state", state.word())]), count as f64)
+    });
+    text += &family("peers", "Other members, by the state of their tunnel.", peers);
+    for (name, help, value) in PEER_METRICS {
+        // The address keeps two peers apart whose names differ only in control characters.
+        let sample = |peer: &Peer| {
+            Some((labels(&[("peer", &peer.name), ("address", &peer.address?.to_string())]), value(peer)?))
+        };
+        text += &family(&format!("peer_{name}"), help, document.peers.iter().filter_map(sample));
+    }
+    text
+}
+
+/// A metric with its help and type; nothing if it has no sample.
+fn family(name: &str, help: &str, samples: impl IntoIterator<Item = (String, f64)>) -> String {
+    let (name, kind) = (format!("clusteros_mesh_{name}"), if name.ends_with("_total") { "counter" } else { "gauge" });
+    let lines: String = samples.into_iter().map(|(labels, value)| format!("{name}{labels} {value}\n")).collect();
+    if lines.is_empty() { lines } else { format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}") }
+}
+
+fn labels(pairs: &[(&str, &str)]) -> String {
+    let escaped = |value: &str| printable(value).replace('\\', "\\\\").replace('"', "\\\"");
+    let pairs: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
+    format!("{{{}}}", pairs.join(","))
+}
+
+fn flag(value: bool) -> f64 {
+    u8::from(value).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::process::{Command, Stdio};
+
+    use super::text;
+    use crate::golden::assert_golden;
+    use crate::sample_report::document;
+    use cluster::k3s::condition::Condition;
+
+    #[test]
+    fn the_metrics_are_as_released_and_pass_promtool() {
+        let mut document = document();
+        document.peers[1].name = "a\"} 1\n\\".to_owned();
+        (document.peers[0].mtu, document.news.heard) = (Some(1392), Some(90));
+        document.kubernetes = Condition::parse("True|");
+        let metrics = text(Some(&document), true, "0.1.0", 100);
+        assert_golden("node-agent-metrics.txt", &metrics);
+        assert!(text(None, false, "0.1.0", 100).ends_with("\nclusteros_mesh_healthy 0\n"));
+        // Debian has promtool only in the package of the server, so the tests use it where it is installed.
+        if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {
+            promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();
+            assert!(promtool.wait().unwrap().success());
+        }
+    }
+}

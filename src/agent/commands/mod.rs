@@ -1,0 +1,104 @@
+//! The commands of `node-agent`, one module for each, and their dispatch.
+
+mod arguments;
+pub(crate) mod config;
+mod expel;
+mod guest;
+mod info;
+mod init;
+mod install;
+mod invitation;
+mod invite;
+mod join;
+pub(crate) mod keys;
+mod leave;
+mod manual;
+mod metrics;
+pub(crate) mod new_identity;
+mod nodes;
+mod picture;
+pub(crate) mod status;
+mod support;
+pub(crate) mod upgrade;
+mod wg0;
+
+use std::ffi::OsString;
+
+use clap::CommandFactory;
+
+use crate::event_loop;
+use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
+use cli::{Invocation, help};
+use keys::{Origin, Step, rotation};
+use node::{Failure, Paths, netconf, print_text};
+use status::View;
+use upgrade::rollout;
+
+/// Performs a command line.
+pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
+    let CommandLine { root, command } = match arguments::parse(words).map_err(arguments::usage_error)? {
+        Invocation::Help(name) => CommandLine { root: None, command: Command::Help { command: Some(name) } },
+        Invocation::Version => CommandLine { root: None, command: Command::Version },
+        Invocation::Run(line) => line,
+    };
+    let paths = &Paths::new(root.clone().unwrap_or_else(|| "/".into()));
+    match command {
+        Command::Init => init::init(paths),
+        Command::Wg0 { down, userspace } => wg0::command(paths, down, userspace),
+        Command::Network { dhcp } => netconf::network(paths, dhcp),
+        Command::Config(args) => config::command(paths, &args, root.is_some()),
+        Command::Install { disk, erase } => install::install(paths, disk.as_slice(), erase),
+        Command::NewIdentity => new_identity::new_identity(paths),
+        Command::Start => event_loop::start(paths),
+        Command::K3s(args) if args.down => k3s::down(paths),
+        Command::K3s(args) if args.clear => k3s::clear(paths),
+        Command::K3s(args) if args.fetch => k3s::binary::fetch(paths),
+        Command::K3s(args) if args.drain => k3s::drain(paths),
+        Command::K3s(args) if args.uncordon => k3s::uncordon(paths),
+        Command::K3s(args) => k3s::command(paths, args.check, args.json),
+        Command::Leave(format) => leave::leave(paths, format.json),
+        Command::Info(format) => info::info(paths, format.json),
+        Command::Peers(format) => status::show(paths, View::Peers, format.json),
+        Command::Status { check: true, .. } => status::check(paths),
+        Command::Status { json, .. } => status::show(paths, View::Status, json),
+        Command::Mesh(args) if args.svg => status::mesh_svg(paths),
+        Command::Mesh(_) => status::mesh_json(paths),
+        Command::Nodes { watch: true, json } => nodes::watch(paths, json),
+        Command::Nodes { watch: false, json } => nodes::show(paths, json),
+        Command::Metrics => metrics::print(paths),
+        Command::Support { file } => support::write(paths, file.as_deref()),
+        Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),
+        Command::Etcd(args) => match args.action {
+            arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
+            arguments::EtcdAction::Restore => k3s::etcd::restore(paths, args.file.as_deref(), args.yes),
+        },
+        Command::Invite { env: true } => invite::invite(paths, invite::Form::Variables),
+        Command::Invite { env: false } => invite::invite(paths, invite::Form::Yaml),
+        Command::Join { addresses, json } => join::join(paths, &addresses, json),
+        Command::Keys(args) => run_keys(paths, &args),
+        Command::Guest(args) => guest::command(paths, &args),
+        Command::Expel { name, json } => expel::expel(paths, &name, json),
+        Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
+        Command::Upgrade(args) if args.all => {
+            rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)
+        }
+        Command::Upgrade(args) => upgrade::upgrade(paths, &args.file.unwrap_or_default()),
+        Command::Completions { shell } => print_text(&help::completions(CommandLine::command(), shell)),
+        Command::Man => print_text(&manual::page()),
+        Command::Help { command } => print_text(&arguments::help_page(&command.unwrap_or_default())),
+        Command::Version => print_text(&format!("node-agent {} ({build})\n", env!("CARGO_PKG_VERSION"))),
+    }
+}
+
+/// Performs `node-agent keys`.
+fn run_keys(paths: &Paths, args: &KeysArgs) -> Result<(), Failure> {
+    let step = match args.action {
+        KeysAction::List => return keys::list(paths, args.json),
+        KeysAction::Rotate => return rotation::rotate(paths, &args.serf_agents, args.json),
+        KeysAction::Install => Step::Install,
+        KeysAction::Use => Step::Use,
+        KeysAction::Remove => Step::Remove,
+    };
+    let origin = args.file.as_deref().map_or(Origin::Typed(args.key.as_deref().unwrap_or("-")), Origin::File);
+    keys::change(paths, step, origin, &args.serf_agents, args.json)
+}

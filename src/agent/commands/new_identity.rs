@@ -1,0 +1,50 @@
+//! `node-agent new-identity`, which `applianced` performs, and the advice that names it.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use node::{Failure, Paths};
+
+/// The warning on both machines that have one name.
+pub const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
+                                    node-agent new-identity; otherwise change discovery.node_name on one";
+
+/// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
+pub fn advice(paths: &Paths, identity: &Path) -> String {
+    if paths.appliance_json().exists() {
+        return "node-agent new-identity".to_owned();
+    }
+    let identity = paths.resolve(identity);
+    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
+}
+
+/// Executes `applianced`. Returns only if it fails.
+pub fn new_identity(paths: &Paths) -> Result<(), Failure> {
+    // With `--root`, the user does not mean the machine that runs the command.
+    if !paths.appliance_json().exists() || paths.resolve(Path::new("/")) != Path::new("/") {
+        let text = "unable to make a new identity: this node did not boot from a disk with clusteros.img; on a copy, \
+                    'node-agent status' says what to type";
+        return Err(Failure { code: 1, text: text.to_owned() });
+    }
+    let error = Command::new("/usr/bin/applianced").arg("new-identity").exec();
+    Err(Failure::internal(format!("unable to execute /usr/bin/applianced: {error}; nothing was changed")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use node::Paths;
+    use node::machine::appliance_status;
+
+    #[test]
+    fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
+        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-copy-{}", std::process::id())));
+        let advice = || super::advice(&paths, "/identity.json".as_ref());
+        assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
+        appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
+        assert_eq!(advice(), "node-agent new-identity");
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}

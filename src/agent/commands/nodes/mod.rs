@@ -1,0 +1,191 @@
+//! `node-agent nodes`: asks every node for its summary through the mesh, and prints them.
+
+mod table;
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::net::UdpSocket;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+use crate::summary::own::{self, Stage};
+use base::text::{self, printable};
+use cluster::Status;
+use cluster::membership::Stored;
+use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
+use mesh::Keyring;
+use node::health::current;
+use node::report::{Document, Peer};
+use node::state::{keyring, membership_file};
+use node::{Failure, Paths, print_json, print_text, runtime};
+use sys::terminal;
+
+/// How long the command waits for the nodes.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The interval at which a request is repeated until its final reply arrives.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval of `--watch`.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Moves the cursor of a terminal home, and clears the screen.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+/// The output of `--json`.
+#[derive(Serialize)]
+struct Nodes {
+    version: u32,
+    nodes: Vec<Row>,
+}
+
+/// What is known of one node.
+#[derive(Clone, Debug, Serialize)]
+struct Row {
+    name: String,
+    /// Its address in the mesh; `None` if it is refused, or unknown to gossip.
+    address: Option<Ipv4Addr>,
+    /// Whether it is the node that asks.
+    #[serde(rename = "self")]
+    is_own: bool,
+    answered: bool,
+    #[serde(flatten)]
+    summary: Summary,
+}
+
+/// Prints all nodes. Fails unless each is known to be healthy.
+pub(super) fn show(paths: &Paths, json: bool) -> Result<(), Failure> {
+    let nodes = survey(paths)?;
+    if json { print_json(&nodes) } else { print_text(&table::text(&nodes.nodes, usize::MAX)) }?;
+    let others = nodes.nodes.iter().filter(|row| row.summary.healthy != Some(true));
+    match others.map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => Ok(()),
+        names => {
+            let text = format!("unable to confirm the health of {names}; run 'node-agent status' there");
+            Err(Failure { code: 1, text })
+        }
+    }
+}
+
+/// Prints all nodes periodically, until a signal arrives or stdout is closed. JSON has a line for each round.
+pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
+    let mut is_first = true;
+    loop {
+        let began = std::time::Instant::now();
+        let is_screen = io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb");
+        let width = terminal::size(io::stdout()).map_or(usize::MAX, |(width, _)| width);
+        let page = match survey(paths) {
+            Ok(nodes) if json => serde_json::to_string(&nodes).unwrap_or_default() + "\n",
+            Ok(nodes) => table::text(&nodes.nodes, width),
+            Err(failure) if is_first => return Err(failure),
+            // The node's units may be restarting.
+            Err(failure) if json => {
+                log::warn!("{}", failure.text);
+                String::new()
+            }
+            Err(failure) => failure.text + "\n",
+        };
+        let before = if is_screen && !json { CLEAR_SCREEN } else { if is_first || json { "" } else { "\n" } };
+        let mut out = io::stdout().lock();
+        if write!(out, "{before}{}", text::lines(&page)).and_then(|()| out.flush()).is_err() {
+            return Ok(());
+        }
+        is_first = false;
+        std::thread::sleep(WATCH_INTERVAL.saturating_sub(began.elapsed()));
+    }
+}
+
+/// Asks all nodes once.
+fn survey(paths: &Paths) -> Result<Nodes, Failure> {
+    let document = current::read(paths)?;
+    let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
+    let stored = membership_file::read(&paths.membership())?;
+    let mut answers = runtime()?.block_on(ask(paths, &document, &keyring));
+    let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
+        let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
+        let (is_own, answered) = (address == Some(document.own.address), answer.is_some());
+        Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(silent).sanitized() }
+    };
+    let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
+    let expelled = stored.as_ref().map(Stored::expelled_ids).unwrap_or_default();
+    for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !expelled.contains(id))) {
+        let silent = Summary { problem: Some(silence(peer)), version: peer.version.clone(), ..Summary::default() };
+        nodes.push(row(&peer.name, peer.address, silent));
+    }
+    // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
+    let members = stored.map(|stored| stored.member_names()).unwrap_or_default();
+    for name in members.iter().filter(|name| **name != document.own.name) {
+        if document.peers.iter().all(|peer| peer.name != *name) {
+            let problem = "it is off, or gossip has not heard of it; if it is gone for good, run 'node-agent expel'";
+            nodes.push(row(name, None, Summary { problem: Some(problem.to_owned()), ..Summary::default() }));
+        }
+    }
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(Nodes { version: 1, nodes })
+}
+
+/// Why `peer` has not answered, as far as this node knows.
+fn silence(peer: &Peer) -> String {
+    match (&peer.reason, &peer.why) {
+        (Some(reason), _) => format!("it is refused: {reason}"),
+        _ if peer.status != Status::Alive.word() => format!("gossip shows it as {}", peer.status),
+        (None, Some(why)) => format!("its tunnel is down: {why}"),
+        (None, None) if peer.version.is_none() => "it is alive and connected, but of an older version".to_owned(),
+        (None, None) => "gossip shows it as alive: its node-agent is stopped or busy".to_owned(),
+    }
+}
+
+/// The last stage that each node has sent in time, by its mesh address. This node is asked without its agent.
+async fn ask(paths: &Paths, document: &Document, keyring: &Keyring) -> BTreeMap<Ipv4Addr, Stage> {
+    let (own, deadline) = (document.own.address, Instant::now() + ANSWER_TIMEOUT);
+    let (sender, mut stages) = mpsc::unbounded_channel();
+    own::collect(paths, &sender);
+    let (mut own_stage, mut answers) = (None, BTreeMap::new());
+    let peers: Vec<Ipv4Addr> = document.peers.iter().filter_map(|peer| peer.address).collect();
+    let collect_own = async {
+        while own_stage.as_ref().is_none_or(|(is_final, _): &Stage| !is_final) {
+            own_stage = stages.recv().await;
+        }
+    };
+    // Without the interface there is no socket, and the summary of this node says so.
+    let both = async { tokio::join!(collect_own, ask_peers(own, &peers, keyring, &mut answers)) };
+    tokio::select! {
+        _ = both => {}
+        () = sleep_until(deadline) => {}
+    }
+    answers.extend(own_stage.map(|stage| (own, stage)));
+    answers
+}
+
+/// Repeats the requests until `answers` has the final reply of each of the `peers`.
+async fn ask_peers(
+    own: Ipv4Addr,
+    peers: &[Ipv4Addr],
+    keyring: &Keyring,
+    answers: &mut BTreeMap<Ipv4Addr, Stage>,
+) -> io::Result<()> {
+    let socket = UdpSocket::bind((own, 0)).await?;
+    let from = std::net::SocketAddrV4::new(own, socket.local_addr()?.port());
+    let mut nonce = Nonce::default();
+    getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
+    let (mut pending, mut buffer) = (peers.to_vec(), vec![0; MAX_DATAGRAM_BYTES]);
+    let mut repeat = interval(REPEAT_INTERVAL);
+    repeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while !pending.is_empty() {
+        tokio::select! {
+            _ = repeat.tick() => for peer in &pending {
+                // The kernel refuses a packet for a peer without an endpoint.
+                drop(socket.send_to(&summary::request(keyring, from, *peer, nonce), (*peer, PORT)).await);
+            },
+            Ok((length, SocketAddr::V4(sender))) = socket.recv_from(&mut buffer) => {
+                let datagram = buffer.get(..length).filter(|_| sender.port() == PORT && pending.contains(sender.ip()));
+                if let Some(stage) = datagram.and_then(|datagram| summary::parse_reply(nonce, datagram)) {
+                    pending.retain(|peer| peer != sender.ip() || !stage.0);
+                    answers.insert(*sender.ip(), stage);
+                }
+            }
+        }
+    }
+    Ok(())
+}

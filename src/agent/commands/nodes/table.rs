@@ -1,0 +1,101 @@
+//! The text of `node-agent nodes`.
+
+use super::Row;
+use base::render::columns::{table, truncated};
+use base::render::size;
+use cluster::summary::Usage;
+use node::report::tunnel_state::format_secs;
+
+/// A line for each node, and then the first problem of each that has one. Lines of the table are cut at `width`.
+pub(super) fn text(nodes: &[Row], width: usize) -> String {
+    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES"].map(str::to_owned);
+    let rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
+    let mut text: String = table(&rows).lines().map(|line| truncated(line, width) + "\n").collect();
+    let problem = |node: &Row| {
+        let silent = if node.answered { "" } else { " did not answer" };
+        Some(format!("{}{silent}: {}\n", node.name, node.summary.problem.as_ref()?))
+    };
+    let problems: String = nodes.iter().filter_map(problem).collect();
+    if !problems.is_empty() {
+        text += &format!("\n{problems}");
+    }
+    text
+}
+
+fn row(Row { name, answered, summary, .. }: &Row) -> [String; 8] {
+    let health = match (answered, summary.healthy) {
+        (false, _) => "no answer",
+        (true, Some(true)) => "healthy",
+        (true, Some(false)) => "UNHEALTHY",
+        (true, None) => "unknown",
+    };
+    [
+        Some(name.clone()),
+        Some(health.to_owned()),
+        summary.version.clone(),
+        summary.uptime_seconds.map(format_secs),
+        summary.load.filter(|load| (0.0..1e6).contains(load)).map(|load| format!("{load:.2}")),
+        summary.memory.and_then(usage),
+        summary.disk.and_then(usage),
+        summary.kubernetes.map(|state| state.word().to_owned()),
+    ]
+    .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+fn usage(Usage { used_bytes, total_bytes }: Usage) -> Option<String> {
+    let percent = (u128::from(used_bytes.min(total_bytes)) * 100).checked_div(total_bytes.into())?;
+    Some(format!("{percent}% of {}", size::format(total_bytes)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Row, Usage, text};
+    use cluster::summary::{Kubernetes, Summary};
+
+    fn row(name: &str, answered: bool, summary: Summary) -> Row {
+        Row { name: name.to_owned(), address: None, is_own: false, answered, summary }
+    }
+
+    #[test]
+    fn problems_and_silent_nodes_are_named() {
+        let healthy = Summary {
+            healthy: Some(true),
+            problem: None,
+            version: Some("0.1.0".to_owned()),
+            uptime_seconds: Some(7200),
+            load: Some(0.5),
+            cpus: Some(2),
+            memory: Some(Usage { used_bytes: 1 << 30, total_bytes: 4 << 30 }),
+            disk: Some(Usage { used_bytes: 27 << 30, total_bytes: 30 << 30 }),
+            kubernetes: Some(Kubernetes::Ready),
+        };
+        let problem = |text: &str| Summary { problem: Some(text.to_owned()), ..Summary::default() };
+        let nodes = [
+            row("one", true, healthy),
+            row("two", true, Summary { healthy: Some(false), ..problem("a full disk") }),
+            row("three", false, problem("gossip shows it as failed")),
+        ];
+        assert_eq!(
+            text(&nodes, 80),
+            "NAME   HEALTH     VERSION  UPTIME  LOAD  MEMORY     DISK        KUBERNETES\n\
+             one    healthy    0.1.0    2h      0.50  25% of 4G  90% of 30G  Ready\n\
+             two    UNHEALTHY  -        -       -     -          -           -\n\
+             three  no answer  -        -       -     -          -           -\n\
+             \n\
+             two: a full disk\n\
+             three did not answer: gossip shows it as failed\n"
+        );
+    }
+
+    #[test]
+    fn absurd_numbers_of_another_node_do_no_harm() {
+        let summary = Summary {
+            uptime_seconds: Some(u64::MAX),
+            load: Some(f64::MAX),
+            memory: Some(Usage { used_bytes: u64::MAX, total_bytes: 1 }),
+            disk: Some(Usage { used_bytes: 1, total_bytes: 0 }),
+            ..Summary::default()
+        };
+        assert!(text(&[row("one", true, summary)], usize::MAX).len() < 200);
+    }
+}

@@ -1,0 +1,280 @@
+//! `node-agent mesh`: the cluster as this node sees it, as a picture and as JSON. Tunnels between other nodes are
+//! missing, since this node does not know them, except those by which a relay forwards this node's packets.
+
+use std::f64::consts::{FRAC_PI_2, TAU};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use serde::Serialize;
+
+use base::render::columns::{truncated, width};
+use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
+use node::report::tunnel_state::{State, format_secs};
+use node::report::{Document, Peer};
+
+/// In pixels: the margin of the picture, the height of a node's box, its padding, the space between boxes, and the
+/// height of the legend.
+const MARGIN: f64 = 24.0;
+const BOX_HEIGHT: f64 = 62.0;
+const PADDING: f64 = 12.0;
+const BOX_GAP: f64 = 36.0;
+const LEGEND_HEIGHT: f64 = 44.0;
+/// The smallest radius of the circle of nodes.
+const MIN_RADIUS: f64 = 170.0;
+/// The number of columns after which a name is cut. The title has the whole name.
+const MAX_NAME_COLUMNS: usize = 28;
+
+/// The box of a node: three lines of text.
+struct NodeBox {
+    lines: [String; 3],
+    title: String,
+    state: Option<State>,
+    /// The number of the node at which its line begins: its relay, or 0 for this node.
+    from: usize,
+}
+
+/// The picture as SVG. `now` is in seconds since 1970.
+pub fn svg(document: &Document, now: u64) -> String {
+    let own = &document.own;
+    let mut nodes = vec![NodeBox {
+        lines: [truncated(&own.name, MAX_NAME_COLUMNS), own.address.to_string(), "this node".to_owned()],
+        title: format!("{}, this node: node id {}, WireGuard {}", own.name, own.node_id, own.mode),
+        state: None,
+        from: 0,
+    }];
+    nodes.extend(document.peers.iter().map(|peer| peer_box(document, peer, now)));
+    let title = format!("The mesh as {} sees it", own.name);
+    let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
+    let wide = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
+    let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (wide.max(BOX_HEIGHT) + BOX_GAP) / TAU);
+    let (across, down) = (2.0 * (radius + MARGIN) + wide, 2.0 * (radius + MARGIN) + BOX_HEIGHT);
+    let legend = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
+    let legend_width = legend.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
+    let across = across.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
+
+    let mut svg = Svg::new(across, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
+    svg.describe(&description(document, now));
+    svg.text("head", MARGIN, MARGIN + 2.0, "font-weight=\"bold\"", &title);
+    let (x, y) = (across / 2.0, 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius);
+    // This node is at the top; the others follow clockwise.
+    let position = |number: usize| {
+        let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
+        (x + radius * angle.cos(), y + radius * angle.sin())
+    };
+    for (number, node) in nodes.iter().enumerate() {
+        if let Some(state) = node.state {
+            let ((from_x, from_y), (to_x, to_y)) = (position(node.from), position(number));
+            let (class, dashes) = line(state);
+            svg.path(class, &format!("M{from_x:.1} {from_y:.1}L{to_x:.1} {to_y:.1}"), dashes);
+        }
+    }
+    for (number, node) in nodes.iter().enumerate() {
+        let (x, y) = position(number);
+        let (class, more) =
+            node.state.map_or(("plain", "rx=\"8\" stroke-width=\"3\""), |state| (line(state).0, "rx=\"8\""));
+        svg.rect(
+            class,
+            Rect { x: x - wide / 2.0, y: y - BOX_HEIGHT / 2.0, width: wide, height: BOX_HEIGHT },
+            more,
+            &node.title,
+        );
+        for (line, (text, class)) in node.lines.iter().zip(["head", "small", "small"]).enumerate() {
+            let weight = if line == 0 { " font-weight=\"bold\"" } else { "" };
+            svg.text(class, x, y - 14.0 + 18.0 * to_f64(line), &format!("text-anchor=\"middle\"{weight}"), text);
+        }
+    }
+    let (mut x, y) = (MARGIN, down + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT / 2.0);
+    for (state, text) in State::ALL.into_iter().zip(&legend) {
+        let (class, dashes) = line(state);
+        svg.path(class, &format!("M{x:.1} {:.1}L{:.1} {:.1}", y - 4.0, x + BOX_GAP, y - 4.0), dashes);
+        svg.text("small", x + BOX_GAP + 8.0, y, "", text);
+        x += BOX_GAP + 2.0 * MARGIN + text_width(text, FONT_SIZE_PX);
+    }
+    svg.finish()
+}
+
+/// The box of a peer: its name, its address, and its state.
+fn peer_box(document: &Document, peer: &Peer, now: u64) -> NodeBox {
+    let state = State::of(peer);
+    let age = peer.handshake.map(|at| format_secs(now.saturating_sub(at)));
+    let via = peer.via.as_ref().map(|via| format!("through {}", truncated(via, MAX_NAME_COLUMNS)));
+    let last = match (state, age) {
+        (State::Connected, _) if let Some(via) = &via => via.clone(),
+        (_, _) if let Some(via) = &via => format!("{}, {via}", state.word()),
+        (State::Connected, Some(age)) => format!("handshake {age} ago"),
+        (State::Silent | State::Failed, Some(age)) => format!("{}, last {age} ago", state.word()),
+        (State::Waiting, _) => "no handshake yet".to_owned(),
+        _ => state.word().to_owned(),
+    };
+    let address = peer.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+    let why = peer.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    let id = peer.node_id.as_ref().map(|id| format!(", node id {id}")).unwrap_or_default();
+    let endpoint = peer.endpoint.map(|endpoint| format!(", endpoint {endpoint}")).unwrap_or_default();
+    let title = format!("{}, {}{why}{id}{endpoint}, gossip: {}", peer.name, state.word(), peer.status);
+    let from = document.peers.iter().position(|relay| peer.via.as_ref() == Some(&relay.name)).map_or(0, |at| at + 1);
+    NodeBox { lines: [truncated(&peer.name, MAX_NAME_COLUMNS), address, last], title, state: Some(state), from }
+}
+
+/// The description of the picture as text, for people who cannot see it.
+fn description(document: &Document, now: u64) -> String {
+    if document.peers.is_empty() {
+        return "No other node is known.".to_owned();
+    }
+    let one = |peer: &Peer| {
+        let node = peer_box(document, peer, now);
+        format!("{}: {}", peer.name, node.lines.last().map(String::as_str).unwrap_or_default())
+    };
+    let all: Vec<String> = document.peers.iter().map(one).collect();
+    format!("Tunnels from {} to {}.", document.own.name, all.join("; "))
+}
+
+fn count(document: &Document, state: State) -> usize {
+    document.peers.iter().filter(|peer| State::of(peer) == state).count()
+}
+
+/// The name of a state in the legend.
+const fn legend(state: State) -> &'static str {
+    match state {
+        State::Waiting => "no handshake yet",
+        state => state.word(),
+    }
+}
+
+/// The class of the line for a state, and its dashes, which show the state without colours.
+const fn line(state: State) -> (&'static str, &'static str) {
+    match state {
+        State::Connected => ("good", "stroke-width=\"2\""),
+        State::Waiting => ("plain", "stroke-width=\"2\" stroke-dasharray=\"10 5\""),
+        State::Silent => ("going", "stroke-width=\"2\" stroke-dasharray=\"6 4\""),
+        State::Failed => ("bad", "stroke-width=\"2\" stroke-dasharray=\"3 4\""),
+        State::Refused => ("none", "stroke-width=\"2\" stroke-dasharray=\"1 6\""),
+    }
+}
+
+/// The content of the picture as JSON.
+#[derive(Debug, Serialize)]
+pub struct Mesh<'a> {
+    nodes: Vec<Node<'a>>,
+    edges: Vec<Edge<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Node<'a> {
+    name: &'a str,
+    /// Whether it is this node.
+    own: bool,
+    node_id: Option<&'a str>,
+    address: Option<Ipv4Addr>,
+    ula: Option<Ipv6Addr>,
+    gossip: &'a str,
+}
+
+#[derive(Debug, Serialize)]
+struct Edge<'a> {
+    from: &'a str,
+    to: &'a str,
+    state: &'static str,
+    why: Option<&'a str>,
+    /// The node that forwards; absent if the path is direct.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    via: Option<&'a str>,
+    /// Seconds since the last handshake.
+    handshake_age: Option<u64>,
+}
+
+impl<'a> Mesh<'a> {
+    /// The nodes of `document`, and the tunnels of the node that wrote it. `now` is in seconds since 1970.
+    pub fn new(document: &'a Document, now: u64) -> Mesh<'a> {
+        let own = &document.own;
+        let this = Node {
+            name: &own.name,
+            own: true,
+            node_id: Some(&own.node_id),
+            address: Some(own.address),
+            ula: own.ula,
+            gossip: "alive",
+        };
+        let others = document.peers.iter().map(|peer| Node {
+            name: &peer.name,
+            own: false,
+            node_id: peer.node_id.as_deref(),
+            address: peer.address,
+            ula: peer.ula,
+            gossip: &peer.status,
+        });
+        let edges = document.peers.iter().map(|peer| Edge {
+            from: &own.name,
+            to: &peer.name,
+            state: State::of(peer).word(),
+            why: peer.why.as_deref(),
+            via: peer.via.as_deref(),
+            handshake_age: peer.handshake.map(|at| now.saturating_sub(at)),
+        });
+        Mesh { nodes: std::iter::once(this).chain(others).collect(), edges: edges.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Mesh, svg};
+    use crate::golden::assert_golden;
+    use crate::sample_report::document;
+    use node::report::Peer;
+
+    /// A document with a peer in every state, and a name that must be escaped in SVG.
+    fn every() -> node::report::Document {
+        let mut all = document();
+        let peer = all.peers[0].clone();
+        let more = [
+            Peer { name: "node4".to_owned(), handshake: None, connected: false, ..peer.clone() },
+            Peer { name: "node5".to_owned(), handshake: Some(100), connected: false, ..peer.clone() },
+            Peer { name: "</title><script>alert('&')</script>".to_owned(), ..peer },
+        ];
+        all.peers.extend(more);
+        for peer in &mut all.peers {
+            peer.why = node::report::tunnel_state::why(peer, &all.own, 1012);
+        }
+        all
+    }
+
+    #[test]
+    fn the_picture_is_as_it_was() {
+        let text = svg(&every(), 1012);
+        assert_golden("mesh.svg", &text);
+    }
+
+    #[test]
+    fn no_name_is_markup() {
+        let text = svg(&every(), 1012);
+        assert!(
+            !text.contains("<script")
+                && text.contains("&lt;/title&gt;&lt;script&gt;alert(&#39;&amp;&#39;)&lt;/script&gt;")
+        );
+        assert!(!text.contains('\u{1b}'));
+    }
+
+    #[test]
+    fn a_node_that_is_alone_and_one_of_thousands_have_a_picture() {
+        let mut one = document();
+        one.peers.truncate(1);
+        let peer = one.peers.remove(0);
+        let alone = svg(&one, 1012);
+        assert!(alone.contains("<desc>No other node is known.</desc>") && alone.ends_with("</svg>\n"));
+        one.peers = vec![peer; 3000];
+        assert_eq!(svg(&one, 1012).matches("<rect class=\"good\"").count(), 3000);
+    }
+
+    #[test]
+    fn the_same_is_reported_as_json() {
+        let all = every();
+        let json = serde_json::to_value(Mesh::new(&all, 1012)).unwrap();
+        assert_eq!(json["nodes"][0]["own"], true);
+        assert_eq!(json["nodes"].as_array().unwrap().len(), 7);
+        assert_eq!(
+            json["edges"][0],
+            serde_json::json!({"from": "node1", "to": "node2", "state": "connected", "why": null, "handshake_age": 12})
+        );
+        let states: Vec<_> =
+            json["edges"].as_array().unwrap().iter().map(|edge| edge["state"].as_str().unwrap()).collect();
+        assert_eq!(states, ["connected", "failed", "refused", "waiting", "silent", "connected"]);
+    }
+}

@@ -1,0 +1,219 @@
+//! `node-agent support`: writes an archive for a bug report. Only listed files and commands go into it, never a file of
+//! keys, and all of it passes the [`Redactor`].
+
+mod redactor;
+mod secrets;
+mod tar;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use log::info;
+use serde_json::Value;
+
+use base::logging::reason;
+use base::render::size;
+use base::text;
+use config::{Config, NodeYaml};
+use k3s::subprocess;
+use node::state::config_file;
+use node::{Failure, Paths, clock, files, print_text, underlay};
+use redactor::Redactor;
+
+/// The directory that the archive unpacks into.
+const DIRECTORY: &str = "clusteros-support";
+/// Timeout for each command. `node-agent status` waits 10 s each for a gossip and a device that hang.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// How much of the end of each file is taken, and of how many logs, the most recent first.
+const MAX_FILE_BYTES: u64 = 256 << 10;
+const MAX_LOGS: usize = 64;
+
+/// The commands of this program whose output is taken.
+const OWN_COMMANDS: &[&[&str]] =
+    &[&["version"], &["info"], &["status"], &["status", "--check"], &["status", "--json"], &["nodes"], &["config"]];
+/// The files that are taken from below the root.
+const FILES: &[&str] = &[
+    "/etc/os-release",
+    "/etc/resolv.conf",
+    "/proc/version",
+    "/proc/uptime",
+    "/proc/loadavg",
+    "/proc/meminfo",
+    "/proc/self/mounts",
+    "/proc/net/dev",
+    "/run/appliance/status.json",
+    "/run/cluster-os/status.json",
+    "/run/cluster-os/network.json",
+    "/run/cluster-os/clock.json",
+    "/var/lib/cluster-os/address.json",
+    "/var/lib/cluster-os/seeds",
+    "/var/lib/cluster-os/trial.json",
+];
+
+/// A path in the archive, and the content.
+type Entry = (String, String);
+
+/// Writes the archive to `file`, to stdout if that is `-`, or else to a new file in the working directory.
+pub(super) fn write(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
+    let now = clock::now();
+    let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
+    let failed = |cause: &str, next: &str| Failure {
+        code: 1,
+        text: format!("unable to write {}: {cause}; {next}", path.display()),
+    };
+    // A user who cannot read the secrets could not have them removed from the logs.
+    let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if [paths.node_yaml(), paths.keyring()].into_iter().any(is_denied) {
+        return Err(failed("only root can read this node's files", "run as root"));
+    }
+    let is_stdout = path == Path::new("-");
+    if is_stdout && io::stdout().is_terminal() {
+        return Err(failed("stdout is a terminal", "redirect it, or name a file"));
+    }
+    let archive = tar::archive(&entries(paths), now);
+    if is_stdout {
+        let written = io::stdout().write_all(&archive).and_then(|()| io::stdout().flush());
+        written.map_err(|error| failed(&reason(&error), "name a file instead"))?;
+    } else {
+        create(&path, &archive).map_err(|error| failed(&reason(&error), "name another file, or '-' for stdout"))?;
+        print_text(&format!("{}\n", path.display()))?;
+    }
+    let size = size::format(archive.len() as u64);
+    info!("the archive has {size}; secrets are removed, but names, addresses and what your services log are not");
+    Ok(())
+}
+
+/// Creates a file that only its owner can read. An existing file stays, and an incomplete one is removed.
+fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(bytes).inspect_err(|_| drop(fs::remove_file(path)))
+}
+
+/// All files of the archive, without secrets.
+fn entries(paths: &Paths) -> Vec<Entry> {
+    let mut redactor = Redactor::default();
+    secrets::of_state(paths, &mut redactor);
+    let mut entries = configuration(paths, &mut redactor);
+    entries.extend(commands(paths));
+    let addresses = underlay::addresses().into_iter().map(|(interface, address)| format!("{interface} {address}\n"));
+    entries.push(("addresses.txt".to_owned(), addresses.collect()));
+    for path in FILES.iter().map(PathBuf::from).chain(logs(paths)) {
+        match tail(&paths.resolve(&path)) {
+            Ok(content) => entries.push((path.to_string_lossy().into_owned(), content)),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => entries.push((path.to_string_lossy().into_owned(), format!("unable to read it: {error}\n"))),
+        }
+    }
+    // The key may have changed meanwhile.
+    secrets::of_state(paths, &mut redactor);
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-@".contains(letter);
+    let clean = |(path, content): Entry| {
+        let path = format!("{DIRECTORY}/{}", redactor.redact(path.trim_start_matches('/')));
+        let path = path.chars().map(|letter| if is_plain(letter) { letter } else { '_' }).take(tar::MAX_PATH_BYTES);
+        (path.collect(), text::lines(&redactor.redact(&content)))
+    };
+    entries.into_iter().map(clean).collect()
+}
+
+/// node.yaml and the unit tables, as JSON. They are parsed, because comments and broken lines may hide secrets.
+fn configuration(paths: &Paths, redactor: &mut Redactor) -> Vec<Entry> {
+    let mut parse = |path: PathBuf| {
+        let bytes = files::read_bytes(&path).ok().flatten().unwrap_or_default();
+        redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
+        NodeYaml::parse(&bytes).config
+    };
+    let (written, last_good) = (parse(paths.node_yaml()), parse(paths.last_good_node_yaml()));
+    let effective: Config = config_file::configuration(paths).map_or_else(|_| written.clone(), |(config, _)| config);
+    let mut values = Vec::new();
+    for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), &effective)] {
+        secrets::of_config(paths, config, redactor);
+        values.push((name, serde_json::to_value(config).unwrap_or_default()));
+    }
+    let directory = paths.resolve(Path::new("/etc/cluster-os"));
+    let drop_ins = names(&directory.join("units.d")).into_iter().filter(|name| name.ends_with(".toml"));
+    for name in ["units.toml".to_owned()].into_iter().chain(drop_ins.map(|name| format!("units.d/{name}"))) {
+        let Some(text) = secrets::read(&directory.join(&name)) else { continue };
+        let table = toml::from_str::<Value>(&text).unwrap_or_else(|_| {
+            redactor.add_assignments(&text);
+            "not valid TOML: 'initctl check' shows the line".into()
+        });
+        secrets::of_units(paths, &table, redactor);
+        values.push((Some(name), table));
+    }
+    let entry = |(name, mut value): (Option<String>, Value)| {
+        redactor.strip(&mut value);
+        Some((format!("configuration/{}.json", name?), format!("{value:#}\n")))
+    };
+    values.into_iter().filter_map(entry).collect()
+}
+
+/// The outputs of the commands, which run at the same time.
+fn commands(paths: &Paths) -> Vec<Entry> {
+    let root = paths.resolve(Path::new("/"));
+    let runs_k3s = config_file::configuration(paths).is_ok_and(|(config, _)| config.roles.k3s == Some(true));
+    let own = OWN_COMMANDS.iter().copied().chain(runs_k3s.then_some(&["k3s", "--check"][..]));
+    let mut all: Vec<(&str, &[&str])> = own.map(|arguments| ("node-agent", arguments)).collect();
+    all.extend([("ip", &["-4", "route"][..]), ("ip", &["-6", "route"])]);
+    if root == Path::new("/") {
+        all.push(("initctl", &["status"]));
+        // The kernel's log is this node's own only on a machine.
+        all.extend(paths.appliance_json().exists().then_some(("dmesg", &[][..])));
+    }
+    let run = |program: &str, arguments: &[&str]| {
+        let is_own = program == "node-agent";
+        let mut command = Command::new(std::env::current_exe().ok().filter(|_| is_own).unwrap_or(program.into()));
+        if is_own && root != Path::new("/") {
+            command.arg("--root").arg(&root);
+        }
+        let content = match subprocess::output(command.args(arguments), "", Instant::now() + COMMAND_TIMEOUT) {
+            Ok(Some(output)) if output.status.success() => output.out + &output.err,
+            Ok(Some(output)) => format!("{}{}{}\n", output.out, output.err, output.status),
+            Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),
+            Err(error) => format!("unable to run it: {}\n", reason(&error)),
+        };
+        let words: Vec<&str> =
+            [program].into_iter().chain(arguments.iter().map(|word| word.trim_matches('-'))).collect();
+        (format!("commands/{}.txt", words.join("-")), content)
+    };
+    thread::scope(|scope| {
+        let running: Vec<_> = all.iter().map(|(program, arguments)| scope.spawn(|| run(program, arguments))).collect();
+        running.into_iter().filter_map(|thread| thread.join().ok()).collect()
+    })
+}
+
+/// The paths of the most recent logs.
+fn logs(paths: &Paths) -> Vec<PathBuf> {
+    let directory = Path::new("/var/log/cluster-os");
+    let logs = names(&paths.resolve(directory)).into_iter().filter(|name| name.contains(".log"));
+    let mut logs: Vec<PathBuf> = logs.map(|name| directory.join(name)).collect();
+    logs.sort_by_cached_key(|path| fs::symlink_metadata(paths.resolve(path)).and_then(|file| file.modified()).ok());
+    logs.into_iter().rev().take(MAX_LOGS).collect()
+}
+
+/// The names in a directory, sorted.
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    names.sort();
+    names
+}
+
+/// The last whole lines of a regular file. A symbolic link among the logs is not followed: it may lead to any file.
+fn tail(path: &Path) -> io::Result<String> {
+    let no_follow = if path.to_string_lossy().contains(".log") { libc::O_NOFOLLOW } else { 0 };
+    let mut file = OpenOptions::new().read(true).custom_flags(no_follow | libc::O_NONBLOCK).open(path)?;
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let (start, mut bytes) = (metadata.len().saturating_sub(MAX_FILE_BYTES), Vec::new());
+    file.seek(SeekFrom::Start(start))?;
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(if start == 0 { &text } else { text.split_once('\n').unwrap_or_default().1 }.to_owned())
+}

@@ -1,0 +1,345 @@
+//! Removes secrets from text. Three rules apply, because each misses some:
+//!
+//! - a part of a known secret, in any usual encoding;
+//! - a word that looks like a key, such as a former one, unless it is known to be public;
+//! - a value whose name marks it as secret, the credentials of a URL, and a PEM block of a private key.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use serde_json::Value;
+
+use config::value;
+
+/// What stands in place of a secret.
+const REDACTED: &str = "[redacted]";
+/// This many consecutive characters of a known secret are recognised, so a wrapped or truncated one is, too.
+const WINDOW_BYTES: usize = 12;
+/// A shorter secret is not searched for: it would match ordinary words.
+const MIN_SECRET_BYTES: usize = 6;
+/// The length of 16 bytes in base64, and in hexadecimal.
+const MIN_BASE64_CHARS: usize = 22;
+const MIN_HEX_CHARS: usize = 32;
+
+/// A name that contains one of these, without case and punctuation, is that of a secret.
+const SECRET_NAMES: &[&str] = &[
+    "password",
+    "passwd",
+    "passphrase",
+    "secret",
+    "token",
+    "credential",
+    "authorization",
+    "authkey",
+    "apikey",
+    "accesskey",
+    "privatekey",
+    "presharedkey",
+    "encryptkey",
+    "joinkey",
+    "rpcauth",
+    "vpnauth",
+    "psk",
+];
+/// A name that ends with one of these is that of a path.
+const PATH_NAMES: &[&str] = &["file", "path", "dir"];
+
+/// The keys of a unit that have a command.
+const COMMAND_KEYS: &[&str] = &["exec", "stop", "finish", "probe"];
+/// The programs that take no secret as an argument.
+const OWN_PROGRAMS: &[&str] = &["node-agent", "applianced", "initctl"];
+
+/// The known secrets, and the known public keys.
+#[derive(Default)]
+pub(super) struct Redactor {
+    windows: HashSet<Vec<u8>>,
+    /// The secrets that are shorter than a window.
+    short: HashSet<String>,
+    public: HashSet<String>,
+}
+
+impl Redactor {
+    /// Learns a key, in each encoding.
+    pub(super) fn add_bytes(&mut self, secret: &[u8]) {
+        if secret.len() < MIN_SECRET_BYTES {
+            return;
+        }
+        let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let list = format!("{secret:?}");
+        let mut forms = vec![hex.to_uppercase(), hex, list.replace(' ', ""), list, bs58::encode(secret).into_string()];
+        forms.push(String::from_utf8_lossy(secret).into_owned());
+        // Inside a longer value a secret may begin at each of the three bytes of a group.
+        for rest in (0..3).filter_map(|start| secret.get(start..)) {
+            let base64 = STANDARD_NO_PAD.encode(rest);
+            forms.extend([base64.replace('+', "%2B").replace('/', "%2F"), base64, URL_SAFE_NO_PAD.encode(rest)]);
+        }
+        for form in forms {
+            self.windows.extend(form.as_bytes().windows(WINDOW_BYTES).map(<[u8]>::to_vec));
+            self.short.extend((MIN_SECRET_BYTES..WINDOW_BYTES).contains(&form.len()).then_some(form));
+        }
+    }
+
+    /// Learns a password or a token, and the key that it stands for if it is in base64 or hexadecimal.
+    pub(super) fn add_text(&mut self, secret: &str) {
+        let secret = secret.trim();
+        self.add_bytes(secret.as_bytes());
+        let byte = |at| u8::from_str_radix(secret.get(at..at + 2)?, 16).ok();
+        let hex: Option<Vec<u8>> = (0..secret.len()).step_by(2).map(byte).collect();
+        let decoded = hex.or_else(|| Some(value::bytes(secret).ok()?.to_vec()));
+        self.add_bytes(&decoded.filter(|_| secret.len() >= MIN_BASE64_CHARS).unwrap_or_default());
+    }
+
+    /// Learns the values of the secret names in lines of `NAME=VALUE` or `NAME: VALUE`.
+    pub(super) fn add_assignments(&mut self, text: &str) {
+        for (name, value) in text.split(['\n', '\0']).filter_map(|line| line.split_once(['=', ':'])) {
+            if is_secret_name(name.trim().rsplit(' ').next().unwrap_or_default()) {
+                self.add_text(value.trim().trim_matches(['"', '\'', ',']));
+            }
+        }
+    }
+
+    /// Learns a node id or a public key, which is then kept.
+    pub(super) fn add_public(&mut self, word: &str) {
+        self.public.insert(word.trim_end_matches('=').to_owned());
+    }
+
+    /// Replaces the secrets of a configuration, and learns them. Every value of an `env` is replaced, and every argument
+    /// of another program, since nothing may show that it is secret.
+    pub(super) fn strip(&mut self, value: &mut Value) {
+        match value {
+            Value::Object(entries) => {
+                for (name, value) in entries {
+                    // The values of a unit's `secrets` are paths.
+                    if !is_secret_name(name) || has_unit_keys(value) {
+                        self.strip(value);
+                    } else if name != "secrets" {
+                        self.take(value);
+                    }
+                    if ["env", "wifi"].contains(&name.as_str()) && !value.is_string() && !has_unit_keys(value) {
+                        for_each_scalar(value, &mut |scalar| {
+                            let text = std::mem::replace(scalar, REDACTED.into());
+                            let is_secret = |text: &&str| text.len() >= WINDOW_BYTES && !text.starts_with('/');
+                            self.add_text(
+                                text.as_str().filter(is_secret).filter(|text| *text != REDACTED).unwrap_or_default(),
+                            );
+                        });
+                    }
+                    if let Some([program, arguments @ ..]) = value.as_array_mut().map(Vec::as_mut_slice)
+                        && COMMAND_KEYS.contains(&name.as_str())
+                    {
+                        let words = program.as_str().unwrap_or_default();
+                        if !words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name)) {
+                            arguments.fill(REDACTED.into());
+                        }
+                        // A whole command line in one word is a mistake that a bug report may well be about.
+                        if let Some((first, _)) = words.split_once(char::is_whitespace) {
+                            *program = format!("{first} {REDACTED}").into();
+                        }
+                    } else if value.is_string() && COMMAND_KEYS.contains(&name.as_str()) {
+                        *value = REDACTED.into();
+                    }
+                }
+            }
+            Value::Array(items) => {
+                let mut follows_flag = false;
+                for item in items {
+                    let is_flag = |word: &str| word.starts_with('-') && !word.contains('=') && is_secret_name(word);
+                    if std::mem::replace(&mut follows_flag, item.as_str().is_some_and(is_flag)) {
+                        self.take(item);
+                    }
+                    self.strip(item);
+                }
+            }
+            Value::String(text) => {
+                for range in named_values(text).into_iter().chain(credentials(text)) {
+                    self.add_text(text.get(range).filter(|value| !value.starts_with('$')).unwrap_or_default());
+                }
+                *text = self.redact(text);
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
+    /// Learns and replaces every string and number in `value`.
+    fn take(&mut self, value: &mut Value) {
+        for_each_scalar(value, &mut |scalar| {
+            let secret = std::mem::replace(scalar, REDACTED.into());
+            self.add_text(&secret.as_str().map_or_else(|| secret.to_string(), str::to_owned));
+        });
+    }
+
+    /// The text without its secrets.
+    pub(super) fn redact(&self, text: &str) -> String {
+        let bytes = text.as_bytes();
+        let mut hidden = vec![false; bytes.len()];
+        let windows = bytes.windows(WINDOW_BYTES).enumerate().filter(|(_, window)| self.windows.contains(*window));
+        let short = self.short.iter().flat_map(|secret| text.match_indices(secret.as_str()));
+        let known = windows.map(|(at, _)| at..at + WINDOW_BYTES).chain(short.map(|(at, found)| at..at + found.len()));
+        for range in known.chain(named_values(text)).chain(credentials(text)).chain(private_key_blocks(text)) {
+            hidden[range].fill(true);
+        }
+        for word in words(text, |byte| byte.is_ascii_alphanumeric() || b"+/_-%".contains(&byte)) {
+            let letters = &text[word.clone()];
+            if self.public.contains(letters) {
+                hidden[word].fill(false);
+            } else if hidden[word.clone()].contains(&true) || looks_like_key(letters) {
+                hidden[word].fill(true);
+            }
+        }
+        let (mut clean, mut was_hidden) = (String::with_capacity(text.len()), false);
+        for (at, letter) in text.char_indices() {
+            let is_hidden = hidden[at] && letter != '\n' || was_hidden && letter == '=';
+            if !is_hidden {
+                clean.push(letter);
+            } else if !was_hidden {
+                clean.push_str(REDACTED);
+            }
+            was_hidden = is_hidden;
+        }
+        clean
+    }
+}
+
+/// Whether this is the table of a unit, whose name may be anything.
+fn has_unit_keys(value: &Value) -> bool {
+    value.get("exec").is_some()
+}
+
+fn for_each_scalar(value: &mut Value, action: &mut impl FnMut(&mut Value)) {
+    match value {
+        Value::Object(entries) => entries.values_mut().for_each(|value| for_each_scalar(value, action)),
+        Value::Array(items) => items.iter_mut().for_each(|value| for_each_scalar(value, action)),
+        Value::String(_) | Value::Number(_) => action(value),
+        Value::Null | Value::Bool(_) => {}
+    }
+}
+
+fn is_secret_name(name: &str) -> bool {
+    let plain: String = name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+    let is_variable = ["_KEY", "_PASS", "_PWD"].iter().any(|end| name.ends_with(end));
+    (is_variable || SECRET_NAMES.iter().any(|part| plain.contains(part)))
+        && !PATH_NAMES.iter().any(|end| plain.ends_with(end))
+}
+
+/// The ranges of the longest runs of bytes that `belong`, which must be ASCII.
+fn words(text: &str, belong: fn(u8) -> bool) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
+    text.as_bytes().chunk_by(move |one, next| belong(*one) == belong(*next)).filter_map(move |run| {
+        end += run.len();
+        belong(run[0]).then(|| end - run.len()..end)
+    })
+}
+
+/// Whether a word contains as many random digits as a key has. Paths and identifiers have few capitals.
+fn looks_like_key(word: &str) -> bool {
+    let share = |class: fn(&u8) -> bool| word.bytes().filter(class).count() * 6 >= word.len();
+    word.len() >= MIN_BASE64_CHARS && share(u8::is_ascii_uppercase) && share(u8::is_ascii_lowercase)
+        || words(word, |byte| byte.is_ascii_hexdigit()).any(|run| run.len() >= MIN_HEX_CHARS)
+}
+
+/// The values in `NAME=VALUE`, `NAME: VALUE`, `"NAME": "VALUE"`, `--NAME VALUE` and `Bearer VALUE`, for secret names.
+fn named_values(text: &str) -> Vec<Range<usize>> {
+    let value = |name: Range<usize>| {
+        let (word, after) = (&text[name.clone()], &text[name.end..]);
+        let is_scheme = ["Bearer", "Basic"].contains(&word);
+        if !after.starts_with(['=', ':', '"', ' ']) || !is_scheme && !is_secret_name(word) {
+            return None;
+        }
+        let assigned = after.trim_start_matches(['"', ' ']).strip_prefix(['=', ':']);
+        let rest = assigned.or(after.strip_prefix(' ').filter(|_| is_scheme || word.starts_with("--")))?;
+        let rest = rest.trim_start_matches(' ');
+        let (rest, length) = match rest.strip_prefix(['"', '\'']) {
+            Some(quoted) => (quoted, closing_quote(quoted, rest.as_bytes()[0])),
+            // After a quoted name only a quoted value is text, and the JSON has to stay valid.
+            None if after.starts_with('"') => return None,
+            None => (rest, rest.find([' ', '\t', '\n', '"', '\\']).unwrap_or(rest.len())),
+        };
+        Some(text.len() - rest.len()..text.len() - rest.len() + length)
+    };
+    words(text, |byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte)).filter_map(value).collect()
+}
+
+/// The position of the first `quote` that is not escaped, or else of the end of the line.
+fn closing_quote(text: &str, quote: u8) -> usize {
+    let mut is_escaped = false;
+    let is_end = |byte| {
+        let was_escaped = std::mem::replace(&mut is_escaped, false);
+        is_escaped = byte == b'\\' && !was_escaped;
+        byte == b'\n' || byte == quote && !was_escaped
+    };
+    text.bytes().position(is_end).unwrap_or(text.len())
+}
+
+/// The passwords in URLs, or the user if there is no password: it may be a token.
+fn credentials(text: &str) -> impl Iterator<Item = Range<usize>> {
+    text.match_indices("://").filter_map(|(at, scheme)| {
+        let start = at + scheme.len();
+        let (user, _) = text[start..].split([' ', '\t', '\n', '"']).next()?.rsplit_once('@')?;
+        Some(start + user.find(':').map_or(0, |colon| colon + 1)..start + user.len())
+    })
+}
+
+/// The bodies of the PEM blocks of private keys.
+fn private_key_blocks(text: &str) -> impl Iterator<Item = Range<usize>> {
+    text.match_indices("PRIVATE KEY-----").filter_map(|(at, mark)| {
+        let start = at + mark.len();
+        text[..at].rsplit("-----").next()?.starts_with("BEGIN").then_some(())?;
+        Some(start..start + text[start..].find("-----END")?)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Redactor;
+
+    #[test]
+    fn secrets_that_the_node_does_not_know_are_recognised_by_their_form() {
+        let redact = |text| Redactor::default().redact(text);
+        for (text, clean) in [
+            ("was 3q2+7wQx0Zk9TbVn1LmA8sYd/hJc4RfGuE6iOpXw5Ks=.", "was [redacted]."),
+            ("K10b09b91d32f4e869919db0203d1ad12bc::server", "[redacted]::server"),
+            ("DB_PASS=ä1 user=me", "DB_PASS=[redacted] user=me"),
+            (r#"{"password": "a \" b", "token": null}"#, r#"{"password": "[redacted]", "token": null}"#),
+            ("run --token abc --token-file /run/t", "run --token [redacted] --token-file /run/t"),
+            ("postgres://me:p@ss@db/x", "postgres://me:[redacted]@db/x"),
+            ("Bearer abc", "Bearer [redacted]"),
+            (
+                "-----BEGIN EC PRIVATE KEY-----\nab\n-----END EC",
+                "-----BEGIN EC PRIVATE KEY-----\n[redacted]\n-----END EC",
+            ),
+        ] {
+            assert_eq!(redact(text), clean);
+        }
+        let plain = "/var/lib/rancher/k3s/server/db/etcd ValidatingAdmissionPolicyBinding: the cluster's key: 1a2b3c4d";
+        assert_eq!(redact(plain), plain);
+    }
+
+    #[test]
+    fn a_secret_without_a_telling_name_is_removed_from_a_unit() {
+        let mut redactor = Redactor::default();
+        let mut unit = json!({
+            "exec": ["sh", "-c", "mysql -pone"], "stop": ["curl -u bob:two"], "finish": ["node-agent", "leave"],
+            "health": {"probe": ["redis-cli", "-a", "three"]}, "env": {"WEBHOOK": "https://h.example/four"},
+        });
+        redactor.strip(&mut unit);
+        let text = format!("{unit} {}", redactor.redact("posting to https://h.example/four"));
+        assert!(["one", "two", "three", "four"].iter().all(|secret| !text.contains(secret)), "{text}");
+        assert!(text.contains("leave") && text.contains("redis-cli"), "{text}");
+    }
+
+    #[test]
+    fn a_secret_of_the_configuration_is_also_removed_from_logs() {
+        let (mut redactor, id) = (Redactor::default(), "FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF");
+        redactor.add_public(id);
+        let mut unit =
+            json!({"exec": ["db", "--password", "hunter2", "-v"], "env": {"A": "b", "API_KEY": "correct horse"}});
+        redactor.strip(&mut unit);
+        let env = json!({"A": "[redacted]", "API_KEY": "[redacted]"});
+        assert_eq!(unit, json!({"exec": ["db", "[redacted]", "[redacted]", "[redacted]"], "env": env}));
+        assert_eq!(redactor.redact(&format!("{id} hunter2, correct horse")), format!("{id} [redacted], [redacted]"));
+    }
+}

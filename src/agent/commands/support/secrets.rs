@@ -1,0 +1,86 @@
+//! Finds the secrets of this node, so that they can be removed wherever they appear. A file that is missing or damaged
+//! is skipped: the archive is needed most on a broken node.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::redactor::Redactor;
+use config::auth_key::AuthKey;
+use config::{Config, value};
+use node::report::Document;
+use node::state::{local_node, serf_config};
+use node::wg::Device;
+use node::{Paths, files, runtime};
+
+/// The password with which k3s registers this node's name.
+const NODE_PASSWORD_PATH: &str = "/etc/rancher/node/password";
+
+/// The content of a small file. Container engines mount secrets as symbolic links, so links are followed.
+pub(super) fn read(path: &Path) -> Option<String> {
+    Some(files::read(&fs::canonicalize(path).ok()?).ok()??.to_string())
+}
+
+/// Learns the keys and tokens of a configuration, and what is derived from them.
+pub(super) fn of_config(paths: &Paths, config: &Config, redactor: &mut Redactor) {
+    let (key, token) = (config.cluster.auth_key.as_ref(), k3s::token(paths, config).ok().flatten());
+    for token in [token, key.and_then(AuthKey::token), k3s::server_token(paths)].into_iter().flatten() {
+        redactor.add_text(token.as_str());
+    }
+    let texts = [key.map(AuthKey::text), serf_config::rpc_password(config).ok()];
+    texts.into_iter().flatten().for_each(|text| redactor.add_text(&text));
+    [config.gossip_key(), key.map(AuthKey::gossip_key)].into_iter().flatten().for_each(|key| redactor.add_bytes(&key));
+    let path = paths.resolve(&config.identity.path);
+    let text = read(&path).unwrap_or_default();
+    redactor.add_assignments(&text);
+    // The private key is the seed, followed by the public key.
+    let file: Value = serde_json::from_str(&text).unwrap_or_default();
+    let pair = value::bytes(file["private_key"].as_str().unwrap_or_default()).unwrap_or_default();
+    redactor.add_bytes(pair.get(..32).unwrap_or_default());
+    if let Ok(Some(identity)) = local_node::identity(&path) {
+        redactor.add_bytes(&*identity.wireguard_secret());
+        redactor.add_public(identity.node_id().as_str());
+        redactor.add_public(&identity.wireguard_key().to_string());
+    }
+}
+
+/// Learns the secrets of the node's state, of its tunnels, and of the environment.
+pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
+    let json = |path: PathBuf| {
+        let bytes = files::read_shared(&path).ok().flatten().unwrap_or_default();
+        serde_json::from_slice::<Value>(&bytes).unwrap_or_default()
+    };
+    for stored in [paths.membership(), paths.previous_membership()].map(json) {
+        ["key", "next"].iter().filter_map(|name| stored[name].as_str()).for_each(|key| redactor.add_text(key));
+    }
+    read(&paths.keyring()).unwrap_or_default().split('"').skip(1).step_by(2).for_each(|key| redactor.add_text(key));
+    redactor.add_text(json(paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
+    redactor.add_text(&read(&paths.resolve(Path::new(NODE_PASSWORD_PATH))).unwrap_or_default());
+    // A login shell may lack the variables with which the node was started.
+    for environment in [paths.resolve(Path::new("/proc/1/environ")), "/proc/self/environ".into()] {
+        redactor.add_assignments(&String::from_utf8_lossy(&fs::read(environment).unwrap_or_default()));
+    }
+    let Ok(Some(document)) = Document::read(paths) else { return };
+    for peer in document.peers.iter().filter(|peer| peer.verified) {
+        [&peer.node_id, &peer.key].into_iter().flatten().for_each(|word| redactor.add_public(word));
+    }
+    let dump = async {
+        let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
+        tokio::time::timeout(super::COMMAND_TIMEOUT, dump).await.ok()?
+    };
+    for peer in runtime().ok().and_then(|runtime| runtime.block_on(dump)).into_iter().flat_map(|device| device.peers) {
+        peer.psk.is_some().then(|| redactor.add_bytes(peer.psk.bytes()));
+    }
+}
+
+/// Learns the secrets in the files that the units of `table` name as `secrets` and `env-file`.
+pub(super) fn of_units(paths: &Paths, table: &Value, redactor: &mut Redactor) {
+    let content = |path: &Value| read(&paths.resolve(Path::new(path.as_str()?.trim_start_matches('-'))));
+    for unit in table["unit"].as_object().into_iter().flat_map(|units| units.values()) {
+        let secrets = unit["secrets"].as_object().into_iter().flat_map(|secrets| secrets.values());
+        secrets.filter_map(content).for_each(|secret| redactor.add_text(&secret));
+        let env_files = unit["env-file"].as_array().into_iter().flatten().chain([&unit["env-file"]]);
+        env_files.filter_map(content).for_each(|text| redactor.add_assignments(&text));
+    }
+}

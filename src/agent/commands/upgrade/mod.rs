@@ -1,0 +1,47 @@
+//! `node-agent upgrade`: upgrades this machine, or with `--all` every machine of the cluster.
+
+pub(crate) mod rollout;
+
+use std::ffi::OsStr;
+use std::os::unix::process::CommandExt;
+use std::time::Duration;
+
+use log::info;
+
+use crate::upgrade::progress::Meter;
+use crate::upgrade::source::Source;
+use crate::upgrade::{Step, applianced, call, fetch, program};
+use base::logging::reason;
+use node::http::Route;
+use node::machine::appliance_status;
+use node::machine::image::RunningImage;
+use node::{Failure, Paths, print_text};
+
+/// Installs the image in `operand`, a file or a URL. The next boot is its trial boot.
+pub fn upgrade(paths: &Paths, operand: &OsStr) -> Result<(), Failure> {
+    let source =
+        Source::from_command_line(&[operand.to_owned()]).pop().unwrap_or_else(|| Source::new(operand.to_owned()));
+    let mut meter = Meter::new();
+    let file = fetch(paths, source, Route::Environment, &mut |transfer| meter.show(transfer))?;
+    call(paths, Step::Install, &file, &mut |transfer| meter.show(transfer))?;
+    drop(meter);
+    let (new, old) = (file.claim()?.version, RunningImage::read(paths).map(|image| image.version.to_string()));
+    print_text(&format!(
+        "{new} is installed: 'initctl reboot' boots it. If its trial boot fails, the machine rolls back to {}.\n",
+        old.unwrap_or_default()
+    ))
+}
+
+/// `node-agent upgrade --confirm`: executes the program of the unit `upgrade`.
+pub fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
+    if appliance_status::read(paths).is_none() {
+        info!("this node is not a disk appliance: there is nothing to confirm");
+        return Ok(());
+    }
+    let error = applianced(paths, &["trial-boot", &timeout.as_secs().to_string()]).exec();
+    Err(Failure::internal(format!(
+        "unable to execute {}: {}; nothing was changed",
+        program(paths).display(),
+        reason(&error)
+    )))
+}

@@ -1,0 +1,300 @@
+//! `node-agent upgrade --all`: a rolling upgrade of all nodes, one at a time, which this node coordinates.
+//! [`upgrade::rollout`] decides the order, and what aborts the rollout.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{File, TryLockError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Runtime;
+
+use crate::upgrade::rollout_requests::report;
+use crate::upgrade::{Meter, Source, Step, UpgradeFile, call, fetch, not_rebooted};
+use base::logging::reason;
+use cluster::{Member, Status};
+use gossip::node::UPGRADE_QUERY;
+use k3s::drain::DRAIN_TIMEOUT;
+use mesh::Record;
+use node::files::{self, Location};
+use node::http::{Route, server};
+use node::machine::appliance_status;
+use node::rpc::Client;
+use node::state::serf_config::Gossip;
+use node::supervisor::reboot;
+use node::{Failure, Node, Paths, print_text, random, runtime};
+use upgrade::manifest::Claim;
+use upgrade::rollout::{MemberState, Phase, Plan, Progress, RemoteAction, Report, Request, Target};
+
+/// How long a transient obstacle may last before the rollout is refused.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a query to a node, which may have to ask k3s first.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a node to download, verify and install the image.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Timeout for a node to reboot and become healthy.
+const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Interval between polls of a node.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Upgrades all nodes except those in `without` to the images in `operands`: a file or a URL for each architecture. This
+/// node is the last one, because its reboot ends the command.
+pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(), Failure> {
+    let sources = Source::from_command_line(operands);
+    let _lock = lock(paths)?;
+    let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
+    let run = Rollout::open(paths, files.iter().map(UpgradeFile::claim).collect::<Result<_, _>>()?)?;
+    let can_drain = k3s::is_server(paths)?;
+    let plan = run.plan(can_drain, without)?;
+    for (name, why) in &plan.left_out {
+        print_line(&format!("{name}: left out: {why}"))?;
+    }
+    for target in &plan.done {
+        print_line(&format!("{}: has {} already", target.name, run.version(target)))?;
+    }
+    if can_drain {
+        // An interrupted rollout may have left a node cordoned.
+        k3s::uncordon_drained(paths).map_err(|cause| {
+            failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"))
+        })?;
+    }
+    let needed = if plan.others.is_empty() { &[] } else { files.as_slice() };
+    let urls = needed.iter().map(|file| run.url(file)).collect::<Result<Vec<_>, _>>()?;
+    let behind: Vec<&str> = plan.others.iter().chain(&plan.own).map(|target| target.name.as_str()).collect();
+    for (at, target) in plan.others.iter().enumerate() {
+        let name = &target.name;
+        run.upgrade(target, &urls[target.file], without).map_err(|cause| {
+            let stay = match behind.get(at + 1..) {
+                None | Some([]) => String::new(),
+                Some(behind) => format!("; not begun: {}", behind.join(", ")),
+            };
+            failed(&format!("{name}: {cause}{stay}; correct that, and run the same command again to go on"))
+        })?;
+    }
+    if let Some(own) = &plan.own {
+        return run.upgrade_own(&files[own.file], &run.version(own));
+    }
+    let versions: BTreeSet<String> = plan.done.iter().chain(&plan.others).map(|target| run.version(target)).collect();
+    let versions = Vec::from_iter(versions).join(" or ");
+    print_line(&format!("done: {} machines have {versions}", plan.done.len() + plan.others.len()))
+}
+
+fn failed(cause: &str) -> Failure {
+    Failure { code: 1, text: format!("unable to upgrade all nodes: {cause}") }
+}
+
+/// Prints a line.
+fn print_line(text: &str) -> Result<(), Failure> {
+    print_text(&format!("{text}\n"))
+}
+
+/// Takes the rollout lock, which is held until the file is closed. Other nodes see it in this node's report.
+fn lock(paths: &Paths) -> Result<File, Failure> {
+    let path = paths.rollout_lock();
+    let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
+    let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let started = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            // The agent holds a shared lock for a moment while it answers another node's query.
+            Err(TryLockError::WouldBlock) if started.elapsed() < Duration::from_secs(1) => {
+                sleep(Duration::from_millis(50));
+            }
+            Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
+            Err(TryLockError::Error(error)) => return Err(failed(&reason(&error))),
+        }
+    }
+}
+
+/// Opens the upgrade file, and verifies it if this node is a disk appliance. Any other node has no key for that.
+fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
+    let mut meter = Meter::new();
+    let mut progress = |transfer| meter.show(transfer);
+    if appliance_status::read(paths).is_none() {
+        return source.open(paths, Route::Environment, &mut progress);
+    }
+    let upgrade = fetch(paths, source, Route::Environment, &mut progress)?;
+    call(paths, Step::Verify, &upgrade, &mut progress).map(|()| upgrade)
+}
+
+/// One rollout, as its coordinator sees it.
+struct Rollout<'a> {
+    paths: &'a Paths,
+    own: Node,
+    gossip: Gossip,
+    runtime: Runtime,
+    /// The id that distinguishes the requests of this rollout from those of others.
+    name: String,
+    /// The new images, in the order of the command line.
+    files: Vec<Claim>,
+}
+
+impl Rollout<'_> {
+    fn open(paths: &Paths, files: Vec<Claim>) -> Result<Rollout<'_>, Failure> {
+        let gossip = Gossip::read(paths).map_err(|cause| failed(&format!("{cause}; is the unit gossip up?")))?;
+        let own = Node::load(paths)?;
+        // Nodes store the id to recognise a replay, and the clock of a machine may repeat itself.
+        let mut bytes = [0; 32];
+        random(&mut bytes)?;
+        let name = format!("{} {:016x}", own.name, base::text::hash(bytes));
+        Ok(Rollout { paths, own, gossip, runtime: runtime()?, name, files })
+    }
+
+    /// The version of the new image of `target`.
+    fn version(&self, target: &Target) -> String {
+        self.files[target.file].version.to_string()
+    }
+
+    /// The members of the cluster, each with its state.
+    fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
+        let Gossip { rpc_addr, rpc_auth } = &self.gossip;
+        let members = self.runtime.block_on(async { Client::connect(rpc_addr, rpc_auth).await?.members().await });
+        let members =
+            members.map_err(|error| failed(&format!("gossip at {rpc_addr}: {error}; is the unit gossip up?")))?;
+        let is_node = |member: &Member| {
+            let record = Record::decode(&member.name, &member.tags, &self.own.keyring);
+            record.is_ok_and(|record| !self.own.expelled.has(&record.node_id, record.key))
+        };
+        let see = |member: Member| {
+            let seen = match member.status {
+                _ if member.name == self.own.name => MemberState::Report(Box::new(report(self.paths))),
+                _ if !is_node(&member) => MemberState::Stranger,
+                Status::Alive => self
+                    .ask(&member.name, RemoteAction::Report)
+                    .map_or(MemberState::Silent, |it| MemberState::Report(Box::new(it))),
+                status => MemberState::Away(status.word()),
+            };
+            (member.name, seen)
+        };
+        Ok(members.into_iter().map(see).collect())
+    }
+
+    /// Makes the plan, once every node is healthy.
+    fn plan(&self, can_drain: bool, without: &[String]) -> Result<Plan, Failure> {
+        let started = Instant::now();
+        loop {
+            match Plan::new(&self.own.name, &self.members()?, &self.files, can_drain, without) {
+                Ok(plan) => return Ok(plan),
+                Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
+                    return Err(failed(&format!("{} (nothing was changed)", obstacle.text)));
+                }
+                Err(_) => sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
+    /// node serves the file. A password then never leaves it.
+    fn url(&self, upgrade: &UpgradeFile) -> Result<String, Failure> {
+        if let Some(url) = upgrade.source.shared_url() {
+            return Ok(url.to_owned());
+        }
+        let file = upgrade.file.try_clone();
+        let url = file.and_then(|file| server::serve(file, self.own.address, &self.own.config.networking.interface));
+        url.map_err(|error| {
+            failed(&format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+        })
+    }
+
+    /// Sends a gossip query to a node. Returns `None` if the node is not alive, or does not answer.
+    fn ask(&self, node: &str, act: RemoteAction) -> Option<Report> {
+        let request = serde_json::to_vec(&Request { run: self.name.clone(), act }).ok()?;
+        let answer = self.runtime.block_on(async {
+            let mut client = Client::connect(&self.gossip.rpc_addr, &self.gossip.rpc_auth).await?;
+            // Check first: a query to a dead node would wait for the whole timeout.
+            let members = client.members().await?;
+            if !members.iter().any(|member| member.name == node && member.status == Status::Alive) {
+                return Ok(None);
+            }
+            client.query(UPGRADE_QUERY, &request, node, QUERY_TIMEOUT).await
+        });
+        serde_json::from_slice(&answer.ok()??).ok()
+    }
+
+    /// Polls the report of `node` until the step is done. Fails with the cause if the step fails, or after `limit`.
+    fn wait(&self, node: &str, limit: Duration, mut progress: impl FnMut(&Report) -> Progress) -> Result<(), String> {
+        let started = Instant::now();
+        loop {
+            let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&mut progress) {
+                Some(Progress::Done) => return Ok(()),
+                Some(Progress::Stop(cause)) => return Err(cause),
+                Some(Progress::Wait(cause)) => cause,
+                None => "it does not answer".to_owned(),
+            };
+            if started.elapsed() >= limit {
+                let minutes = limit.as_secs() / 60;
+                return Err(format!("after {minutes} min {cause} (its screen and 'node-agent status' there say more)"));
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Upgrades another node. The error is the cause.
+    fn upgrade(&self, target: &Target, url: &str, without: &[String]) -> Result<(), String> {
+        let (node, kubernetes_name) = (target.name.as_str(), target.kubernetes_name.as_deref());
+        let version = &self.version(target);
+        let print_step = |text: &str, since: Instant| {
+            print_line(&format!("{node}: {text} ({} s)", since.elapsed().as_secs())).map_err(|failure| failure.text)
+        };
+        let started = Instant::now();
+        let install = || RemoteAction::Install { version: version.clone(), url: url.to_owned() };
+        // Retry, because the answer may have been lost. The request is idempotent.
+        let asked = (0..3).find_map(|_| self.ask(node, install()));
+        asked.ok_or("it does not answer")?;
+        let mut meter = Meter::of(node);
+        self.wait(node, INSTALL_TIMEOUT, move |report| {
+            report.transfer.into_iter().for_each(|transfer| meter.show(transfer));
+            report.installed()
+        })?;
+        print_step(&format!("{version} is installed"), started)?;
+        if let Some(kubernetes_name) = kubernetes_name {
+            let started = Instant::now();
+            let outcome = k3s::drain_remote(self.paths, kubernetes_name, DRAIN_TIMEOUT).map_err(not_rebooted)?;
+            print_step(&outcome, started)?;
+        }
+        let started = Instant::now();
+        // No answer is not an error: the node may already be rebooting.
+        let first = self.ask(node, RemoteAction::Restart);
+        let mut is_printed = false;
+        let mut progress = |report: &Report| {
+            if let Some(outcome) = report.drained.as_ref().filter(|_| !is_printed) {
+                is_printed = print_step(&base::text::printable(outcome), started).is_ok();
+            }
+            report.excused(without).is_back(version)
+        };
+        if let Some(Progress::Stop(cause)) = first.filter(|it| it.phase != Phase::Idle).as_ref().map(&mut progress) {
+            return Err(cause);
+        }
+        self.wait(node, DRAIN_TIMEOUT + REBOOT_TIMEOUT, progress)?;
+        if kubernetes_name.is_some() {
+            k3s::uncordon_drained(self.paths).map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
+        }
+        print_step(&format!("it runs {version}, and is healthy"), started)
+    }
+
+    /// Upgrades this node. Its reboot ends this process.
+    fn upgrade_own(&self, upgrade: &UpgradeFile, version: &str) -> Result<(), Failure> {
+        let name = &self.own.name;
+        let mut meter = Meter::of(name);
+        call(self.paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
+        let started = Instant::now();
+        let drained = k3s::drain_for_upgrade(self.paths, DRAIN_TIMEOUT).map_err(|cause| {
+            failed(&format!("{name}: {}; correct that, and run the same command again to go on", not_rebooted(cause)))
+        })?;
+        if let Some(outcome) = drained {
+            print_line(&format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()))?;
+        }
+        print_line(&format!(
+            "{name}: {version} is installed; this machine restarts now, which ends this command. All other nodes are done. To see \
+             the result, type here in some minutes: node-agent status"
+        ))?;
+        reboot().map_err(|cause| failed(&format!("{name}: {cause}; type: initctl reboot")))?;
+        // Hold the rollout lock until the reboot, so that no second rollout begins.
+        sleep(REBOOT_TIMEOUT);
+        Err(failed(&format!(
+            "{name}: it has not rebooted after {} min; type: initctl reboot",
+            REBOOT_TIMEOUT.as_secs() / 60
+        )))
+    }
+}

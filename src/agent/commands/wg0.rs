@@ -1,0 +1,75 @@
+//! `node-agent wg0`: brings the interface up or down, with its firewall.
+
+use base::stop_env::{REASON_VARIABLE, Reason};
+use config::Networking;
+use mesh::overlap;
+use node::state::hosts;
+use node::wg::Presence;
+use node::wg::link_settings::Settings;
+use node::{Failure, Node, Paths, clock, firewall, runtime};
+
+/// `node-agent wg0`; if `down`, `node-agent wg0 --down`. `userspace`: WireGuard in user space is requested.
+pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure> {
+    let node = Node::load(paths)?;
+    let settings = Settings::of(&node);
+    if down {
+        node::wg::down(&settings)?;
+        // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
+        if std::env::var(REASON_VARIABLE).as_deref() != Ok(Reason::Restart.word()) {
+            firewall::remove(paths);
+            if let Err(error) = node::wg::forwarding::restore_host_ipv6(&paths.ipv6_forwarding_mark()) {
+                log::warn!(
+                    "unable to turn off IPv6 forwarding: {}; set the sysctl net.ipv6.conf.all.forwarding to 0",
+                    base::logging::reason(&error)
+                );
+            }
+        }
+        if let Err(error) = hosts::clear(paths) {
+            log::warn!(
+                "unable to take the names of the mesh out of /etc/hosts: {error}; they lead nowhere until wg0 is back"
+            );
+        }
+        return Ok(());
+    }
+    check_overlap(&node)?;
+    clock::restore(paths);
+    // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
+    if runtime()?.block_on(node::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
+        firewall::load(paths, &node);
+    }
+    node::wg::up(&settings, userspace)
+}
+
+/// Fails if a network of this host or of k3s overlaps the mesh subnet. A node with an established mesh address
+/// (`settled`) only warns if every overlapping host network is more specific than the mesh: only peers in those ranges
+/// become unreachable.
+fn check_overlap(node: &Node) -> Result<(), Failure> {
+    let Networking { interface, .. } = &node.config.networking;
+    let mesh = node.subnet;
+    if let Some(clash) = k3s::overlap(&node.config, mesh) {
+        return Err(Failure::configuration(format!(
+            "unable to bring up {interface}: {clash}; choose another range there, or another one for the mesh with NODE_SUBNET, \
+             the same on every node"
+        )));
+    }
+    let holdings = node::wg::holdings(interface).unwrap_or_else(|cause| {
+        log::warn!(
+            "unable to read the addresses and routes of this host: {cause}; what overlaps the mesh is not found"
+        );
+        Vec::new()
+    });
+    let Some(clash) = overlap::overlap(mesh, &holdings) else { return Ok(()) };
+    let cause = format!("the mesh {mesh} overlaps what this host has: {clash}");
+    // The overlap appeared after this node joined the mesh, and must not exclude the node permanently.
+    if node.settled && overlap::can_continue(mesh, &holdings) {
+        log::warn!("{cause}; nodes there are not reached until that is gone; going on without them");
+        return Ok(());
+    }
+    if node.settled {
+        let text = format!("unable to bring up {interface}: {cause}; take that away; trying again");
+        return Err(Failure { code: 1, text });
+    }
+    Err(Failure::configuration(format!(
+        "unable to bring up {interface}: {cause}; choose another range for the mesh with NODE_SUBNET, the same on every node"
+    )))
+}

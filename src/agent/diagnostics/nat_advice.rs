@@ -1,0 +1,39 @@
+//! Corrects the reasons from gossip's log where NAT is involved. Gossip reaches a node behind NAT through its tunnel, so
+//! unanswered gossip is an effect there, and the cause is the missing tunnel.
+
+use super::{Reason, ReasonKind};
+use cluster::Member;
+use cluster::pathfinder::is_private;
+use node::report::Document;
+use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE_SECS;
+
+/// Replaces the advice about gossip's UDP port by that about WireGuard's. `port` is this node's WireGuard port, and
+/// `now` is in seconds since 1970.
+pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: u64) {
+    let is_inside =
+        |name: &str| members.iter().any(|member| member.name == name && is_private(member.addr.to_canonical()));
+    let is_own_inside = is_inside(&document.own.name);
+    let never_connected =
+        document.peers.iter().filter(|peer| peer.present && peer.via.is_none() && peer.handshake.is_none());
+    let is_overdue = |since: u64| now >= since + FIRST_HANDSHAKE_GRACE_SECS;
+    let across: Vec<_> = never_connected.filter(|peer| is_inside(&peer.name) != is_own_inside).collect();
+    let text = across.iter().filter(|peer| peer.since.is_some_and(is_overdue)).find_map(|peer| {
+        let (name, endpoint) = (&peer.name, peer.endpoint?);
+        Some(match is_own_inside {
+            true => format!(
+                "this node has a private address, and behind NAT it needs a tunnel to {name}, which does not answer at \
+                 {endpoint}: open that port for UDP"
+            ),
+            false => format!(
+                "{name} has a private address, and behind NAT it must open the tunnel, but its packets do not arrive: \
+                 open the port {port} of this node for UDP"
+            ),
+        })
+    });
+    if !across.is_empty() || document.own.public_address.is_some() {
+        reasons.retain(|reason| reason.kind != ReasonKind::Udp);
+    }
+    let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.via.is_some());
+    reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
+    reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
+}

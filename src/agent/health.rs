@@ -1,0 +1,61 @@
+//! The health check of this node, as `node-agent status --check` and other nodes see it.
+
+use base::text::printable;
+use k3s::readiness::with_kubernetes;
+use node::health::assess;
+use node::machine::problems::Problems;
+use node::{Failure, Paths, clock};
+
+/// The line of [`check`].
+pub fn health(paths: &Paths) -> Result<String, Failure> {
+    health_and_unreachable(paths).0
+}
+
+/// Like [`health`], with the names of the members that this node has no path to, if it is healthy apart from them.
+pub(super) fn health_and_unreachable(paths: &Paths) -> (Result<String, Failure>, Vec<String>) {
+    let problems = Problems::read(paths);
+    if let Err(failure) = problems.check() {
+        return (Err(failure), Vec::new());
+    }
+    let document = with_kubernetes(paths, clock::now(), true);
+    let warnings = document.as_ref().map_or(&problems.warnings, |document| &document.warnings);
+    let warnings: String = warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
+    let mut unreachable = Vec::new();
+    let health = document.and_then(|mut document| {
+        let health = assess(paths, &document);
+        let names: Vec<String> =
+            document.peers.extract_if(.., |peer| peer.is_cut_off()).map(|peer| peer.name).collect();
+        if !names.is_empty() && assess(paths, &document).is_ok() {
+            unreachable = names;
+        }
+        health
+    });
+    match health {
+        Ok(text) => (Ok(text + &warnings), unreachable),
+        Err(Failure { code, text }) => (Err(Failure { code, text: text + &warnings }), unreachable),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{Paths, Problems, health};
+    use appliance::status::{Problem, Subsystem};
+    use node::machine::appliance_status;
+
+    #[test]
+    fn every_problem_reaches_the_check_of_a_node_that_is_not_up() {
+        let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-health-{}", std::process::id())));
+        let add = |problem| appliance_status::update(&paths, |status| status.problems.push(problem)).unwrap();
+        add(Problem::warning(Subsystem::Clock, "late"));
+        assert!(Problems::read(&paths).check().is_ok());
+        let text = health(&paths).unwrap_err().text;
+        assert!(text.ends_with("the node is not up: 'initctl status' says why; warning: late"), "{text}");
+        add(Problem::error(Subsystem::Config, "a tab"));
+        add(Problem::error(Subsystem::Network, "no route"));
+        let failure = health(&paths).unwrap_err();
+        assert_eq!((failure.code, &*failure.text), (1, "this machine is not healthy: a tab; also: no route"));
+        fs::remove_dir_all(paths.resolve("/".as_ref())).unwrap();
+    }
+}

@@ -1,0 +1,99 @@
+//! Collects the summary of this node.
+
+use std::fs;
+use std::thread;
+
+use nix::sys::statvfs::statvfs;
+use nix::unistd::{SysconfVar, sysconf};
+use tokio::sync::mpsc::UnboundedSender;
+
+use cluster::summary::{Kubernetes, Summary, Usage};
+use node::health::{self, current};
+use node::machine::image;
+use node::machine::problems::Problems;
+use node::report::Document;
+use node::{Failure, Paths, clock, firewall};
+
+/// A summary, and whether it is the last one of its collection.
+pub(crate) type Stage = (bool, Summary);
+
+/// Collects in a thread, and sends each stage. A gossip, a disk or a k3s that hangs delays only the stages after it.
+pub(crate) fn collect(paths: &Paths, stages: &UnboundedSender<Stage>) {
+    let (paths, sender) = (paths.clone(), stages.clone());
+    if let Err(error) = thread::Builder::new().spawn(move || run(&paths, |stage| drop(sender.send(stage)))) {
+        let problem = Some(format!("unable to start its health check: {error}"));
+        drop(stages.send((true, Summary { problem, ..Summary::default() })));
+    }
+}
+
+fn run(paths: &Paths, send: impl Fn(Stage)) {
+    let mut summary = Summary {
+        problem: Some("its health check has not finished: 'node-agent status' there waits for it".to_owned()),
+        version: Some(image::version(paths)),
+        uptime_seconds: Some(uptime()),
+        load: read("/proc/loadavg").split(' ').next().and_then(|load| load.parse().ok()),
+        cpus: thread::available_parallelism().ok().map(usize::from),
+        memory: memory(),
+        ..Summary::default()
+    };
+    send((false, summary.clone()));
+    summary.disk = disk(paths);
+    summary.kubernetes = k3s::kubernetes_node(paths).map(|_| Kubernetes::Unknown);
+    send((false, summary.clone()));
+
+    let document = Problems::read(paths).check().and_then(|()| current::current_report(paths, clock::now()));
+    let document = document.map(|document| Document { firewall: firewall::Status::present(paths), ..document });
+    let problem = |document: &Result<Document, Failure>| match document {
+        Ok(document) => health::assess(paths, document).err().map(|failure| failure.text),
+        Err(failure) => Some(failure.text.clone()),
+    };
+    summary.problem = problem(&document);
+    if summary.kubernetes.is_some() {
+        let healthy = summary.problem.as_ref().map(|_| false);
+        let waiting = summary.problem.clone().or(Some("Kubernetes has not answered yet".to_owned()));
+        send((false, Summary { healthy, problem: waiting, ..summary.clone() }));
+        let kubernetes = k3s::condition(paths, true);
+        summary.kubernetes = kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
+        summary.problem = problem(&document.map(|document| Document { kubernetes, ..document }));
+    }
+    send((true, Summary { healthy: Some(summary.problem.is_none()), ..summary }));
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Seconds since PID 1 started, which in a container is later than the boot.
+fn uptime() -> u64 {
+    let stat = read("/proc/1/stat");
+    // The start time is field 22, and the name in field 2 may contain spaces.
+    let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
+    let hertz = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|hertz| u64::try_from(hertz).ok());
+    clock::since_boot()
+        .saturating_sub(ticks.zip(hertz).and_then(|(ticks, hertz)| ticks.checked_div(hertz)).unwrap_or(0))
+}
+
+/// The memory of the container if its cgroup v2 has a limit, otherwise that of the host.
+fn memory() -> Option<Usage> {
+    let field = |text: &str, name| {
+        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    let info = read("/proc/meminfo");
+    let (total, available) = (field(&info, "MemTotal:")? << 10, field(&info, "MemAvailable:")? << 10);
+    let cgroup = |file: &str, name| field(&read(&format!("/sys/fs/cgroup/memory.{file}")), name);
+    Some(match cgroup("max", "").filter(|limit| *limit < total).zip(cgroup("current", "")) {
+        Some((limit, current)) => {
+            let cache = ["active_file ", "inactive_file "].map(|name| cgroup("stat", name).unwrap_or(0));
+            Usage { used_bytes: current.saturating_sub(cache.iter().sum()), total_bytes: limit }
+        }
+        None => Usage { used_bytes: total.saturating_sub(available), total_bytes: total },
+    })
+}
+
+/// The file system of the node's state. As in df(1), the blocks that are reserved for root do not count.
+fn disk(paths: &Paths) -> Option<Usage> {
+    let found = statvfs(paths.keyring().parent()?).ok()?;
+    let used = found.blocks().saturating_sub(found.blocks_free());
+    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+    Some(Usage { used_bytes: bytes(used), total_bytes: bytes(used.saturating_add(found.blocks_available())) })
+}

@@ -1,0 +1,74 @@
+//! Answers the requests of `node-agent nodes` on other nodes. Nodes at rest send and collect nothing for this.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::UdpSocket;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::own::{self, Stage};
+use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
+use mesh::Subnet;
+use node::Paths;
+use node::probe::udp_server::UdpServer;
+use node::state::keyring;
+
+/// A summary of this age is sent without collecting another one.
+const FRESH_AGE: Duration = Duration::from_millis(500);
+/// Up to this age a summary stands in for one whose collection takes long.
+const MAX_AGE: Duration = Duration::from_secs(15);
+/// The number of requests that wait for a collection. A further one is repeated by its sender.
+const MAX_WAITING: usize = 64;
+
+/// Has `server` answer the requests on the mesh address.
+pub(crate) async fn serve(server: &mut UdpServer, paths: &Paths, address: Ipv4Addr, subnet: Subnet) {
+    let effect = "'node-agent nodes' gets no answer from here";
+    server.listen((address, PORT), effect, |socket| respond(paths.clone(), socket, address, subnet)).await;
+}
+
+async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet) {
+    let (sender, mut stages) = mpsc::unbounded_channel::<Stage>();
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+    // The last finished collection, and the last stage of the running one.
+    let (mut finished, mut running): (Option<(Instant, Summary)>, Option<Summary>) = (None, None);
+    let mut waiting: BTreeMap<SocketAddr, Nonce> = BTreeMap::new();
+    loop {
+        let receivers = tokio::select! {
+            received = socket.recv_from(&mut buffer) => {
+                let Ok((length, from)) = received else { return };
+                let request = buffer.get(..length).filter(|_| subnet.contains(from.ip()));
+                let Some(nonce) = request.and_then(|request| authenticate(&paths, from, own, request)) else { continue };
+                if running.is_none() && finished.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH_AGE) {
+                    running = Some(Summary::default());
+                    own::collect(&paths, &sender);
+                }
+                if running.is_some() && waiting.len() < MAX_WAITING {
+                    waiting.insert(from, nonce);
+                }
+                BTreeMap::from([(from, nonce)])
+            }
+            Some((is_final, summary)) = stages.recv() => if is_final {
+                (finished, running) = (Some((Instant::now(), summary)), None);
+                std::mem::take(&mut waiting)
+            } else {
+                // The repeated request fetches it.
+                running = Some(summary);
+                continue;
+            },
+        };
+        let recent = finished.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, summary)| summary);
+        let decided = running.as_ref().filter(|stage| stage.healthy.is_some());
+        let Some(summary) = decided.or(recent).or(running.as_ref()) else { continue };
+        for (to, nonce) in receivers {
+            drop(socket.try_send_to(&summary::reply(nonce, running.is_none(), summary), to));
+        }
+    }
+}
+
+/// The nonce of a request that was made with a present key of the cluster.
+fn authenticate(paths: &Paths, from: SocketAddr, own: Ipv4Addr, request: &[u8]) -> Option<Nonce> {
+    let SocketAddr::V4(from) = from else { return None };
+    summary::parse_request(&keyring::read(&paths.keyring()).ok()??, from, own, request)
+}

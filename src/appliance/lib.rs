@@ -1,0 +1,38 @@
+//! The decisions of a machine that boots from `clusteros.img`. The module is pure: [`applianced`] performs them.
+#![forbid(unsafe_code)]
+
+#[cfg(feature = "applianced")]
+pub mod action;
+#[cfg(feature = "applianced")]
+pub mod aliases;
+#[cfg(feature = "applianced")]
+pub mod boot;
+pub mod config;
+pub mod console;
+#[cfg(feature = "applianced")]
+pub mod data;
+pub mod disk_health;
+#[cfg(feature = "applianced")]
+pub mod facts;
+#[cfg(feature = "applianced")]
+pub mod fat;
+#[cfg(feature = "applianced")]
+pub mod gpt;
+#[cfg(feature = "applianced")]
+pub mod guest_agent;
+#[cfg(feature = "applianced")]
+pub mod install;
+pub mod k3s_binary;
+pub mod kernel_log;
+#[cfg(feature = "applianced")]
+pub mod layout;
+pub mod network;
+#[cfg(feature = "applianced")]
+pub mod nocloud;
+pub mod power;
+pub mod status;
+pub mod time;
+
+#[cfg(test)]
+#[path = "../../tests/kit/golden.rs"]
+mod golden;

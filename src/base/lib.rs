@@ -1,0 +1,16 @@
+//! What all programs share: text from outside, time, the names of signals, and output for people. Pure.
+#![forbid(unsafe_code)]
+
+pub mod drop_in;
+pub mod duration;
+pub mod logging;
+pub mod render;
+pub mod rng;
+pub mod signal;
+pub mod stop_env;
+pub mod suggest;
+pub mod text;
+mod time;
+pub mod url;
+
+pub use time::Time;

@@ -1,0 +1,180 @@
+//! Adapts clap for `initctl` and `node-agent`: options may precede the command, and a usage error is one line that
+//! shows no secret. Pure: the caller prints the help or the error, and chooses the exit code.
+#![forbid(unsafe_code)]
+
+pub mod help;
+
+use std::ffi::{OsStr, OsString};
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{Arg, Command, Parser};
+
+use base::suggest::nearest;
+use base::text::printable;
+
+/// A parsed command line.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Invocation<T> {
+    /// Asks for the help of the command with this name. Any other name stands for the program.
+    Help(String),
+    /// Asks for the version.
+    Version,
+    /// Runs a command.
+    Run(T),
+}
+
+/// Parses the `arguments` after the program's name. The error says what is wrong with them.
+pub fn parse<T: Parser>(mut arguments: Vec<OsString>) -> Result<Invocation<T>, String> {
+    let mut program = T::command().no_binary_name(true).args_override_self(true).disable_help_subcommand(true);
+    let mut name = program.get_name().to_owned();
+    if program.has_subcommands() {
+        let position = first_operand(&program, &arguments);
+        if contains_option(&arguments[..position.unwrap_or(arguments.len())], VERSION) {
+            return Ok(Invocation::Version);
+        }
+        // clap accepts the options of a command only after its name.
+        if let Some(position) = position {
+            arguments[..=position].rotate_right(1);
+            name = arguments[0].to_string_lossy().into_owned();
+        }
+    }
+    let matches = program.try_get_matches_from_mut(&arguments);
+    let error = match matches.and_then(|mut matches| T::from_arg_matches_mut(&mut matches)) {
+        Ok(parsed) => return Ok(Invocation::Run(parsed)),
+        Err(error) => error,
+    };
+    let invalid = context(&error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
+    // The help and the version need no valid operands or values, but a valid command and valid options before them.
+    let is_unknown_name = match error.kind() {
+        ErrorKind::UnknownArgument => is_option(invalid) && !VERSION.contains(&invalid),
+        kind => kind == ErrorKind::InvalidSubcommand,
+    };
+    if error.kind() == ErrorKind::DisplayHelp || !is_unknown_name && contains_option(&arguments, HELP) {
+        Ok(Invocation::Help(name))
+    } else if VERSION.contains(&invalid) || !is_unknown_name && contains_option(&arguments, VERSION) {
+        Ok(Invocation::Version)
+    } else {
+        Err(printable(&message(&error, program.find_subcommand(&name).unwrap_or(&program), &name)))
+    }
+}
+
+/// Describes a usage error of `command` in one line. `name` is the name that was typed for it. An operand may be a key,
+/// so the message quotes an unexpected one only if it resembles a valid word.
+fn message(error: &clap::Error, command: &Command, name: &str) -> String {
+    let invalid = context(error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
+    let suggestion = |near: Option<&str>| near.map(|near| format!(" (did you mean {near:?}?)")).unwrap_or_default();
+    let operand = command.get_positionals().find(|operand| operand.to_string() == invalid);
+    let values = operand.map(Arg::get_possible_values).unwrap_or_default();
+    let words: Vec<&str> = values.iter().map(PossibleValue::get_name).collect();
+    match error.kind() {
+        ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            "no command is given".to_owned()
+        }
+        ErrorKind::InvalidSubcommand => {
+            let near = nearest(name, command.get_subcommands().map(Command::get_name));
+            format!("there is no command {name:?}{}", suggestion(near))
+        }
+        ErrorKind::UnknownArgument if is_option(invalid) => {
+            let options = command.get_arguments().filter_map(Arg::get_long).map(|long| format!("--{long}"));
+            let options: Vec<String> = options.collect();
+            format!("{name} takes no {invalid:?}{}", suggestion(nearest(invalid, options.iter().map(String::as_str))))
+        }
+        ErrorKind::UnknownArgument => format!("one argument too many after {name}"),
+        ErrorKind::InvalidValue | ErrorKind::MissingRequiredArgument if !words.is_empty() => {
+            let word = context(error, ContextKind::InvalidValue).first().copied();
+            match word.and_then(|word| Some((word, nearest(word, words.iter().copied())?))) {
+                Some((word, near)) => format!("{name} has no {word:?}{}", suggestion(Some(near))),
+                None => format!("{name} needs one of {}", words.join(", ")),
+            }
+        }
+        // clap's own message is the first paragraph; the others point to the help.
+        _ => {
+            let text = error.to_string();
+            let paragraph = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+            paragraph.split_whitespace().collect::<Vec<_>>().join(" ")
+        }
+    }
+}
+
+/// The texts that `error` has of this `kind`.
+fn context(error: &clap::Error, kind: ContextKind) -> Vec<&str> {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => vec![text],
+        Some(ContextValue::Strings(texts)) => texts.iter().map(String::as_str).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Whether `word` is an option. A single `-` is an operand.
+fn is_option(word: &str) -> bool {
+    word.starts_with('-') && word != "-"
+}
+
+/// The options that ask for the help.
+pub const HELP: &[&str] = &["--help", "-h"];
+/// The options that ask for the version.
+pub const VERSION: &[&str] = &["--version", "-V"];
+
+/// Whether one of `options` is among the `arguments` before `--`.
+pub fn contains_option(arguments: &[OsString], options: &[&str]) -> bool {
+    let mut arguments = arguments.iter().take_while(|argument| *argument != "--");
+    arguments.any(|argument| options.iter().any(|option| argument == option))
+}
+
+/// The index of the first argument that is neither an option nor the value of one.
+fn first_operand(program: &Command, arguments: &[OsString]) -> Option<usize> {
+    let mut indexed = arguments.iter().enumerate();
+    while let Some((index, argument)) = indexed.next() {
+        match argument.as_encoded_bytes() {
+            b"--" => return indexed.next().map(|(index, _)| index),
+            [b'-', _, ..] if takes_next_word(program, argument) => _ = indexed.next(),
+            [b'-', _, ..] => {}
+            _ => return Some(index),
+        }
+    }
+    None
+}
+
+/// Whether the argument after `option` is its value. `option` may be a bundle such as `-fn`. The first command of
+/// `program` that has the option decides; the later ones are not built.
+pub fn takes_next_word(program: &Command, option: &OsStr) -> bool {
+    let takes_value = |is_named: &dyn Fn(&Arg) -> bool| {
+        let in_command = |command: &Command| {
+            let found = command.get_arguments().find(|known| is_named(known));
+            found.map(|known| known.get_action().takes_values() && !known.is_require_equals_set())
+        };
+        let in_subcommand = |command: &Command| {
+            let mut command = command.clone();
+            command.build();
+            in_command(&command)
+        };
+        in_command(program).or_else(|| program.get_subcommands().find_map(in_subcommand)).unwrap_or(false)
+    };
+    let option = option.to_string_lossy();
+    match (option.strip_prefix("--"), option.strip_prefix('-')) {
+        (Some(long), _) => {
+            let is_alias = |known: &Arg| known.get_all_aliases().is_some_and(|aliases| aliases.contains(&long));
+            !long.contains('=') && takes_value(&|known| known.get_long() == Some(long) || is_alias(known))
+        }
+        (None, Some(letters)) => {
+            let with_value = letters.find(|letter| takes_value(&|known| known.get_short() == Some(letter)));
+            with_value.is_some_and(|index| index + 1 == letters.len())
+        }
+        (None, None) => false,
+    }
+}
+
+/// A parser of text that replaces bytes that are not UTF-8. Such a name is then unknown, instead of a usage error.
+pub fn lossy_text() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().map(|text| text.to_string_lossy().into_owned())
+}
+
+/// Parses the value of an option such as `--wait[=SECONDS]`. An empty value gives `default`.
+pub fn seconds_or(text: &str, default: Duration) -> Result<Duration, &'static str> {
+    if text.is_empty() {
+        return Ok(default);
+    }
+    text.parse().map(Duration::from_secs).map_err(|_| "it is not a number of seconds")
+}

@@ -1,0 +1,61 @@
+//! Runs the command that a command line of `initctl` names.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use crate::commands::{self, Command, LogsArgs, RequestArgs, StatusOptions, help_page};
+use crate::display::key_help;
+use crate::exit_code::Error;
+use crate::logs::{self, LogOptions, TimeRange};
+use crate::request::{self, UnitRequest};
+use crate::{check, completions, draw, jobd, man, print_ok, reexec, reload, status, without_duplicates};
+use cli::Invocation;
+use units::unit::Operation;
+use units::unit::table::SHIPPED_TABLE;
+
+/// The number of lines that `logs` prints without `--lines` and `--since`.
+const DEFAULT_LOG_LINES: u64 = 100;
+
+/// Runs the command in `arguments`, which do not include the program's name. Returns the exit code.
+pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
+    let command = match commands::parse(arguments)? {
+        Invocation::Help(name) => return print_ok(&help_page(&name)),
+        Invocation::Version => return print_ok(&format!("initctl {} ({build})\n", env!("CARGO_PKG_VERSION"))),
+        Invocation::Run(command) => command,
+    };
+    match command {
+        Command::Status(options) => status::run(&StatusOptions { units: without_duplicates(options.units), ..options }),
+        Command::Start(args) => send_request(Operation::Start, args),
+        Command::Stop(args) => send_request(Operation::Stop, args),
+        Command::Restart(args) => send_request(Operation::Restart, args),
+        Command::Reload { plan: true, to, .. } => reload::print_plan(&to.target),
+        Command::Reload { units, to, .. } if units.is_empty() => reload::reload(&to.target),
+        Command::Reload { units, wait, to, .. } => send_request(Operation::Reload, RequestArgs { units, wait, to }),
+        Command::Reexec { wait, to } => reexec::reexec(&to.target, wait.unwrap_or(reexec::DEFAULT_TIMEOUT)),
+        Command::Shutdown(to) | Command::Poweroff(to) => request::shut_down("poweroff", &to.target),
+        Command::Reboot(to) => request::shut_down("reboot", &to.target),
+        Command::Halt(to) => request::shut_down("halt", &to.target),
+        Command::Logs(LogsArgs { units, follow, lines, since, previous, target }) => {
+            let count = lines.unwrap_or(if since.is_some() { u64::MAX } else { DEFAULT_LOG_LINES });
+            let (names, range) = (without_duplicates(units), TimeRange { since, until: None });
+            logs::run(LogOptions { names, follow, previous, count, range, journal: None, target })
+        }
+        Command::Graph { files, svg, target, .. } => draw::graph(svg, &files, &target),
+        Command::BootChart { text, target } => draw::boot_chart(text, &target),
+        Command::Metrics(target) => status::metrics(&target),
+        Command::Check { files, root } => check::run(root.as_deref().unwrap_or(Path::new("/")), &files),
+        Command::Table => print_ok(SHIPPED_TABLE),
+        Command::List(target) => status::names(&target),
+        Command::Jobd => jobd::run(),
+        Command::Completions { shell } => print_ok(&completions::script(shell)),
+        Command::Man { page } => print_ok(&man::page(&page)),
+        Command::Help { topic: Some(topic) } if topic == "units" => print_ok(&key_help::help()),
+        Command::Help { topic } => print_ok(&help_page(&topic.unwrap_or_default())),
+    }
+}
+
+/// Asks PID 1 to perform `operation` on the units in `args`.
+fn send_request(operation: Operation, args: RequestArgs) -> Result<u8, Error> {
+    let units = without_duplicates(args.units);
+    request::run(&UnitRequest { operation, units, wait: args.wait, quiet: false, target: args.to.target })
+}

@@ -1,0 +1,191 @@
+//! The warnings of `initctl check`: settings that are valid, but probably not intended.
+
+use super::job_lint;
+use units::unit::diagnostic::{RawDiagnostic, located};
+use units::unit::draft::Draft;
+use units::unit::parser::{Parser, parse_table};
+use units::unit::value::shell_line_to_argv;
+use units::unit::{Diagnostic, Unit, literal};
+
+/// Programs that expand variables themselves.
+const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
+
+/// Returns warnings for settings in `files` that are valid, but probably not intended; none if the files have mistakes.
+pub fn lint(files: &[(String, String)]) -> Vec<Diagnostic> {
+    if parse_table(files).is_err() {
+        return Vec::new();
+    }
+    let (mut drafts, mut found) = (Parser::of(files).drafts, Vec::new());
+    drafts.iter_mut().for_each(Draft::set_oneshot_defaults);
+    for draft in drafts.iter().filter(|draft| draft.unit.enabled) {
+        check_disabled_dependencies(draft, &drafts, &mut found);
+        job_lint::check(draft, &drafts, &mut found);
+        check_shell_syntax(draft, &mut found);
+        check_unsplit_commands(draft, &mut found);
+    }
+    located(files, found)
+}
+
+/// Warns if an enabled unit waits for a disabled one.
+fn check_disabled_dependencies(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnostic>) {
+    let unit = &draft.unit.name;
+    for (key, references) in draft.references() {
+        for reference in references.iter().filter(|reference| key != "wants" && !reference.optional) {
+            let name = &reference.name;
+            if drafts.iter().find(|other| other.unit.name == *name).is_none_or(|other| other.unit.enabled) {
+                continue;
+            }
+            let text =
+                format!("{key} of unit {unit} has {name}, which is switched off: {unit} waits until it is started");
+            let next = match key {
+                "needs" => format!("write \"{name}?\" to start without it, or remove enabled = false from unit {name}"),
+                _ => format!("remove it, or remove enabled = false from unit {name}"),
+            };
+            found.push(RawDiagnostic { position: reference.position, text, suggestion: Some(next) });
+        }
+    }
+}
+
+/// The commands of `unit`, each with its key, and the name that it has in that key.
+fn commands(unit: &Unit) -> [(&'static str, &'static str, Option<&Vec<String>>); 5] {
+    [
+        ("exec", "exec", Some(&unit.exec)),
+        ("stop", "stop", unit.stop.as_ref()),
+        ("finish", "finish", unit.finish.as_ref()),
+        ("ready", "probe", unit.ready.probe().map(|probe| &probe.argv)),
+        ("health", "probe", unit.health.as_ref().map(|health| &health.probe.argv)),
+    ]
+}
+
+/// Warns of a `$NAME`, or an operator such as `&&`, in a command that runs without a shell.
+fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
+    let Unit { name, env, .. } = &draft.unit;
+    let position = |key: &str| draft.key_positions.get(key).copied().unwrap_or(draft.name_position);
+    for (key, own, command) in commands(&draft.unit) {
+        let is_plain = |argv: &&Vec<String>| !argv.iter().any(|word| is_shell(word)) && unsplit(argv).is_none();
+        let Some(argv) = command.filter(is_plain) else { continue };
+        let text = match (argv.iter().find_map(|word| variable(word)), operator(argv)) {
+            (Some(variable), _) => format!("{own} of unit {name} has {variable} in it, and no shell expands it"),
+            (None, Some(operator)) => {
+                format!("{own} of unit {name} has {operator:?} in it, which is an argument where there is no shell")
+            }
+            (None, None) => continue,
+        };
+        let next = match argv.as_slice() {
+            // Suggest the command without `&`: PID 1 does not wait for a service, and loses one that goes into the
+            // background.
+            [argv @ .., last]
+                if last == "&" && operator(argv).is_none() && argv.iter().all(|word| variable(word).is_none()) =>
+            {
+                argv.iter().map(|word| literal(word)).collect::<Vec<_>>().join(", ")
+            }
+            _ => ["sh", "-c", &script(argv)].map(literal).join(", "),
+        };
+        found.push(RawDiagnostic {
+            position: position(key),
+            text,
+            suggestion: Some(format!("write {own} = [{next}]")),
+        });
+    }
+    for (variable, value) in env.iter().filter_map(|(own, value)| Some((variable(value)?, own))) {
+        let text = format!("env of unit {name} has {variable} in the value of {value}, and nothing expands it");
+        found.push(RawDiagnostic {
+            position: position("env"),
+            text,
+            suggestion: Some("write the whole value".to_owned()),
+        });
+    }
+}
+
+/// Warns of commands whose first word is no program.
+fn check_unsplit_commands(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
+    for (key, own, command) in commands(&draft.unit) {
+        let Some((problem, argv)) = command.and_then(|argv| unsplit(argv)) else { continue };
+        found.push(RawDiagnostic {
+            position: draft.key_positions.get(key).copied().unwrap_or(draft.name_position),
+            text: format!("{own} of unit {} {problem}", draft.unit.name),
+            suggestion: Some(format!("write {own} = [{}]", argv.join(", "))),
+        });
+    }
+}
+
+/// If `argv` is a whole command line in one word, or a healthcheck of Docker: the problem, and the words to write.
+fn unsplit(argv: &[String]) -> Option<(&'static str, Vec<String>)> {
+    const DOCKER: &str = "begins with a word of Docker's healthchecks, which is no program";
+    let in_shell = |line: &str| ["sh", "-c", line].map(literal).to_vec();
+    let split = |line: &str| shell_line_to_argv(line).unwrap_or_else(|| in_shell(line));
+    match argv {
+        [first, rest @ ..] if first == "CMD-SHELL" => Some((DOCKER, in_shell(&rest.join(" ")))),
+        [first, rest @ ..] if first == "CMD" => Some((DOCKER, rest.iter().map(|word| literal(word)).collect())),
+        [line] => match line.trim().split_once(char::is_whitespace)? {
+            ("CMD-SHELL" | "CMD", rest) => Some((DOCKER, split(rest))),
+            _ => Some(("is one program with blanks in its name, and no shell splits it", split(line))),
+        },
+        _ => None,
+    }
+}
+
+fn is_shell(word: &str) -> bool {
+    word.rsplit('/').next().is_some_and(|name| SHELLS.contains(&name))
+}
+
+/// The first `$NAME` or `${NAME}` in `text`. Only names in capitals count: `$1` and `$host` are mostly meant for the
+/// program.
+fn variable(text: &str) -> Option<&str> {
+    text.match_indices('$').find_map(|(at, _)| text.get(at..at + variable_length(text.get(at..)?)?))
+}
+
+/// The length of the variable at the start of `text`.
+fn variable_length(text: &str) -> Option<usize> {
+    let rest = text.strip_prefix('$')?;
+    let bare = rest.strip_prefix('{').unwrap_or(rest);
+    let letter = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
+    let name = bare.find(|other| !letter(other)).unwrap_or(bare.len());
+    let named = name > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
+    match (named, bare.len() == rest.len()) {
+        (false, _) => None,
+        (true, true) if bare.get(name..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,
+        (true, true) => Some(1 + name),
+        (true, false) => bare.get(name..)?.starts_with('}').then_some(3 + name),
+    }
+}
+
+/// Words that only a shell interprets: separators of commands, and redirections.
+const SEPARATORS: [&str; 5] = ["&", "&&", ";", "|", "||"];
+const REDIRECTIONS: [&str; 8] = ["&>", "2>", "2>&1", "2>>", "<", ">", ">&2", ">>"];
+
+/// The first of these operators among the arguments of `argv`.
+fn operator(argv: &[String]) -> Option<&str> {
+    // `find` ends the command of its -exec with `;`.
+    let find = |word: &str| word == ";" && argv.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
+    let known = |word: &&str| (SEPARATORS.contains(word) || REDIRECTIONS.contains(word)) && !find(word);
+    argv.iter().skip(1).map(String::as_str).find(known)
+}
+
+/// A shell script that runs `argv` with their variables expanded. If it is a single command, `exec` replaces the
+/// shell.
+fn script(argv: &[String]) -> String {
+    let has_separator = argv.iter().any(|word| SEPARATORS.contains(&word.as_str()));
+    let bare = |word: &str| SEPARATORS.contains(&word) || REDIRECTIONS.contains(&word);
+    let argv = argv.iter().map(|word| if bare(word) { word.clone() } else { quoted(word) });
+    let exec = (!has_separator).then(|| "exec".to_owned());
+    exec.into_iter().chain(argv).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes `word` for a shell. Variables in it are still expanded.
+fn quoted(word: &str) -> String {
+    let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:,@%+=".contains(letter);
+    if variable(word).is_none() {
+        let bare = !word.is_empty() && word.chars().all(plain);
+        return if bare { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) };
+    }
+    let mut text = "\"".to_owned();
+    for (at, letter) in word.char_indices() {
+        let is_own = letter == '$' && word.get(at..).and_then(variable_length).is_some();
+        if "\"\\`$".contains(letter) && !is_own {
+            text.push('\\');
+        }
+        text.push(letter);
+    }
+    text + "\""
+}

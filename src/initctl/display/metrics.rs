@@ -1,0 +1,155 @@
+//! Formats the status as metrics in Prometheus's text format.
+
+use base::signal;
+use units::control::{Status, UnitStatus, Usage};
+use units::unit::UnitState;
+
+/// A metric with a sample for each unit that has a value.
+struct Metric {
+    /// Its name after the prefix `clusteros_unit_`. That of a counter ends in `_total`.
+    name: &'static str,
+    kind: &'static str,
+    help: &'static str,
+    value: fn(&UnitStatus) -> Option<String>,
+}
+
+const METRICS: &[Metric] = &[
+    Metric {
+        name: "up",
+        kind: "gauge",
+        help: "Whether the unit is up, done or skipped, and a job did not fail. Without units that are switched off.",
+        value: |unit| (unit.settled() || !unit.off()).then(|| u8::from(unit.settled()).to_string()),
+    },
+    Metric {
+        name: "restarts_total",
+        kind: "counter",
+        help: "Starts of the unit after the first. Without jobs, which start at each of their times.",
+        value: |unit| unit.schedule.is_none().then(|| unit.restarts.to_string()),
+    },
+    Metric {
+        name: "failed_probes",
+        kind: "gauge",
+        help: "Probes of the unit's health that have failed in a row.",
+        value: |unit| unit.failed_probes.map(|failed| failed.to_string()),
+    },
+    Metric {
+        name: "start_time_seconds",
+        kind: "gauge",
+        help: "Unix time of the start of the running process, or of the last run of a job.",
+        value: |unit| started(unit).map(seconds),
+    },
+    Metric {
+        name: "last_exit_code",
+        kind: "gauge",
+        help: "Exit code of the last process that ended, 128 + N after signal N.",
+        value: |unit| unit.last_exit.as_deref().and_then(exit_code).map(|code| code.to_string()),
+    },
+    Metric {
+        name: "memory_bytes",
+        kind: "gauge",
+        help: "Memory of the unit's cgroup, with page cache.",
+        value: |unit| usage_field(unit, |usage| usage.memory).map(|bytes| bytes.to_string()),
+    },
+    Metric {
+        name: "cpu_seconds_total",
+        kind: "counter",
+        help: "Processor time of the unit's cgroup.",
+        value: |unit| {
+            usage_field(unit, |usage| usage.cpu_us)
+                .map(|micros| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000))
+        },
+    },
+    Metric {
+        name: "processes",
+        kind: "gauge",
+        help: "Processes and threads in the unit's cgroup.",
+        value: |unit| usage_field(unit, |usage| usage.pids).map(|pids| pids.to_string()),
+    },
+    Metric {
+        name: "oom_kills_total",
+        kind: "counter",
+        help: "Processes of the unit that the kernel killed for lack of memory.",
+        value: |unit| usage_field(unit, |usage| usage.oom_kills).map(|kills| kills.to_string()),
+    },
+];
+
+/// All metrics, each with its help and type. A metric without a value is left out.
+pub fn metrics(status: &Status) -> String {
+    let mut text = String::new();
+    let mut node = |name: &str, help: &str, sample: &str| {
+        text.push_str(&format!("# HELP clusteros_{name} {help}\n# TYPE clusteros_{name} gauge\n"));
+        text.push_str(&format!("clusteros_{name}{sample}\n"));
+    };
+    node("info", "The program that runs as PID 1.", &format!("{{program=\"{}\"}} 1", escaped(&status.program)));
+    node("start_time_seconds", "Unix time of the start of PID 1.", &format!(" {}", seconds(status.started)));
+    for Metric { name, kind, help, value } in METRICS {
+        let sample = |unit: &UnitStatus| {
+            let value = value(unit)?;
+            Some(format!("clusteros_unit_{name}{{unit=\"{}\"}} {value}\n", escaped(&unit.name)))
+        };
+        let samples: String = status.units.iter().filter_map(sample).collect();
+        if !samples.is_empty() {
+            text.push_str(&format!("# HELP clusteros_unit_{name} {help}\n# TYPE clusteros_unit_{name} {kind}\n"));
+            text.push_str(&samples);
+        }
+    }
+    text
+}
+
+/// A field of the resource usage of `unit`, if it is known.
+fn usage_field(unit: &UnitStatus, field: fn(&Usage) -> Option<u64>) -> Option<u64> {
+    unit.usage.as_ref().and_then(field)
+}
+
+/// When the running process started, or a job last ran.
+fn started(unit: &UnitStatus) -> Option<u64> {
+    let last = || unit.history.iter().rev().find(|passage| passage.state == UnitState::Starting).map(|last| last.at);
+    unit.last_start.or_else(|| unit.pid.and_then(|_| last()))
+}
+
+/// Converts `last_exit` of the status document to an exit code, with 128 + N for signal N; `None` if it is not known.
+fn exit_code(last_exit: &str) -> Option<i32> {
+    let first = last_exit.split(',').next().unwrap_or_default();
+    match first.split_once(' ')? {
+        ("exit", code) => code.parse().ok(),
+        ("signal", name) => signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok()).map(|it| 128 + it),
+        _ => None,
+    }
+}
+
+/// Formats milliseconds as seconds.
+fn seconds(millis: u64) -> String {
+    format!("{}.{:03}", millis / 1000, millis % 1000)
+}
+
+/// Escapes the value of a label.
+fn escaped(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use units::control::{Status, UnitStatus};
+
+    #[test]
+    fn last_exit_becomes_an_exit_code() {
+        for (last_exit, expected) in [
+            ("exit 0", Some(0)),
+            ("exit 78", Some(78)),
+            ("signal KILL, out of memory", Some(137)),
+            ("signal SEGV, core dumped", Some(139)),
+            ("signal RTMIN+3", Some(128 + 37)),
+            ("not known", None),
+        ] {
+            assert_eq!(exit_code(last_exit), expected, "{last_exit}");
+        }
+    }
+
+    #[test]
+    fn labels_are_escaped() {
+        let unit = UnitStatus { name: "a\\\"\n".into(), restarts: 7, ..UnitStatus::default() };
+        let text = metrics(&Status { units: vec![unit], ..Status::default() });
+        assert!(text.contains("\nclusteros_unit_restarts_total{unit=\"a\\\\\\\"\\n\"} 7\n"), "{text}");
+    }
+}

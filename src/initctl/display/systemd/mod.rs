@@ -1,0 +1,468 @@
+//! Translates the status into systemd's terms: states of units and of the node, results, exit codes and unit names.
+
+pub(crate) mod page;
+pub(crate) mod property;
+pub(crate) mod tree;
+
+use std::collections::BTreeSet;
+
+use super::health::Health;
+use base::signal;
+use units::control::{Status, UnitStatus};
+use units::unit::UnitState;
+use units::unit::messages::{
+    FINISH_KILLED, FINISH_RUNS, GAVE_UP, KILLED, NO_PROCESS, NO_WATCHDOG, NOT_DONE, NOT_READY, STOP_RUNS, TRIGGERED,
+};
+
+/// The state of a unit in systemd's terms: `active (running)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SystemdState {
+    /// `ActiveState`: `active`, `activating`, `deactivating`, `inactive` or `failed`.
+    pub active: &'static str,
+    /// `SubState`, with the words that systemd uses for services.
+    pub sub: &'static str,
+}
+
+/// The state of a unit that does not exist.
+pub const INACTIVE: SystemdState = SystemdState { active: "inactive", sub: "dead" };
+
+/// Exit code: success; the unit is active.
+pub const OK: u8 = 0;
+/// Exit code: any other error; the unit has not failed.
+pub const FAILURE: u8 = 1;
+/// Exit code: the unit is not active.
+pub const NOT_ACTIVE: u8 = 3;
+/// Exit code of a query: there is no such unit.
+pub const NO_SUCH_UNIT: u8 = 4;
+/// Exit code of start, stop, restart and reload: there is no such unit.
+pub const NOT_INSTALLED: u8 = 5;
+
+/// All exit codes with their meaning.
+pub const CODES: &[(u8, &str)] = &[
+    (OK, "done; is-active, status: active; is-failed: failed; is-enabled: enabled, static or transient"),
+    (FAILURE, "anything else: refused, failed, no answer, a wrong command line, not here; is-failed: not failed"),
+    (NOT_ACTIVE, "is-active, status: not active"),
+    (NO_SUCH_UNIT, "is-active, is-failed, is-enabled, status: there is no such unit"),
+    (NOT_INSTALLED, "start, stop, restart, reload: there is no such unit"),
+];
+
+/// The state of `unit` in systemd's terms.
+pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
+    let why = unit.why.as_deref().unwrap_or_default();
+    let (active, sub) = match unit.state {
+        UnitState::Up => ("active", "running"),
+        // The service of a timer has no `RemainAfterExit`.
+        UnitState::Done if unit.schedule.is_some() => return INACTIVE,
+        UnitState::Done => ("active", "exited"),
+        UnitState::Waiting | UnitState::Starting => ("activating", "start"),
+        UnitState::Backoff => ("activating", "auto-restart"),
+        UnitState::Stopping => ("deactivating", stopping_sub_state(why)),
+        UnitState::Stuck | UnitState::Failed => ("failed", "failed"),
+        UnitState::Off | UnitState::Skipped => return INACTIVE,
+    };
+    SystemdState { active, sub }
+}
+
+/// The `SubState` of a stopping unit, derived from the reason for its state.
+fn stopping_sub_state(why: &str) -> &'static str {
+    match why {
+        STOP_RUNS => "stop",
+        KILLED => "stop-sigkill",
+        FINISH_RUNS => "stop-post",
+        FINISH_KILLED => "final-sigkill",
+        _ => "stop-sigterm",
+    }
+}
+
+/// The exit code of `is-active` for these units; `None` is a unit that does not exist.
+pub fn is_active(units: &[Option<&UnitStatus>]) -> u8 {
+    query_exit_code(units, &["active"], NOT_ACTIVE)
+}
+
+/// The exit code of `is-failed` for these units; `None` is a unit that does not exist.
+pub fn is_failed(units: &[Option<&UnitStatus>]) -> u8 {
+    query_exit_code(units, &["failed"], FAILURE)
+}
+
+/// `OK` if the `ActiveState` of any unit is in `good`, otherwise `else_code`; `NO_SUCH_UNIT` if none of the units
+/// exists.
+fn query_exit_code(units: &[Option<&UnitStatus>], good: &[&str], else_code: u8) -> u8 {
+    let mut known = units.iter().flatten().peekable();
+    if known.peek().is_none() {
+        return NO_SUCH_UNIT;
+    }
+    if known.any(|unit| good.contains(&systemd_state(unit).active)) { OK } else { else_code }
+}
+
+/// The exit code of `status` for one unit.
+pub fn status(unit: &UnitStatus) -> u8 {
+    if systemd_state(unit).active == "active" { OK } else { NOT_ACTIVE }
+}
+
+/// The state of the node: `stopping`; `degraded` if a unit has failed or its first start fails repeatedly; `starting`
+/// until every wanted unit was ready once; otherwise `running`.
+pub fn system_state(status: &Status) -> &'static str {
+    let failed = |unit: &UnitStatus| {
+        systemd_state(unit).active == "failed"
+            || first_start_fails(unit)
+            || (unit.schedule.is_some() && !unit.settled())
+    };
+    if status.goal.is_some() {
+        "stopping"
+    } else if status.units.iter().any(failed) {
+        "degraded"
+    } else if status.units.iter().any(in_first_start) {
+        "starting"
+    } else {
+        "running"
+    }
+}
+
+/// Whether `unit` is starting or waiting and was never ready. The run of a job is no part of the node's start.
+fn in_first_start(unit: &UnitStatus) -> bool {
+    systemd_state(unit).active == "activating" && unit.first_ready_us.is_none() && unit.schedule.is_none()
+}
+
+/// Whether `unit` had a failed start and was never ready.
+fn first_start_fails(unit: &UnitStatus) -> bool {
+    in_first_start(unit) && (unit.state == UnitState::Backoff || unit.restarts > 0)
+}
+
+/// Whether the node is still starting: a unit is in its first start, or waits for a unit that can still become ready.
+pub fn is_starting_up(status: &Status) -> bool {
+    // Waiting units that need a unit that cannot become ready.
+    let mut blocked: BTreeSet<&str> = BTreeSet::new();
+    // Each round adds the units that wait for units found in the round before.
+    loop {
+        let is_blocked = |need: &String| {
+            let (name, optional) = need.strip_suffix('?').map_or((need.as_str(), false), |name| (name, true));
+            let unit = status.units.iter().find(|unit| unit.name == name);
+            unit.is_some_and(|unit| match Health::of(unit.state) {
+                Health::Idle => !optional,
+                Health::Bad => true,
+                Health::Good | Health::Changing => first_start_fails(unit) || blocked.contains(name),
+            })
+        };
+        let waits = |unit: &&UnitStatus| {
+            unit.state == UnitState::Waiting && unit.needs.iter().chain(&unit.binds).any(is_blocked)
+        };
+        let found: BTreeSet<&str> = status.units.iter().filter(waits).map(|unit| unit.name.as_str()).collect();
+        if found.len() == blocked.len() {
+            break;
+        }
+        blocked = found;
+    }
+    let comes =
+        |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !blocked.contains(unit.name.as_str());
+    status.goal.is_none() && status.units.iter().any(comes)
+}
+
+/// How the last run of a unit's main process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MainExit {
+    /// As in waitid(2): 1 exited, 2 killed, 3 dumped core.
+    pub code: u8,
+    /// The exit status, or the number of the signal.
+    pub status: i32,
+    /// The OOM killer killed it.
+    pub oom_killed: bool,
+}
+
+impl MainExit {
+    /// Parses `last_exit` of the status document; `None` if systemd has no term for it.
+    pub fn parse(last_exit: &str) -> Option<MainExit> {
+        if let Some(status) = last_exit.strip_prefix("exit ") {
+            return Some(MainExit { code: 1, status: status.parse().ok()?, oom_killed: false });
+        }
+        let (name, more) = match last_exit.strip_prefix("signal ")?.split_once(", ") {
+            Some((name, more)) => (name, more),
+            None => (last_exit.strip_prefix("signal ")?, ""),
+        };
+        let number = signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok())?;
+        Some(MainExit {
+            code: if more == "core dumped" { 3 } else { 2 },
+            status: number,
+            oom_killed: more == "out of memory",
+        })
+    }
+
+    /// `exited`, `killed` or `dumped`.
+    pub fn word(self) -> &'static str {
+        match self.code {
+            1 => "exited",
+            3 => "dumped",
+            _ => "killed",
+        }
+    }
+}
+
+/// The `Result` of the last start of `unit`: `success` unless it failed.
+pub fn result(unit: &UnitStatus) -> &'static str {
+    if !matches!(unit.state, UnitState::Backoff | UnitState::Failed | UnitState::Stuck) {
+        return "success";
+    }
+    let why = unit.why.as_deref().unwrap_or_default();
+    let end = unit.last_exit.as_deref().and_then(MainExit::parse);
+    match () {
+        () if unit.state == UnitState::Stuck || why.starts_with(NOT_READY) || why.starts_with(NOT_DONE) => "timeout",
+        () if why.starts_with(GAVE_UP) => "start-limit-hit",
+        () if why.starts_with(NO_WATCHDOG) || why.starts_with(TRIGGERED) => "watchdog",
+        () if why.starts_with(NO_PROCESS) => "resources",
+        () => match end {
+            Some(MainExit { oom_killed: true, .. }) => "oom-kill",
+            Some(MainExit { code: 2, .. }) => "signal",
+            Some(MainExit { code: 3, .. }) => "core-dump",
+            _ => "exit-code",
+        },
+    }
+}
+
+/// The suffix of the names of services.
+const SERVICE_SUFFIX: &str = ".service";
+
+/// The suffixes of systemd's other types of units, which are not supported here.
+const UNSUPPORTED_TYPES: &[&str] =
+    &["automount", "device", "mount", "path", "scope", "slice", "socket", "swap", "target", "timer"];
+
+/// The systemd name of the unit `name`: `web.service`.
+pub fn unit_id(name: &str) -> String {
+    if name.ends_with(SERVICE_SUFFIX) { name.to_owned() } else { format!("{name}{SERVICE_SUFFIX}") }
+}
+
+/// The name `typed` without the suffix `.service`.
+pub fn strip_service_suffix(typed: &str) -> &str {
+    typed.strip_suffix(SERVICE_SUFFIX).filter(|name| !name.is_empty()).unwrap_or(typed)
+}
+
+/// The type of unit, such as `timer`, if `typed` has the suffix of an unsupported type.
+pub fn unsupported_type(typed: &str) -> Option<&'static str> {
+    let (_, end) = typed.rsplit_once('.')?;
+    UNSUPPORTED_TYPES.iter().find(|kind| **kind == end).copied()
+}
+
+/// Finds the unit with the name `typed`, or with that name without `.service`.
+pub fn find_unit<'a>(status: &'a Status, typed: &str) -> Option<&'a UnitStatus> {
+    let named = |name: &str| status.units.iter().find(|unit| unit.name == name);
+    named(typed).or_else(|| named(strip_service_suffix(typed)))
+}
+
+/// Matches `name` against a pattern in which `*` stands for any text and `?` for any character.
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let name: Vec<char> = name.chars().collect();
+    let mut parts: Vec<Vec<char>> = pattern.split('*').map(|part| part.chars().collect()).collect();
+    let same = |part: &[char], text: &[char]| {
+        part.len() == text.len() && part.iter().zip(text).all(|(wanted, letter)| *wanted == '?' || wanted == letter)
+    };
+    let Some(last) = parts.pop() else { return false };
+    let mut parts = parts.iter();
+    let Some(first) = parts.next() else { return same(&last, &name) };
+    let Some((head, mut rest)) = name.split_at_checked(first.len()) else { return false };
+    if !same(first, head) {
+        return false;
+    }
+    // Parts between two stars match at the earliest position, which leaves the most text for the following parts.
+    for part in parts {
+        let mut at = 0;
+        let found = loop {
+            match rest.get(at..at + part.len()) {
+                Some(text) if same(part, text) => break rest.get(at + part.len()..),
+                Some(_) => at += 1,
+                None => break None,
+            }
+        };
+        let Some(found) = found else { return false };
+        rest = found;
+    }
+    rest.len().checked_sub(last.len()).and_then(|at| rest.get(at..)).is_some_and(|end| same(&last, end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use units::control::{Status, UnitStatus};
+    use units::unit::UnitState;
+
+    fn unit(state: &str, why: Option<&str>) -> UnitStatus {
+        UnitStatus {
+            name: state.into(),
+            state: UnitState::named(state).unwrap(),
+            why: why.map(str::to_owned),
+            ..UnitStatus::default()
+        }
+    }
+
+    #[test]
+    fn an_idle_job_is_inactive_and_its_run_is_no_part_of_the_boot() {
+        for (state, active, system) in [
+            ("off", "inactive", "running"),
+            ("done", "inactive", "running"),
+            ("starting", "activating", "running"),
+            ("backoff", "activating", "degraded"),
+            ("failed", "failed", "degraded"),
+        ] {
+            let job = UnitStatus { schedule: Some("@daily".into()), ..unit(state, None) };
+            let status = Status { units: vec![job.clone()], ..Status::default() };
+            assert_eq!((systemd_state(&job).active, system_state(&status)), (active, system), "{state}");
+        }
+    }
+
+    #[test]
+    fn every_state_maps_to_systemd_states_and_codes() {
+        for (state, why, active, sub, codes) in [
+            ("up", None, "active", "running", (0, 1, 0)),
+            ("done", None, "active", "exited", (0, 1, 0)),
+            ("waiting", Some("waiting for db"), "activating", "start", (3, 1, 3)),
+            ("starting", Some("not ready yet"), "activating", "start", (3, 1, 3)),
+            ("backoff", Some("it exited with status 1"), "activating", "auto-restart", (3, 1, 3)),
+            ("stopping", Some("the stop signal was sent"), "deactivating", "stop-sigterm", (3, 1, 3)),
+            ("stopping", Some("its stop command runs"), "deactivating", "stop", (3, 1, 3)),
+            ("stopping", Some("it was killed"), "deactivating", "stop-sigkill", (3, 1, 3)),
+            ("stopping", Some("its finish command runs"), "deactivating", "stop-post", (3, 1, 3)),
+            ("stopping", Some("its finish command was killed"), "deactivating", "final-sigkill", (3, 1, 3)),
+            ("stuck", None, "failed", "failed", (3, 0, 3)),
+            ("failed", None, "failed", "failed", (3, 0, 3)),
+            ("off", None, "inactive", "dead", (3, 1, 3)),
+            ("skipped", Some("NODE_K3S_ENABLED is not set"), "inactive", "dead", (3, 1, 3)),
+        ] {
+            let unit = unit(state, why);
+            assert_eq!(systemd_state(&unit), SystemdState { active, sub }, "{state} {why:?}");
+            let some = [Some(&unit)];
+            assert_eq!((is_active(&some), is_failed(&some), status(&unit)), codes, "{state}");
+        }
+    }
+
+    #[test]
+    fn one_good_unit_of_many_is_enough() {
+        let (up, off, failed) = (unit("up", None), unit("off", None), unit("failed", None));
+        assert_eq!(is_active(&[Some(&off), None, Some(&up)]), OK);
+        assert_eq!(is_active(&[Some(&off), None]), NOT_ACTIVE);
+        assert_eq!(is_active(&[None, None]), NO_SUCH_UNIT);
+        assert_eq!(is_failed(&[Some(&up), Some(&failed)]), OK);
+        assert_eq!((is_failed(&[Some(&up)]), is_failed(&[None])), (FAILURE, NO_SUCH_UNIT));
+    }
+
+    #[test]
+    fn system_state_follows_the_units() {
+        let with = |units: Vec<UnitStatus>| Status { units, ..Status::default() };
+        let again = UnitStatus { first_ready_us: Some(1), ..unit("backoff", None) };
+        assert_eq!(system_state(&with(vec![unit("up", None), unit("off", None), unit("skipped", None)])), "running");
+        assert_eq!(system_state(&with(vec![unit("up", None), unit("waiting", None)])), "starting");
+        assert_eq!(system_state(&with(vec![unit("up", None), again])), "running");
+        assert_eq!(system_state(&with(vec![unit("waiting", None), unit("failed", None)])), "degraded");
+        assert_eq!(system_state(&Status { goal: Some("exit".into()), ..Status::default() }), "stopping");
+    }
+
+    #[test]
+    fn the_start_is_over_when_nothing_more_can_come() {
+        let needs = |state: &str, needs: &[&str]| UnitStatus {
+            needs: needs.iter().map(|need| (*need).to_owned()).collect(),
+            ..unit(state, None)
+        };
+        let named = |name: &str, unit: UnitStatus| UnitStatus { name: name.into(), ..unit };
+        let crashes = || UnitStatus { restarts: 3, ..unit("backoff", None) };
+        let back = || UnitStatus { first_ready_us: Some(1), ..crashes() };
+        for (units, expected, word) in [
+            (vec![unit("up", None), unit("off", None), unit("skipped", None)], false, "running"),
+            (vec![unit("up", None), unit("starting", None)], true, "starting"),
+            (vec![unit("failed", None), unit("starting", None)], true, "degraded"),
+            (vec![unit("up", None), crashes()], false, "degraded"),
+            // A chain of units behind one that crashes and was never ready, then behind one that was ready before.
+            (vec![crashes(), named("a", needs("waiting", &["backoff"])), needs("waiting", &["a"])], false, "degraded"),
+            (vec![back(), named("a", needs("waiting", &["backoff"])), needs("waiting", &["a"])], true, "starting"),
+            (vec![unit("skipped", None), needs("waiting", &["skipped?"])], true, "starting"),
+            (vec![unit("failed", None), needs("waiting", &["failed?"])], false, "degraded"),
+        ] {
+            let status = Status { units, ..Status::default() };
+            assert_eq!((is_starting_up(&status), system_state(&status)), (expected, word), "{:?}", status.units);
+        }
+    }
+
+    #[test]
+    fn last_exit_maps_to_a_result() {
+        let end = |code, status, oom_killed| Some(MainExit { code, status, oom_killed });
+        for (text, expected, word) in [
+            ("exit 0", end(1, 0, false), "success"),
+            ("exit 78", end(1, 78, false), "exit-code"),
+            ("signal TERM", end(2, 15, false), "signal"),
+            ("signal 33", end(2, 33, false), "signal"),
+            ("signal RTMIN+3", end(2, 37, false), "signal"),
+            ("signal SEGV, core dumped", end(3, 11, false), "core-dump"),
+            ("signal KILL, out of memory", end(2, 9, true), "oom-kill"),
+            ("not known", None, "exit-code"),
+        ] {
+            assert_eq!(MainExit::parse(text), expected, "{text}");
+            let state = if text == "exit 0" { "done" } else { "failed" };
+            let unit = UnitStatus { last_exit: Some(text.into()), ..unit(state, None) };
+            assert_eq!(result(&unit), word, "{text}");
+        }
+        for (why, word) in [
+            ("it was not ready within 30 s; again in 2 s", "timeout"),
+            ("gave up after 3 failures in 1m: it exited with status 1", "start-limit-hit"),
+            ("it sent no WATCHDOG=1 for 3 s; again in 1 s", "watchdog"),
+            ("it asked for its end (WATCHDOG=trigger); again in 1 s", "watchdog"),
+            ("no process could be made: out of memory; again in 1 s", "resources"),
+            ("its program could not be executed: no such file or directory; again in 30 s", "exit-code"),
+        ] {
+            assert_eq!(result(&unit("backoff", Some(why))), word, "{why}");
+        }
+        assert_eq!(result(&unit("stuck", None)), "timeout");
+    }
+
+    #[test]
+    fn names() {
+        assert_eq!(
+            (unit_id("web"), unit_id("web.service"), unit_id("a.b")),
+            ("web.service".into(), "web.service".into(), "a.b.service".into())
+        );
+        assert_eq!(
+            (
+                strip_service_suffix("web.service"),
+                strip_service_suffix("web"),
+                strip_service_suffix(".service"),
+                strip_service_suffix("a.timer")
+            ),
+            ("web", "web", ".service", "a.timer")
+        );
+        assert_eq!(
+            (
+                unsupported_type("a.timer"),
+                unsupported_type("a.b"),
+                unsupported_type("a.service"),
+                unsupported_type("a")
+            ),
+            (Some("timer"), None, None, None)
+        );
+        let unit = |name: &str| UnitStatus { name: name.into(), ..UnitStatus::default() };
+        let status = Status { units: ["a", "a.service", "b"].map(unit).to_vec(), ..Status::default() };
+        let find_unit = |typed| super::find_unit(&status, typed).map(|unit| unit.name.as_str());
+        assert_eq!(
+            (find_unit("a"), find_unit("a.service"), find_unit("b.service"), find_unit("c")),
+            (Some("a"), Some("a.service"), Some("b"), None)
+        );
+    }
+
+    #[test]
+    fn patterns() {
+        for (pattern, name, expected) in [
+            ("*", "", true),
+            ("k*", "k3s.service", true),
+            ("*.service", "k3s.service", true),
+            ("k?s.service", "k3s.service", true),
+            ("k?s", "k3s.service", false),
+            ("*a*b*", "xxaxxbxx", true),
+            ("*a*b*", "xxbxxaxx", false),
+            ("a*a", "a", false),
+            ("a*a", "aa", true),
+            ("**", "x", true),
+            ("*ab", "aab", true),
+            ("*a?*c", "xac", false),
+            ("*a?*c", "abacc", true),
+            ("", "", true),
+            ("", "x", false),
+            ("wg0", "wg0", true),
+            ("wg0", "wg00", false),
+        ] {
+            assert_eq!(matches_pattern(pattern, name), expected, "{pattern} {name}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! `journalctl`: prints the lines of units, with the options of systemd's journalctl.
+
+use std::ffi::OsString;
+use std::time::SystemTime;
+
+use clap::Parser;
+
+use super::systemctl::report_as_systemd;
+use super::{help, unsupported};
+use crate::display::calendar::{self, TIME_FORMATS};
+use crate::display::systemd::strip_service_suffix;
+use crate::exit_code::Error;
+use crate::logs::{self, JournalOptions, LogOptions, TimeRange, parse_count};
+use crate::status_document::Document;
+use crate::target::Target;
+use crate::{log_reader, print_ok, without_duplicates};
+use cli::lossy_text;
+
+const OK: u8 = 0;
+const FAILURE: u8 = 1;
+
+/// The number of lines for `-n` without a number, and for `-f` without `-n`.
+const DEFAULT_LINES: u64 = 10;
+
+/// Every exit code and its meaning.
+pub(crate) const CODES: &[(u8, &str)] = &[
+    (OK, "shown, or there is nothing to show"),
+    (FAILURE, "there is no such unit, nothing can be read, a wrong command line"),
+];
+
+// clap shows the doc comments of the options as their help.
+#[derive(Debug, Parser)]
+#[command(name = "journalctl", about = help::JOURNALCTL)]
+pub(crate) struct CommandLine {
+    /// Matches of fields, which systemd's journalctl has. They are parsed for the advice in the error.
+    #[arg(hide = true)]
+    matches: Vec<OsString>,
+    /// Only lines of this unit; may be repeated.
+    #[arg(short, long, value_parser = lossy_text(), allow_hyphen_values = true)]
+    unit: Vec<String>,
+    /// Also show new lines, until interrupted; begins with the last 10 lines unless --since is given.
+    #[arg(short, long)]
+    follow: bool,
+    /// The number of lines, or "all"; default: 10, without this option all.
+    #[arg(short = 'n', long, value_name = "N", num_args = 0..=1, default_missing_value = "")]
+    #[arg(value_parser = |text: &str| if text.is_empty() { Ok(DEFAULT_LINES) } else { parse_count(text) })]
+    lines: Option<u64>,
+    /// Only lines since TIME: "10 min ago", -1h, today, "2026-01-31 12:30".
+    #[arg(short = 'S', long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
+    /// Only lines until TIME.
+    #[arg(short = 'U', long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "follow")]
+    until: Option<String>,
+    /// Only lines since this PID 1 started.
+    #[arg(short, long, value_name = "0", num_args = 0..=1, default_missing_value = "", allow_negative_numbers = true)]
+    boot: Option<String>,
+    /// cat: only the text; short and similar formats have no effect.
+    #[arg(short, long, value_name = "FORMAT", allow_hyphen_values = true)]
+    output: Option<OsString>,
+    /// Print no message if there are no lines.
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    target: Target,
+    /// Accepted without effect, like -a, --all, -l, --full, -e, --pager-end, -x, --catalog, -m, --merge, --utc,
+    /// --system and --no-hostname.
+    #[arg(long, short_aliases = ['a', 'l', 'e', 'x', 'm'])]
+    #[arg(aliases = ["all", "full", "pager-end", "catalog", "merge", "utc", "system", "no-hostname"])]
+    no_pager: bool,
+}
+
+/// Runs `journalctl` with `arguments`. Returns the exit code.
+pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
+    let arguments: Vec<OsString> = arguments.collect();
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    report_as_systemd(match Invocation::parse(&arguments, now) {
+        Ok(Invocation::Help) => print_ok(&help::journalctl()),
+        Ok(Invocation::Version) => print_ok(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (journalctl)\n")),
+        Ok(Invocation::Logs { options, boot }) => show(options, boot),
+        Err(mistake) => Err(Error::new(FAILURE, mistake)),
+    })
+}
+
+/// A parsed command line.
+#[derive(Debug, PartialEq, Eq)]
+enum Invocation {
+    Help,
+    Version,
+    Logs {
+        options: LogOptions,
+        /// Only lines since the start of PID 1.
+        boot: bool,
+    },
+}
+
+impl Invocation {
+    /// Parses `arguments`. `now` is the time in milliseconds since 1970. The error is a whole sentence.
+    fn parse(arguments: &[OsString], now: u64) -> Result<Invocation, String> {
+        let usage_error = |mistake: String| {
+            format!("unable to read the command line: {mistake}; \"journalctl --help\" lists what there is")
+        };
+        let parsed = cli::parse(arguments.to_vec());
+        match parsed.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
+            Some((name, instead)) => format!("unable to take {name}: it is not here; {instead}"),
+            None => usage_error(mistake),
+        })? {
+            cli::Invocation::Help(_) => Ok(Invocation::Help),
+            cli::Invocation::Version => Ok(Invocation::Version),
+            cli::Invocation::Run(line) => Invocation::logs(line, now).map_err(usage_error),
+        }
+    }
+
+    /// Translates the options to those of `initctl logs`.
+    fn logs(line: CommandLine, now: u64) -> Result<Invocation, String> {
+        let CommandLine { follow, quiet, target, .. } = line;
+        if let Some(field) = line.matches.first() {
+            return Err(format!("lines have no fields to look for {field:?} in (did you mean -u?)"));
+        }
+        let count = line.lines.unwrap_or(if follow && line.since.is_none() { DEFAULT_LINES } else { u64::MAX });
+        let time = |text: String| {
+            calendar::parse(&text, now).ok_or_else(|| format!("{text:?} is not a time (it is {TIME_FORMATS})"))
+        };
+        let range = TimeRange { since: line.since.map(time).transpose()?, until: line.until.map(time).transpose()? };
+        let boot = match line.boot.as_deref() {
+            None | Some("all") => false,
+            Some("" | "0" | "-0") => true,
+            Some(_) => return Err("lines do not say which boot they are of: -b takes no number".to_owned()),
+        };
+        let cat = match line.output.as_ref().and_then(|format| format.to_str()) {
+            Some("cat") => true,
+            Some(format) if !format.starts_with("short") => {
+                return Err(format!("there is no output {format:?}, only short and cat"));
+            }
+            _ => false,
+        };
+        let (names, journal) = (without_duplicates(line.unit), Some(JournalOptions { cat, quiet }));
+        let options = LogOptions { names, follow, previous: false, count, range, journal, target };
+        Ok(Invocation::Logs { options, boot })
+    }
+}
+
+/// Prints the lines that `options` selects, after its names are resolved; with `boot` only those since PID 1 started.
+fn show(options: LogOptions, boot: bool) -> Result<u8, Error> {
+    let mut options = options;
+    let known = log_reader::names(&logs::files(&options.target)).unwrap_or_default();
+    let status = || Document::open(&options.target).and_then(|document| document.read()).map(|parsed| parsed.status);
+    let mut names = Vec::new();
+    for typed in &options.names {
+        let name = logs::resolve_name(typed, &known, &options.target).ok_or_else(|| not_found(typed, &known))?;
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    if boot {
+        let started = status()?.started;
+        options.range.since = Some(options.range.since.map_or(started, |since| since.max(started)));
+    }
+    options.names = names;
+    logs::run(options)
+}
+
+/// The error that there is no unit `typed`, with advice.
+fn not_found(typed: &str, known: &[String]) -> Error {
+    let next = logs::advice(strip_service_suffix(typed), known);
+    Error::new(FAILURE, format!("unable to show the lines of {typed}: there is no such unit; {next}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Invocation;
+    use crate::command_line::{meanings, words};
+    use crate::golden::{assert_golden, golden};
+
+    /// Mon 2026-11-23 05:33:11.500 UTC.
+    const NOW_MS: u64 = 1_795_411_991_500;
+
+    #[test]
+    fn released_command_lines_keep_their_meaning() {
+        let parse = |line: &str| Invocation::parse(&words(line), NOW_MS);
+        assert_golden("command-lines/journalctl.txt", &meanings(&golden("command-lines/journalctl.txt"), parse));
+    }
+}

@@ -1,0 +1,331 @@
+//! The command line of `systemctl`. clap shows the doc comments of the commands and options as their help.
+
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+
+use clap::{CommandFactory, Parser, ValueEnum};
+
+use super::help::{self, SYSTEMCTL};
+use super::systemctl_commands::{self, CommandResult};
+use super::unsupported;
+use crate::display::systemd::property::PropertyFilter;
+use crate::display::systemd::{FAILURE, OK};
+use crate::exit_code::{Error, report};
+use crate::logs::parse_count;
+use crate::print_ok;
+use crate::target::Target;
+use cli::{Invocation, contains_option, lossy_text};
+
+// The command is an operand and not a subcommand: as in systemd, every option may precede or follow any command.
+#[derive(Debug, Parser)]
+#[command(name = "systemctl", about = SYSTEMCTL)]
+pub(crate) struct CommandLine {
+    /// One of the commands.
+    #[arg(value_name = "COMMAND", default_value = "list-units", hide_possible_values = true)]
+    verb: Verb,
+    /// The name of a unit, or a pattern.
+    #[arg(value_name = "UNIT", value_parser = lossy_text())]
+    units: Vec<String>,
+    /// is-active, is-failed, is-enabled, is-system-running: only the exit code.
+    #[arg(short, long)]
+    quiet: bool,
+    /// list-units: also inactive units; show: also empty properties.
+    #[arg(short, long)]
+    all: bool,
+    /// show: only these, separated by commas; may be repeated.
+    #[arg(short, long, value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
+    property: Vec<String>,
+    /// The same as --value -p NAME.
+    #[arg(short = 'P', value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
+    value_of: Vec<String>,
+    /// show: without names.
+    #[arg(long)]
+    value: bool,
+    /// status: the number of log lines.
+    #[arg(short = 'n', long, value_name = "N", default_value = "10", value_parser = parse_count)]
+    #[arg(allow_hyphen_values = true)]
+    lines: u64,
+    /// Do not shorten lines.
+    #[arg(short = 'l', long)]
+    full: bool,
+    /// list-units: only these; all are of type service.
+    #[arg(short, long = "type", value_name = "TYPE", value_parser = lossy_text(), allow_hyphen_values = true)]
+    types: Vec<String>,
+    /// list-units: only units in these states.
+    #[arg(long, value_parser = lossy_text(), allow_hyphen_values = true)]
+    state: Vec<String>,
+    /// list-units: the same as --state failed.
+    #[arg(long)]
+    failed: bool,
+    /// Print no marks and no tree.
+    #[arg(long)]
+    plain: bool,
+    /// list-units: print no header and no summary.
+    #[arg(long)]
+    no_legend: bool,
+    /// list-dependencies: the units that start after it.
+    #[arg(long)]
+    reverse: bool,
+    /// start, stop, restart: do not wait.
+    #[arg(long)]
+    no_block: bool,
+    /// is-system-running: wait until the start is over.
+    #[arg(long)]
+    wait: bool,
+    /// enable, disable: also start or stop the unit.
+    #[arg(long)]
+    now: bool,
+    #[command(flatten)]
+    target: Target,
+    /// Accepted without effect, like --system, --no-ask-password and --no-wall.
+    #[arg(long, aliases = ["system", "no-ask-password", "no-wall"])]
+    no_pager: bool,
+}
+
+/// A command of `systemctl`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Verb {
+    /// Show each unit's state, its reason, resources and last log lines; without UNIT those of the node.
+    Status,
+    /// Show properties as NAME=VALUE; without UNIT those of the node.
+    Show,
+    /// Show the definition of the unit in the running table.
+    Cat,
+    /// Print active, activating, deactivating, inactive or failed; exit code 0 if one unit is active.
+    IsActive,
+    /// Print the same; exit code 0 if one unit has failed.
+    IsFailed,
+    /// Print enabled or disabled, by the running table; static or transient for units that PID 1 adds.
+    IsEnabled,
+    /// Succeed if the running table enables the unit; otherwise print what to write into the table.
+    Enable,
+    /// The same, if the table disables it.
+    Disable,
+    /// The same as enable.
+    Reenable,
+    /// Print starting, running, degraded, stopping or offline; exit code 0 if running.
+    IsSystemRunning,
+    /// List the units, or those that match UNIT.
+    ListUnits,
+    /// Show the units after which it starts, as a tree.
+    ListDependencies,
+    /// Start units, and wait up to 90 s.
+    Start,
+    /// Stop units, and wait as long.
+    Stop,
+    /// Restart units, and wait as long.
+    Restart,
+    /// The same, for active units only.
+    TryRestart,
+    /// Send the unit its reload-signal.
+    Reload,
+    /// Reload units that are up and have a reload-signal, restart the others.
+    ReloadOrRestart,
+    /// The same, for active units only.
+    TryReloadOrRestart,
+    /// Read the unit table again, and apply the differences: initctl reload.
+    DaemonReload,
+    /// Upgrade PID 1 in place: initctl reexec.
+    DaemonReexec,
+    /// Shut the node down; a container ends.
+    Poweroff,
+    /// The same, and reboot a machine.
+    Reboot,
+    /// The same, and halt a machine.
+    Halt,
+}
+
+impl Verb {
+    /// The command as it is typed.
+    pub fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// The numbers of units that the command accepts.
+    fn unit_count(self) -> RangeInclusive<usize> {
+        match self {
+            Verb::IsSystemRunning | Verb::DaemonReload | Verb::DaemonReexec => 0..=0,
+            Verb::Poweroff | Verb::Reboot | Verb::Halt => 0..=0,
+            Verb::Status | Verb::Show | Verb::IsFailed | Verb::ListUnits => 0..=usize::MAX,
+            _ => 1..=usize::MAX,
+        }
+    }
+}
+
+/// The usage and the description of each command.
+pub(crate) fn commands() -> Vec<(String, String)> {
+    let row = |verb: &Verb| {
+        let operands = match verb.unit_count().into_inner() {
+            (_, 0) => "",
+            (0, _) => " [UNIT...]",
+            _ => " UNIT...",
+        };
+        Some((verb.name() + operands, verb.to_possible_value()?.get_help()?.to_string()))
+    };
+    Verb::value_variants().iter().filter_map(row).collect()
+}
+
+/// The options and operands that were typed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SystemctlOptions {
+    /// Names or patterns, as they were typed.
+    pub units: Vec<String>,
+    pub quiet: bool,
+    pub all: bool,
+    pub full: bool,
+    pub plain: bool,
+    pub legend: bool,
+    pub reverse: bool,
+    pub wait: bool,
+    /// `--wait`: wait until the node has finished starting.
+    pub wait_for_startup: bool,
+    /// `--now`: also start or stop the unit.
+    pub now: bool,
+    pub filter: PropertyFilter,
+    pub lines: u64,
+    /// The accepted states; empty for all.
+    pub states: Vec<String>,
+    pub kinds: Vec<String>,
+    pub target: Target,
+}
+
+impl CommandLine {
+    /// The command and its options. Fails if the command does not take these operands or options.
+    fn validated(self) -> Result<(Verb, SystemctlOptions), Error> {
+        let (verb, name) = (self.verb, self.verb.name());
+        let refuse = |option: &str, instead: &str| {
+            Err(Error::new(FAILURE, format!("unable to take {option}: {name} has no such option here; {instead}")))
+        };
+        match verb.unit_count().contains(&self.units.len()) {
+            false if self.units.is_empty() => return Err(usage_error(format!("{name} needs the name of a unit"))),
+            false => return Err(usage_error(format!("one argument too many after {name}"))),
+            true if self.wait && verb != Verb::IsSystemRunning => {
+                return refuse("--wait", "start, stop and restart wait by themselves, unless --no-block is given");
+            }
+            true if self.now && !matches!(verb, Verb::Enable | Verb::Disable | Verb::Reenable) => {
+                return refuse("--now", "only enable and disable accept it");
+            }
+            true => {}
+        }
+        let value = self.value || !self.value_of.is_empty();
+        let options = SystemctlOptions {
+            units: self.units,
+            quiet: self.quiet,
+            all: self.all,
+            full: self.full,
+            plain: self.plain,
+            legend: !self.no_legend,
+            reverse: self.reverse,
+            wait: !self.no_block,
+            wait_for_startup: self.wait,
+            now: self.now,
+            filter: PropertyFilter {
+                names: split_lists(&[self.property, self.value_of].concat()),
+                value,
+                all: self.all,
+            },
+            lines: self.lines,
+            states: split_lists(&self.state).into_iter().chain(self.failed.then(|| "failed".to_owned())).collect(),
+            kinds: split_lists(&self.types),
+            target: self.target,
+        };
+        Ok((verb, options))
+    }
+}
+
+/// Splits each of `lists` at its commas.
+fn split_lists(lists: &[String]) -> Vec<String> {
+    lists.iter().flat_map(|list| list.split(',')).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+/// The output of `--version`.
+const VERSION: &str = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (systemctl)\n");
+
+/// Runs `systemctl` with `arguments`. Returns the exit code.
+pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
+    let arguments: Vec<OsString> = arguments.collect();
+    report(parse(&arguments).and_then(|invocation| match invocation {
+        Invocation::Help(_) => print_ok(&help::systemctl()),
+        Invocation::Version => print_ok(VERSION),
+        Invocation::Run((verb, options)) => dispatch(verb, &options),
+    }))
+}
+
+/// Parses the `arguments` after the program's name.
+fn parse(arguments: &[OsString]) -> Result<Invocation<(Verb, SystemctlOptions)>, Error> {
+    match cli::parse::<CommandLine>(arguments.to_vec()) {
+        Ok(Invocation::Run(line)) => line.validated().map(Invocation::Run),
+        // As in systemd, the help and the version need no valid options.
+        _ if contains_option(arguments, cli::HELP) => Ok(Invocation::Help(String::new())),
+        _ if contains_option(arguments, &["--version"]) => Ok(Invocation::Version),
+        Ok(Invocation::Help(name)) => Ok(Invocation::Help(name)),
+        Ok(Invocation::Version) => Ok(Invocation::Version),
+        Err(mistake) => Err(unsupported_error(arguments).unwrap_or_else(|| usage_error(mistake))),
+    }
+}
+
+/// Logs the error of `result`, if any. Returns the exit code of systemctl: any failure gives [`FAILURE`].
+pub(super) fn report_as_systemd(result: Result<u8, Error>) -> u8 {
+    if report(result) == OK { OK } else { FAILURE }
+}
+
+/// The error for a wrong command line.
+fn usage_error(mistake: String) -> Error {
+    let next = "\"systemctl --help\" lists what there is";
+    Error::new(FAILURE, format!("unable to read the command line: {mistake}; {next}"))
+}
+
+/// Runs the command `verb`.
+fn dispatch(verb: Verb, options: &SystemctlOptions) -> CommandResult {
+    match verb {
+        Verb::Status => systemctl_commands::status(options),
+        Verb::Show => systemctl_commands::show(options),
+        Verb::Cat => systemctl_commands::cat(options),
+        Verb::IsActive => systemctl_commands::is_active(options),
+        Verb::IsFailed => systemctl_commands::is_failed(options),
+        Verb::IsEnabled => systemctl_commands::is_enabled(options),
+        Verb::Enable | Verb::Disable | Verb::Reenable => systemctl_commands::enable_or_disable(&verb.name(), options),
+        Verb::IsSystemRunning => systemctl_commands::is_system_running(options),
+        Verb::ListUnits => systemctl_commands::list_units(options),
+        Verb::ListDependencies => systemctl_commands::list_dependencies(options),
+        Verb::Start
+        | Verb::Stop
+        | Verb::Restart
+        | Verb::TryRestart
+        | Verb::Reload
+        | Verb::ReloadOrRestart
+        | Verb::TryReloadOrRestart => systemctl_commands::request(&verb.name(), options),
+        Verb::DaemonReload => systemctl_commands::reload_table(options),
+        Verb::DaemonReexec => systemctl_commands::reexec(options),
+        Verb::Poweroff | Verb::Reboot | Verb::Halt => systemctl_commands::shut_down(&verb.name(), options),
+    }
+}
+
+/// The error that a command or an option in `arguments` is not implemented here, if systemd has it.
+fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
+    let known = CommandLine::command();
+    let mut operands = unsupported::without_options(arguments, &known);
+    // Report the command first: its options have no meaning without it.
+    let verb = operands.next().and_then(|verb| {
+        let object = operands.next().map(|unit| format!(" {unit}")).unwrap_or_default();
+        let instead = unsupported::instead(unsupported::COMMANDS, verb)?;
+        Some(format!("unable to {verb}{object}: that is not here; {instead}"))
+    });
+    let option = || {
+        let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
+        Some(format!("unable to take {name}: it is not here; {instead}"))
+    };
+    verb.or_else(option).map(|text| Error::new(FAILURE, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command_line::{meanings, words};
+    use crate::golden::{assert_golden, golden};
+
+    #[test]
+    fn released_command_lines_keep_their_meaning() {
+        let parse = |line: &str| super::parse(&words(line)).map_err(|error| error.to_string());
+        assert_golden("command-lines/systemctl.txt", &meanings(&golden("command-lines/systemctl.txt"), parse));
+    }
+}

@@ -1,0 +1,105 @@
+//! Runs k3s's own kubectl with credentials that k3s has written on this node.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+
+use crate::subprocess::{self, Output};
+use crate::{Config, binary, role_of, start};
+use cluster::k3s::Role;
+use cluster::k3s::drain::requests::Request;
+use node::state::config_file;
+use node::{Failure, Node, Paths};
+
+/// The admin kubeconfig, which exists only on a server.
+pub(super) const ADMIN_KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
+/// The credentials of kubelet, with which every node may read and cordon itself, and evict its pods.
+pub(super) const KUBELET_KUBECONFIG: &str = "/var/lib/rancher/k3s/agent/kubelet.kubeconfig";
+/// Timeout for a single request.
+pub(super) const KUBECTL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The name of this node in Kubernetes. With `with-node-id`, k3s appends an id that it has chosen.
+pub(super) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String, Failure> {
+    let name = Node::load(paths)?.name.to_ascii_lowercase();
+    let has_id = crate::extra(config, role).get("with-node-id").is_some_and(|on| *on == true);
+    let id = fs::read_to_string(paths.resolve(Path::new("/etc/rancher/node/id"))).ok().filter(|_| has_id);
+    Ok(id.map_or_else(|| name.clone(), |id| format!("{name}-{}", id.trim())))
+}
+
+/// Deletes the node `name` from Kubernetes. Returns false if this node is not a server: only a server can do this.
+pub fn forget_node(paths: &Paths, name: &str) -> Result<bool, Failure> {
+    let Some(kubectl) = Kubectl::find(paths)? else { return Ok(false) };
+    let node = name.to_ascii_lowercase();
+    let arguments = ["delete", "node", &node, "--ignore-not-found", "--wait=false"].map(str::to_owned);
+    kubectl.run(&arguments, Instant::now() + KUBECTL_TIMEOUT).map(|_| true).map_err(|cause| Failure {
+        code: 1,
+        text: format!("unable to take {node} out of Kubernetes: {cause}; type: k3s kubectl delete node {node}"),
+    })
+}
+
+/// k3s's own kubectl with one set of credentials.
+#[derive(Clone)]
+pub(super) struct Kubectl {
+    pub(super) binary: std::path::PathBuf,
+    pub(super) credentials: std::path::PathBuf,
+    pub(super) node: String,
+}
+
+impl Kubectl {
+    /// Finds kubectl and the credentials. `None` if this node is not a server, or never ran as one.
+    pub(super) fn find(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
+        let (config, _) = config_file::configuration(paths)?;
+        let credentials = paths.resolve(Path::new(ADMIN_KUBECONFIG));
+        match (role_of(&config), binary()) {
+            (Ok(Some(Role::Server)), Some(binary)) if credentials.exists() => {
+                let node = name(paths, &config, Role::Server)?;
+                Ok(Some(Kubectl { binary, credentials, node }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Like [`Kubectl::find`], with kubelet's credentials. `None` if k3s is disabled, or has never run here.
+    pub(super) fn of_kubelet(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
+        let (config, _) = config_file::configuration(paths)?;
+        let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
+        match (role_of(&config), binary()) {
+            (Ok(Some(role)), Some(binary)) if credentials.exists() => {
+                Ok(Some(Kubectl { binary, credentials, node: name(paths, &config, role)? }))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Runs kubectl and returns its output. Kills it at the time `until`. The error is the last line of its error
+    /// output.
+    pub(super) fn run(&self, arguments: &[String], until: Instant) -> Result<String, String> {
+        self.send(&Request { arguments: arguments.to_vec(), input: String::new() }, until)
+    }
+
+    /// Like [`Kubectl::send`], and parses the answer.
+    pub(super) fn read<T: DeserializeOwned>(&self, request: &Request, until: Instant) -> Result<T, String> {
+        serde_json::from_str(&self.send(request, until)?)
+            .map_err(|error| format!("the answer to kubectl {} is not valid: {error}", request.arguments.join(" ")))
+    }
+
+    /// Like [`Kubectl::run`], with a standard input.
+    pub(super) fn send(&self, Request { arguments, input }: &Request, until: Instant) -> Result<String, String> {
+        let mut command = Command::new(&self.binary);
+        command.arg("kubectl").args(arguments).env("KUBECONFIG", &self.credentials);
+        start::prepare_environment(&mut command);
+        let output = subprocess::output(&mut command, input, until)
+            .map_err(|error| format!("{}: {error}", self.binary.display()))?;
+        let Some(Output { status, out, err }) = output else {
+            return Err(format!("kubectl {} was not done in time", arguments[0]));
+        };
+        if status.success() {
+            return Ok(out);
+        }
+        let last = err.lines().rev().find(|line| !line.trim().is_empty());
+        Err(last.map_or_else(|| format!("kubectl {} ended with {status}", arguments[0]), |line| line.trim().to_owned()))
+    }
+}

@@ -1,0 +1,57 @@
+//! The task of `node-agent start` that looks after k3s: while k3s starts it checks the clock, and while k3s is up it
+//! renews the certificates.
+
+use std::time::Duration;
+
+use log::warn;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::{clock, renewal, role_of};
+use cluster::k3s::Role;
+use cluster::k3s::renewal::Renewal;
+use node::state::config_file;
+use node::{Paths, supervisor};
+
+/// The interval between looks while k3s starts, or a server restarts. It also precedes the first look.
+pub(super) const SHORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval between looks while k3s is stopped or has failed.
+const STOPPED_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between looks at rest.
+pub(super) const LONG_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The role of this node, if k3s is enabled.
+pub(super) fn enabled_role(paths: &Paths) -> Option<Role> {
+    let (config, _) = config_file::configuration(paths).ok()?;
+    role_of(&config).ok().flatten().filter(|_| config.roles.k3s == Some(true))
+}
+
+/// Runs for ever. A warning is logged once, as long as it stays the same.
+pub async fn watch(paths: Paths) {
+    let (mut renewal, mut interval, mut logged) = (Renewal::default(), SHORT_INTERVAL, None);
+    loop {
+        sleep(interval).await;
+        let Some(role) = enabled_role(&paths) else {
+            interval = LONG_INTERVAL;
+            continue;
+        };
+        // kubectl may take many seconds, and the agent's loop shares this thread.
+        let paths = paths.clone();
+        let Ok(looked) = spawn_blocking(move || (look(&paths, role, &mut renewal), renewal)).await else { return };
+        let warning;
+        ((interval, warning), renewal) = looked;
+        if let Some(text) = warning.as_ref().filter(|_| warning != logged) {
+            warn!("{text}");
+        }
+        logged = warning;
+    }
+}
+
+/// Returns the time until the next look, and a warning.
+fn look(paths: &Paths, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+    match supervisor::active_state("k3s").as_deref() {
+        Some("active") => renewal::advance(paths, role, renewal),
+        Some("activating" | "deactivating") => (SHORT_INTERVAL, clock::clock_obstacle(paths)),
+        _ => (STOPPED_INTERVAL, None),
+    }
+}

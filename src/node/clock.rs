@@ -1,0 +1,406 @@
+//! Stores the time on disk, so that a host without a working RTC does not boot with a time in the past. Otherwise the
+//! WireGuard peers would reject its handshakes as replays, and certificates would not be valid yet. Also records
+//! where the clock has its time from, which decides what it is worth among the clocks of the peers.
+
+use nix::time::clock_gettime;
+use std::env;
+use std::io::{self, ErrorKind};
+use std::sync::OnceLock;
+use std::time::Duration;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use log::{info, warn};
+use nix::sys::time::TimeSpec;
+use nix::time::{ClockId, clock_settime};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::Paths;
+use crate::files::{self, Location};
+use cluster::clocks::{ESTABLISHED_SECS, Reading, Source};
+use cluster::reconciler::{CLOCK_STEP_SECS, Now};
+use mesh::peers::Observed;
+use sys::clock::{MIN_UNIX_SECONDS, is_synchronized, local};
+use sys::process;
+
+/// Interval between writes of the time: short enough to lose little at a power failure, long enough to spare flash
+/// storage.
+const STORE_INTERVAL: Duration = Duration::from_secs(300);
+
+/// A stored time more than ten years after the build of this program is ignored: the clock that wrote it was wrong.
+const MAX_SECS_AFTER_BUILD: u64 = 10 * 31_556_952;
+
+/// The largest difference between two local times, which is the largest error of a hardware clock that runs in one.
+const MAX_ZONE_SECS: u64 = 26 * 3600;
+
+/// The last step of the clock in this boot: the content of `/run/cluster-os/clock.json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+struct LastStep {
+    /// Where the new time came from.
+    source: Source,
+    /// The boot time according to the clock after the step, in seconds since 1970.
+    boot_time: u64,
+    /// The time that was set.
+    to: u64,
+    /// How far [`restore`] has set the clock ahead of a hardware clock that may be right.
+    lead_secs: u64,
+}
+
+impl LastStep {
+    /// Reads the step; `None` if there was none, or if another program has set the clock since.
+    fn read(paths: &Paths) -> Option<LastStep> {
+        let step: LastStep = serde_json::from_str(&files::read(&paths.clock_json()).ok()??).ok()?;
+        // openntpd slews the clock, which has no effect on the boot time.
+        (step.boot_time.abs_diff(boot_time()) < CLOCK_STEP_SECS).then_some(step)
+    }
+
+    fn write(paths: &Paths, source: Source, lead_secs: u64) {
+        let (path, step) = (paths.clock_json(), LastStep { source, boot_time: boot_time(), to: now(), lead_secs });
+        let text = serde_json::to_string(&step).map_err(io::Error::from);
+        if let Err(error) = text.and_then(|text| files::replace(&path, &text, false, Location::Run)) {
+            warn!("unable to write {}: {error}; the peers take this clock for a hardware clock", path.display());
+        }
+    }
+
+    /// The time to store when the clock shows `now`. If the hardware clock is right, the stored time was wrong. It then
+    /// waits for the hardware clock to catch up, or every later boot would inherit the error.
+    fn time_to_store(self, now: u64) -> u64 {
+        now.saturating_sub(self.lead_secs).max(self.to.min(now))
+    }
+}
+
+fn boot_time() -> u64 {
+    now().saturating_sub(since_boot())
+}
+
+/// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; 0 for one that cannot.
+fn lead_secs(from: u64, to: u64, built: Option<u64>) -> u64 {
+    let lead = to.saturating_sub(from);
+    if from >= built.unwrap_or(MIN_UNIX_SECONDS) && lead <= MAX_ZONE_SECS { lead } else { 0 }
+}
+
+/// The present state of this host's clock.
+pub fn reading(paths: &Paths) -> Reading {
+    let unset = if check_present(now()).is_ok() { Source::Hardware } else { Source::Guess };
+    let recorded = LastStep::read(paths).map_or(unset, |step| step.source);
+    let (source, now) = (if is_synchronized() { Source::Server } else { recorded }, clocks());
+    Reading { unix_ms: now.unix_ms, source, is_established: since_boot() >= ESTABLISHED_SECS }
+}
+
+/// Rejects a time that cannot be the present one for this program.
+fn check_present(time: u64) -> Result<(), String> {
+    if time < built().unwrap_or(MIN_UNIX_SECONDS) {
+        return Err("that is before this program was built".to_owned());
+    }
+    check_plausible(time, built())
+}
+
+/// Sets the clock to `to_ms` since 1970, also back. Fails for a time that cannot be the present one.
+pub fn step(to_ms: u64) -> io::Result<()> {
+    check_present(to_ms / 1000).map_err(io::Error::other)?;
+    set_clock(Duration::from_millis(to_ms))
+}
+
+/// Records that the clock has just been set from `source`. The stored time is replaced at once: if it is ahead, the
+/// next boot would return to it.
+pub fn record_step(paths: &Paths, source: Source) {
+    LastStep::write(paths, source, 0);
+    TimeStore::new(paths).write();
+}
+
+/// Records that no time server keeps the clock right any more.
+pub fn lose_server(paths: &Paths) {
+    if LastStep::read(paths).is_some_and(|step| step.source == Source::Server) {
+        LastStep::write(paths, Source::Hardware, 0);
+    }
+}
+
+/// Corrects handshake times after the clock was set forward. The kernel stores the time that the clock showed at the
+/// handshake, so live sessions would look expired.
+#[derive(Default)]
+pub struct HandshakeTimeCorrection {
+    /// The boot time according to the clock, in seconds since 1970.
+    boot_time: Option<u64>,
+    /// Handshake times up to this one predate the clock step, and `offset` is added to them.
+    before: u64,
+    offset: u64,
+}
+
+impl HandshakeTimeCorrection {
+    /// Converts the handshake times of a device to the present setting of the clock. `now` is the clock's time,
+    /// `since_boot` the seconds since boot.
+    pub fn correct(&mut self, observed: &mut Observed, now: u64, since_boot: u64) {
+        let boot_time = now.saturating_sub(since_boot);
+        let last = self.boot_time.replace(boot_time).unwrap_or(boot_time);
+        if last.abs_diff(boot_time) >= CLOCK_STEP_SECS {
+            self.offset = boot_time.saturating_sub(last);
+            self.before = now.saturating_sub(self.offset);
+        }
+        for at in observed.peers.iter_mut().filter_map(|peer| peer.handshake.as_mut()) {
+            if *at <= self.before {
+                *at += self.offset;
+            }
+        }
+    }
+}
+
+/// Writes the time to disk while the node runs.
+pub struct TimeStore {
+    paths: Paths,
+    /// When the next write is due; `None` until the node is up for the first time.
+    due: Option<Instant>,
+    warned: bool,
+}
+
+impl TimeStore {
+    /// Creates a store that has not written yet.
+    pub fn new(paths: &Paths) -> TimeStore {
+        TimeStore { paths: paths.clone(), due: None, warned: false }
+    }
+
+    /// Writes the time if the last write is at least `STORE_INTERVAL` ago. Called while the node is up.
+    pub fn store_if_due(&mut self) {
+        if self.due.is_none_or(|due| due <= Instant::now()) {
+            self.due = Some(Instant::now() + STORE_INTERVAL);
+            self.write();
+        }
+    }
+
+    /// Writes the time when the agent exits, but only if the node was up.
+    pub fn store_at_exit(&mut self) {
+        if self.due.is_some() {
+            self.write();
+        }
+    }
+
+    /// Writes the present time, unless the clock is implausible. Only the first failure is logged.
+    fn write(&mut self) {
+        let (path, now) = (self.paths.clock(), now());
+        let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
+        if check_plausible(now, built()).is_err() {
+            return;
+        }
+        if let Err(error) = files::replace(&path, &text(now), false, Location::State)
+            && !std::mem::replace(&mut self.warned, true)
+        {
+            warn!(
+                "unable to store the time in {}: {error}; a host without a hardware clock starts with an earlier time",
+                path.display()
+            );
+        }
+    }
+}
+
+/// Sets the host's clock forward to the stored time or to the build time of this program, whichever is later. Never
+/// sets it back. A failure is only logged: the other nodes recreate their peer when this node returns.
+pub fn restore(paths: &Paths) {
+    // The unit `time` may have been faster, and knows better.
+    if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
+        return;
+    }
+    let path = paths.clock();
+    let stored = files::read(&path).map_err(|error| error.to_string());
+    let stored = stored.and_then(|text| text.map(|text| read(&text, built())).transpose()).unwrap_or_else(|cause| {
+        warn!("unable to use the time in {}: {cause}; it is ignored, and written again", path.display());
+        None
+    });
+    let now = now();
+    let Some((to, why)) = correction_target(now, stored, built()) else { return };
+    let (from, then) = (date(now), date(to));
+    match set_clock(Duration::from_secs(to)) {
+        Ok(()) => {
+            info!("the clock was behind: it is set forward from {from} to {then}, {why}");
+            LastStep::write(paths, Source::Guess, lead_secs(now, to, built()));
+        }
+        Err(cause) => warn!(
+            "unable to set the clock forward from {from} to {then}, {why}: {cause}; set it on the host, or other nodes may not hear this one \
+             at once"
+        ),
+    }
+}
+
+/// The time to which the clock must be set forward, with the reason; `None` if the clock is not behind.
+fn correction_target(now: u64, stored: Option<u64>, built: Option<u64>) -> Option<(u64, &'static str)> {
+    let stored = stored.map(|stored| (stored, "when this node was up last"));
+    let built = built.map(|built| (built, "when this program was built"));
+    stored.into_iter().chain(built).filter(|(to, _)| *to > now).max_by_key(|(to, _)| *to)
+}
+
+/// Parses a stored time. Fails if it is damaged or implausible.
+fn read(text: &str, built: Option<u64>) -> Result<u64, String> {
+    let digits = text.strip_suffix('\n').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
+    let time =
+        digits.and_then(|digits| digits.parse().ok()).ok_or("it is damaged: not a number of seconds since 1970")?;
+    check_plausible(time, built).map(|()| time)
+}
+
+/// The content of the file: seconds since 1970.
+fn text(time: u64) -> String {
+    format!("{time}\n")
+}
+
+/// Rejects a time more than ten years after the build: a clock that was once wrong must not set this one forever.
+fn check_plausible(time: u64, built: Option<u64>) -> Result<(), String> {
+    let built = built.unwrap_or(MIN_UNIX_SECONDS).max(MIN_UNIX_SECONDS);
+    if time > built.saturating_add(MAX_SECS_AFTER_BUILD) {
+        return Err(format!("{time} seconds since 1970 are more than ten years after this program was built"));
+    }
+    Ok(())
+}
+
+/// The date of the sources, in seconds since 1970.
+static SOURCE_TIME: OnceLock<u64> = OnceLock::new();
+
+/// Sets the date of the sources, if the build knows it. The program passes it in, so that a new commit does not rebuild
+/// this crate.
+pub fn set_source_time(seconds: Option<&str>) {
+    if let Some(seconds) = seconds.and_then(|text| text.parse().ok()) {
+        SOURCE_TIME.get_or_init(|| seconds);
+    }
+}
+
+/// The build time of this program, in seconds since 1970: the date of its sources. `None` if the build did not know it.
+fn built() -> Option<u64> {
+    SOURCE_TIME.get().copied()
+}
+
+/// Sets the clock. Fails in a container: its clock belongs to the host and to all other containers.
+fn set_clock(to: Duration) -> io::Result<()> {
+    let initial = process::is_in_initial_namespace("self").unwrap_or(false);
+    if !initial || env::var_os("container").is_some() {
+        return Err(io::Error::other("this is a container, and the clock is its host's"));
+    }
+    clock_settime(ClockId::CLOCK_REALTIME, TimeSpec::from_duration(to)).map_err(|errno| match errno {
+        nix::Error::EPERM => io::Error::new(ErrorKind::PermissionDenied, "permission denied (CAP_SYS_TIME is missing)"),
+        errno => errno.into(),
+    })
+}
+
+/// Formats a time as local date and time, for log messages.
+pub fn date(time: u64) -> String {
+    let [year, month, day, hour, minute, second] = local(i64::try_from(time).unwrap_or(i64::MAX));
+    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
+}
+
+/// Reads both clocks. A clock that shows a time before 1970 counts as 0.
+pub fn clocks() -> Now {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    Now {
+        boot_ms: clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| millis(time.into())),
+        unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis),
+    }
+}
+
+/// Seconds since 1970; 0 if the clock shows an earlier time.
+pub fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |span| span.as_secs())
+}
+
+/// Seconds since boot, including suspend. Setting the clock has no effect.
+pub fn since_boot() -> u64 {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        HandshakeTimeCorrection, LastStep, MAX_SECS_AFTER_BUILD, MIN_UNIX_SECONDS, Source, check_plausible,
+        correction_target, lead_secs, read, text,
+    };
+    use mesh::peers::{Observed, ObservedPeer, WgKey};
+    use mesh::{Psk, endpoints};
+
+    const NOW: u64 = 1_800_000_000;
+    const DAY: u64 = 86_400;
+
+    #[test]
+    fn the_clock_goes_to_the_latest_of_all_and_never_back() {
+        let (up, built) = ("when this node was up last", "when this program was built");
+        for (stored, source, expected) in [
+            (None, None, None),
+            (Some(NOW), Some(NOW), None),
+            (Some(NOW - 1), Some(NOW - DAY), None),
+            (Some(NOW + 1), None, Some((NOW + 1, up))),
+            (Some(NOW + DAY), Some(NOW + 1), Some((NOW + DAY, up))),
+            (Some(NOW - DAY), Some(NOW + 1), Some((NOW + 1, built))),
+            (None, Some(NOW + DAY), Some((NOW + DAY, built))),
+        ] {
+            assert_eq!(correction_target(NOW, stored, source), expected, "{stored:?} {source:?}");
+        }
+        // A host without a hardware clock starts in 1970.
+        assert_eq!(correction_target(0, Some(NOW), Some(NOW - DAY)), Some((NOW, up)));
+    }
+
+    /// Reboots a host once a day, which takes a minute, and returns the error of its clock at each boot.
+    fn errors_at_boot(mut stored: u64, hardware_clock: impl Fn(u64) -> u64) -> Vec<i64> {
+        let built = Some(NOW - DAY);
+        let boot = |real: u64| {
+            let from = hardware_clock(real);
+            let to = correction_target(from, Some(stored), built).map_or(from, |(to, _)| to);
+            let step = LastStep { source: Source::Guess, boot_time: to, to, lead_secs: lead_secs(from, to, built) };
+            stored = step.time_to_store(to + DAY - 60);
+            to.cast_signed() - real.cast_signed()
+        };
+        (0..3).map(|day| NOW + day * DAY).map(boot).collect()
+    }
+
+    #[test]
+    fn a_stored_time_that_is_hours_ahead_is_not_inherited_for_good() {
+        assert_eq!(errors_at_boot(NOW + 7200, |real| real), [7200, 0, 0]);
+        // Without a hardware clock only the downtime is lost.
+        assert_eq!(errors_at_boot(NOW, |_| 0), [0, -60, -120]);
+    }
+
+    #[test]
+    fn a_session_lives_on_where_the_clock_is_set_forward() {
+        let peer = ObservedPeer {
+            key: WgKey([1; 32]),
+            endpoint: None,
+            allowed: Vec::new(),
+            keepalive: 0,
+            psk: Psk::none(),
+            handshake: None,
+            rx: 0,
+            tx: 0,
+        };
+        let mut forward = HandshakeTimeCorrection::default();
+        let mut lives = |handshake: u64, now: u64, since_boot: u64| {
+            let peers = vec![ObservedPeer { handshake: Some(handshake), ..peer.clone() }];
+            let mut observed = Observed { peers, ..Observed::default() };
+            forward.correct(&mut observed, now, since_boot);
+            endpoints::has_live_session(&observed.peers[0], now)
+        };
+        assert!(lives(NOW, NOW + 10, 10));
+        for since_boot in [20, endpoints::SESSION_TIMEOUT_SECS] {
+            assert!(lives(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");
+        }
+        assert!(!lives(NOW, NOW + DAY + endpoints::SESSION_TIMEOUT_SECS + 1, endpoints::SESSION_TIMEOUT_SECS + 1));
+        assert!(lives(NOW + DAY + 200, NOW + DAY + 210, 210), "it is of the clock as it is now");
+        // The clock is set back again.
+        assert!(lives(NOW + 220, NOW + 230, 230));
+    }
+
+    #[test]
+    fn what_is_written_is_read_and_what_is_damaged_is_refused() {
+        assert_eq!(read(&text(NOW), None), Ok(NOW));
+        assert_eq!(read("0\n", None), Ok(0));
+        let damaged = Err("it is damaged: not a number of seconds since 1970".to_owned());
+        for text in
+            ["", "\n", "1800000000", "1800000000\n\n", "18000x0000\n", "-1\n", "+1\n", " 1\n", "99999999999999999999\n"]
+        {
+            assert_eq!(read(text, None), damaged, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_was_once_far_ahead_does_not_count() {
+        for built in [None, Some(0), Some(MIN_UNIX_SECONDS)] {
+            assert_eq!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD, built), Ok(()));
+            assert!(check_plausible(MIN_UNIX_SECONDS + MAX_SECS_AFTER_BUILD + 1, built).is_err());
+        }
+        assert_eq!(check_plausible(NOW + MAX_SECS_AFTER_BUILD, Some(NOW)), Ok(()));
+        let message = "4294967295 seconds since 1970 are more than ten years after this program was built";
+        assert_eq!(read("4294967295\n", Some(NOW)), Err(message.to_owned()));
+        assert!(read(&text(u64::MAX), Some(NOW)).is_err());
+    }
+}

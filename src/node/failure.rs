@@ -1,0 +1,55 @@
+//! The error that ends a command, and the exit codes.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+/// Exit code for an unusable configuration: trying again does not help.
+pub const EXIT_CONFIG: u8 = 78;
+
+/// Exit code for an internal error or a missing resource of the system: trying again may help.
+pub const EXIT_INTERNAL: u8 = 70;
+
+/// Exit code for an invalid command line.
+pub const EXIT_USAGE: u8 = 64;
+
+/// The error that ended a command.
+#[derive(Debug)]
+pub struct Failure {
+    /// The exit code.
+    pub code: u8,
+    /// The message, as `unable to VERB OBJECT: CAUSE; NEXT STEP`.
+    pub text: String,
+}
+
+impl Failure {
+    /// An unusable configuration.
+    pub fn configuration(text: impl Into<String>) -> Failure {
+        Failure { code: EXIT_CONFIG, text: text.into() }
+    }
+
+    /// An internal error or a missing resource of the system.
+    pub fn internal(text: impl Into<String>) -> Failure {
+        Failure { code: EXIT_INTERNAL, text: text.into() }
+    }
+}
+
+/// The error for an unreadable file. If the file itself is wrong, advises `advice`. Otherwise the cause is the present
+/// state of the system, and the supervisor tries again.
+pub fn unreadable(path: &Path, error: &std::io::Error, advice: &str) -> Failure {
+    let is_no_file = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::FileTooLarge);
+    if is_no_file || error.raw_os_error() == Some(libc::ELOOP) {
+        return Failure::configuration(format!("unable to read {}: {error}; {advice}", path.display()));
+    }
+    let next = if error.kind() == ErrorKind::PermissionDenied { "run as root" } else { "trying again" };
+    Failure::internal(format!("unable to read {}: {error}; {next}", path.display()))
+}
+
+/// The error for a file that cannot be written, with advice that fits the cause.
+pub fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
+    let advice = match error.kind() {
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::StorageFull => "mount a writable volume there",
+        ErrorKind::PermissionDenied => "run as root",
+        _ => "trying again",
+    };
+    Failure::internal(format!("unable to write {}: {error}; {advice}", path.display()))
+}

@@ -1,0 +1,359 @@
+//! Reads and writes the agent's files: atomically, without following symbolic links, and secrets with mode 0600.
+
+use log::warn;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use zeroize::Zeroizing;
+
+use base::text;
+
+/// Size limit for the agent's own files.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Size limit for files shared with other programs, and for the agent's report of thousands of members.
+const MAX_SHARED_FILE_BYTES: u64 = 16 << 20;
+
+/// A temporary file older than this was left behind by a crash.
+const STALE_TEMP_AGE: Duration = Duration::from_secs(60);
+
+/// The directory of a file. It decides whether the file is synced to disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// `/var/lib/cluster-os`, readable only by root. Synced before the rename.
+    State,
+    /// `/etc`. Synced before the rename.
+    Configuration,
+    /// `/run`. Not synced: it is empty at each boot.
+    Run,
+}
+
+/// Reads a file as text; `None` if it does not exist. Does not follow a symbolic link in the last path component.
+pub fn read(path: &Path) -> io::Result<Option<Zeroizing<String>>> {
+    let Some(bytes) = read_bytes(path)? else { return Ok(None) };
+    let text = text::decode(&bytes).map_err(|foreign| io::Error::new(ErrorKind::InvalidData, foreign))?;
+    Ok(Some(Zeroizing::new(text.into_owned())))
+}
+
+/// Like [`read`], for a file in any encoding.
+pub fn read_bytes(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    open(path)?.map(read_limited).transpose()
+}
+
+/// Reads a stream to its end. Fails with `FileTooLarge` at 1 MiB.
+pub fn read_limited(stream: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    if stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_FILE_BYTES {
+        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
+    }
+    Ok(bytes)
+}
+
+/// Opens a file for reading; `None` if it does not exist. Fails unless it is a regular file.
+fn open(path: &Path) -> io::Result<Option<File>> {
+    let file = match OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    if !file.metadata()?.is_file() {
+        return Err(io::Error::new(ErrorKind::InvalidInput, "not a regular file"));
+    }
+    Ok(Some(file))
+}
+
+/// Reads a large file, or one shared with other programs; `None` if it does not exist. Like [`read`], does not follow a
+/// symbolic link. Fails with `FileTooLarge` above 16 MiB.
+pub fn read_shared(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let Some(file) = open(path)? else { return Ok(None) };
+    let mut bytes = Vec::new();
+    if file.take(MAX_SHARED_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_SHARED_FILE_BYTES {
+        return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 16 MiB"));
+    }
+    Ok(Some(bytes))
+}
+
+/// Replaces the content `old` of a file shared with other programs by `new`; `old` is `None` if the file did not exist.
+/// Mode and owner stay.
+///
+/// Writes a temporary file and renames it. The rename fails if the file is a mount point, as in containers, or if its
+/// directory is read-only. Then writes in place, starting at the first byte that differs, and restores the old content
+/// if that fails.
+pub fn replace_shared(path: &Path, old: Option<&[u8]>, new: &[u8]) -> io::Result<()> {
+    let temp_path = temp_path(path);
+    let renamed = (|| {
+        match fs::remove_file(&temp_path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let like = old.map(|_| fs::symlink_metadata(path)).transpose()?;
+        let mode = like.as_ref().map_or(0o644, |like| like.permissions().mode() & 0o777);
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&temp_path)?;
+        file.write_all(new)?;
+        if let Some(like) = like {
+            std::os::unix::fs::fchown(&file, Some(like.uid()), Some(like.gid()))?;
+        }
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        file.sync_all()?;
+        fs::rename(&temp_path, path)
+    })();
+    let Err(error) = renamed else { return Ok(()) };
+    drop(fs::remove_file(&temp_path));
+    match (error.raw_os_error(), old) {
+        (Some(libc::EBUSY | libc::EROFS | libc::EXDEV | libc::EACCES | libc::EPERM), Some(old)) => {
+            in_place(path, old, new)
+        }
+        _ => Err(error),
+    }
+}
+
+/// Overwrites the file from the first byte that differs; restores `old` on an error.
+fn in_place(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+    let same = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let put = |bytes: &[u8]| {
+        file.write_all_at(bytes.get(same..).unwrap_or_default(), same as u64)?;
+        file.set_len(bytes.len() as u64)
+    };
+    if let Err(error) = put(new) {
+        // Reports the first error, not one of the restoration.
+        drop(put(old));
+        return Err(error);
+    }
+    file.sync_all()
+}
+
+/// Replaces a file atomically, with mode 0600 (`secret`) or 0644. Creates its directory if needed.
+pub fn replace(path: &Path, text: &str, secret: bool, location: Location) -> io::Result<()> {
+    replace_bytes(path, text.as_bytes(), secret, location)
+}
+
+/// Like [`replace`], for a file in any encoding.
+pub fn replace_bytes(path: &Path, bytes: &[u8], secret: bool, location: Location) -> io::Result<()> {
+    write(path, bytes, secret, location, |temp_path| fs::rename(temp_path, path))
+}
+
+/// Creates a file with a secret. Fails with `AlreadyExists`, without a change, if the file exists.
+pub fn create(path: &Path, text: &str) -> io::Result<()> {
+    write(path, text.as_bytes(), true, Location::State, |temp_path| {
+        match renameat2(AT_FDCWD, temp_path, AT_FDCWD, path, RenameFlags::RENAME_NOREPLACE) {
+            // The file system does not support this flag. Not atomic: another process may create the file in between.
+            Err(nix::Error::EINVAL | nix::Error::ENOSYS) if !path.exists() => fs::rename(temp_path, path),
+            other => other.map_err(io::Error::from),
+        }
+    })
+}
+
+/// Creates the parent directory of `path` if it does not exist.
+pub fn create_parent(path: &Path, location: Location) -> io::Result<()> {
+    let mode = if location == Location::State { 0o700 } else { 0o755 };
+    DirBuilder::new().recursive(true).mode(mode).create(parent(path))
+}
+
+/// Gives a file a new ctime, and changes nothing else. A trial of node.yaml waits for that from a restarted unit.
+pub fn touch(path: &Path) {
+    drop(fs::metadata(path).and_then(|file| fs::set_permissions(path, file.permissions())));
+}
+
+/// Removes the permissions of group and others. Returns true if they had any.
+pub fn restrict_permissions(path: &Path) -> io::Result<bool> {
+    let mode = fs::symlink_metadata(path)?.permissions().mode();
+    if mode & 0o077 == 0 {
+        return Ok(false);
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(true)
+}
+
+/// Writes a temporary file next to `path`, then calls `name` to move it there.
+fn write(
+    path: &Path,
+    bytes: &[u8],
+    secret: bool,
+    location: Location,
+    name: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    create_parent(path, location)?;
+    let is_persistent = location != Location::Run;
+    if is_persistent {
+        remove_stale_temps(path);
+    }
+    let temp_path = temp_path(path);
+    match fs::remove_file(&temp_path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mode = if secret { 0o600 } else { 0o644 };
+    let written = (|| {
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&temp_path)?;
+        file.write_all(bytes)?;
+        // The umask may have removed permissions.
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        if is_persistent {
+            file.sync_all()?;
+        }
+        drop(file);
+        name(&temp_path)?;
+        if is_persistent {
+            File::open(parent(path))?.sync_all()?;
+        }
+        Ok(())
+    })();
+    if written.is_err() {
+        // Reports the first error, not one of the removal.
+        drop(fs::remove_file(&temp_path));
+    }
+    written
+}
+
+/// Removes temporary files of `path` that a crash left behind: they may hold a key. Leaves those of the last minute,
+/// which another process may still be writing.
+fn remove_stale_temps(path: &Path) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_temp = |entry: &fs::DirEntry| {
+        let other = entry.file_name().to_string_lossy().into_owned();
+        other
+            .strip_prefix(&format!(".{name}."))
+            .and_then(|rest| rest.strip_suffix(".new"))
+            .is_some_and(|pid| !pid.is_empty() && pid.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    let old = |entry: &fs::DirEntry| {
+        let written = entry.metadata().and_then(|known| known.modified());
+        written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
+    };
+    for entry in fs::read_dir(parent(path)).into_iter().flatten().flatten().filter(|entry| is_temp(entry) && old(entry))
+    {
+        drop(fs::remove_file(entry.path()));
+    }
+}
+
+/// The directory of `path`.
+fn parent(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// The name of this process's temporary file for `path`.
+fn temp_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.{}.new", std::process::id()))
+}
+
+/// Removes the permissions of group and others from a file that contains `secret`, and logs a warning if they had any.
+pub fn restrict_secret_file(path: &Path, secret: &str) {
+    let path_text = path.display();
+    match restrict_permissions(path) {
+        Ok(true) => {
+            warn!("{path_text} holds {secret}, and other users could read it; its mode is 0600 now");
+        }
+        Ok(false) => {}
+        Err(error) => warn!("unable to restrict {path_text} to root: {error}; it holds {secret}: run chmod 600 on it"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Location, create, create_parent, in_place, read, read_shared, replace, replace_shared, restrict_permissions,
+    };
+    use std::fs;
+    use std::io::ErrorKind;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+    use std::path::PathBuf;
+
+    fn temp_file(name: &str) -> PathBuf {
+        let directory = std::env::temp_dir().join(format!("clusteros-init-files-{}-{name}", std::process::id()));
+        drop(fs::remove_dir_all(&directory));
+        directory.join("inner/file.json")
+    }
+
+    #[test]
+    fn temporary_files_left_by_a_crash_are_removed() {
+        let path = temp_file("drafts");
+        create_parent(&path, Location::State).unwrap();
+        let beside = |name: &str| path.with_file_name(name);
+        let [old, new, other] = [".file.json.7.new", ".file.json.8.new", ".file.json.bak.new"].map(beside);
+        for file in [&old, &new, &other] {
+            fs::write(file, "secret").unwrap();
+        }
+        let long_ago = std::time::SystemTime::now() - 2 * super::STALE_TEMP_AGE;
+        for file in [&old, &other] {
+            fs::File::options().write(true).open(file).unwrap().set_modified(long_ago).unwrap();
+        }
+        replace(&path, "one", true, Location::State).unwrap();
+        assert_eq!([&old, &new, &other].map(|file| file.exists()), [false, true, true]);
+        drop(fs::remove_dir_all(path.parent().and_then(std::path::Path::parent).unwrap()));
+    }
+
+    #[test]
+    fn files_are_written_whole_and_secret_ones_closed() {
+        let path = temp_file("whole");
+        assert!(read(&path).unwrap().is_none());
+        create_parent(&path, Location::State).unwrap();
+        assert_eq!(fs::metadata(path.parent().unwrap()).unwrap().permissions().mode() & 0o777, 0o700);
+        create(&path, "one").unwrap();
+        assert_eq!(create(&path, "two").unwrap_err().kind(), ErrorKind::AlreadyExists);
+        assert_eq!(read(&path).unwrap().unwrap().as_str(), "one");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        replace(&path, "three", false, Location::Run).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
+        assert!(restrict_permissions(&path).unwrap() && !restrict_permissions(&path).unwrap());
+        assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
+        fs::remove_dir_all(path.parent().unwrap().parent().unwrap()).unwrap();
+    }
+
+    #[test]
+    fn links_and_directories_are_not_read() {
+        let path = temp_file("links");
+        create_parent(&path, Location::Run).unwrap();
+        symlink("/etc/passwd", &path).unwrap();
+        assert!(read(&path).is_err());
+        assert!(read(path.parent().unwrap()).is_err());
+        replace(&path, "mine", true, Location::State).unwrap();
+        assert!(!fs::symlink_metadata(&path).unwrap().is_symlink());
+        fs::remove_dir_all(path.parent().unwrap().parent().unwrap()).unwrap();
+    }
+
+    #[test]
+    fn a_file_of_others_keeps_its_mode_and_is_changed_whole_or_in_place() {
+        let path = temp_file("others");
+        create_parent(&path, Location::Run).unwrap();
+        replace_shared(&path, None, b"one\n").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o664)).unwrap();
+        let before = fs::metadata(&path).unwrap().ino();
+        replace_shared(&path, Some(b"one\n"), b"one\n\xfftwo\n").unwrap();
+        assert_eq!(read_shared(&path).unwrap().unwrap(), b"one\n\xfftwo\n");
+        let after = fs::metadata(&path).unwrap();
+        assert_eq!(after.permissions().mode() & 0o777, 0o664);
+        assert_ne!(after.ino(), before);
+        for (old, new) in
+            [("one\n\u{0}two\n", "one\nthree and more\n"), ("one\nthree and more\n", "o"), ("o", ""), ("", "new")]
+        {
+            fs::write(&path, old).unwrap();
+            in_place(&path, old.as_bytes(), new.as_bytes()).unwrap();
+            assert_eq!(read_shared(&path).unwrap().unwrap(), new.as_bytes());
+            assert_eq!(fs::metadata(&path).unwrap().ino(), after.ino());
+        }
+        let names: Vec<_> =
+            fs::read_dir(path.parent().unwrap()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(names, ["file.json"]);
+        drop(fs::remove_dir_all(path.parent().unwrap().parent().unwrap()));
+    }
+}

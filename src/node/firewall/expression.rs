@@ -1,0 +1,198 @@
+//! Translates a rule into the expressions of the kernel's virtual machine. The numbers are those of
+//! `linux/netfilter/nf_tables.h`.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use netlink_packet_core::DefaultNla;
+use netlink_packet_netfilter::nftables::{
+    self, Bitwise, Cmp, DataAttribute, Expressions, Immediate, Meta, MetaKey, Operator, Payload, Register,
+    VerdictAttribute,
+};
+
+use mesh::firewall::ports::Protocol;
+use mesh::firewall::rule::{ChainName, Interface, Match, Network, Rule, Verdict};
+
+/// Every condition loads its value into this register of 16 bytes, and compares it there.
+const REGISTER: Register = Register::Reg1;
+
+const NFTA_FIB_DREG: u16 = 1;
+const NFTA_FIB_RESULT: u16 = 2;
+const NFTA_FIB_FLAGS: u16 = 3;
+const NFT_FIB_RESULT_OIF: u32 = 1;
+const NFT_FIB_RESULT_OIFNAME: u32 = 2;
+const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
+const NFTA_FIB_F_SADDR: u32 = 1;
+const NFTA_FIB_F_DADDR: u32 = 2;
+const NFTA_FIB_F_IIF: u32 = 8;
+
+const NFTA_CT_DREG: u16 = 1;
+const NFTA_CT_KEY: u16 = 2;
+const NFTA_CT_DIRECTION: u16 = 3;
+const IP_CT_DIR_ORIGINAL: u8 = 0;
+const CT_STATE_ESTABLISHED_OR_RELATED: u32 = 2 | 4;
+const IPS_DST_NAT: u32 = 32;
+
+/// Offsets in the headers of IPv4 and IPv6.
+const SOURCE_OFFSETS: (u32, u32) = (12, 8);
+const DESTINATION_OFFSETS: (u32, u32) = (16, 24);
+/// TCP, UDP and SCTP have their destination port at the same offset.
+const PORT_OFFSET: u32 = 2;
+/// Offsets in an ARP packet of Ethernet.
+const ARP_OPERATION_OFFSET: u32 = 6;
+const ARP_TARGET_OFFSET: u32 = 24;
+
+/// The name of the chain in the kernel.
+pub const fn chain_name(name: ChainName) -> &'static str {
+    match name {
+        ChainName::Prerouting => "prerouting",
+        ChainName::Input | ChainName::Arp => "input",
+        ChainName::Forward => "forward",
+        ChainName::Published => "published",
+        ChainName::Guest => "guest",
+        ChainName::Postrouting => "postrouting",
+    }
+}
+
+/// The expressions of a rule.
+pub fn of(rule: &Rule) -> Vec<Expressions> {
+    rule.matches.iter().flat_map(condition).chain([verdict(rule.verdict)]).collect()
+}
+
+fn condition(condition: &Match) -> Vec<Expressions> {
+    let ipv4 = |more: [Expressions; 2]| [family(libc::NFPROTO_IPV4), more].concat();
+    let address_type = |kind: u8| {
+        ipv4([fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE), equals(&u32::from(kind).to_ne_bytes())])
+    };
+    match condition {
+        Match::From(interface) => vec![meta(MetaKey::Iifname), is_interface(interface)],
+        Match::Source(network) => in_network(*network, SOURCE_OFFSETS),
+        Match::Destination(network) => in_network(*network, DESTINATION_OFFSETS),
+        Match::NoReversePath => vec![fib(NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_OIF), equals(&[0; 4])],
+        Match::ToInterfaceAddress => address_type(libc::RTN_LOCAL),
+        Match::ToInterfaceBroadcast => address_type(libc::RTN_BROADCAST),
+        Match::RoutedTo(interface) => ipv4([fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_OIFNAME), is_interface(interface)]),
+        Match::Protocol(protocol) => vec![meta(MetaKey::L4Proto), equals(&[protocol_number(*protocol)])],
+        Match::Icmp => vec![meta(MetaKey::L4Proto), equals(&[libc::IPPROTO_ICMP as u8])],
+        Match::Port(range) => in_range(payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, PORT_OFFSET, 2), range),
+        Match::OriginalPort(range) => in_range(conntrack(libc::NFT_CT_PROTO_DST, Some(IP_CT_DIR_ORIGINAL)), range),
+        Match::Established => has_flag(conntrack(libc::NFT_CT_STATE, None), CT_STATE_ESTABLISHED_OR_RELATED),
+        Match::Dnat => has_flag(conntrack(libc::NFT_CT_STATUS, None), IPS_DST_NAT),
+        Match::ArpRequest(address) => vec![
+            payload(libc::NFT_PAYLOAD_NETWORK_HEADER, ARP_OPERATION_OFFSET, 2),
+            equals(&libc::ARPOP_REQUEST.to_be_bytes()),
+            payload(libc::NFT_PAYLOAD_NETWORK_HEADER, ARP_TARGET_OFFSET, 4),
+            equals(&address.octets()),
+        ],
+    }
+}
+
+const fn protocol_number(protocol: Protocol) -> u8 {
+    (match protocol {
+        Protocol::Tcp => libc::IPPROTO_TCP,
+        Protocol::Udp => libc::IPPROTO_UDP,
+        Protocol::Sctp => libc::IPPROTO_SCTP,
+    }) as u8
+}
+
+/// Compares the register with the name of an interface. The kernel pads a name with zeros, so a comparison without them
+/// tests a prefix.
+fn is_interface(interface: &Interface) -> Expressions {
+    match interface {
+        Interface::Named(name) => {
+            equals(&name.bytes().chain([0; libc::IFNAMSIZ]).take(libc::IFNAMSIZ).collect::<Vec<_>>())
+        }
+        Interface::Prefixed(prefix) => equals(prefix.as_bytes()),
+    }
+}
+
+fn in_network(network: Network, (ipv4_offset, ipv6_offset): (u32, u32)) -> Vec<Expressions> {
+    let (protocol, offset, octets) = match network.address {
+        IpAddr::V4(address) => (libc::NFPROTO_IPV4, ipv4_offset, address.octets().to_vec()),
+        IpAddr::V6(address) => (libc::NFPROTO_IPV6, ipv6_offset, address.octets().to_vec()),
+    };
+    let bits = !u128::MAX.checked_shr(network.length.into()).unwrap_or(0);
+    let mask: Vec<u8> = bits.to_be_bytes().into_iter().take(octets.len()).collect();
+    let prefix: Vec<u8> = octets.iter().zip(&mask).map(|(octet, mask)| octet & mask).collect();
+    let address = payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, octets.len() as u32);
+    family(protocol).into_iter().chain([address, and(&mask), equals(&prefix)]).collect()
+}
+
+/// The kernel compares bytes, so ports in network byte order are compared as numbers.
+fn in_range(load: Expressions, range: &RangeInclusive<u16>) -> Vec<Expressions> {
+    let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+    if first == last {
+        return vec![load, equals(&first)];
+    }
+    vec![load, compare(Operator::GreatherThanEqual, &first), compare(Operator::LessThanEqual, &last)]
+}
+
+fn has_flag(load: Expressions, flags: u32) -> Vec<Expressions> {
+    vec![load, and(&flags.to_ne_bytes()), compare(Operator::NotEqual, &[0; 4])]
+}
+
+fn family(protocol: i32) -> [Expressions; 2] {
+    [meta(MetaKey::Nfproto), equals(&[protocol as u8])]
+}
+
+fn meta(key: MetaKey) -> Expressions {
+    Expressions::Meta(vec![Meta::DestinationRegister(REGISTER), Meta::Key(key)])
+}
+
+fn payload(base: i32, offset: u32, length: u32) -> Expressions {
+    Expressions::Payload(vec![
+        Payload::DestinationRegister(REGISTER),
+        Payload::Base(base.cast_unsigned()),
+        Payload::Offset(offset),
+        Payload::Len(length),
+    ])
+}
+
+fn fib(flags: u32, result: u32) -> Expressions {
+    let attributes =
+        vec![number(NFTA_FIB_DREG, REGISTER.into()), number(NFTA_FIB_RESULT, result), number(NFTA_FIB_FLAGS, flags)];
+    Expressions::Other { expression_type: "fib".to_owned(), attributes }
+}
+
+fn conntrack(key: i32, direction: Option<u8>) -> Expressions {
+    let mut attributes = vec![number(NFTA_CT_DREG, REGISTER.into()), number(NFTA_CT_KEY, key.cast_unsigned())];
+    attributes.extend(direction.map(|direction| DefaultNla::new(NFTA_CT_DIRECTION, vec![direction])));
+    Expressions::Other { expression_type: "ct".to_owned(), attributes }
+}
+
+fn number(kind: u16, value: u32) -> DefaultNla {
+    DefaultNla::new(kind, value.to_be_bytes().into())
+}
+
+fn and(mask: &[u8]) -> Expressions {
+    Expressions::Bitwise(vec![
+        Bitwise::SourceRegister(REGISTER),
+        Bitwise::DestinationRegister(REGISTER),
+        Bitwise::Length(mask.len() as u32),
+        Bitwise::Mask(DataAttribute::Value(mask.to_vec())),
+        Bitwise::Xor(DataAttribute::Value(vec![0; mask.len()])),
+    ])
+}
+
+fn equals(value: &[u8]) -> Expressions {
+    compare(Operator::Equal, value)
+}
+
+fn compare(operator: Operator, value: &[u8]) -> Expressions {
+    let data = Cmp::Data(DataAttribute::Value(value.to_vec()));
+    Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), data])
+}
+
+fn verdict(verdict: Verdict) -> Expressions {
+    let code = |code: i32| VerdictAttribute::Code(nftables::Verdict::from(code.cast_unsigned()));
+    let attributes = match verdict {
+        Verdict::Accept => vec![code(libc::NF_ACCEPT)],
+        Verdict::Masquerade => {
+            return Expressions::Other { expression_type: "masq".to_owned(), attributes: Vec::new() };
+        }
+        Verdict::Drop => vec![code(libc::NF_DROP)],
+        Verdict::Goto(chain) => vec![code(libc::NFT_GOTO), VerdictAttribute::Chain(chain_name(chain).to_owned())],
+    };
+    let data = Immediate::Data(DataAttribute::Verdict(attributes));
+    Expressions::Immediate(vec![Immediate::DestinationRegister(Register::Verdict), data])
+}

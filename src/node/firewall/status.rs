@@ -1,0 +1,133 @@
+//! The state of the firewall. The process that loads the tables writes it to `/run/cluster-os/firewall.json`, because
+//! only root can ask the kernel.
+
+use netlink_packet_netfilter::NetfilterProtoFamily as Family;
+use serde::{Deserialize, Serialize};
+
+use super::nftables::Nftables;
+use crate::Paths;
+use crate::files::{self, Location};
+use mesh::firewall::ports::{Ports, Protocol};
+
+/// The state of the firewall.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Status {
+    /// Whether the mesh is closed to the external interfaces.
+    pub mesh: Mesh,
+    /// The list `firewall.allow`; `None` if node.yaml has none.
+    pub allow: Option<Vec<Ports>>,
+    /// Whether the ports that `allow` does not list are closed.
+    pub ports_closed: bool,
+    /// Why the kernel does not have all rules, with advice.
+    pub cause: Option<String>,
+    /// The mistakes in `firewall:`.
+    pub mistakes: Vec<String>,
+    /// The number of rules that were loaded into the table of the family `inet`.
+    pub rules: usize,
+}
+
+/// Whether the mesh is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mesh {
+    /// The rules are in force.
+    Closed,
+    /// The kernel does not have the rules.
+    Open,
+    /// node.yaml switches the firewall off.
+    Off,
+}
+
+impl Status {
+    /// The status that was written last; `None` if the tables were not loaded, or were removed with the interface.
+    pub fn recorded(paths: &Paths) -> Option<Status> {
+        serde_json::from_str(&files::read(&paths.firewall_json()).ok()??).ok()
+    }
+
+    /// The recorded status, checked against the kernel if this process may read the tables.
+    pub fn present(paths: &Paths) -> Option<Status> {
+        let status = Status::recorded(paths)?;
+        let count = || Nftables::open()?.rule_count(Family::Inet);
+        if status.mesh == Mesh::Closed && count().is_ok_and(|count| count < status.rules) {
+            let cause = "another program has deleted rules; is 'node-agent start' running?".to_owned();
+            return Some(Status { mesh: Mesh::Open, ports_closed: false, cause: Some(cause), ..status });
+        }
+        Some(status)
+    }
+
+    /// Writes the status and logs it, if it has changed.
+    pub(super) fn record(&self, paths: &Paths) {
+        if Status::recorded(paths).as_ref() == Some(self) {
+            files::touch(&paths.firewall_json());
+            return;
+        }
+        if self.cause.is_some() {
+            log::warn!("unable to load the firewall: {}", self.text());
+        }
+        for mistake in &self.mistakes {
+            log::warn!("unable to use all of {}: {mistake}", paths.node_yaml().display());
+        }
+        let (path, text) = (paths.firewall_json(), serde_json::to_string_pretty(self).unwrap_or_default() + "\n");
+        if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+            log::warn!("unable to write {}: {error}; 'node-agent status' does not show the firewall", path.display());
+        }
+    }
+
+    /// The line for `node-agent status`.
+    pub fn text(&self) -> String {
+        let state = match (self.mesh, &self.allow) {
+            (Mesh::Off, _) => "off in node.yaml: the mesh is open to the neighbours of this host".to_owned(),
+            (Mesh::Open, None) => "the mesh is OPEN to the neighbours of this host".to_owned(),
+            (Mesh::Open, Some(_)) => "the mesh is OPEN to the neighbours of this host, and so is every port".to_owned(),
+            (Mesh::Closed, None) => "the mesh is closed; other ports are not filtered".to_owned(),
+            (Mesh::Closed, Some(allow)) if self.ports_closed => format!("the mesh is closed; {}", open_ports(allow)),
+            (Mesh::Closed, Some(_)) => "the mesh is closed, but every port is OPEN".to_owned(),
+        };
+        self.cause.as_ref().map_or_else(|| state.clone(), |cause| format!("{state}: {cause}"))
+    }
+
+    /// Whether this TCP port is closed on the outer interfaces.
+    pub fn closes_tcp(&self, port: u16) -> bool {
+        let allow = self.allow.as_ref().filter(|_| self.ports_closed);
+        allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(port, Protocol::Tcp)))
+    }
+
+    /// Whether the health check fails. A default must not make a working node unhealthy, so the check fails only if the
+    /// operator has asked for closed ports.
+    pub fn is_unhealthy(&self) -> bool {
+        self.allow.is_some() && !self.ports_closed
+    }
+}
+
+/// The ports that a list leaves open, as a clause.
+pub fn open_ports(allow: &[Ports]) -> String {
+    let listed: String = allow.iter().map(|ports| format!("{ports}, ")).collect();
+    format!("open ports: {listed}gossip, WireGuard")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Mesh, Status};
+    use mesh::firewall::ports::Ports;
+
+    #[test]
+    fn only_a_list_that_is_not_in_force_is_unhealthy() {
+        let status = |mesh, allow: bool, ports_closed| {
+            let allow = allow.then(|| vec![Ports::SSH]);
+            Status { mesh, allow, ports_closed, cause: None, mistakes: Vec::new(), rules: 0 }
+        };
+        for (status, unhealthy, text) in [
+            (status(Mesh::Closed, false, false), false, "the mesh is closed; other ports are not filtered"),
+            (status(Mesh::Closed, true, true), false, "the mesh is closed; open ports: 22/tcp, gossip, WireGuard"),
+            (status(Mesh::Closed, true, false), true, "the mesh is closed, but every port is OPEN"),
+            (status(Mesh::Open, false, false), false, "the mesh is OPEN to the neighbours of this host"),
+            (
+                status(Mesh::Open, true, false),
+                true,
+                "the mesh is OPEN to the neighbours of this host, and so is every port",
+            ),
+        ] {
+            assert_eq!((status.is_unhealthy(), status.text().as_str()), (unhealthy, text));
+        }
+    }
+}

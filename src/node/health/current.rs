@@ -1,0 +1,115 @@
+//! Reads the last report, and adds the present state of gossip and of the device.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use log::warn;
+use tokio::time::timeout;
+
+use crate::machine::disk_facts;
+use crate::machine::problems::Problems;
+use crate::report::{Document, Peer, VERSION};
+use crate::rpc::{self, Client};
+use crate::state::config_file;
+use crate::state::serf_config::Gossip;
+use crate::wg::{self, Device, LinkStatus, Mode};
+use crate::{Failure, Paths, runtime};
+use cluster::Status;
+
+/// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reads the last report, and adds the present state of gossip and of the device.
+pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
+    let mut document = read(paths)?;
+    let problems = Problems::read(paths);
+    document.trouble.iter_mut().for_each(|text| *text = config_file::platform(paths).advice(text));
+    document.trouble.extend(problems.all_errors());
+    document.warnings.extend(problems.warnings);
+    let runtime = runtime()?;
+    runtime.block_on(ask_gossip(paths, &mut document));
+    runtime.block_on(verify_outages(&mut document));
+    match runtime.block_on(observe(&mut document, now)) {
+        Ok(()) | Err(wg::Error::Absent(_)) => {}
+        Err(wg::Error::Refused(_, error)) if error.kind() == ErrorKind::TimedOut => {
+            document.trouble.push(format!("{} does not answer; look at the unit wg0", document.own.interface));
+        }
+        Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
+    }
+    Ok(document)
+}
+
+/// Withdraws the outages of the peers whose kernel answers a ping. Only their agent is silent, and packets pass.
+async fn verify_outages(document: &mut Document) {
+    let own = document.own.address;
+    let verify = async |peer: &mut Peer| {
+        if let Some(address) = peer.address
+            && crate::probe::path_mtu::answers(own, address).await
+        {
+            (peer.outage, peer.connected) = (None, true);
+        }
+    };
+    join_all(document.peers.iter_mut().filter(|peer| peer.outage.is_some()).map(verify)).await;
+}
+
+/// Adds the round-trip times from gossip. Gossip answers only root, and not during a restart, so most errors are
+/// ignored. Only a gossip that accepts the connection but does not answer is reported as a problem.
+async fn ask_gossip(paths: &Paths, document: &mut Document) {
+    let Ok(gossip) = Gossip::read(paths) else { return };
+    match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
+        Ok(Ok(client)) => drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
+        Ok(Err(rpc::Error::Timeout)) | Err(_) => {
+            document.trouble.push("gossip does not answer; look at the unit gossip".to_owned());
+        }
+        Ok(Err(_)) => {}
+    }
+}
+
+/// Requests the network coordinates of this node and of each live peer, and computes the round-trip times.
+async fn round_trips(mut client: Client, document: &mut Document) -> Result<(), rpc::Error> {
+    let Some(own) = client.coordinate(&document.own.name).await? else { return Ok(()) };
+    for peer in document.peers.iter_mut().filter(|peer| peer.status == Status::Alive.word()) {
+        peer.round_trip_us = client.coordinate(&peer.name).await?.and_then(|coordinate| own.round_trip(&coordinate));
+    }
+    Ok(())
+}
+
+/// Adds the present state of the WireGuard device.
+async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
+    match Device::open(&document.own.interface).await {
+        Ok(mut device) => {
+            let observed = timeout(QUERY_TIMEOUT, device.dump()).await;
+            let stuck = |_| wg::Error::Refused("no answer".to_owned(), std::io::ErrorKind::TimedOut.into());
+            let observed = observed.map_err(stuck)??;
+            let link_status = wg::link_status(&document.own.interface, document.own.ula).await;
+            document.observe(Mode::word(Some(device.mode())), link_status, Some(&observed), now);
+            Ok(())
+        }
+        Err(wg::Error::Absent(name)) => {
+            document.observe(Mode::word(None), LinkStatus::default(), None, now);
+            Err(wg::Error::Absent(name))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads peers.json.
+pub fn read(paths: &Paths) -> Result<Document, Failure> {
+    let path = paths.peers_json();
+    let failed = |cause: String| {
+        let next = disk_facts::trouble(paths).unwrap_or_else(|| {
+            let is_machine = paths.appliance_json().exists();
+            if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
+                .to_owned()
+        });
+        Failure { code: 1, text: format!("unable to read {}: {cause}; {next}", path.display()) }
+    };
+    let document = Document::read(paths).map_err(|error| failed(error.to_string()))?;
+    let document = document.ok_or_else(|| failed("no such file".to_owned()))?;
+    if document.version == VERSION {
+        Ok(document)
+    } else {
+        Err(failed(format!("it is of version {}, not {VERSION}", document.version)))
+    }
+}

@@ -1,0 +1,199 @@
+//! Downloads an upgrade file or k3s by http or https. No error contains a URL, since even that of a redirect may have a token.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls::CertificateError;
+use ureq::config::RedirectAuthHeaders;
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::{Agent, Error, Proxy};
+
+use super::{Route, Stream};
+use crate::Paths;
+use crate::clock::date;
+use crate::files::{self, Location};
+use base::logging::reason;
+use base::url::Url;
+use upgrade::progress::{Stage, Transfer};
+
+/// The size of the ESP, which no image can exceed.
+const MAX_FILE_BYTES: u64 = 512 << 20;
+/// Timeout for a name lookup, a connection, and each read.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a connection to one of many peers.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the whole download. A coordinator waits a minute longer.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(14 * 60);
+
+/// The CA certificates of the image.
+const SYSTEM_CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// The owner's CA certificates.
+const OWN_CERTIFICATES: &str = "/var/lib/cluster-os/upgrade-ca.pem";
+/// The download, whose name is removed at once. It is on the data partition, because it may not fit into memory.
+const DOWNLOAD: &str = "/var/lib/cluster-os/upgrade.part";
+
+/// Downloads `url` into a file without a name. The error has cause and remedy.
+pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut(Transfer)) -> Result<File, String> {
+    let Stream { total, mut read } = open_url(paths, url, route)?;
+    let path = paths.resolve(Path::new(DOWNLOAD));
+    let unwritable =
+        |error: io::Error| format!("unable to write {}: {}; nothing was changed", path.display(), reason(&error));
+    let mut file = create_unnamed(&path).map_err(unwritable)?;
+    let (mut buffer, mut done) = (vec![0; 1 << 16], 0);
+    loop {
+        progress(Transfer { stage: Stage::Download, done, total });
+        let count = read(&mut buffer)?;
+        let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { return Ok(file) };
+        file.write_all(chunk).map_err(unwritable)?;
+        done += count as u64;
+    }
+}
+
+/// Requests `url`. The error has cause and remedy.
+pub fn open_url(paths: &Paths, url: &str, route: Route) -> Result<Stream, String> {
+    let url = Url::parse(url)?;
+    let failed = |error: Error| format!("unable to download it: {}", explain(error));
+    #[expect(
+        deprecated,
+        reason = "ring lacks post-quantum key exchange, but the file is verified by its signature or checksum"
+    )]
+    let provider = rustls::crypto::ring::default_provider();
+    // A damaged file of certificates must not stop a download by http, which needs them only after a redirect.
+    let roots = certificates(paths).or_else(|cause| if url.is_https { Err(cause) } else { Ok(Vec::new()) })?;
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(Arc::new(provider));
+    let config = Agent::config_builder()
+        .tls_config(tls.build())
+        .https_only(url.is_https)
+        .proxy(Proxy::try_from_env().filter(|_| route == Route::Environment))
+        .redirect_auth_headers(RedirectAuthHeaders::SameHost)
+        .user_agent(concat!("node-agent/", env!("CARGO_PKG_VERSION")))
+        .timeout_resolve(Some(STALL_TIMEOUT))
+        .timeout_connect(Some(if route == Route::Peer { PEER_CONNECT_TIMEOUT } else { STALL_TIMEOUT }))
+        .timeout_per_read(Some(STALL_TIMEOUT))
+        .timeout_global(Some(DOWNLOAD_TIMEOUT));
+    let mut request = config.build().new_agent().get(&url.location);
+    if let Some(credentials) = &url.credentials {
+        request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
+    }
+    let body = request.call().map_err(failed)?.into_body();
+    let total = body.content_length();
+    if total.is_some_and(|total| total > MAX_FILE_BYTES) {
+        return Err(failed(Error::BodyExceedsLimit(MAX_FILE_BYTES)));
+    }
+    let mut reader = body.into_with_config().limit(MAX_FILE_BYTES).reader();
+    Ok(Stream { total, read: Box::new(move |buffer| reader.read(buffer).map_err(|error| failed(error.into()))) })
+}
+
+/// Creates a file on the file system of `path`, which the kernel deletes when it is closed, also after a crash.
+fn create_unnamed(path: &Path) -> io::Result<File> {
+    files::create_parent(path, Location::State)?;
+    // An earlier version may have left its download there.
+    drop(fs::remove_file(path));
+    let path = path.with_extension(format!("{}.part", std::process::id()));
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
+
+/// The CA certificates of the image, of the owner, and of `SSL_CERT_FILE`.
+fn certificates(paths: &Paths) -> Result<Vec<Certificate<'static>>, String> {
+    let fixed = [SYSTEM_CERTIFICATES, OWN_CERTIFICATES].map(|path| paths.resolve(Path::new(path)));
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
+    let mut all = Vec::new();
+    for path in fixed.into_iter().filter(|path| path.exists()).chain(named) {
+        let unusable =
+            |cause: &str| format!("unable to read CA certificates from {}: {cause}; correct that file", path.display());
+        let pem = fs::read(&path).map_err(|error| unusable(&reason(&error)))?;
+        let before = all.len();
+        all.extend(parse_pem(&pem).filter_map(|item| match item {
+            Ok(PemItem::Certificate(certificate)) => Some(certificate),
+            _ => None,
+        }));
+        if all.len() == before && !pem.is_empty() {
+            return Err(unusable("it has no certificate in PEM format"));
+        }
+    }
+    Ok(all)
+}
+
+/// The cause of an error, and its remedy.
+fn explain(error: Error) -> String {
+    match error {
+        Error::StatusCode(code @ (401 | 403)) => {
+            format!(
+                "the server refuses access (HTTP {code}); check the user and the password, as in https://USER:PASSWORD@HOST/FILE"
+            )
+        }
+        Error::StatusCode(code) => format!("the server answers with HTTP {code}; check the URL"),
+        Error::HostNotFound => "its host name is not known; check the URL, and the name servers".to_owned(),
+        Error::Timeout(ureq::Timeout::Global) => {
+            format!(
+                "it takes more than {} minutes; copy the file to this node, and name that",
+                DOWNLOAD_TIMEOUT.as_secs() / 60
+            )
+        }
+        Error::Timeout(_) => format!("no answer for {} s; check the server and the network", STALL_TIMEOUT.as_secs()),
+        Error::BodyExceedsLimit(_) => {
+            format!("it is larger than {} MiB; check the URL", MAX_FILE_BYTES >> 20)
+        }
+        Error::TooManyRedirects | Error::RedirectFailed => {
+            "the server's redirects lead to no file; check the URL".to_owned()
+        }
+        Error::RequireHttpsOnly(_) => {
+            "the server redirects from https to http; name the http URL, if you trust it".to_owned()
+        }
+        Error::Http(_) | Error::BadUri(_) => {
+            "the URL, or that of a redirect, is not valid; write a space as %20".to_owned()
+        }
+        Error::Protocol(_) | Error::LargeResponseHeader(..) => {
+            "the answer is not valid HTTP; check the scheme and the port".to_owned()
+        }
+        Error::ConnectProxyFailed(_) | Error::InvalidProxyUrl => {
+            "the proxy does not connect to the server; check https_proxy, http_proxy and no_proxy".to_owned()
+        }
+        Error::Rustls(error) => explain_tls(&error),
+        Error::Io(error) => match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(error) => explain_tls(error),
+            None if error.kind() == ErrorKind::UnexpectedEof => {
+                "the server has closed the connection early; try again".to_owned()
+            }
+            None => format!("{}; check the URL, the server and the network", reason(&error)),
+        },
+        _ => "unable to connect; check the URL, the server and the network".to_owned(),
+    }
+}
+
+fn explain_tls(error: &rustls::Error) -> String {
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return format!("TLS fails: {error}; check that the server has https on this port");
+    };
+    match error {
+        CertificateError::NotValidYetContext { time, not_before } => format!(
+            "this node's clock says {}, and the server's certificate is valid only from {}; set the clock",
+            date(time.as_secs()),
+            date(not_before.as_secs())
+        ),
+        CertificateError::ExpiredContext { time, not_after } => format!(
+            "the server's certificate expired at {}, and this node's clock says {}; renew the certificate, or set the clock",
+            date(not_after.as_secs()),
+            date(time.as_secs())
+        ),
+        CertificateError::UnknownIssuer => format!(
+            "the server's certificate is self-signed, or this node does not know its CA; copy the CA's certificate to \
+             {OWN_CERTIFICATES}"
+        ),
+        // rustls has no variant for this error of its verifier.
+        CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => format!(
+            "the server's certificate is self-signed, or that of a CA; give the server one that a CA has signed, and copy \
+             the certificate of your own CA to {OWN_CERTIFICATES}"
+        ),
+        error => format!("the server's certificate is refused: {error}; check the URL, and that certificate"),
+    }
+}

@@ -1,0 +1,40 @@
+//! X
+#![forbid(unsafe_code)]
+
+pub mod clock;
+pub mod config_summary;
+pub mod failure;
+pub mod file_watch;
+pub mod files;
+pub mod firewall;
+pub mod health;
+mod host_resources;
+pub mod http;
+pub mod machine;
+pub mod netconf;
+pub mod notify;
+pub mod paths;
+pub mod probe;
+pub mod report;
+pub mod rpc;
+pub mod state;
+mod stdout;
+pub mod supervisor;
+pub mod underlay;
+pub mod wg;
+
+#[cfg(test)]
+#[path = "../../tests/kit/samples/members.rs"]
+mod sample_members;
+#[cfg(test)]
+#[path = "../../tests/kit/samples/report.rs"]
+mod sample_report;
+// The samples name this crate as other crates do.
+#[cfg(test)]
+extern crate self as node;
+
+pub use failure::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure};
+pub use host_resources::{random, runtime};
+pub use paths::Paths;
+pub use state::local_node::Node;
+pub use stdout::{print_json, print_text};

@@ -1,0 +1,93 @@
+//! Reads the present state of a machine's data partition, which [`appliance::disk_health`] judges.
+
+use std::fs;
+use std::path::Path;
+
+use nix::sys::statvfs::statvfs;
+
+use super::appliance_status;
+use crate::Paths;
+use appliance::disk_health::DataPartition;
+
+/// See [`DataPartition::trouble`]. A node that is no disk appliance has none.
+pub fn trouble(paths: &Paths) -> Option<String> {
+    read(paths)?.trouble()
+}
+
+/// See [`DataPartition::lost_identity`]. A node that is no disk appliance may always make an identity.
+pub fn lost_identity(paths: &Paths) -> Option<String> {
+    read(paths)?.lost_identity()
+}
+
+fn read(paths: &Paths) -> Option<DataPartition> {
+    let in_memory = appliance_status::read(paths)?.in_memory;
+    let path = |path: &str| paths.resolve(Path::new(path));
+    let text = |name: &str| fs::read_to_string(path(name)).unwrap_or_default();
+    let mounts = text("/proc/mounts");
+    let device = mounts.lines().find_map(|line| Some(line.strip_prefix("/dev/")?.split_once(" /var ext4 ")?.0));
+    let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
+    let stats = statvfs(&path("/var")).ok();
+    Some(DataPartition {
+        in_memory,
+        is_device_gone: device.is_some_and(|name| text(&format!("/sys/class/block/{name}/size")).is_empty()),
+        errors: errors.unwrap_or(0),
+        free_bytes: stats.map(|stats| stats.blocks_available().saturating_mul(stats.fragment_size())),
+        has_lost_files: fs::read_dir(path("/var/lost+found")).is_ok_and(|mut files| files.next().is_some()),
+        has_mesh_address: paths.address_json().exists(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::PathBuf;
+
+    use super::{lost_identity, trouble};
+    use crate::Paths;
+    use crate::machine::appliance_status;
+
+    fn root(name: &str) -> PathBuf {
+        std::env::temp_dir().join(format!("clusteros-init-storage-{}-{name}", std::process::id()))
+    }
+
+    #[test]
+    fn a_disk_with_errors_and_one_that_is_gone_have_failed() {
+        let root = root("failed");
+        let write = |path: &str, text: &str| {
+            fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            fs::write(root.join(path), text).unwrap();
+        };
+        let fails = || trouble(&Paths::new(root.clone())).is_some_and(|text| text.contains("cannot be written"));
+        write("run/appliance/status.json", "{}");
+        write("proc/mounts", "/dev/sdb1 /var/more ext4 rw 0 0\n/dev/sda3 /var ext4 rw 0 0\n");
+        write("sys/fs/ext4/sda3/errors_count", "0\n");
+        assert!(fails());
+        write("sys/class/block/sda3/size", "4096\n");
+        assert!(!fails());
+        write("sys/fs/ext4/sda3/errors_count", "3\n");
+        assert!(fails());
+        fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn only_a_new_disk_gets_an_identity() {
+        let root = root("identity");
+        for directory in ["run", "var/lost+found", "var/lib/cluster-os"] {
+            fs::create_dir_all(root.join(directory)).unwrap();
+        }
+        let paths = Paths::new(root.clone());
+        for trace in [paths.address_json(), root.join("var/lost+found/#12")] {
+            fs::write(&trace, "").unwrap();
+            assert_eq!((lost_identity(&paths), trouble(&paths)), (None, None), "a container");
+            appliance_status::update(&paths, |_| {}).unwrap();
+            assert!(lost_identity(&paths).is_some_and(|text| text.contains("used before")));
+            fs::remove_file(trace).unwrap();
+            assert_eq!(lost_identity(&paths), None);
+            fs::remove_file(paths.appliance_json()).unwrap();
+        }
+        appliance_status::update(&paths, |status| status.in_memory = Some("/dev/sda is read-only".to_owned())).unwrap();
+        assert_eq!(lost_identity(&paths).as_deref(), Some("/dev/sda is read-only"));
+        assert!(trouble(&paths).is_some_and(|text| text.ends_with("stores nothing: /dev/sda is read-only")));
+        fs::remove_dir_all(root).unwrap();
+    }
+}

@@ -1,0 +1,236 @@
+//! Reads the host's interfaces, and makes the kernel match [`appliance::network`].
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use log::{error, info, warn};
+
+use super::store::Store;
+use super::{failed, refused};
+use crate::state::config_file;
+use crate::wg::{Link, Links};
+use crate::{Failure, Paths, firewall, print_text};
+use appliance::network::NetworkState;
+use appliance::network::assignment::Interface;
+use appliance::network::plan::{Plan, vlan_name};
+use appliance::network::wanted::{Item, Route, Step, steps};
+use appliance::status::{Problem, Severity, Subsystem};
+use base::logging::reason;
+use config::Part;
+use config::network::{Selector, Settings};
+
+/// After the first NIC has carrier, the others get this long to detect theirs. Gigabit Ethernet takes about 3 s to
+/// negotiate.
+const CARRIER_SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// Sets the addresses and routes. After an error in the file all interfaces use DHCP. With `dhcp`, prints the
+/// interfaces that need DHCP, one per line, and does not log an error in the file.
+pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result<(), Failure> {
+    let settings = read_settings(paths, !dhcp);
+    if !dhcp && settings == Settings::default() {
+        return Ok(());
+    }
+    let unreadable = |cause| failed("read the links", refused(cause));
+    let interfaces = interfaces(links, &settings).await.map_err(unreadable)?;
+    let mut store = Store::open(paths);
+    store.state.set_plan(Plan::new(&settings, &interfaces, firewall::cluster_networks(paths)));
+    converge(links, &mut store).await.map_err(unreadable)?;
+    crate::files::touch(&paths.network_json());
+    store.state.problems().iter().for_each(log_problem);
+    let names = store.state.plan.links.iter().filter(|link| dhcp && link.uses_dhcp());
+    print_text(&names.map(|link| format!("{}\n", link.name)).collect::<String>())
+}
+
+/// Logs a problem at the level of its severity.
+pub fn log_problem(problem: &Problem) {
+    match problem.severity {
+        Severity::Warning => warn!("{}", problem.text),
+        Severity::Error => error!("{}", problem.text),
+    }
+}
+
+/// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid.
+pub fn read_settings(paths: &Paths, logged: bool) -> Settings {
+    let found = config_file::read(paths).map(Option::unwrap_or_default).and_then(|file| {
+        let mistakes = file.mistakes_in(Part::Network);
+        if mistakes.is_empty() { Ok(file.network) } else { Err(config_file::unusable(paths, &mistakes)) }
+    });
+    found.unwrap_or_else(|failure| {
+        if logged {
+            error!("{}", failure.text);
+            warn!("the links get their addresses by DHCP until then");
+        }
+        Settings::default()
+    })
+}
+
+/// Brings up the Ethernet NICs and the interfaces that `settings` name, and returns all interfaces, sorted by index.
+pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<Interface>> {
+    let is_named = |link: &Link| settings.links.iter().any(|setting| setting.of == Selector::Name(link.name.clone()));
+    // Carrier is only detected on an interface that is up.
+    for link in links.all().await?.iter().filter(|link| !link.up && (is_physical_ethernet(link) || is_named(link))) {
+        // A NIC without its firmware must not keep the others down.
+        if let Err(cause) = links.set_up(link.index).await {
+            warn!("unable to bring {} up: {}; going on without it", link.name, refused(cause));
+        }
+    }
+    let first = read_interfaces(links, settings).await?;
+    let nics = || first.iter().filter(|interface| interface.is_nic);
+    let unsure =
+        settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty())
+            && !nics().any(|interface| interface.has_address)
+            && nics().any(|interface| interface.carrier)
+            && !nics().all(|interface| interface.carrier);
+    if !unsure {
+        return Ok(first);
+    }
+    tokio::time::sleep(CARRIER_SETTLE_TIME).await;
+    read_interfaces(links, settings).await
+}
+
+/// Returns all interfaces, sorted by index.
+pub async fn read_interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<Interface>> {
+    let mut all = links.all().await?;
+    all.sort_by_key(|link| link.index);
+    let held = links.every_address().await?;
+    let with_carrier = settings.links.iter().find(|setting| setting.of == Selector::WithCarrier);
+    let has_address = |link: &Link| {
+        let Some(setting) = with_carrier else { return false };
+        let name = setting.vlan.map_or_else(|| link.name.clone(), |id| vlan_name(&link.name, id));
+        let Some(holder) = all.iter().find(|link| link.name == name) else { return false };
+        let is_wanted = |own| setting.addresses.iter().any(|(address, _)| address == own);
+        held.iter().any(|(index, own, _)| *index == holder.index && is_wanted(own))
+    };
+    let interface = |link: &Link| Interface {
+        name: link.name.clone(),
+        index: link.index,
+        mac: link.mac,
+        is_nic: is_physical_ethernet(link),
+        carrier: link.carrier,
+        has_address: has_address(link),
+    };
+    Ok(all.iter().map(interface).collect())
+}
+
+/// Whether the interface is a wired Ethernet NIC, not a virtual or wireless one.
+fn is_physical_ethernet(link: &Link) -> bool {
+    let directory = Path::new("/sys/class/net").join(&link.name);
+    link.ethernet && directory.join("device").exists() && !directory.join("wireless").exists()
+}
+
+/// Makes the kernel match the state, and stores it with the steps that failed. Returns whether an interface has gained
+/// an address.
+pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
+    let wanted = store.state.wanted(&read_interfaces(links, &Settings::default()).await?);
+    let steps = steps(&store.state.owned, &wanted);
+    // Items are recorded before they are set, so that the next run removes them even if this process is killed.
+    let added: Vec<_> = wanted.iter().filter(|entry| !store.state.owned.contains(entry)).cloned().collect();
+    store.state.owned.extend(added);
+    for link in links.all().await? {
+        let has_mtu = |(name, item): &(String, Item)| *name == link.name && matches!(item, Item::Mtu(_));
+        if let Some(mtu) = link.mtu.filter(|_| wanted.iter().any(has_mtu)) {
+            store.state.original_mtus.entry(link.name).or_insert(mtu);
+        }
+    }
+    store.save();
+
+    let (mut kept, mut failures, mut gained) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, step) in steps {
+        match perform(links, &mut store.state, &name, &step).await {
+            Ok(true) if !gained.contains(&name) => gained.push(name),
+            Ok(_) => {}
+            Err(cause) => {
+                let problem = failure(&name, &step, cause);
+                if !failures.contains(&problem) {
+                    failures.push(problem);
+                }
+                if let Step::Remove(item) = step {
+                    kept.push((name, item));
+                }
+            }
+        }
+    }
+    store.state.owned = [kept, wanted].concat();
+    store.state.failures = failures;
+    store.save();
+    gained.iter().for_each(|name| log_address(&store.state, name));
+    Ok(!gained.is_empty())
+}
+
+/// Performs one step on the interface `name`. Returns whether it has added an address.
+async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Step) -> io::Result<bool> {
+    if let Step::Set(Item::Vlan(vlan)) = step
+        && links.find(name).await?.is_none()
+    {
+        let parent = links.find(&vlan.parent).await?.ok_or(io::ErrorKind::NotFound)?;
+        links.add_vlan(name, parent.index, vlan.id).await?;
+    }
+    // An adapter was unplugged, or the step that creates the interface has failed and is reported.
+    let Some(link) = links.find(name).await? else {
+        state.original_mtus.remove(name);
+        return Ok(false);
+    };
+    match step {
+        Step::Set(Item::Vlan(_)) => {
+            state.original_mtus.extend(link.mtu.filter(|_| !link.up).map(|mtu| (link.name.clone(), mtu)));
+            links.set_up(link.index).await?;
+        }
+        Step::Remove(Item::Vlan(_)) => links.delete(link.index).await?,
+        Step::Set(Item::Mtu(mtu)) if link.mtu == Some(*mtu) => {}
+        Step::Set(Item::Mtu(mtu)) => links.set_mtu(link.index, *mtu).await?,
+        Step::Remove(Item::Mtu(_)) => {
+            if let Some(mtu) = state.original_mtus.get(name) {
+                links.set_mtu(link.index, *mtu).await?;
+            }
+            state.original_mtus.remove(name);
+        }
+        Step::Set(Item::Address((address, prefix))) => {
+            if !links.every_address().await?.contains(&(link.index, *address, *prefix)) {
+                return links.add_address(link.index, *address, *prefix).await.map(|()| true);
+            }
+        }
+        Step::Remove(Item::Address((address, prefix))) => {
+            // Otherwise the kernel also removes the later addresses of that network, such as one that the servers of
+            // k3s share.
+            drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/promote_secondaries"), "1"));
+            links.remove_prefix(link.index, *address, *prefix).await?;
+        }
+        Step::Set(Item::Route(Route { hop, metric, onlink })) => {
+            links.set_route(link.index, hop.to, hop.via, *metric, *onlink).await?;
+        }
+        Step::Remove(Item::Route(Route { hop, metric, .. })) => {
+            links.unset_route(link.index, hop.to, hop.via, *metric).await?;
+        }
+    }
+    Ok(false)
+}
+
+/// The problem for a step that the kernel has refused. Only a missing address makes the node unhealthy.
+fn failure(name: &str, step: &Step, cause: io::Error) -> Problem {
+    let text = match cause.raw_os_error() {
+        Some(libc::EPERM | libc::EACCES) => format!("unable to {}: {}", step.describe(name), refused(cause)),
+        _ => format!(
+            "unable to {}: {}; correct network: in node.yaml, or the DHCP server",
+            step.describe(name),
+            reason(&cause)
+        ),
+    };
+    match step {
+        Step::Set(Item::Vlan(_) | Item::Address(_)) => Problem::error(Subsystem::Network, text),
+        _ => Problem::warning(Subsystem::Network, text),
+    }
+}
+
+/// Logs the addresses of an interface that has gained one.
+fn log_address(state: &NetworkState, name: &str) {
+    if let Some(lease) = state.leases.get(name) {
+        let server = lease.server.map_or_else(|| "a server".to_owned(), |server| server.to_string());
+        info!("{name} has the address {}/{} from {server}", lease.address, lease.prefix);
+    } else if let Some(link) = state.plan.link(name) {
+        let addresses: Vec<_> = link.addresses.iter().map(|(address, prefix)| format!("{address}/{prefix}")).collect();
+        let gateways = link.routes.iter().filter(|route| route.to.1 == 0).filter_map(|route| route.via);
+        let over: String = gateways.map(|gateway| format!(", default route over {gateway}")).collect();
+        info!("{name} is up: {}{over}", addresses.join(", "));
+    }
+}

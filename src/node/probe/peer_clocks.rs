@@ -1,0 +1,87 @@
+//! Tells peers the time of this node, and asks them for theirs. The datagrams travel through the tunnels, which
+//! authenticate the peer. The agent only answers, so nodes at rest send nothing for this.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
+
+use super::udp_server::UdpServer;
+use crate::report::Document;
+use crate::{Paths, clock};
+use cluster::clocks::{self, Comparison, DATAGRAM_BYTES, Nonce, PORT, Reading};
+use mesh::Subnet;
+
+/// The number of peers that are asked. All nodes choose the same ones, the first by name.
+const MAX_PEERS: usize = 32;
+
+/// Has `server` answer the requests of peers on the mesh address.
+pub async fn serve(server: &mut UdpServer, paths: &Paths, address: Ipv4Addr, subnet: Subnet) {
+    let effect = "peers cannot compare their clocks with this one";
+    server.listen((address, PORT), effect, |socket| respond(paths.clone(), socket, subnet)).await;
+}
+
+async fn respond(paths: Paths, socket: UdpSocket, subnet: Subnet) {
+    let mut buffer = [0; DATAGRAM_BYTES + 1];
+    while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+        let request = buffer.get(..length).filter(|_| subnet.contains(from.ip()));
+        if let Some(reply) = request.and_then(|request| clocks::reply(request, clock::reading(&paths))) {
+            drop(socket.try_send_to(&reply, from));
+        }
+    }
+}
+
+/// The names and mesh addresses of the verified peers with a tunnel, as many as are asked.
+pub fn reachable(document: &Document) -> Vec<(String, Ipv4Addr)> {
+    let connected = document.peers.iter().filter(|peer| peer.verified && peer.connected);
+    connected.filter_map(|peer| Some((peer.name.clone(), peer.address?))).take(MAX_PEERS).collect()
+}
+
+/// Asks the peers for their time. Those that do not answer within `limit` are left out.
+pub async fn compare(paths: &Paths, document: Option<&Document>, limit: Duration) -> Comparison {
+    let answers = match document {
+        Some(document) => ask(document.own.address, reachable(document), limit).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    let (own, now_ms) = (clock::reading(paths), clock::clocks().boot_ms);
+    let present = |Answer { name, reading, boot_ms }| {
+        (name, Reading { unix_ms: reading.unix_ms.saturating_add(now_ms.saturating_sub(boot_ms)), ..reading })
+    };
+    let mut peers: Vec<_> = answers.into_iter().map(present).collect();
+    peers.sort_by(|one, other| one.0.cmp(&other.0));
+    Comparison { own, peers }
+}
+
+/// The clock of a peer, at a time since this node's boot.
+struct Answer {
+    name: String,
+    reading: Reading,
+    boot_ms: u64,
+}
+
+async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> io::Result<Vec<Answer>> {
+    let socket = UdpSocket::bind((own, 0)).await?;
+    let (deadline, sent_ms) = (Instant::now() + limit, clock::clocks().boot_ms);
+    let mut pending = Vec::new();
+    for (name, address) in peers {
+        let (mut nonce, to) = (Nonce::default(), SocketAddr::new(IpAddr::V4(address), PORT));
+        getrandom::fill(&mut nonce).map_err(|error| io::Error::other(error.to_string()))?;
+        if let Ok(Ok(_)) = timeout_at(deadline, socket.send_to(&clocks::request(nonce), to)).await {
+            pending.push((name, to, nonce));
+        }
+    }
+    let (mut answers, mut buffer) = (Vec::new(), [0; DATAGRAM_BYTES + 1]);
+    while !pending.is_empty() && Instant::now() < deadline {
+        let Ok(Ok((length, from))) = timeout_at(deadline, socket.recv_from(&mut buffer)).await else { break };
+        let Some((nonce, reading)) = buffer.get(..length).and_then(clocks::parse_reply) else { continue };
+        // An answer that is read late, because this process was not scheduled, says little about the present.
+        let at = pending.iter().position(|(_, to, sent)| (*to, *sent) == (from, nonce));
+        if let Some(at) = at.filter(|_| Instant::now() <= deadline) {
+            let boot_ms = sent_ms.midpoint(clock::clocks().boot_ms);
+            answers.push(Answer { name: pending.swap_remove(at).0, reading, boot_ms });
+        }
+    }
+    Ok(answers)
+}

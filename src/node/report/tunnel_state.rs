@@ -1,0 +1,198 @@
+//! The state of the tunnel to a member as one word, and the reason if it is not connected.
+
+use std::time::Duration;
+
+use super::{Own, Peer};
+use base::duration::short;
+use cluster::Status;
+use cluster::pathfinder::{Outage, is_private};
+use mesh::endpoints::SESSION_TIMEOUT_SECS;
+
+/// Seconds without a first handshake that are not yet a problem. WireGuard retries every five seconds (Rekey-Timeout),
+/// and a packet may be lost.
+pub const FIRST_HANDSHAKE_GRACE_SECS: u64 = 15;
+
+/// The state of a tunnel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// The last handshake is recent enough.
+    Connected,
+    /// There was no handshake yet.
+    Waiting,
+    /// There was a handshake, but nothing was received for longer than a session lasts.
+    Silent,
+    /// The tunnel is down, and gossip cannot reach the member either.
+    Failed,
+    /// The member is not a peer: its record was refused.
+    Refused,
+}
+
+impl State {
+    /// All states, the best first.
+    pub const ALL: [State; 5] = [State::Connected, State::Waiting, State::Silent, State::Failed, State::Refused];
+
+    /// The state of the tunnel to `peer`.
+    pub fn of(peer: &Peer) -> State {
+        match (peer.verified, peer.connected, peer.handshake) {
+            (false, ..) => State::Refused,
+            (true, true, _) => State::Connected,
+            (true, false, _) if peer.status == Status::Failed.word() => State::Failed,
+            (true, false, _) if peer.via.is_some() => State::Silent,
+            (true, false, Some(_)) => State::Silent,
+            (true, false, None) => State::Waiting,
+        }
+    }
+
+    /// The state as a word.
+    pub const fn word(self) -> &'static str {
+        match self {
+            State::Connected => "connected",
+            State::Waiting => "waiting",
+            State::Silent => "silent",
+            State::Failed => "failed",
+            State::Refused => "refused",
+        }
+    }
+}
+
+/// Why the tunnel to `peer` is not connected; `None` if it is. `now`: seconds since 1970.
+pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
+    let interface = &own.interface;
+    if let Some(reason) = &peer.reason {
+        return Some(reason.clone());
+    }
+    if peer.connected {
+        return None;
+    }
+    if own.mode == "absent" {
+        return Some(format!("{interface} is not there"));
+    }
+    if !peer.present {
+        return Some(format!("it is not on {interface} yet"));
+    }
+    let Some(endpoint) = peer.endpoint else {
+        return Some("its address is not known: it must begin".to_owned());
+    };
+    if peer.status == Status::Failed.word() {
+        return Some("gossip does not hear it either".to_owned());
+    }
+    if peer.status == Status::Unknown.word() {
+        return Some("gossip does not show it any more".to_owned());
+    }
+    if let Some(via) = &peer.via {
+        return Some(match peer.outage {
+            Some(Outage::NotForwarded) => format!(
+                "{via} does not forward its packets; a firewall there, such as Docker's or ufw, must allow that: \
+                 iptables -I FORWARD -i {interface} -o {interface} -j ACCEPT"
+            ),
+            Some(Outage::NoCommonPeer) | None => {
+                format!("it does not answer through {via}, and no other node forwards to it; is {via} up?")
+            }
+        });
+    }
+    let silent = match (peer.handshake, peer.since) {
+        // A tunnel that works one way still has handshakes.
+        (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT_SECS => "pings get no answer".to_owned(),
+        (Some(at), _) => format!("nothing was heard for {}", format_secs(now.saturating_sub(at))),
+        (None, Some(since)) if now.saturating_sub(since) < FIRST_HANDSHAKE_GRACE_SECS => {
+            return Some(format!("waiting for the first one for {}", format_secs(now.saturating_sub(since))));
+        }
+        (None, Some(since)) => format!("none for {}", format_secs(now.saturating_sub(since))),
+        (None, None) => return Some("waiting for the first one".to_owned()),
+    };
+    // Received bytes without a completed handshake: the peer began one, but our answer did not reach it or was not
+    // accepted.
+    let cause = if peer.rx > 0 && peer.handshake.is_none() {
+        "its packets arrive, but it does not accept our answer: is UDP open both ways, is the cluster key the same?"
+            .to_owned()
+    } else if own.public_address.is_none() && peer.nat {
+        "its packets have come through NAT: is the WireGuard port of this node open to UDP, is its unit wg0 up?"
+            .to_owned()
+    } else if own.public_address.is_some() && peer.outage.is_some() && (peer.nat || is_private(endpoint.ip())) {
+        "this node is behind NAT, and no peer forwards to it: both need a tunnel to one node whose WireGuard port is \
+         open to UDP, and all three need this version"
+            .to_owned()
+    } else {
+        format!("it answers gossip, is UDP open to {endpoint}, is its unit wg0 up?")
+    };
+    Some(format!("{silent}; {cause}"))
+}
+
+/// Formats a duration in seconds.
+pub fn format_secs(seconds: u64) -> String {
+    if seconds == 0 { "0s".to_owned() } else { short(Duration::from_secs(seconds)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{State, why};
+    use crate::report::{Own, Peer};
+    use crate::sample_report::document;
+
+    const NOW: u64 = 10_000;
+
+    /// A peer that answers gossip, but from which WireGuard has received nothing.
+    fn peer() -> (Peer, Own) {
+        let document = document();
+        let peer =
+            Peer { connected: false, handshake: None, since: Some(NOW - 40), rx: 0, ..document.peers[0].clone() };
+        (peer, document.own)
+    }
+
+    fn outcome(change: impl FnOnce(&mut Peer, &mut Own)) -> (&'static str, Option<String>) {
+        let (mut peer, mut own) = peer();
+        change(&mut peer, &mut own);
+        (State::of(&peer).word(), why(&peer, &own, NOW))
+    }
+
+    #[test]
+    fn each_reason_is_reported_in_the_order_in_which_it_counts() {
+        let outcome = |change: fn(&mut Peer, &mut Own)| {
+            let (state, why) = outcome(change);
+            (state, why.unwrap_or_default())
+        };
+        let is = |state, why: &str| (state, why.to_owned());
+        let open = "it answers gossip, is UDP open to 172.30.0.12:51820, is its unit wg0 up?";
+        assert_eq!(outcome(|_, _| {}), is("waiting", &format!("none for 40s; {open}")));
+        assert_eq!(outcome(|peer, _| peer.since = Some(NOW - 3)), is("waiting", "waiting for the first one for 3s"));
+        assert_eq!(outcome(|peer, _| peer.since = None), is("waiting", "waiting for the first one"));
+        assert_eq!(
+            outcome(|peer, _| peer.handshake = Some(NOW - 300)),
+            is("silent", &format!("nothing was heard for 5m; {open}"))
+        );
+        assert_eq!(
+            outcome(|peer, _| peer.status = "failed".to_owned()),
+            is("failed", "gossip does not hear it either")
+        );
+        assert_eq!(
+            outcome(|peer, _| peer.status = "unknown".to_owned()),
+            is("waiting", "gossip does not show it any more")
+        );
+        assert_eq!(outcome(|peer, _| peer.endpoint = None), is("waiting", "its address is not known: it must begin"));
+        assert_eq!(outcome(|peer, _| peer.present = false), is("waiting", "it is not on wg0 yet"));
+        assert_eq!(outcome(|_, own| own.mode = "absent".to_owned()), is("waiting", "wg0 is not there"));
+        assert_eq!(
+            outcome(|peer, _| peer.rx = 92),
+            is(
+                "waiting",
+                "none for 40s; its packets arrive, but it does not accept our answer: is UDP open both ways, is the \
+                 cluster key the same?"
+            )
+        );
+        let refused = outcome(|peer, _| {
+            peer.verified = false;
+            peer.reason = Some("its record is an old one".to_owned());
+        });
+        assert_eq!(refused, is("refused", "its record is an old one"));
+    }
+
+    #[test]
+    fn a_tunnel_that_stands_needs_no_reason_also_when_gossip_failed() {
+        let outcome = outcome(|peer, _| {
+            peer.connected = true;
+            peer.handshake = Some(NOW - 20);
+            peer.status = "failed".to_owned();
+        });
+        assert_eq!(outcome, ("connected", None));
+    }
+}

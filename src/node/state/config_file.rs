@@ -1,0 +1,66 @@
+//! Reads the node.yaml that is in force, and words its errors for this kind of node.
+
+use std::io::{self, Write};
+
+use env_logger::Target;
+
+use super::advertised_name;
+use crate::{Failure, Paths, failure, files};
+use config::environment::Change;
+use config::{Config, Mistake, NodeYaml, Part, Platform};
+
+/// Reads and parses `/etc/cluster-os/node.yaml`; `None` if it does not exist.
+pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
+    let path = paths.node_yaml();
+    let bytes = files::read_bytes(&path);
+    let bytes = bytes.map_err(|error| failure::unreadable(&path, &error, "correct it and start the node again"))?;
+    Ok(bytes.map(|bytes| NodeYaml::parse(&bytes)))
+}
+
+/// The kind of this node. Only a machine has the status document.
+pub fn platform(paths: &Paths) -> Platform {
+    if paths.appliance_json().exists() { Platform::Machine } else { Platform::Container }
+}
+
+/// The error for mistakes in the node's own file.
+pub fn unusable(paths: &Paths, mistakes: &[Mistake]) -> Failure {
+    Failure::configuration(platform(paths).unusable(&paths.node_yaml(), mistakes))
+}
+
+/// The target of the log: stderr, with advice in the words for this host.
+pub fn log_target() -> Target {
+    match platform(&Paths::new("/".into())) {
+        Platform::Machine => Target::Pipe(Box::new(MachineLog)),
+        Platform::Container => Target::Stderr,
+    }
+}
+
+/// Stderr of a machine. The logger writes each line at once, so no word is split.
+struct MachineLog;
+
+impl Write for MachineLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(Platform::Machine.advice(&String::from_utf8_lossy(line)).as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reads the configuration: node.yaml if it exists, overridden by the environment. Also returns what the environment
+/// changed.
+pub fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
+    let mut file = read(paths)?.unwrap_or_default();
+    let changes = file.apply_environment(|variable| std::env::var(variable).ok()).map_err(|mistakes| {
+        Failure::configuration(format!(
+            "unable to use the environment: {}; correct it and start the node again",
+            mistakes.join("; ")
+        ))
+    })?;
+    advertised_name::recall(paths, &mut file.config);
+    match file.mistakes_in(Part::Node).as_slice() {
+        [] => Ok((file.config, changes)),
+        mistakes => Err(unusable(paths, mistakes)),
+    }
+}

@@ -1,0 +1,50 @@
+//! Chooses the address of this host at which other nodes reach it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::underlay;
+use cluster::Member;
+use cluster::reconciler::socket;
+use config::Config;
+use mesh::Subnet;
+
+/// The address at which other nodes can reach this node: configured, bound by gossip, or detected. `None` if no
+/// interface has one yet.
+pub fn reachable(config: &Config, subnet: Subnet) -> Option<IpAddr> {
+    let advertise = config.discovery.advertised_address();
+    // Gossip listens on this address only.
+    let bind = Some(config.discovery.bind_addr).filter(|bind: &IpAddr| !bind.is_unspecified() && !bind.is_loopback());
+    let found = || underlay::announced(&peers(config), &config.networking.interface, subnet);
+    advertise.into_iter().chain(bind).find(|address| !subnet.contains(*address)).or_else(found)
+}
+
+/// Like [`reachable`], for a running node whose host may have moved to another network. `None` while no route leads to
+/// another node.
+pub fn routed(config: &Config, subnet: Subnet, members: &[Member]) -> Option<IpAddr> {
+    let others = members.iter().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port));
+    let others = others.filter(|at| can_send_to(config, at.ip()));
+    let searches = config.discovery.lan == Some(true);
+    underlay::routed(&peers(config), others, searches, &config.networking.interface, subnet)
+}
+
+/// The configured join targets that are IP addresses to which gossip can send.
+pub fn peers(config: &Config) -> Vec<SocketAddr> {
+    let port = config.discovery.bind_port;
+    let targets = config.discovery.bootstrap_peers.iter().filter_map(|target| socket(target, port));
+    let mut targets: Vec<_> = targets.filter(|at| can_send_to(config, at.ip())).collect();
+    // Nodes of older versions reach only an IPv4 address, unless they are bound to IPv6.
+    targets.sort_by_key(|at| at.is_ipv6() && config.discovery.bind_addr.is_ipv4());
+    targets
+}
+
+/// Whether gossip can send to `address`. It cannot send to IPv6 if it is bound to one IPv4 address.
+fn can_send_to(config: &Config, address: IpAddr) -> bool {
+    let bind = config.discovery.bind_addr;
+    address.is_ipv4() || bind.is_ipv6() || bind.is_unspecified()
+}
+
+/// Whether the configuration sets the address to announce, or the one on which gossip listens.
+pub fn has_fixed_address(config: &Config, subnet: Subnet) -> bool {
+    let is_announced = config.discovery.advertised_address().is_some_and(|address| !subnet.contains(address));
+    is_announced || !config.discovery.bind_addr.is_unspecified()
+}

@@ -1,0 +1,217 @@
+//! `/var/lib/cluster-os/keyring`: the gossip keys in Serf's format, the primary key first. `node-agent init` creates
+//! the file from the configured key. Later only gossip writes it: on request of this node's `node-agent start`, or for
+//! a Serf key operation from any node.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use log::{info, warn};
+use zeroize::Zeroizing;
+
+use super::{expelled, membership_file, serf_config};
+use crate::files::{self, Location};
+use crate::{Failure, Paths, failure};
+use cluster::membership::{Configured, Secret, Stored};
+use config::Config;
+use mesh::Keyring;
+
+/// Advice for a damaged keyring.
+const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
+
+/// Reads the keyring; `None` if there is no file. A damaged file is an error and is not changed.
+pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
+    Ok(keys(path)?.map(|keys| keyring(&keys)))
+}
+
+/// Converts the keys of the file to the mesh's keyring, which leaves out duplicates and keys beyond the maximum number.
+fn keyring(keys: &[Zeroizing<Vec<u8>>]) -> Keyring {
+    Keyring::new(keys.iter().map(|key| key.as_slice()))
+}
+
+/// Reads all keys in the file; `None` if there is no file.
+fn keys(path: &Path) -> Result<Option<Vec<Zeroizing<Vec<u8>>>>, Failure> {
+    let Some(text) = files::read(path).map_err(|error| failure::unreadable(path, &error, DAMAGE_ADVICE))? else {
+        return Ok(None);
+    };
+    parse(&text)
+        .map(Some)
+        .map_err(|cause| Failure::configuration(format!("unable to read {}: {cause}; {DAMAGE_ADVICE}", path.display())))
+}
+
+/// Parses the content of the file. The error never contains a value, which may be a key.
+fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
+    let kind = |error: serde_json::Error| match (text.trim().is_empty(), error.line(), error.column()) {
+        (true, ..) => "the file is empty".to_owned(),
+        (false, line, column) => format!("line {line}, column {column}: not a list of keys in base64"),
+    };
+    let texts: Vec<Zeroizing<String>> = serde_json::from_str(text).map_err(kind)?;
+    let key = |(at, text): (usize, &Zeroizing<String>)| {
+        config::value::gossip_key(text).map_err(|cause| format!("key {}: {cause}", at + 1))
+    };
+    let keys: Vec<Zeroizing<Vec<u8>>> = texts.iter().enumerate().map(key).collect::<Result<_, _>>()?;
+    if keys.is_empty() {
+        return Err("it holds no key".to_owned());
+    }
+    Ok(keys)
+}
+
+/// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
+/// neither in it nor an older key of the cluster. `made_of` is the fingerprint of the key from which it was made.
+pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result<(), Failure> {
+    let path = paths.keyring();
+    let key = serf_config::gossip_key(config)
+        .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
+    let (configured, held) = (serf_config::configured(config), keys(&path)?);
+    if held.is_some() {
+        files::restrict_secret_file(&path, "the cluster's key");
+    }
+    // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
+    if held.as_ref().is_some_and(|held| held.contains(&key)) {
+        return Ok(());
+    }
+    let (shown, stored) = (path.display(), membership_file::read(&paths.membership())?);
+    let made_of = made_of.filter(|made_of| *made_of != configured);
+    let verdict = match (&made_of, Secret::new(&key)) {
+        (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),
+        // The operator has removed both files to return to the previous cluster.
+        (None, Some(key)) if held.is_none() && stored.is_none() => {
+            Some(classify_configured_key(paths, None, &key, false)?).filter(|verdict| *verdict == Configured::Back)
+        }
+        _ => None,
+    };
+    let held = held.map(|held| keyring(&held));
+    match (verdict, held, stored) {
+        (Some(Configured::New), held, stored) => {
+            // Move the statements aside first: they must never be found beside the key of another cluster.
+            stored.map_or(Ok(()), |stored| membership_file::set_aside(paths, &stored))?;
+            write(&path, &key)?;
+            let (made_of, held) = (made_of.unwrap_or_default(), held.unwrap_or_default());
+            warn!(
+                "the configured key is {configured} now and was {made_of}: {shown} held {held}, and is made anew from it"
+            );
+        }
+        (Some(Configured::Back), ..) => {
+            let previous = membership_file::read(&paths.previous_membership())?;
+            write(&path, previous.as_ref().map_or(&key, |previous| previous.key.bytes()))?;
+            membership_file::restore(paths)?;
+            warn!("the configured key is {configured} again: this node returns to the cluster that it was in before");
+        }
+        (Some(Configured::Older), Some(held), _) => warn!(
+            "the configured key {configured} is an older key of this cluster: {shown} keeps {held}; to use the older one \
+             all the same, remove that file and {}",
+            paths.membership().display()
+        ),
+        (_, Some(held), _) => {
+            info!("the cluster's key was changed: {shown} holds {held}, and counts before the configured {configured}")
+        }
+        (_, None, Some(stored)) => {
+            write(&path, stored.key.bytes())?;
+            info!("made {shown} from the last key of the cluster, {}", stored.key.fingerprint());
+        }
+        (_, None, None) => {
+            write(&path, &key)?;
+            info!("made {shown} from the configured key: gossip keeps it from now on");
+        }
+    }
+    Ok(())
+}
+
+/// Classifies a configured key that has changed. `has_keyring` is true if the keyring file exists.
+fn classify_configured_key(
+    paths: &Paths,
+    stored: Option<&Stored>,
+    key: &Secret,
+    has_keyring: bool,
+) -> Result<Configured, Failure> {
+    let previous = membership_file::read(&paths.previous_membership())?;
+    Ok(match stored {
+        Some(stored) => stored.judge(key, previous.as_ref()),
+        // `node-agent start` has not run since the configured key changed, or the file was removed.
+        None if previous.is_some() => {
+            previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)
+        }
+        // An older version has expelled a node, and has not recorded the keys which that node knows.
+        None if has_keyring && expelled::Reader::new(paths).read().is_some_and(|all| !all.is_empty()) => {
+            Configured::Older
+        }
+        None => Configured::New,
+    })
+}
+
+/// Writes a keyring with one key, in Serf's format.
+fn write(path: &Path, key: &[u8]) -> Result<(), Failure> {
+    let encoded = Zeroizing::new(STANDARD.encode(key));
+    let text = Zeroizing::new(format!("[\n  \"{}\"\n]", encoded.as_str()));
+    files::replace(path, &text, true, Location::State).map_err(|error| failure::unwritable(path, &error))
+}
+
+/// Reads the keyring repeatedly while gossip may write it, and logs a problem only once.
+pub struct Reader {
+    path: PathBuf,
+    last_error: String,
+}
+
+impl Reader {
+    /// Creates a reader for the file at `path`.
+    pub fn new(path: PathBuf) -> Reader {
+        Reader { path, last_error: String::new() }
+    }
+
+    /// The keys in the file. `None` if it cannot be read, for example while Serf is writing it in place: the caller
+    /// then keeps the previous keys. Logs a new problem once.
+    pub fn read(&mut self) -> Option<Keyring> {
+        match read(&self.path) {
+            Ok(keyring) => {
+                self.last_error.clear();
+                keyring
+            }
+            Err(failure) => {
+                if self.last_error != failure.text {
+                    warn!("{}; this node goes on with the keys that it has", failure.text);
+                    self.last_error = failure.text;
+                }
+                None
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{keyring, parse};
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use mesh::Keyring;
+
+    #[test]
+    fn a_keyring_is_read_as_serf_writes_it() {
+        let (one, two) = (STANDARD.encode([1; 32]), STANDARD.encode([2; 16]));
+        let text = format!("[\n  \"{one}\",\n  \"{two}\"\n]");
+        assert_eq!(parse(&text).map(|keys| keyring(&keys)), Ok(Keyring::new([&[1; 32][..], &[2; 16]])));
+    }
+
+    #[test]
+    fn of_more_keys_than_a_node_holds_the_first_count() {
+        let keys: Vec<[u8; 32]> = (1..=5).map(|key| [key; 32]).collect();
+        let text = serde_json::to_string(&keys.iter().map(|key| STANDARD.encode(key)).collect::<Vec<_>>()).unwrap();
+        let read = parse(&text).unwrap();
+        assert_eq!(keyring(&read), Keyring::new(keys.iter().take(4).map(<[u8; 32]>::as_slice)));
+        assert_eq!(read.len(), 5, "a key that was just added is known, too");
+    }
+
+    #[test]
+    fn damage_is_reported_without_a_key() {
+        let key = STANDARD.encode([1; 32]);
+        for (text, message) in [
+            ("", "the file is empty"),
+            ("[]", "it holds no key"),
+            (&format!("[\"{key}"), "line 1, column 46: not a list of keys in base64"),
+            (&format!("{key:?}"), "line 1, column 46: not a list of keys in base64"),
+            ("[\"c2VjcmV0\"]", "key 1: 6 bytes, not 16, 24 or 32"),
+            (&format!("[\"{key}\", \"!\"]"), "key 2: not base64"),
+        ] {
+            assert_eq!(parse(text), Err(message.to_owned()), "{text}");
+        }
+    }
+}

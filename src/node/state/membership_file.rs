@@ -1,0 +1,57 @@
+//! Reads and writes `/var/lib/cluster-os/membership.json`, and sets it aside when the node gets another cluster's key.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use log::warn;
+use zeroize::Zeroizing;
+
+use crate::files::{self, Location};
+use crate::{Failure, Paths, failure};
+use cluster::membership::Stored;
+
+/// Reads the file at `path`; `None` if there is none. A damaged file is renamed, and counts as none: the other members
+/// have the statements, and the key is also in the keyring.
+pub fn read(path: &Path) -> Result<Option<Stored>, Failure> {
+    let advice = "move it away, and it is fetched from the other nodes";
+    let bytes = files::read_shared(path).map_err(|error| failure::unreadable(path, &error, advice))?;
+    let Some(bytes) = bytes.map(Zeroizing::new) else { return Ok(None) };
+    Ok(Stored::parse(&bytes)
+        .inspect_err(|cause| {
+            let aside = path.with_extension("damaged");
+            let kept = fs::rename(path, &aside)
+                .map_or("it is ignored".to_owned(), |()| format!("it is {} now", aside.display()));
+            warn!("unable to read {}: {cause}; {kept}, and the other nodes tell this one what it had", path.display());
+        })
+        .ok())
+}
+
+/// Replaces the file. The error is the start of a log line.
+pub fn write(paths: &Paths, stored: &Stored) -> Result<(), String> {
+    let path = paths.membership();
+    files::replace(&path, &stored.text(), true, Location::State)
+        .map_err(|error| format!("unable to write {}: {error}", path.display()))
+}
+
+/// Moves the state of this node's cluster aside. It is preserved in case the new key was a mistake, unless it is itself
+/// the result of such a mistake.
+pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
+    let (path, previous) = (paths.membership(), paths.previous_membership());
+    if stored.contested {
+        // The list may name nodes that the cluster has not expelled. The cluster tells this node the right one.
+        remove(&paths.expelled()).map_err(|error| failure::unwritable(&paths.expelled(), &error))?;
+    }
+    let moved = if stored.has_company() || !previous.exists() { fs::rename(&path, &previous) } else { remove(&path) };
+    moved.map_err(|error| failure::unwritable(&path, &error))
+}
+
+/// Restores the state that [`set_aside`] has preserved.
+pub fn restore(paths: &Paths) -> Result<(), Failure> {
+    fs::rename(paths.previous_membership(), paths.membership())
+        .map_err(|error| failure::unwritable(&paths.membership(), &error))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,12 @@
+//! The files that define this node: its configuration, identity, address and keys.
+
+pub mod advertised_name;
+pub mod config_file;
+pub mod expelled;
+pub mod host_address;
+pub mod hosts;
+pub mod keyring;
+pub mod local_node;
+pub mod membership_file;
+pub mod seeds;
+pub mod serf_config;

@@ -1,0 +1,144 @@
+//! Finds this host's addresses on the underlay networks, and chooses the one to announce.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+use mesh::Subnet;
+use mesh::firewall::is_container_interface;
+pub use sys::address::{addresses, source};
+
+/// Addresses reserved for documentation (RFC 5737, RFC 3849). Only a default route leads to them.
+const DEFAULT_ROUTE_PROBE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+const DEFAULT_ROUTE_PROBE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
+
+/// The addresses of this host.
+pub fn own() -> Vec<IpAddr> {
+    addresses().into_iter().map(|(_, address)| address.to_canonical()).collect()
+}
+
+/// The address to announce: the source address of the route to the first join target, otherwise that of the default
+/// route, otherwise an address on a LAN, otherwise the first address of an interface other than `lo` and `interface`.
+/// Never an address of the mesh.
+pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
+    let addresses = addresses();
+    choose(routes(targets).chain(unrouted(true)).chain(named(&addresses, interface)), &addresses, interface, subnet)
+}
+
+/// Like [`announced`], for a running host: instead of the address of any interface, uses the source address of a route
+/// to one of `others`. Its uplink may lack an address for a moment, and no other host can reach the address of a
+/// container bridge. A node that `searches` its LANs needs no route, since the others may have moved with it.
+pub fn routed(
+    targets: &[SocketAddr],
+    others: impl Iterator<Item = SocketAddr>,
+    searches: bool,
+    interface: &str,
+    subnet: Subnet,
+) -> Option<IpAddr> {
+    let candidates = routes(targets).chain(others.filter_map(source)).chain(unrouted(searches));
+    choose(candidates, &addresses(), interface, subnet)
+}
+
+/// Whether this host has an address of this `family` on a LAN.
+pub fn has_lan_address(family: fn(&IpAddr) -> bool) -> bool {
+    lan_addresses().iter().any(family)
+}
+
+/// Whether a socket that is bound to `::` also serves IPv4.
+pub fn has_dual_stack_sockets() -> bool {
+    std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|text| text.trim() == "0")
+}
+
+/// The source addresses of the routes to `targets`, then of the default route of IPv4.
+fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
+    targets.iter().copied().chain([SocketAddr::new(DEFAULT_ROUTE_PROBE, 9)]).filter_map(source)
+}
+
+/// The candidates of a host without such routes: IPv4 on a LAN, the default route of IPv6, then IPv6 on a LAN. The LANs
+/// count only `with_lans`. The lookups happen when the first item is asked for.
+fn unrouted(with_lans: bool) -> impl Iterator<Item = IpAddr> {
+    std::iter::once_with(move || {
+        let lans = lan_addresses().into_iter().filter(|_| with_lans);
+        let (v4, v6): (Vec<_>, Vec<_>) = lans.partition(IpAddr::is_ipv4);
+        v4.into_iter().chain(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, 9))).chain(v6)
+    })
+    .flatten()
+}
+
+/// The reachable addresses of the interfaces that have carrier, and are neither tunnels nor lead to this host's
+/// containers or virtual machines.
+fn lan_addresses() -> Vec<IpAddr> {
+    let is_lan = |name: &str, flags: InterfaceFlags| {
+        flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_BROADCAST)
+            && !flags.contains(InterfaceFlags::IFF_NOARP)
+            && !is_container_interface(name)
+            && !name.starts_with("virbr")
+    };
+    let lans = getifaddrs().into_iter().flatten().filter(|entry| is_lan(&entry.interface_name, entry.flags));
+    let addresses = lans.filter_map(|entry| entry.address).filter_map(|address| {
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
+    });
+    addresses.filter(reachable).collect()
+}
+
+/// The addresses of all interfaces except `lo` and `interface`, IPv4 first.
+fn named(addresses: &[(String, IpAddr)], interface: &str) -> impl Iterator<Item = IpAddr> {
+    let named = addresses.iter().filter(|(name, _)| name != "lo" && name != interface).map(|(_, address)| *address);
+    let (v4, v6): (Vec<_>, Vec<_>) = named.partition(IpAddr::is_ipv4);
+    v4.into_iter().chain(v6)
+}
+
+/// The first candidate that other hosts can reach and that is not in the mesh.
+fn choose(
+    mut candidates: impl Iterator<Item = IpAddr>,
+    addresses: &[(String, IpAddr)],
+    interface: &str,
+    subnet: Subnet,
+) -> Option<IpAddr> {
+    let in_mesh = |address: &IpAddr| {
+        subnet.contains(*address) || addresses.iter().any(|(name, own)| name == interface && own == address)
+    };
+    candidates.find(|address| reachable(address) && !in_mesh(address))
+}
+
+/// Whether the address can be reached from other hosts: not loopback, link-local, multicast or unspecified.
+pub fn reachable(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => !v4.is_unspecified() && !v4.is_loopback() && !v4.is_link_local() && !v4.is_multicast(),
+        IpAddr::V6(v6) => {
+            !v6.is_unspecified() && !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_multicast()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{choose, named};
+    use mesh::Subnet;
+    use std::net::IpAddr;
+
+    fn chosen(routes: &[&str], addresses: &[(&str, &str)]) -> Option<String> {
+        let addresses: Vec<(String, IpAddr)> =
+            addresses.iter().map(|(name, address)| ((*name).to_owned(), address.parse().unwrap())).collect();
+        let routes = routes.iter().map(|address| address.parse().unwrap());
+        let candidates = routes.chain(named(&addresses, "wg0"));
+        choose(candidates, &addresses, "wg0", Subnet::DEFAULT).map(|address| address.to_string())
+    }
+
+    #[test]
+    fn the_route_to_the_others_comes_first() {
+        let addresses = [("lo", "127.0.0.1"), ("eth0", "172.30.0.2"), ("wg0", "10.42.3.4")];
+        assert_eq!(chosen(&["172.31.0.2", "172.30.0.2"], &addresses).as_deref(), Some("172.31.0.2"));
+        assert_eq!(chosen(&[], &addresses).as_deref(), Some("172.30.0.2"));
+    }
+
+    #[test]
+    fn the_mesh_never_carries_itself() {
+        let addresses = [("lo", "127.0.0.1"), ("cni0", "10.42.0.1"), ("wg0", "192.168.9.9"), ("eth0", "fe80::1")];
+        assert_eq!(chosen(&["10.42.3.4", "192.168.9.9"], &addresses), None);
+        let with_v6 = [("eth0", "2001:db8::5"), ("eth1", "10.0.0.5")];
+        assert_eq!(chosen(&["127.0.0.1"], &with_v6).as_deref(), Some("10.0.0.5"));
+    }
+}

@@ -1,0 +1,87 @@
+//! Makes the kernel forward packets that arrive on the mesh interface, for peers that have no tunnel to each other.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::{Links, Settings};
+use crate::files::{self, Location};
+
+const IPV6_SETTINGS: &str = "/proc/sys/net/ipv6/conf";
+
+/// Turns on IPv4 forwarding for the mesh interface alone. It uses netlink, which also works where `/proc/sys` is
+/// read-only. A second call changes nothing.
+pub async fn enable(settings: &Settings) -> io::Result<()> {
+    // The kernel answers each request with a link event, at which the agent would check the device and ask again.
+    let setting = fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{}/forwarding", settings.interface));
+    let is_on = setting.is_ok_and(|text| text.trim() == "1");
+    let links = Links::open()?;
+    let link = links.find(&settings.interface).await?.ok_or(io::ErrorKind::NotFound)?;
+    // A packet leaves by the interface on which it came, which makes the kernel send ICMP redirects unless both
+    // settings are off. The kernel's WireGuard turns off the same two. The redirects are only noise.
+    for name in ["all", &settings.interface] {
+        drop(fs::write(format!("/proc/sys/net/ipv4/conf/{name}/send_redirects"), "0"));
+    }
+    if is_on { Ok(()) } else { links.set_forwarding(link.index).await }
+}
+
+/// Turns on IPv6 forwarding for the mesh interface. Before Linux 6.17 the only switch is that of the whole host.
+pub async fn enable_ipv6(settings: &Settings, mark: &Path) -> io::Result<()> {
+    if settings.ula.is_none() || is_set("all", "forwarding") || set(&settings.interface, "force_forwarding", 1).is_ok()
+    {
+        return Ok(());
+    }
+    enable_host_ipv6(&settings.interface, mark).await
+}
+
+/// Turns on the host's IPv6 forwarding for the sake of `interface`, and creates the file `mark` to say so. Fails if the
+/// host would then route between other networks.
+pub async fn enable_host_ipv6(interface: &str, mark: &Path) -> io::Result<()> {
+    let links = Links::open()?;
+    let (all, addresses) = (links.all().await?, links.every_address().await?);
+    let is_routed =
+        |address: &IpAddr| matches!(address, IpAddr::V6(v6) if !v6.is_unicast_link_local() && !v6.is_loopback());
+    let has_network = |index: u32| addresses.iter().any(|(at, address, _)| *at == index && is_routed(address));
+    if all.iter().filter(|link| link.name != interface && has_network(link.index)).count() > 1 {
+        return Err(io::Error::other("this host would also route between its other IPv6 networks"));
+    }
+    switch_host(1)?;
+    files::replace(mark, "", false, Location::Run)
+}
+
+/// Turns the host's IPv6 forwarding off again if [`enable_host_ipv6`] has left its `mark`.
+pub fn restore_host_ipv6(mark: &Path) -> io::Result<()> {
+    if !mark.exists() {
+        return Ok(());
+    }
+    // Another program that has set the switch since, such as k3s or Docker, has also changed the default with it.
+    if is_set("all", "forwarding") && !is_set("default", "forwarding") {
+        switch_host(0)?;
+    }
+    fs::remove_file(mark)
+}
+
+/// Sets the host's switch. The kernel then gives every interface that role, and in that of a router deletes the default
+/// routes that it has learnt from advertisements unless accept_ra is 2. Each interface gets its former role back.
+fn switch_host(value: u8) -> io::Result<()> {
+    let names = fs::read_dir(IPV6_SETTINGS)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let (routers, hosts): (Vec<_>, Vec<_>) =
+        names.filter(|name| name != "all").partition(|name| is_set(name, "forwarding"));
+    let listeners: Vec<&String> = hosts.iter().filter(|name| is_set(name, "accept_ra")).collect();
+    let switched = listeners.iter().try_for_each(|name| set(name, "accept_ra", 2));
+    let switched = switched.and_then(|()| set("all", "forwarding", value));
+    hosts.iter().for_each(|name| drop(set(name, "forwarding", 0)));
+    routers.iter().for_each(|name| drop(set(name, "forwarding", 1)));
+    listeners.iter().for_each(|name| drop(set(name, "accept_ra", 1)));
+    switched
+}
+
+/// Whether an IPv6 setting of an interface is 1.
+fn is_set(interface: &str, setting: &str) -> bool {
+    fs::read_to_string(format!("{IPV6_SETTINGS}/{interface}/{setting}")).is_ok_and(|text| text.trim() == "1")
+}
+
+fn set(interface: &str, setting: &str, value: u8) -> io::Result<()> {
+    fs::write(format!("{IPV6_SETTINGS}/{interface}/{setting}"), value.to_string())
+}

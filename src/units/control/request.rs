@@ -1,0 +1,171 @@
+//! Encodes a request to a unit as a number, which is queued with [`SIGNAL`].
+//!
+//! A signal carries only one number, so the unit is given by its index in the status document. The number includes the
+//! generation of that document: a number made for an older table is refused, not misapplied.
+
+use crate::unit::{Operation, Request, UnitId};
+use base::signal::RTMIN;
+
+/// The signal of requests. Real-time signals are queued, so none is merged with another or lost.
+pub const SIGNAL: i32 = RTMIN + 8;
+
+/// The version of the layout, which is from the lowest bit: 16 bits unit, 2 operation, 6 generation, 4 checksum, 4
+/// layout.
+const LAYOUT: u32 = 0xA;
+/// The version that later programs use for requests that do not fit into this layout.
+const NEXT_LAYOUT: u32 = 0xB;
+const OPERATION_SHIFT: u32 = 16;
+const OPERATION_MASK: u32 = 0x3;
+const GENERATION_SHIFT: u32 = 18;
+const GENERATION_MASK: u32 = 0x3f;
+const CHECKSUM_SHIFT: u32 = 24;
+const LAYOUT_SHIFT: u32 = 28;
+
+/// Why a number is refused: there is none (the signal was sent by `kill`), or no `initctl` makes it.
+const NOT_A_REQUEST: &str = "its number is not a request; \"initctl help\" lists what can be asked";
+/// Why a number is refused that was made for a newer `clusteros-init`.
+const UNKNOWN_LAYOUT: &str = "it asks for what this version does not know; nothing was changed";
+/// Why a number is refused that was made for another unit table.
+const STALE_GENERATION: &str = "it was made for another unit table; nothing was changed, ask again";
+
+/// Encodes `request` for the unit table of this generation.
+pub fn number(request: Request, generation: u64) -> i32 {
+    let wish: u32 = match request.wish {
+        Operation::Start => 0,
+        Operation::Stop => 1,
+        Operation::Restart => 2,
+        Operation::Reload => 3,
+    };
+    let bare = u32::from(request.unit.0)
+        | wish << OPERATION_SHIFT
+        | low(generation) << GENERATION_SHIFT
+        | LAYOUT << LAYOUT_SHIFT;
+    (bare | checksum(bare) << CHECKSUM_SHIFT).cast_signed()
+}
+
+/// Decodes `number` for the unit table of this generation, which has `units` units.
+///
+/// # Errors
+/// Why the number is refused.
+pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Request, String> {
+    let bits = number.ok_or(NOT_A_REQUEST)?.cast_unsigned();
+    let bare = bits & !(0xf << CHECKSUM_SHIFT);
+    match bits >> LAYOUT_SHIFT {
+        _ if bits >> CHECKSUM_SHIFT & 0xf != checksum(bare) => return Err(NOT_A_REQUEST.to_owned()),
+        LAYOUT => {}
+        NEXT_LAYOUT => return Err(UNKNOWN_LAYOUT.to_owned()),
+        _ => return Err(NOT_A_REQUEST.to_owned()),
+    }
+    let wish = match bits >> OPERATION_SHIFT & OPERATION_MASK {
+        0 => Operation::Start,
+        1 => Operation::Stop,
+        2 => Operation::Restart,
+        _ => Operation::Reload,
+    };
+    if bits >> GENERATION_SHIFT & GENERATION_MASK != low(generation) {
+        return Err(STALE_GENERATION.to_owned());
+    }
+    let unit = UnitId((bits & 0xffff) as u16);
+    if unit.index() >= units {
+        return Err(format!("there is no unit number {}; nothing was changed", unit.0));
+    }
+    Ok(Request { unit, wish })
+}
+
+/// The lowest 6 bits of a generation. An outdated number is accepted by mistake only after 64 reloads.
+fn low(generation: u64) -> u32 {
+    (generation & u64::from(GENERATION_MASK)) as u32
+}
+
+/// A checksum: the exclusive or of all nibbles of `bare`. It detects a change of any single nibble.
+fn checksum(bare: u32) -> u32 {
+    (0..8).fold(0x5, |folded, nibble| folded ^ (bare >> (4 * nibble) & 0xf))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::unit::Operation;
+
+    const OPERATIONS: [Operation; 4] = [Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload];
+    const ALL: usize = 1 << 16;
+
+    #[test]
+    fn every_request_comes_back() {
+        for unit in 0..=u16::MAX {
+            for wish in OPERATIONS {
+                let request = Request { unit: UnitId(unit), wish };
+                for generation in [0, 1, 63, 64, u64::MAX] {
+                    assert_eq!(read(Some(number(request, generation)), generation, ALL), Ok(request));
+                }
+            }
+        }
+        for generation in 0..=GENERATION_MASK {
+            let request = Request { unit: UnitId(7), wish: Operation::Stop };
+            assert_eq!(read(Some(number(request, generation.into())), generation.into(), ALL), Ok(request));
+        }
+    }
+
+    #[test]
+    fn no_two_requests_share_a_number() {
+        let mut seen = std::collections::HashSet::new();
+        for unit in (0..=u16::MAX).step_by(97) {
+            for wish in OPERATIONS {
+                for generation in 0..64 {
+                    assert!(seen.insert(number(Request { unit: UnitId(unit), wish }, generation)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_number_of_another_table_is_refused() {
+        let request = Request { unit: UnitId(0), wish: Operation::Restart };
+        for made in 0..64_u64 {
+            for running in 0..64_u64 {
+                let expected = if made == running { Ok(request) } else { Err(STALE_GENERATION.to_owned()) };
+                assert_eq!(read(Some(number(request, made)), running, 1), expected, "{made} {running}");
+            }
+        }
+        let beyond = Request { unit: UnitId(3), wish: Operation::Stop };
+        assert_eq!(
+            read(Some(number(beyond, 1)), 1, 3),
+            Err("there is no unit number 3; nothing was changed".to_owned())
+        );
+        assert_eq!(read(Some(number(beyond, 1)), 1, 4), Ok(beyond));
+    }
+
+    #[test]
+    fn stray_numbers_are_refused() {
+        assert_eq!(read(None, 1, ALL), Err(NOT_A_REQUEST.to_owned()));
+        for stray in [0, 1, -1, 42, i32::MIN, i32::MAX] {
+            assert_eq!(read(Some(stray), 1, ALL), Err(NOT_A_REQUEST.to_owned()), "{stray}");
+        }
+        for wish in OPERATIONS {
+            let good = number(Request { unit: UnitId(0x1234), wish }, 1);
+            for bit in 0..32 {
+                assert_eq!(read(Some(good ^ 1 << bit), 1, ALL), Err(NOT_A_REQUEST.to_owned()), "{good:#x} {bit}");
+            }
+        }
+    }
+
+    #[test]
+    fn of_all_other_numbers_nearly_none_is_taken() {
+        // Tries every 251st number. 251 has no factor in common with the sizes of the fields, so each field takes
+        // every value.
+        let all = (0..=u32::MAX).step_by(251);
+        let taken = all.clone().filter(|bits| read(Some(bits.cast_signed()), 1, 10).is_ok()).count();
+        assert!(taken <= 3, "{taken} of {}", all.count());
+    }
+
+    #[test]
+    fn the_layout_is_what_older_programs_know() {
+        let number = |unit, wish, generation| number(Request { unit: UnitId(unit), wish }, generation).cast_unsigned();
+        assert_eq!(number(0, Operation::Start, 1), 0xab04_0000);
+        assert_eq!(number(1, Operation::Stop, 1), 0xab05_0001);
+        assert_eq!(number(0xffff, Operation::Restart, 63), 0xaefe_ffff);
+        assert_eq!(number(1, Operation::Reload, 1), 0xa907_0001);
+        let newer = 0xb807_0001_u32;
+        assert_eq!(read(Some(newer.cast_signed()), 1, 10), Err(UNKNOWN_LAYOUT.to_owned()));
+    }
+}

@@ -1,0 +1,707 @@
+//! The messages of the state machine, and the reasons in the status. Each function returns the text for one event or
+//! cause. Tests check every text.
+
+use std::time::Duration;
+
+use super::attributes::{DeniedAttribute, RESOURCES, Stage, UNLIMITED, UserOrGroup};
+use super::event::{Errno, ExitReason, Goal, Operation, Pid, Role, SpawnError};
+use super::give_up::{GiveUpAction, IN_A_ROW};
+use super::machine::Machine;
+use super::notify_handling::Reloading;
+use super::readiness::Ready;
+use super::state::{DownReason, State, StopStep, UnitRuntime};
+use super::table::{Kind, NotifyFrom, Unit, UnitId};
+use super::transitions::SLOW_START_THRESHOLD;
+use super::{daemon_detection, env_file};
+use base::Time;
+use base::duration::short;
+use base::signal::{self, Signal};
+
+pub(super) const HURRIED: &str = "asked again to shut down; no timeout lasts longer than a second now";
+pub(super) const FORCED: &str = "asked a third time to shut down; killing what is left";
+pub(super) const KILLING_ORPHANS: &str =
+    "unable to end the leftover processes: they are still there after SIGTERM; killing them";
+
+/// The reasons for a change of state after a reload.
+pub(super) const CHANGED: &str = "its unit was changed";
+pub(super) const SWITCHED_ON: &str = "switched on in the table";
+/// The reason of a unit that the table disables.
+pub const SWITCHED_OFF: &str = "switched off in the table";
+pub(super) const NOT_SKIPPED: &str = "its `when` holds now";
+pub(super) const REMOVED: &str = "removed from the table";
+
+/// The reason while the `stop` command runs.
+pub const STOP_RUNS: &str = "its stop command runs";
+/// The reason after SIGKILL.
+pub const KILLED: &str = "it was killed";
+/// The reason while the `finish` command runs.
+pub const FINISH_RUNS: &str = "its finish command runs";
+/// The reason after the `finish` command took too long.
+pub const FINISH_KILLED: &str = "its finish command was killed";
+
+/// The prefix of the cause if no process could be forked.
+pub const NO_PROCESS: &str = "no process could be made";
+/// The prefix of the cause if a unit was not ready in time.
+pub const NOT_READY: &str = "it was not ready within";
+/// The prefix of the cause if a job did not end in time.
+pub const NOT_DONE: &str = "it was not done within";
+/// The prefix of the cause if a unit missed its watchdog.
+pub const NO_WATCHDOG: &str = "it sent no WATCHDOG=1 for";
+/// The cause if a unit sent `WATCHDOG=trigger`.
+pub const TRIGGERED: &str = "it asked for its end (WATCHDOG=trigger)";
+/// The prefix of the cause if a unit is not restarted because of its `give-up`.
+pub const GAVE_UP: &str = "gave up after";
+
+pub(super) fn up(unit: &Unit, pid: Pid, after: Duration) -> String {
+    format!("{} is up after {} (pid {})", unit.name, format_duration(after), pid.0)
+}
+
+pub(super) fn done(unit: &Unit, after: Duration) -> String {
+    format!("{} is done after {}", unit.name, format_duration(after))
+}
+
+pub(super) fn stopping(unit: &Unit) -> String {
+    format!("stopping {}", unit.name)
+}
+
+pub(super) fn stopped(unit: &Unit, after: Duration) -> String {
+    format!("{} is down after {}", unit.name, format_duration(after))
+}
+
+pub(super) fn shutting_down(goal: Goal) -> String {
+    format!("shutting down to {}", goal_word(goal))
+}
+
+pub(super) fn down(goal: Goal, after: Duration) -> String {
+    format!("everything is down after {}; going to {}", format_duration(after), goal_word(goal))
+}
+
+pub(super) fn over_budget(budget: Duration) -> String {
+    format!("unable to shut down in time: {} are over; killing what is left", format_duration(budget))
+}
+
+/// The warning that a shutdown of at most `budget` is too short for the `stop-timeout` of these `units`. A budget of
+/// `needed` would be enough for them.
+pub(super) fn budget_warning(units: &[(&str, Duration)], budget: Duration, needed: Duration, goal: Goal) -> String {
+    let mut names: Vec<String> = units
+        .iter()
+        .take(MAX_NAMED_UNITS)
+        .map(|(name, limit)| format!("{name} ({})", format_duration(*limit)))
+        .collect();
+    if units.len() > MAX_NAMED_UNITS {
+        names.push(format!("{} more", units.len() - MAX_NAMED_UNITS));
+    }
+    // Add some time for the other units, and for the steps after them.
+    let needed = Duration::from_secs(needed.as_secs() + 10);
+    let container = needed.as_secs() + 5;
+    let outside = match goal {
+        Goal::Exit => format!(
+            ", and give the container {container} s: Docker waits 10 s (--stop-timeout {container}), \
+             Kubernetes 30 s (terminationGracePeriodSeconds: {container})"
+        ),
+        Goal::PowerOff | Goal::Reboot | Goal::Halt => String::new(),
+    };
+    format!(
+        "unable to grant the stop-timeout of {} at the end of the node: all units together have {}; \
+         start clusteros-init with --budget {}{outside}",
+        names.join(", "),
+        format_duration(budget),
+        short(needed),
+    )
+}
+
+/// The maximum number of units that a line names.
+const MAX_NAMED_UNITS: usize = 5;
+
+pub(super) fn foreign_notice(unit: &Unit, sender: Pid) -> String {
+    let (is, next) = match unit.notify_from {
+        NotifyFrom::Main => ("not its main process", "it is (notify-from = \"cgroup\" would take them)"),
+        NotifyFrom::Cgroup => ("not one of its processes", "it starts again"),
+    };
+    format!(
+        "unable to take a notification for {}: process {} is {is}; ignoring further ones until {next}",
+        unit.name, sender.0
+    )
+}
+
+/// The message for a service that restarts after a successful exit.
+pub(super) fn again(unit: &Unit, how: ExitReason, worked: Duration, delay: Duration) -> String {
+    let next = if delay.is_zero() { "now".to_owned() } else { format!("in {}", format_duration(delay)) };
+    format!("{} {} after {}; starting it again {next}", unit.name, describe_exit(how), format_duration(worked))
+}
+
+/// The message for a slow start.
+pub(super) fn slow(unit: &Unit, after: Duration) -> String {
+    if unit.schedule.is_some() {
+        return format!("{} is still running after {}", unit.name, format_duration(after));
+    }
+    let cause = match unit.kind {
+        Kind::Oneshot => "it has not ended yet",
+        Kind::Service if unit.probe().is_some() => "its probe has not succeeded yet",
+        Kind::Service if unit.attributes.pid_file.is_some() => "it has not gone into the background",
+        Kind::Service => "it has not said that it is ready",
+    };
+    format!(
+        "{} is still starting after {}: {cause}; going on, as it has no start-timeout",
+        unit.name,
+        format_duration(after)
+    )
+}
+
+pub(super) fn retrying(unit: &Unit, why: &DownReason, delay: Duration) -> String {
+    let next = match why {
+        _ if delay.is_zero() => "starting it again now".to_owned(),
+        DownReason::Ended(ExitReason::Code(0)) if unit.kind == Kind::Service => {
+            format!("trying again in {}; a task that ends has type = \"oneshot\"", format_duration(delay))
+        }
+        _ => format!("trying again in {}", format_duration(delay)),
+    };
+    format!("{}; {next}", failure(unit, why))
+}
+
+/// What has failed, and the cause.
+fn failure(unit: &Unit, why: &DownReason) -> String {
+    match unit.schedule {
+        Some(_) => format!("job {} failed: {}", unit.name, cause(unit, why)),
+        None => format!("unable to {} {}: {}", verb(why), unit.name, cause(unit, why)),
+    }
+}
+
+/// What follows the failure of a job that keeps its `schedule`.
+fn runs_again(schedule: &str) -> String {
+    format!("it runs again at its next time ({})", base::text::printable(schedule))
+}
+
+pub(super) fn failed(unit: &Unit, why: &DownReason) -> String {
+    if let Some(schedule) = unit.schedule.as_deref().filter(|_| unit.enabled) {
+        return format!("{}; {}", failure(unit, why), runs_again(schedule));
+    }
+    let rule = match why {
+        DownReason::Ended(how) | DownReason::EarlyEnd(how) if unit.permanent(*how) => "permanent-exit says so",
+        _ => "restart = \"never\"",
+    };
+    format!("{}; not trying again: {rule}; `initctl start {}` tries again", failure(unit, why), unit.name)
+}
+
+pub(super) fn gave_up(unit: &Unit, why: &DownReason, then: GiveUpAction) -> String {
+    let name = &unit.name;
+    let next = match then {
+        GiveUpAction::Stay => match &unit.schedule {
+            Some(_) if unit.counts_failed_runs() => format!("it does not run again until `initctl start {name}`"),
+            Some(schedule) => runs_again(schedule),
+            None => format!("`initctl start {name}` tries again"),
+        },
+        GiveUpAction::Shutdown => "shutting down, as its give-up says".to_owned(),
+        GiveUpAction::Reboot => "rebooting, as its give-up says".to_owned(),
+    };
+    format!("{}; {next}", failure(unit, why))
+}
+
+pub(super) fn reloading(unit: &Unit, signal: Signal) -> String {
+    format!("{} was sent its reload-signal, {}", unit.name, signal::name(signal))
+}
+
+/// Describes which units get a forwarded signal. All of `up` and `others` have the signal in `forward`, but only the
+/// units in `up` are running and get it.
+pub(super) fn forwards(up: &[&str], others: &[&str]) -> String {
+    let (up, others) = (up.join(", "), others.join(", "));
+    match (up.as_str(), others.as_str()) {
+        (up, "") => format!("it is passed on to {up}"),
+        ("", others) => format!("it is ignored, because no unit that forwards it is up: {others}"),
+        (up, others) => format!("it is passed on to {up}, and not to units that are not up: {others}"),
+    }
+}
+
+pub(super) fn reloaded(unit: &Unit, after: Duration) -> String {
+    format!("{} has reloaded after {}", unit.name, format_duration(after))
+}
+
+pub(super) fn handed_over(unit: &Unit, old: Pid, new: Pid) -> String {
+    match &unit.attributes.pid_file {
+        Some(file) => format!("{} goes on as process {}, which {file} names", unit.name, new.0),
+        None => format!("{} goes on as process {}, which process {} named (MAINPID)", unit.name, new.0, old.0),
+    }
+}
+
+pub(super) fn replaced(unit: &Unit, new: Pid) -> String {
+    format!("{} goes on as process {}, which has replaced its main process", unit.name, new.0)
+}
+
+/// The message for leftover processes. `starts`: the main process may only have started the service, and left it in the
+/// background.
+pub(super) fn left_behind(unit: &Unit, starts: bool) -> String {
+    let text =
+        format!("the main process of {} has ended, others of its processes have not; asking them to end", unit.name);
+    if !starts {
+        return text;
+    }
+    format!("{text}; if one of them is the service, keep it in the foreground: {}", daemon_detection::advice(unit))
+}
+
+/// The problem of a service whose main process went into the background.
+fn in_the_background(unit: &Unit) -> String {
+    format!(
+        "it went into the background, away from its log; keep it in the foreground: {}",
+        daemon_detection::advice(unit)
+    )
+}
+
+/// The problem of a oneshot that has left a service in the background.
+fn starts_a_service(unit: &Unit) -> String {
+    let advice = daemon_detection::advice(unit);
+    format!(
+        "left a service in the background, which is not started again when it ends; remove type = \"oneshot\", and keep the program in the foreground: {advice}"
+    )
+}
+
+pub(super) fn started_a_service(unit: &Unit) -> String {
+    format!("{} {}", unit.name, starts_a_service(unit))
+}
+
+pub(super) fn went_into_the_background(unit: &Unit, pid: Pid) -> String {
+    format!("{} goes on as process {}: {}", unit.name, pid.0, in_the_background(unit))
+}
+
+pub(super) fn foreign_main(unit: &Unit, pid: Pid) -> String {
+    format!(
+        "unable to follow process {} as the main process of {}: it is not one of the unit's processes; going on with \
+         the one before",
+        pid.0, unit.name
+    )
+}
+
+pub(super) fn main_not_started(unit: &Unit, why: &DownReason) -> String {
+    let program = unit.exec.first().map_or("", String::as_str);
+    let (cause, named) = (cause(unit, why), executed(program));
+    format!("unable to start {program}: {}; exiting", cause.strip_prefix(&named).unwrap_or(&cause))
+}
+
+pub(super) fn stopping_failed(unit: &Unit, why: &DownReason) -> String {
+    let next = if matches!(why, DownReason::Watchdog(_)) { "ending it with SIGABRT" } else { "stopping it" };
+    format!("{}; {next}", failure(unit, why))
+}
+
+/// The cause for a `stop` command that was killed.
+pub(super) const TOO_LONG: &str = "it takes too long";
+
+pub(super) fn stop_command_failed(unit: &Unit, cause: &str) -> String {
+    format!("unable to run the stop command of {}: {cause}; going on with the stop", unit.name)
+}
+
+pub(super) fn killing(unit: &Unit, after: Duration, forced: bool) -> String {
+    let cause = if forced {
+        "the shutdown does not wait".to_owned()
+    } else {
+        format!("still there after {}", format_duration(after))
+    };
+    format!("unable to stop {} gently: {cause}; killing it", unit.name)
+}
+
+pub(super) fn finish_failed(unit: &Unit, cause: &str) -> String {
+    format!("unable to run the finish command of {}: {cause}; going on without it", unit.name)
+}
+
+pub(super) fn probe_failed(unit: &Unit, cause: &str) -> String {
+    let every = unit.probe().map_or(Duration::ZERO, |probe| probe.every);
+    format!("unable to run the probe of {}: {cause}; trying again every {}", unit.name, format_duration(every))
+}
+
+pub(super) fn probe_hangs(unit: &Unit) -> String {
+    let (limit, every) = unit.probe().map_or_else(Default::default, |probe| (probe.timeout, probe.every));
+    let (name, limit, every) = (&unit.name, format_duration(limit), format_duration(every));
+    format!(
+        "unable to wait for the probe of {name}: it is not done within {limit}; killing it, trying again every {every}"
+    )
+}
+
+pub(super) fn killing_finish(unit: &Unit, forced: bool) -> String {
+    let cause = if forced {
+        "the shutdown does not wait".to_owned()
+    } else {
+        format!("it is not done within {}", format_duration(unit.stop_timeout))
+    };
+    format!("unable to wait for the finish command of {}: {cause}; killing it", unit.name)
+}
+
+pub(super) fn stuck(unit: &Unit, pid: Pid) -> String {
+    format!("unable to kill {}: process {} sleeps in the kernel; going on without it", unit.name, pid.0)
+}
+
+pub(super) fn leftovers_stuck(unit: &Unit) -> String {
+    format!("unable to kill all processes of {}: some are still there after SIGKILL; going on without them", unit.name)
+}
+
+pub(super) fn refused(unit: &Unit, wish: Operation, cause: &str) -> String {
+    format!("unable to {} {}: {cause}; nothing was changed", wish.word(), unit.name)
+}
+
+/// The reason for a change of state after a request.
+pub(super) const fn asked(wish: Operation) -> &'static str {
+    match wish {
+        Operation::Start => "asked to start",
+        Operation::Stop => "asked to stop",
+        Operation::Restart => "asked to restart",
+        Operation::Reload => "asked to reload",
+    }
+}
+
+/// The verb for a message about this failure.
+fn verb(why: &DownReason) -> &'static str {
+    match why {
+        DownReason::Ended(_) | DownReason::Watchdog(_) | DownReason::Lingered(_) | DownReason::Unhealthy(_) => {
+            "keep up"
+        }
+        DownReason::GaveUp { last, .. } => verb(last),
+        DownReason::EarlyEnd(_) | DownReason::Fork(_) | DownReason::Exec(_) | DownReason::StartTimeout(_) => "start",
+    }
+}
+
+/// Describes the cause of a failure, for the text after the colon.
+pub(super) fn cause(unit: &Unit, why: &DownReason) -> String {
+    match why {
+        DownReason::Ended(how) => format!("it {}", describe_exit(*how)),
+        DownReason::EarlyEnd(how) if unit.schedule.is_some() => format!("it {}", describe_exit(*how)),
+        DownReason::EarlyEnd(how) => format!("it {} before it was ready", describe_exit(*how)),
+        DownReason::Fork(errno) => format!("{NO_PROCESS}: {}", errno_text(*errno)),
+        DownReason::Exec(error) => not_run(unit, Role::Main, error),
+        DownReason::StartTimeout(limit) if unit.schedule.is_some() => format!("{NOT_DONE} {}", format_duration(*limit)),
+        DownReason::StartTimeout(limit) => format!("{NOT_READY} {}", format_duration(*limit)),
+        DownReason::Watchdog(Some(limit)) => format!("{NO_WATCHDOG} {}", format_duration(*limit)),
+        DownReason::Watchdog(None) => TRIGGERED.to_owned(),
+        DownReason::Lingered(limit) => {
+            format!("it said STOPPING=1 and had not ended {} later", format_duration(*limit))
+        }
+        DownReason::Unhealthy(1) => "its health probe has failed".to_owned(),
+        DownReason::Unhealthy(fails) => format!("its health probe has failed {fails} times in a row"),
+        DownReason::GaveUp { after, within, last } => {
+            let failures = if *after == 1 { "failure" } else { "failures" };
+            let span = if *within == IN_A_ROW { "a row".to_owned() } else { short(*within) };
+            format!("{GAVE_UP} {after} {failures} in {span}: {}", cause(unit, last))
+        }
+    }
+}
+
+/// Describes why a process of `unit` did not execute its program: the step that failed, and the error.
+pub(super) fn not_run(unit: &Unit, role: Role, error: &SpawnError) -> String {
+    let cause = failed_at(unit, role, error);
+    let other = matches!(error.stage, Stage::User | Stage::Group | Stage::Groups) && error.errno == Errno(1);
+    let rights = " (only root with CAP_SETUID and CAP_SETGID may start a process as another user)";
+    if other { cause + rights } else { cause }
+}
+
+/// Like [`not_run`], without the advice about capabilities.
+fn failed_at(unit: &Unit, role: Role, error: &SpawnError) -> String {
+    let attributes = &unit.attributes;
+    let detail = usize::try_from(error.detail).unwrap_or(usize::MAX);
+    let there_is_no = |what: &str, id: Option<&UserOrGroup>, file: &str| match error.errno {
+        Errno(0) => format!("there is no {what} {} in {file}", shown(id)),
+        errno => format!("{what} {}: {}", shown(id), errno_text(errno)),
+    };
+    let with_errno = |what: String| format!("{what}: {}", errno_text(error.errno));
+    match error.stage {
+        Stage::Exec => {
+            let argv = match role {
+                Role::Main => Some(&unit.exec),
+                Role::Stop => unit.stop.as_ref(),
+                Role::Finish => unit.finish.as_ref(),
+                Role::Probe => unit.ready.probe().map(|probe| &probe.argv),
+            };
+            let program = argv.and_then(|argv| argv.first()).map_or("", String::as_str);
+            let cause = format!("{}{}", executed(program), errno_text(error.errno));
+            match (error.errno, error.detail) {
+                (Errno(2), 1) => format!("{cause} (the file exists: {})", missing_interpreter(error.runner.as_deref())),
+                (Errno(2), _) if program.contains(' ') => {
+                    format!("{cause} (there are blanks in its name: each argument is a word of its own)")
+                }
+                (Errno(2), _) if program.starts_with("~") => {
+                    format!("{cause} (only a shell expands ~: write the path)")
+                }
+                (Errno(2), _) if !program.contains('/') => format!("{cause} (it is in no folder of PATH)"),
+                (Errno(7), _) => format!("{cause} (with its environment, it is more than Linux passes to a program)"),
+                (Errno(13), _) => {
+                    format!("{cause} (chmod +x it, unless it is a folder, or on a mount without exec)")
+                }
+                (Errno(8), _) => {
+                    format!("{cause} (it was built for another CPU architecture, or there is no /bin/sh to run it)")
+                }
+                _ => cause,
+            }
+        }
+        Stage::Cgroup => with_errno("its cgroup could not be entered".to_owned()),
+        Stage::CgroupSetting => match attributes.cgroup.get(detail) {
+            Some(setting) => with_errno(format!("{} {}", setting.knob.word(), setting.text)),
+            None => with_errno("its cgroup".to_owned()),
+        },
+        Stage::Passwd => with_errno(format!("user {}: /etc/passwd could not be read", shown(attributes.user.as_ref()))),
+        Stage::GroupFile => with_errno("group: /etc/group could not be read".to_owned()),
+        Stage::User => there_is_no("user", attributes.user.as_ref(), "/etc/passwd"),
+        Stage::Group => match &attributes.group {
+            Some(group) => there_is_no("group", Some(group), "/etc/group"),
+            None => with_errno(format!("the group of user {}", shown(attributes.user.as_ref()))),
+        },
+        Stage::Groups => match (attributes.groups.as_deref().unwrap_or_default(), error.errno) {
+            (groups, Errno(0)) => there_is_no("group", groups.get(detail), "/etc/group"),
+            ([], _) => with_errno(format!("user {}", shown(attributes.user.as_ref()))),
+            (groups, _) => {
+                with_errno(format!("groups {}", groups.iter().map(|id| shown(Some(id))).collect::<Vec<_>>().join(", ")))
+            }
+        },
+        Stage::EnvFile => {
+            let path = attributes.env_file.as_ref().map_or("", |file| file.path.as_str());
+            match error.errno {
+                Errno(0) => format!("env-file {path}: {}", env_file::ParseError::from_number(error.detail)),
+                Errno(27) => format!("env-file {path}: it is larger than 1 MiB"),
+                _ => with_errno(format!("env-file {path}")),
+            }
+        }
+        Stage::Secret => {
+            let (name, path) = attributes.secrets.iter().nth(detail).map_or(("", ""), |(name, path)| (name, path));
+            match error.errno {
+                Errno(0) => format!("secret {name}: {path} is empty"),
+                Errno(27) => format!("secret {name}: {path} is larger than 128 KiB"),
+                Errno(84) => format!("secret {name}: {path} has a zero byte in it, which no variable can have"),
+                _ => with_errno(format!("secret {name}: {path}")),
+            }
+        }
+        Stage::Folder => {
+            let cause = with_errno(format!(
+                "folder {}",
+                attributes.folders.get(detail).map_or("", |directory| &directory.path)
+            ));
+            match error.errno {
+                Errno(1) => format!(
+                    "{cause} (it may belong to another user, in a folder that others may write to, or PID 1 may lack \
+                     the right to change its owner)"
+                ),
+                Errno(13) => format!("{cause} (if others may write there, only the rights of the unit's user apply)"),
+                Errno(40) => format!("{cause} (links are not followed in a folder that others may write to)"),
+                _ => cause,
+            }
+        }
+        Stage::ReadyFd => with_errno("its readiness descriptor could not be passed to it".to_owned()),
+        Stage::OomScoreAdj => with_errno(format!("oom-score-adj {}", attributes.oom_score_adj.unwrap_or(0))),
+        Stage::Nice => with_errno(format!("nice {}", attributes.nice.unwrap_or(0))),
+        Stage::Rlimits => {
+            let resource = attributes.rlimits.get(detail).map_or(usize::MAX, |limit| usize::from(limit.resource));
+            with_errno(format!("rlimits {}", RESOURCES.get(resource).copied().unwrap_or_default()))
+        }
+        Stage::Capabilities => with_errno("capabilities".to_owned()),
+        Stage::Cwd => with_errno(format!("cwd {}", attributes.cwd.as_deref().unwrap_or_default())),
+        Stage::NoNewPrivileges => with_errno("no-new-privileges".to_owned()),
+    }
+}
+
+/// The prefix of the cause if exec failed.
+fn executed(program: &str) -> String {
+    format!("its program {program} could not be executed: ")
+}
+
+/// Describes why a program that exists cannot be executed: its interpreter or loader, `runner`, is missing.
+fn missing_interpreter(runner: Option<&str>) -> String {
+    match runner {
+        None => "its interpreter or loader is missing, or its first line ends in CR LF".to_owned(),
+        Some(runner) => match runner.strip_suffix('\r') {
+            Some(_) => "its first line ends in CR LF; save it with LF alone".to_owned(),
+            None if runner.contains("/ld-") => {
+                format!("its loader {runner} is missing; the program was built for another C library")
+            }
+            None => format!("its interpreter {runner} is missing"),
+        },
+    }
+}
+
+/// The message that the kernel refused an attribute of a process, with the value that the process has instead.
+pub fn not_granted(unit: &Unit, short: DeniedAttribute) -> String {
+    let (name, attributes) = (&unit.name, &unit.attributes);
+    let count = |limit: u64| if limit == UNLIMITED { "unlimited".to_owned() } else { limit.to_string() };
+    let (key, wanted) = match short.stage {
+        Stage::OomScoreAdj => ("oom-score-adj".to_owned(), attributes.oom_score_adj.unwrap_or(0).to_string()),
+        Stage::Nice => ("nice".to_owned(), attributes.nice.unwrap_or(0).to_string()),
+        Stage::Groups => ("groups".to_owned(), "those of its user".to_owned()),
+        Stage::Folder => {
+            let path = attributes.folders.get(usize::from(short.detail)).map_or("", |directory| &directory.path);
+            let cause = errno_text(Errno(short.errno));
+            return format!(
+                "unable to set owner and mode of the folder {path}: {cause}; going on, as {name} can write there"
+            );
+        }
+        _ => {
+            let limit = attributes.rlimits.get(usize::from(short.detail));
+            let resource = limit.and_then(|limit| RESOURCES.get(usize::from(limit.resource)));
+            let key = format!("rlimits {}", resource.copied().unwrap_or_default());
+            (key, limit.map_or_else(String::new, |limit| count(limit.hard)))
+        }
+    };
+    let granted = match short.granted {
+        Some(value) if short.stage == Stage::Rlimits => format!("going on with {}", count(value.cast_unsigned())),
+        Some(value) => format!("going on with {value}"),
+        None if short.stage == Stage::Groups => "going on with those of PID 1".to_owned(),
+        None => "going on without that".to_owned(),
+    };
+    format!("unable to set {key} of {name} to {wanted}: {}; {granted}", errno_text(Errno(short.errno)))
+}
+
+/// The name or the number of a user or group.
+fn shown(id: Option<&UserOrGroup>) -> String {
+    match id {
+        Some(UserOrGroup::Name(name)) => name.clone(),
+        Some(UserOrGroup::Number(number)) => number.to_string(),
+        None => String::new(),
+    }
+}
+
+/// How a process exited, as a verb phrase.
+pub fn describe_exit(how: ExitReason) -> String {
+    match how {
+        ExitReason::Code(code) => format!("exited with status {code}"),
+        ExitReason::Lost => "ended with an unknown status".to_owned(),
+        ExitReason::Signal { signal, core } => {
+            let name = signal::name(signal);
+            let sig = if name.starts_with("signal") { "" } else { "SIG" };
+            format!("was killed by {sig}{name}{}", if core { " and left a core dump" } else { "" })
+        }
+        ExitReason::OutOfMemory => "was killed by SIGKILL, out of memory".to_owned(),
+    }
+}
+
+fn goal_word(goal: Goal) -> String {
+    goal.word().replace('-', " ")
+}
+
+/// The C library's text for an errno, as a clause: `no such file or directory`.
+pub fn errno_text(errno: Errno) -> String {
+    let text = std::io::Error::from_raw_os_error(errno.0).to_string();
+    let plain = text.split(" (os error").next().unwrap_or_default();
+    let mut letters = plain.chars();
+    letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
+}
+
+/// Formats a time span for a message: `250 ms`, `1.5 s`, `2 min 5 s`.
+pub fn format_duration(span: Duration) -> String {
+    let millis = span.as_millis();
+    match (span.as_secs(), millis % 1000 / 100) {
+        (0, _) => format!("{millis} ms"),
+        (seconds @ 1..60, 0) => format!("{seconds} s"),
+        (seconds @ 1..60, tenths) => format!("{seconds}.{tenths} s"),
+        (seconds, _) if seconds % 60 == 0 => format!("{} min", seconds / 60),
+        (seconds, _) => format!("{} min {} s", seconds / 60, seconds % 60),
+    }
+}
+
+impl Machine {
+    /// The reason for the current state of a unit, if there is one.
+    pub(super) fn why(&self, now: Time, id: UnitId, unit: &Unit, runtime: &UnitRuntime) -> Option<String> {
+        match (runtime.removed, self.state_reason(now, id, unit, runtime)) {
+            (false, why) => why,
+            (true, None) => Some(REMOVED.to_owned()),
+            (true, Some(why)) => Some(format!("{REMOVED}; {why}")),
+        }
+    }
+
+    /// Like [`Machine::why`], without the note that the unit was removed.
+    fn state_reason(&self, now: Time, id: UnitId, unit: &Unit, runtime: &UnitRuntime) -> Option<String> {
+        match &runtime.state {
+            State::Off if runtime.wanted || self.goal().is_some() || unit.enabled && unit.schedule.is_some() => None,
+            State::Off => {
+                let why = if unit.enabled { asked(Operation::Stop) } else { SWITCHED_OFF };
+                Some(match &runtime.stop_failed {
+                    Some(cause) => format!("{why}; its stop command failed: {cause}"),
+                    None => why.to_owned(),
+                })
+            }
+            State::Skipped(why) => Some(why.clone()),
+            State::Waiting => {
+                let waits = self.waits_for(id, unit, runtime);
+                (!waits.is_empty()).then(|| format!("waiting for {}", waits.join(", ")))
+            }
+            State::Backoff { until, why } => {
+                Some(format!("{}; again in {}", cause(unit, why), format_duration(until.since(now))))
+            }
+            State::Failed(why) => Some(cause(unit, why)),
+            State::Starting { .. } if unit.schedule.is_some() => None,
+            State::Starting { .. } => {
+                let why = match unit.ready {
+                    Ready::Probe(_) => "its probe has not succeeded yet",
+                    Ready::Notify if unit.attributes.pid_file.is_some() => "it has not gone into the background yet",
+                    Ready::Notify => "it has not said READY=1 yet",
+                    _ => "not ready yet",
+                };
+                let slow = if runtime.slow {
+                    format!(", after more than {}", format_duration(SLOW_START_THRESHOLD))
+                } else {
+                    String::new()
+                };
+                let background = runtime.background.then(|| format!("; {}", in_the_background(unit)));
+                Some(format!("{why}{slow}{}", background.unwrap_or_default()))
+            }
+            State::Stopping(stop) => Some(
+                match stop.step {
+                    StopStep::Command(_) => STOP_RUNS,
+                    StopStep::Signalled(_) => "the stop signal was sent",
+                    StopStep::GroupLeftovers { .. } => "its main process has ended, others of its processes have not",
+                    StopStep::Killed(_) => KILLED,
+                    StopStep::Finish(_) => FINISH_RUNS,
+                    StopStep::FinishKilled(_) => FINISH_KILLED,
+                }
+                .to_owned(),
+            ),
+            State::Stuck { .. } => Some("SIGKILL did not help: it sleeps in the kernel".to_owned()),
+            State::Up { .. } if runtime.probe_error.is_some() => {
+                let (probed, error) = (self.as_probed(id)?, runtime.probe_error.as_ref()?);
+                Some(format!("unable to run its health probe: {}", not_run(&probed, Role::Probe, error)))
+            }
+            State::Up { .. } if runtime.failed_probes > 0 => {
+                Some(cause(unit, &DownReason::Unhealthy(runtime.failed_probes)))
+            }
+            State::Up { .. } if runtime.background => Some(in_the_background(unit)),
+            State::Up { .. } if runtime.stopping_deadline.is_some() => Some("it says that it is stopping".to_owned()),
+            State::Up { .. } if matches!(runtime.reloading, Reloading::Runs(_)) => {
+                Some("it reads its configuration again".to_owned())
+            }
+            State::Done if runtime.background => Some(format!("it {}", starts_a_service(unit))),
+            State::Up { .. } | State::Done => None,
+        }
+    }
+
+    /// The reason for a stop that begins now.
+    pub(super) fn why_stop(&self, id: UnitId, failure: Option<&DownReason>) -> Option<String> {
+        let (unit, runtime) = (self.unit(id)?, self.runtime(id)?);
+        let lost = unit.binds.iter().copied().find(|bind| !self.is_available(*bind)).and_then(|bind| self.unit(bind));
+        Some(match (failure, lost) {
+            (Some(why), _) => cause(unit, why),
+            (None, _) if self.goal().is_some() => "the node shuts down".to_owned(),
+            (None, _) if runtime.removed => REMOVED.to_owned(),
+            (None, _) if !runtime.wanted && runtime.switched_off => SWITCHED_OFF.to_owned(),
+            (None, _) if !runtime.wanted => asked(Operation::Stop).to_owned(),
+            (None, _) if runtime.skip.is_some() => runtime.skip.clone().unwrap_or_default(),
+            (None, _) if runtime.restart_pending && runtime.stale => CHANGED.to_owned(),
+            (None, _) if runtime.restart_pending => asked(Operation::Restart).to_owned(),
+            (None, Some(bind)) => format!("bound to {}, which goes down", bind.name),
+            (None, None) => return None,
+        })
+    }
+
+    /// The units that this one waits for, each with its state.
+    fn waits_for(&self, id: UnitId, unit: &Unit, runtime: &UnitRuntime) -> Vec<String> {
+        let needs = unit.needs.iter().filter(|need| !self.met(unit, need)).map(|need| need.unit);
+        let binds = unit.binds.iter().copied().filter(|bind| !self.is_available(*bind));
+        let wants =
+            unit.wants.iter().copied().filter(|want| self.waits_for_wants(unit, runtime) && !self.settled(*want));
+        let bound = self
+            .dependency_index
+            .bound(id)
+            .iter()
+            .copied()
+            .filter(|bound| !self.runtime(*bound).is_none_or(UnitRuntime::down));
+        let mut entries: Vec<String> = Vec::new();
+        for other in needs.chain(binds).chain(wants).chain(bound) {
+            if let (Some(unit), Some(runtime)) = (self.unit(other), self.runtime(other)) {
+                let text = format!("{} ({})", unit.name, runtime.state());
+                if !entries.contains(&text) {
+                    entries.push(text);
+                }
+            }
+        }
+        entries
+    }
+}

@@ -1,0 +1,37 @@
+//! Upgrades of a machine that boots from a disk: which files are accepted, what is written to the ESP in which order,
+//! and when a new image is marked good. `rollout` plans the rolling upgrade of all nodes. The module is pure:
+//! `applianced::upgrade` performs the decisions about one machine, and `agent::upgrade` those of a rollout.
+#![forbid(unsafe_code)]
+
+mod architecture;
+mod boot_assessment;
+pub mod boot_entry;
+pub mod boot_loader;
+pub mod esp;
+pub mod manifest;
+pub mod participant;
+#[cfg(test)]
+mod power_cuts;
+pub mod progress;
+pub mod rollout;
+pub mod signers;
+pub mod ssh_signature;
+mod status;
+pub mod trial;
+pub mod uki;
+mod version;
+
+#[cfg(test)]
+#[path = "../../tests/kit/samples/upgrade_file.rs"]
+mod sample_upgrade_file;
+// The samples name this crate as other crates do.
+#[cfg(test)]
+extern crate self as upgrade;
+
+pub use architecture::Architecture;
+pub use boot_assessment::Baseline;
+pub use boot_entry::BootEntry;
+pub use manifest::Manifest;
+pub use signers::TrustedKeys;
+pub use status::UpgradeStatus;
+pub use version::Version;

@@ -1,0 +1,24 @@
+//! Compares texts with their expected copies in `tests/golden`.
+
+use std::path::{Path, PathBuf};
+
+/// The contents of the golden file `name`.
+pub fn golden(name: &str) -> String {
+    std::fs::read_to_string(path(name)).unwrap_or_else(|e| panic!("unable to read tests/golden/{name}: {e}"))
+}
+
+/// Fails unless `text` equals the file `tests/golden/NAME`. With `BLESS=1` in the environment it
+/// writes that file instead.
+pub fn assert_golden(name: &str, text: &str) {
+    if std::env::var_os("BLESS").is_some() {
+        std::fs::write(path(name), text).unwrap_or_else(|e| panic!("unable to write tests/golden/{name}: {e}"));
+    }
+    let kept = golden(name);
+    assert!(kept == text, "tests/golden/{name} differs; it holds:\n{kept}\nand this came:\n{text}");
+}
+
+fn path(name: &str) -> PathBuf {
+    // The unit tests of the crates below `src` include this file, too.
+    let mut directories = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|path| path.join("tests/golden"));
+    directories.find(|path| path.is_dir()).expect("tests/golden").join(name)
+}
