@@ -6,41 +6,30 @@
 
 mod coalesce;
 mod config;
-mod conflict;
 mod coordinate;
 mod delegate;
 mod event;
-#[cfg(test)]
-mod golden;
-mod intent;
-mod internal_query;
-mod keys;
 mod lamport;
-mod leave;
 mod machine;
-mod maintenance;
 mod member;
 mod membership;
 mod output;
 mod push_pull;
 mod query;
 mod queues;
-#[cfg(test)]
-mod random_tests;
-mod received_query;
 mod ring;
-#[cfg(test)]
-mod simulation;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod user_event;
 mod warning;
 
 pub use config::Config;
 pub use coordinate::Coordinate;
 pub use event::{Event, MemberEventKind};
-pub use internal_query::KeyOutcome;
 pub use machine::{Serf, SerfStats};
 pub use member::{Member, Status};
 pub use output::{KeyChange, KeyOperation, KeyReport, Output, Refusal, Reply};
 pub use query::QueryParams;
+pub use query::internal::KeyOutcome;
 pub use snapshot::{SnapshotState, SnapshotWrite};

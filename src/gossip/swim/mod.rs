@@ -2,7 +2,6 @@
 //!
 //! [`Swim`] takes the time, random numbers and events, and returns [`Action`]s. The delegate implements [`Delegate`].
 
-mod awareness;
 pub(super) mod broadcast;
 mod dead_notice;
 mod delegate;
@@ -13,11 +12,9 @@ mod machine;
 mod member;
 mod member_table;
 mod origins;
-mod ping;
 mod probe;
 mod profile;
 mod push_pull;
-mod refused_connections;
 mod relocation;
 mod suspicion;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use super::machine::Swim;
 use super::member::State;
-use super::ping::source_of;
+use super::probe::ping::source_of;
 use crate::Name;
 use crate::wire::message::{Message, Ping, PingSource, Suspect};
 

@@ -21,7 +21,7 @@ pub struct Profile {
     pub probe_timeout: Duration,
     /// The interval between two probes.
     pub probe_interval: Duration,
-    /// One more than the highest score of [`super::awareness::Awareness`].
+    /// One more than the highest score of [`super::probe::awareness::Awareness`].
     pub awareness_limit: u32,
     /// Number of members that get each round of gossip.
     pub gossip_nodes: usize,

@@ -1,9 +1,11 @@
 //! Changes the status of members, by memberlist's notices and by intents: messages that a node joins or leaves.
 
+pub(super) mod intent;
+pub(super) mod leave;
+pub(super) mod maintenance;
+
 use super::config::LEAVE_PROPAGATE_DELAY;
 use super::event::MemberEventKind;
-use super::intent::IntentKind;
-use super::leave::Leave;
 use super::machine::Serf;
 use super::member::{Member, MemberEntry, Status};
 use super::queues::push;
@@ -12,6 +14,8 @@ use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
 use crate::{Level, Name, swim};
 use base::Time;
 use base::rng::Rng;
+use intent::IntentKind;
+use leave::Leave;
 
 /// A member from memberlist, with this status.
 fn member(node: &swim::Member, status: Status) -> Member {

@@ -1,11 +1,14 @@
 //! Sends queries to the members, and collects the replies.
 
+pub(super) mod conflict;
+pub(super) mod internal;
+pub(super) mod keys;
+pub(super) mod received;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES, QUERY_TIMEOUT_MULTIPLIER};
-use super::conflict::Votes;
-use super::keys::KeyResponses;
 use super::machine::Serf;
 use super::output::{Output, Refusal, Reply};
 use super::queues::push;
@@ -16,6 +19,8 @@ use crate::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag
 use crate::wire::tags::Tags;
 use base::Time;
 use base::rng::Rng;
+use conflict::Votes;
+use keys::KeyResponses;
 
 /// A query accepts at least this many responses, however small the cluster.
 const MIN_REPLY_LIMIT: usize = 256;

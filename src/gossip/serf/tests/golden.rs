@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::config::Config;
-use super::coordinate::Coordinate;
-use super::machine::tests::{at, drain, known, queued};
-use super::member::Status;
-use super::output::{KeyChange, Output};
-use super::{Event, KeyOutcome, Serf, SnapshotState};
+use crate::serf::config::Config;
+use crate::serf::coordinate::Coordinate;
+use crate::serf::machine::tests::{at, drain, known, queued};
+use crate::serf::member::Status;
+use crate::serf::output::{KeyChange, Output};
+use crate::serf::{Event, KeyOutcome, Serf, SnapshotState};
 use crate::swim::{Delegate, Member, Notice, Record};
 use crate::wire::crypt::{Key, Keyring};
 use crate::wire::message::{Addr, Message};
@@ -21,7 +21,7 @@ fn unhex(text: &str) -> Vec<u8> {
 
 /// Returns the bytes of a captured packet or stream, and the keyring that decrypts them.
 fn vector(name: &str) -> (Vec<u8>, Option<Keyring>) {
-    let table = include_str!("../../../tests/golden/serf/vectors.tsv");
+    let table = include_str!("../../../../tests/golden/serf/vectors.tsv");
     let line = table.lines().find(|line| line.split('\t').next() == Some(name)).expect("a vector");
     let [_, _, key, _, bytes] = line.split('\t').collect::<Vec<_>>().try_into().expect("five columns");
     let ring = (key != "-").then(|| Keyring::new(Key::from_base64(key).expect("a key")).expect("a ring"));
@@ -203,14 +203,14 @@ fn the_coordinate_of_a_real_agent() {
 #[test]
 fn a_response_of_a_real_agent_reaches_the_client() {
     let mut serf = node("a1", "web", &[("a2", 17947)]);
-    let request = super::QueryParams { name: "load".into(), ack: true, ..super::QueryParams::default() };
+    let request = crate::serf::QueryParams { name: "load".into(), ack: true, ..crate::serf::QueryParams::default() };
     let key = serf.query(at(0), request).expect("a query");
     let [SerfMessage::Query(query)] = &queued(&mut serf)[..] else { panic!("no query") };
     drain(&mut serf);
     let Ok(SerfMessage::Response(ack)) = SerfMessage::decode(&users("udp-query-ack")[0]) else { panic!("no ack") };
     let ack = QueryResponse { ltime: query.ltime, id: query.id, from: "a2".into(), ..ack };
     serf.user_message(at(0), &SerfMessage::Response(ack).encode());
-    assert_eq!(drain(&mut serf), [Output::Reply { key, reply: super::Reply::Ack("a2".into()) }]);
+    assert_eq!(drain(&mut serf), [Output::Reply { key, reply: crate::serf::Reply::Ack("a2".into()) }]);
 }
 
 #[test]

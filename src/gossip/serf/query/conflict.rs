@@ -3,17 +3,17 @@
 //! `serf agent` exits unless most responses name it, even if there is no response at all. So one forged datagram could
 //! stop a node that is alone. Here a node exits only if most responses name the other node.
 
-use super::machine::Serf;
-use super::output::Output;
-use super::query::{Purpose, QueryParams};
-use super::warning::WarningKind;
+use super::{Purpose, QueryParams};
+use crate::serf::machine::Serf;
+use crate::serf::output::Output;
+use crate::serf::warning::WarningKind;
 use crate::wire::serf::SerfMessage;
 use crate::{Level, swim};
 use base::Time;
 
 /// The responses so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Votes {
+pub(in crate::serf) struct Votes {
     responses: usize,
     /// Responses that name this node.
     matching: usize,
@@ -35,7 +35,7 @@ impl Votes {
 
 impl Serf {
     /// Handles a name that memberlist has seen at two addresses. If it is this node's name, the members vote.
-    pub(super) fn handle_conflict(&mut self, now: Time, known: &swim::Member, other: &swim::Member) {
+    pub(in crate::serf) fn handle_conflict(&mut self, now: Time, known: &swim::Member, other: &swim::Member) {
         let shown = |member: &swim::Member| {
             member.addr.socket(member.port).map_or_else(|| "<nil>".to_owned(), |socket| socket.to_string())
         };
@@ -65,7 +65,7 @@ impl Serf {
     }
 
     /// Counts a response to the vote.
-    pub(super) fn handle_vote(&mut self, now: Time, ltime: u64, payload: &[u8]) {
+    pub(in crate::serf) fn handle_vote(&mut self, now: Time, ltime: u64, payload: &[u8]) {
         let Ok(SerfMessage::Conflict(member)) = SerfMessage::decode(payload) else {
             return self.warn(now, WarningKind::Malformed, || "serf: Invalid conflict query response".to_owned());
         };
@@ -80,7 +80,7 @@ impl Serf {
     }
 
     /// Evaluates the finished vote: the node exits if most responses name another node.
-    pub(super) fn evaluate_vote(&mut self, now: Time, votes: Votes) {
+    pub(in crate::serf) fn evaluate_vote(&mut self, now: Time, votes: Votes) {
         let Votes { responses, matching, against } = votes;
         if votes.majority() {
             return self

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::config::INTENT_TIMEOUT;
 use crate::Name;
+use crate::serf::config::INTENT_TIMEOUT;
 use base::Time;
 
 /// The announcement in an intent.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::config::Config;
-use super::machine::tests::{at, known};
-use super::{Event, KeyOperation, KeyOutcome, MemberEventKind, Output, QueryParams, Reply, Serf, SnapshotState};
+use crate::serf::config::Config;
+use crate::serf::machine::tests::{at, known};
+use crate::serf::{Event, KeyOperation, KeyOutcome, MemberEventKind, Output, QueryParams, Reply, Serf, SnapshotState};
 use crate::swim::{Delegate, Notice};
 use crate::wire::message::Addr;
 use base::Time;
@@ -21,7 +21,7 @@ struct Cluster {
     loss: usize,
     events_seen: Vec<BTreeMap<String, usize>>,
     replies: BTreeMap<(usize, u64), Vec<Reply>>,
-    reports: Vec<super::KeyReport>,
+    reports: Vec<crate::serf::KeyReport>,
     shut_down: Vec<usize>,
     left: Vec<usize>,
 }

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::machine::{Context, Swim};
-use super::member_table::Slot;
-use super::profile::Profile;
+use crate::swim::machine::{Context, Swim};
+use crate::swim::member_table::Slot;
+use crate::swim::profile::Profile;
 
 /// After a refused connection, the probe waits for an ack for the probe timeout divided by this.
 const ACK_GRACE_DIVISOR: u32 = 5;
 
 /// Tracks the members that refuse connections although they are alive.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RefusedConnections {
+pub(in crate::swim) struct RefusedConnections {
     /// The sequence number and target of the last probe that ended with a refused connection.
     last: Option<(u32, Slot)>,
     /// Members that refused a connection and still answered a probe.
@@ -49,14 +49,14 @@ impl RefusedConnections {
 }
 
 /// How long to wait for an ack after a refusal: enough for other members to ping the member and forward its ack.
-pub(super) fn ack_grace_period(profile: &Profile) -> Duration {
+pub(in crate::swim) fn ack_grace_period(profile: &Profile) -> Duration {
     profile.probe_timeout / ACK_GRACE_DIVISOR
 }
 
 impl Swim {
     /// Handles ICMP port unreachable for `to`. If that is the address of the probe's target, the indirect pings start
     /// at once.
-    pub(super) fn port_unreachable(&mut self, cx: &mut Context, to: SocketAddr) {
+    pub(in crate::swim) fn port_unreachable(&mut self, cx: &mut Context, to: SocketAddr) {
         let asked = self.probe.as_ref().filter(|probe| probe.is_direct()).and_then(|probe| self.member(probe.node()));
         if asked.is_some_and(|member| self.route(member) == Some(to)) {
             self.probe_indirectly(cx);

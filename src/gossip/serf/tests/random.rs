@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::config::{Config, MAX_PENDING_QUERIES, MAX_RECENT_EVENT_BYTES, MAX_RECENT_QUERIES};
-use super::machine::tests::{at, known};
-use super::{KeyOperation, KeyOutcome, Output, QueryParams, Serf, SnapshotState, Status};
 use crate::Name;
+use crate::serf::config::{Config, MAX_PENDING_QUERIES, MAX_RECENT_EVENT_BYTES, MAX_RECENT_QUERIES};
+use crate::serf::machine::tests::{at, known};
+use crate::serf::{KeyOperation, KeyOutcome, Output, QueryParams, Serf, SnapshotState, Status};
 use crate::swim::{Delegate, Member, Notice, Record};
 use crate::wire::message::Addr;
 use crate::wire::serf::{

@@ -1,14 +1,18 @@
 //! Probes one member after another: first directly, then through other members and over TCP.
 
+pub(super) mod awareness;
+pub(super) mod ping;
+pub(super) mod refused_connections;
+
 use super::event::{Action, Outcome, ProbeId, Warning};
 use super::machine::{Context, Swim};
 use super::member::State;
 use super::member_table::Retention;
-use super::ping::source_of;
-use super::refused_connections::ack_grace_period;
 use crate::Name;
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Suspect};
 use base::Time;
+use ping::source_of;
+use refused_connections::ack_grace_period;
 
 /// The first protocol version that answers pings over TCP.
 const MIN_TCP_PING_VERSION: u8 = 3;

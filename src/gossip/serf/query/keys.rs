@@ -2,16 +2,16 @@
 
 use zeroize::Zeroizing;
 
-use super::machine::Serf;
-use super::output::{KeyOperation, KeyReport, Refusal};
-use super::query::{Purpose, QueryParams};
+use super::{Purpose, QueryParams};
+use crate::serf::machine::Serf;
+use crate::serf::output::{KeyOperation, KeyReport, Refusal};
 use crate::wire::serf::{KeyRequest, SerfMessage};
 use crate::{Level, Name};
 use base::Time;
 
 /// The responses so far.
 #[derive(Debug)]
-pub(super) struct KeyResponses(KeyReport);
+pub(in crate::serf) struct KeyResponses(KeyReport);
 
 impl KeyResponses {
     /// The report with its summary of errors.
@@ -95,7 +95,7 @@ impl Serf {
     }
 
     /// Counts a response about keys. The operation ends when all members have responded.
-    pub(super) fn handle_key_response(&mut self, now: Time, ltime: u64, from: Name, payload: &[u8]) {
+    pub(in crate::serf) fn handle_key_response(&mut self, now: Time, ltime: u64, from: Name, payload: &[u8]) {
         let purpose = self.sent_queries.get_mut(&ltime).map(|sent| &mut sent.purpose);
         let Some(Purpose::Keys(KeyResponses(report))) = purpose else { return };
         report.responses += 1;

@@ -1,11 +1,11 @@
 //! Responds to Serf's internal queries: `_serf_ping`, `_serf_conflict` and those about keys.
 
-use super::config::MAX_RESPONSE_BYTES;
-use super::machine::Serf;
-use super::member::Member;
-use super::output::{KeyChange, Output};
-use super::received_query::ReceivedQuery;
-use super::warning::WarningKind;
+use super::received::ReceivedQuery;
+use crate::serf::config::MAX_RESPONSE_BYTES;
+use crate::serf::machine::Serf;
+use crate::serf::member::Member;
+use crate::serf::output::{KeyChange, Output};
+use crate::serf::warning::WarningKind;
 use crate::wire::serf::{ConflictMember, KeyResponse, QueryResponse, SerfMessage};
 use crate::{Level, Name};
 use base::Time;
@@ -50,7 +50,7 @@ fn failed(message: &str) -> KeyResponse {
 
 impl Serf {
     /// Handles the internal query `_serf_` + `name`.
-    pub(super) fn handle_internal_query(
+    pub(in crate::serf) fn handle_internal_query(
         &mut self,
         now: Time,
         name: &[u8],

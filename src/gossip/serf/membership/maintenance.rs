@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::config::{MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING, REAP_INTERVAL};
-use super::machine::Serf;
-use super::member::Status;
-use super::output::Output;
+use crate::serf::config::{MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING, REAP_INTERVAL};
+use crate::serf::machine::Serf;
+use crate::serf::member::Status;
+use crate::serf::output::Output;
 use crate::{Level, Name};
 use base::Time;
 use base::rng::Rng;
 
 /// The times of the periodic work. If there is nothing to do, it sets no deadline.
 #[derive(Debug)]
-pub(super) struct Maintenance {
+pub(in crate::serf) struct Maintenance {
     /// When members and intents were last reaped.
     reaped: Time,
     /// When to try the next failed member.
@@ -37,7 +37,7 @@ impl Maintenance {
 
 impl Serf {
     /// Time of the next work; `None` if there is none.
-    pub(super) fn maintenance_deadline(&self) -> Option<Time> {
+    pub(in crate::serf) fn maintenance_deadline(&self) -> Option<Time> {
         let gone = self.members.of(Status::Failed) + self.members.of(Status::Left) + self.intents.len();
         let reap = (gone > 0).then(|| self.maintenance.reaped + REAP_INTERVAL);
         let reconnect = (self.members.of(Status::Failed) > 0).then_some(self.maintenance.reconnect);
@@ -47,7 +47,7 @@ impl Serf {
     }
 
     /// Performs all work that is due.
-    pub(super) fn run_maintenance(&mut self, now: Time) {
+    pub(in crate::serf) fn run_maintenance(&mut self, now: Time) {
         let pruned: Vec<Name> =
             self.prunes.iter().filter(|(_, until)| **until <= now).map(|(n, _)| n.clone()).collect();
         pruned.iter().for_each(|name| self.erase(now, name, true));
@@ -121,7 +121,7 @@ impl Serf {
     }
 
     /// Starts a join through the next member of the snapshot.
-    pub(super) fn try_rejoin(&mut self) {
+    pub(in crate::serf) fn try_rejoin(&mut self) {
         if let Some((node, to)) = self.rejoin.front().cloned() {
             self.log(Level::Info, format!("serf: Attempting re-join to previously known node: {node} {to}"));
             self.out.push_back(Output::Join { node, to });

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-use super::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES};
-use super::event::Event;
-use super::machine::Serf;
-use super::member::Status;
-use super::output::{Output, Refusal};
-use super::ring::Admission;
-use super::warning::WarningKind;
+use crate::serf::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES};
+use crate::serf::event::Event;
+use crate::serf::machine::Serf;
+use crate::serf::member::Status;
+use crate::serf::output::{Output, Refusal};
+use crate::serf::ring::Admission;
+use crate::serf::warning::WarningKind;
 use crate::wire::message::Addr;
 use crate::wire::serf::{Filter, Query, QueryResponse, Relay, SerfMessage, flag};
 use crate::{Level, Name, go_regex};
@@ -24,7 +24,7 @@ const MIN_RELAY_VERSION: u8 = 5;
 
 /// A received query that this node may respond to.
 #[derive(Clone, Debug)]
-pub(super) struct ReceivedQuery {
+pub(in crate::serf) struct ReceivedQuery {
     ltime: u64,
     id: u32,
     /// The address of the sender; `None` if it is invalid.
@@ -38,12 +38,12 @@ pub(super) struct ReceivedQuery {
     own: bool,
     answered: bool,
     /// Whether the response lists keys.
-    pub(super) lists_keys: bool,
+    pub(in crate::serf) lists_keys: bool,
 }
 
 impl ReceivedQuery {
     /// Whether the deadline for a response has passed.
-    pub(super) fn over(&self, now: Time) -> bool {
+    pub(in crate::serf) fn over(&self, now: Time) -> bool {
         self.until < now
     }
 }
@@ -56,7 +56,7 @@ fn regex_matches(expression: &Name, value: &[u8]) -> bool {
 
 impl Serf {
     /// Handles a query, of this node or of another. Returns whether to rebroadcast it.
-    pub(super) fn handle_query(&mut self, now: Time, query: Query, own: bool) -> bool {
+    pub(in crate::serf) fn handle_query(&mut self, now: Time, query: Query, own: bool) -> bool {
         let (ltime, id) = (query.ltime, query.id);
         self.query_clock.witness(ltime);
         let clock = self.query_clock.time();
@@ -134,7 +134,7 @@ impl Serf {
     }
 
     /// Stores a query that may be responded to, and returns its key. With too many, the oldest is dropped.
-    pub(super) fn store_query(&mut self, received: ReceivedQuery) -> u64 {
+    pub(in crate::serf) fn store_query(&mut self, received: ReceivedQuery) -> u64 {
         if self.received_queries.len() >= MAX_PENDING_QUERIES {
             self.received_queries.pop_first();
         }
@@ -167,14 +167,14 @@ impl Serf {
     }
 
     /// Builds a response of this node.
-    pub(super) fn response(&self, received: &ReceivedQuery, payload: Vec<u8>) -> QueryResponse {
+    pub(in crate::serf) fn response(&self, received: &ReceivedQuery, payload: Vec<u8>) -> QueryResponse {
         let from = self.config.name.clone();
         QueryResponse { ltime: received.ltime, id: received.id, from, flags: 0, payload }
     }
 
     /// Sends a response to the sender of the query, and also through relays if the query requests them. A response to
     /// this node's own query does not use the network.
-    pub(super) fn send_response(&mut self, now: Time, received: &ReceivedQuery, response: QueryResponse) {
+    pub(in crate::serf) fn send_response(&mut self, now: Time, received: &ReceivedQuery, response: QueryResponse) {
         if received.own {
             return self.handle_response(now, response);
         }
@@ -219,7 +219,7 @@ impl Serf {
     }
 
     /// Relays a response of another member.
-    pub(super) fn forward_relay(&mut self, now: Time, relay: Relay) {
+    pub(in crate::serf) fn forward_relay(&mut self, now: Time, relay: Relay) {
         match relay.addr.socket(relay.port).filter(|to| to.port() != 0) {
             Some(to) => {
                 self.log(Level::Debug, format!("serf: Relaying response to addr: {to}"));

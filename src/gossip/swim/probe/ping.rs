@@ -3,9 +3,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
-use super::event::Warning;
-use super::machine::{Context, Swim};
 use crate::Name;
+use crate::swim::event::Warning;
+use crate::swim::machine::{Context, Swim};
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, PingSource};
 use base::Time;
 use base::rng::Rng;
@@ -24,7 +24,7 @@ struct Relay {
 
 /// The pending indirect pings that this node relays.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Relays {
+pub(in crate::swim) struct Relays {
     waiting: HashMap<u32, Relay>,
     /// The deadline of each ping. All have the same timeout, so the queue is sorted. Acked pings may still be listed.
     deadlines: VecDeque<(Time, u32)>,
@@ -61,7 +61,7 @@ impl Relays {
 
 impl Swim {
     /// Acks a ping to this node. If the sender is marked dead or left, it also gets a dead notice, which it can refute.
-    pub(super) fn handle_ping(&mut self, cx: &mut Context, from: SocketAddr, ping: Ping) {
+    pub(in crate::swim) fn handle_ping(&mut self, cx: &mut Context, from: SocketAddr, ping: Ping) {
         let Ping { seq, node, source } = ping;
         if !self.is_me(&node) {
             return self.warn(Warning::Misdirected { from, node });
@@ -76,7 +76,7 @@ impl Swim {
     }
 
     /// Pings a node on behalf of another member.
-    pub(super) fn handle_indirect_ping(&mut self, cx: &mut Context, from: SocketAddr, ping: IndirectPing) {
+    pub(in crate::swim) fn handle_indirect_ping(&mut self, cx: &mut Context, from: SocketAddr, ping: IndirectPing) {
         let IndirectPing { seq, target, port, node, nack, source } = ping;
         let Some((my_port, my_source)) = self.me().map(|me| (me.port, source_of(me))) else { return };
         let Some(there) = target.socket(if port == 0 { my_port } else { port }) else { return };
@@ -94,7 +94,7 @@ impl Swim {
     }
 
     /// Forwards an ack to the member that requested the ping.
-    pub(super) fn relay(&mut self, cx: &mut Context, seq: u32) {
+    pub(in crate::swim) fn relay(&mut self, cx: &mut Context, seq: u32) {
         if let Some(relay) = self.relays.answered(seq) {
             let ack = Message::Ack(Ack { seq: relay.seq, payload: Vec::new() });
             self.send_message(cx, relay.to, relay.node.as_ref(), &ack);
@@ -105,7 +105,7 @@ impl Swim {
     }
 
     /// Expires the indirect pings that have timed out. A requester that asked for nacks gets one.
-    pub(super) fn end_relays(&mut self, cx: &mut Context) {
+    pub(in crate::swim) fn end_relays(&mut self, cx: &mut Context) {
         while let Some(relay) = self.relays.ended(cx.now) {
             if relay.nack {
                 self.send_message(cx, relay.to, relay.node.as_ref(), &Message::Nack(Nack { seq: relay.seq }));
@@ -114,7 +114,7 @@ impl Swim {
     }
 
     /// Returns an unused sequence number. It is random, so that an attacker cannot forge the ack of a dead member.
-    pub(super) fn unused_seq(&self, rng: &mut dyn Rng) -> u32 {
+    pub(in crate::swim) fn unused_seq(&self, rng: &mut dyn Rng) -> u32 {
         let taken =
             |seq| self.relays.waiting.contains_key(&seq) || self.probe.as_ref().is_some_and(|probe| probe.is(seq));
         let mut seq = rng.next() as u32;
@@ -131,7 +131,7 @@ impl Swim {
 }
 
 /// This node's address and name, as the source of a ping.
-pub(super) fn source_of(me: &super::Record) -> PingSource {
+pub(in crate::swim) fn source_of(me: &crate::swim::Record) -> PingSource {
     PingSource { addr: me.addr.clone(), port: me.port, node: me.name.clone() }
 }
 

@@ -1,17 +1,17 @@
 //! Leaves the cluster: the node sends its intent to all members, then memberlist leaves.
 
-use super::config::LEAVE_PROPAGATE_DELAY;
-use super::machine::Serf;
-use super::output::Output;
-use super::queues::push;
 use crate::Level;
+use crate::serf::config::LEAVE_PROPAGATE_DELAY;
+use crate::serf::machine::Serf;
+use crate::serf::output::Output;
+use crate::serf::queues::push;
 use crate::swim::broadcast::Ticket;
 use crate::wire::serf::{LeaveIntent, SerfMessage};
 use base::Time;
 
 /// The progress of the leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leave {
+pub(in crate::serf) enum Leave {
     /// The node stays.
     No,
     /// The intent is being broadcast, until `ticket` has been sent often enough or `until` has passed.
@@ -67,7 +67,7 @@ impl Serf {
 
     /// Starts memberlist's leave once the intent has been sent often enough, or when no other member is left to receive
     /// it. Called after each read of the queues, and after each failure or leave of a member.
-    pub(super) fn continue_leave_if_intent_sent(&mut self) {
+    pub(in crate::serf) fn continue_leave_if_intent_sent(&mut self) {
         if let Leave::Intent { ticket, until } = self.leave
             && (ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()))
                 || self.members.present() <= 1)
@@ -78,7 +78,7 @@ impl Serf {
     }
 
     /// Starts the next step of the leave if the deadline of the current one has passed.
-    pub(super) fn advance_leave(&mut self, now: Time) {
+    pub(in crate::serf) fn advance_leave(&mut self, now: Time) {
         if self.leave.deadline().is_none_or(|until| until > now) {
             return;
         }

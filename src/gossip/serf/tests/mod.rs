@@ -1,0 +1,5 @@
+//! Tests of the whole state machine.
+
+mod golden;
+mod random;
+mod simulation;
