@@ -1,7 +1,16 @@
-//! Decides which members of gossip become WireGuard peers.
+//! The decisions of a cluster node: which members of gossip become WireGuard peers, which key they use, and what k3s
+//! needs. The crate is pure: it gets time, randomness and events as arguments, and returns actions.
 //!
-//! [`verify`] validates one member on its own, and [`Roster`] compares all of them. Only a [`Verified`] member can
-//! become a peer. [`Reconciler`] is the loop of the agent, which uses both.
+//! - [`verify`] validates the signed record of one member, and [`Roster`] resolves conflicts between all of them. Only
+//!   a [`Verified`] member can become a peer.
+//! - [`Reconciler`] is the main loop of `node-agent start`. It is level-triggered: at each gossip event, at each change
+//!   of the interface and every minute, it compares the whole membership with the whole device. The crate `agent`
+//!   performs its actions on a host, and `tests/together` in a simulation.
+//! - [`membership`] replicates the members and the cluster key as signed statements.
+//! - [`pathfinder`] finds a path to each peer behind NAT: direct, by hole punching, or through a relay.
+//! - [`k3s`] has the requirements and the configuration of k3s.
+//!
+//! `docs/development/cluster-design.md` covers partitions, reboots, tunnels and paths.
 #![forbid(unsafe_code)]
 
 mod address_conflict;

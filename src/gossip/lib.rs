@@ -1,5 +1,16 @@
-//! Cluster membership, compatible with Serf: the wire format, memberlist's failure detection, Serf's events and
-//! queries, and its RPC.
+//! Cluster membership, compatible with Serf on the wire and in its RPC. The crate is pure: it uses no clock, socket or
+//! file, so `tests/swim` and `tests/node` run it in simulated networks. It knows nothing of the mesh.
+//!
+//! | module | layer |
+//! |---|---|
+//! | [`wire`] | the encoding, compression and encryption of packets and streams |
+//! | [`swim`] | memberlist's failure detection: probes, suspicion and dissemination |
+//! | [`serf`] | Serf on top of memberlist: intents, user events, queries, tags and key operations |
+//! | [`rpc`] | the sessions of local clients, such as `serf members` and `node-agent` |
+//! | [`node`] | one state machine that combines these layers, and that `gossipd` drives |
+//!
+//! Every table and queue is bounded, whatever other nodes send. `docs/development/cluster-design.md` lists the
+//! differences from Serf, and the added RPC requests.
 #![forbid(unsafe_code)]
 
 mod detours;

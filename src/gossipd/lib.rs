@@ -1,7 +1,9 @@
-//! The program `gossipd`, which tracks the membership of a cluster by Serf's protocol.
+//! The program `gossipd`, a replacement for `serf agent` with the same options and configuration files.
 //!
-//! [`gossip::node`](gossip::node) makes the decisions. This module has the sockets, files, signals and scripts,
-//! and the event loop ([`event_loop`]).
+//! [`gossip::node`] makes all decisions of the protocol, and this crate does its I/O. [`run`] parses the settings,
+//! opens the sockets and files, and starts `event_loop`. That loop passes packets, connections, signals and timeouts to
+//! the node, and `actions` performs what the node returns. Name lookups (`resolver`) and scripts (`event_handlers`) run
+//! outside the loop, because a delayed ack would make other nodes suspect this one.
 #![forbid(unsafe_code)]
 
 mod actions;

@@ -1,5 +1,12 @@
-//! The mesh: the identity of a node, its address, its signed record, and the peers that its WireGuard device should
-//! have. Pure; it does not know gossip.
+//! The data of the WireGuard mesh. The crate is pure, and knows nothing of gossip.
+//!
+//! A node's [`Identity`] determines its [`NodeId`], its WireGuard key and its candidates for a mesh [`address`]. The
+//! node announces them, with its endpoints, in a signed [`Record`], which also proves possession of a key of the
+//! cluster's [`Keyring`]. The preshared key of each tunnel derives from such a key.
+//!
+//! [`peers`] computes the operations that turn the state of a device into the wanted state, and leaves an unchanged
+//! peer alone. [`device_cache`] tracks the device between two reads, and [`endpoints`] chooses among a peer's
+//! endpoints. [`firewall`] and [`hosts`] produce the nftables rules and the entries of `/etc/hosts`.
 #![forbid(unsafe_code)]
 
 pub mod address;

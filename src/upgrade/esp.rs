@@ -67,8 +67,8 @@ impl EspFacts {
 
     /// Plans the install of the image `new` for a trial boot. Only the running image and the newest good one stay.
     ///
-    /// The newest image may be installed again if it is damaged. The running one is damaged if it cannot boot again.
-    /// A newer good one is, because the boot loader has skipped it.
+    /// The newest image may be reinstalled only if it is damaged. The running image is damaged if its files or its
+    /// entry are missing. A good image that is newer than the running one is damaged: the boot loader has skipped it.
     pub fn install(&self, running: &Version, new: &Version) -> Result<Vec<EspAction>, NotNewer> {
         let mut entries = self.entries();
         let good = entries.iter().filter(|entry| entry.tries_left.is_none());

@@ -254,7 +254,7 @@ impl Cluster {
         disk.configured = key.clone();
         let verdict = match &disk.stored {
             _ if disk.ring.keys().any(|held| held.bytes() == key.bytes()) => Configured::Older,
-            Some(stored) => stored.judge(key, None),
+            Some(stored) => stored.classify(key, None),
             None => Configured::New,
         };
         if verdict == Configured::New {

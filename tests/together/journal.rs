@@ -46,7 +46,7 @@ impl Held {
             if let Some(barrier) = ledger.barrier(digest) {
                 let expels = barrier.expels.iter().map(|one| one.node_id.clone()).collect();
                 let (author, knows) = (barrier.author.clone(), barrier.knows.clone());
-                held.barriers.extend(barrier.closes().then(|| Barrier {
+                held.barriers.extend(barrier.rekeys().then(|| Barrier {
                     digest: digest.to_string(),
                     author,
                     expels,

@@ -46,7 +46,7 @@ impl Cluster {
             Action::Broadcast(step, key) => self.broadcast(at, Purpose::Broadcast, step, &key),
             // No simulated node is of version 7fafa6c, so none answers a sealed order, and none sends one.
             Action::Order(name, _) => return Some(Event::Ordered(name, Err(None))),
-            Action::Obey(..) => panic!("node {at} has got no order"),
+            Action::AnswerOrder(..) => panic!("node {at} has got no order"),
             Action::Join(address) => self.join(at, address.to_string()),
             Action::Forget(name) => self.forget(at, &name),
         }

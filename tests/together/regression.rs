@@ -51,7 +51,7 @@ impl Cluster {
             let content = open(&self.agents[at].disk.own.identity, message).unwrap_or_default();
             for node in content["statements"].as_array().into_iter().flatten().flat_map(expelled_by) {
                 let ledger = self.agents[at].reconciler.membership().ledger();
-                if ledger.is_closed() {
+                if ledger.is_rekeyed() {
                     self.command(at, Command::Expel { node: node.to_owned() });
                 }
             }

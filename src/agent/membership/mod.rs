@@ -141,7 +141,7 @@ impl Performer {
                 self.spawn(move |_| async move { Some(Event::Response(ticket, direct::send(address, &bytes).await)) });
             }
             Action::Resolve(target) => self.resolve(target),
-            Action::Respond(ticket, _) | Action::Reply(ticket, _) | Action::Obey(ticket, _) => {
+            Action::Respond(ticket, _) | Action::Reply(ticket, _) | Action::AnswerOrder(ticket, _) => {
                 self.mailbox.answer(ticket, action)
             }
             Action::SetKey(step, key) => {

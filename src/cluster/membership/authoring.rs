@@ -1,4 +1,4 @@
-//! Signs this node's statements, and takes in those of others.
+//! Signs this node's statements, and merges those of other nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use mesh::{Expulsion, NodeId};
 
 impl Membership {
     /// Signs a barrier. False if the ledger is full.
-    pub(super) fn state_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
-        self.state(Body::Barrier(self.next_barrier(reason, expels, orderer)))
+    pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
+        self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
     }
 
     fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
@@ -34,23 +34,23 @@ impl Membership {
         Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
     }
 
-    /// The barriers that do not count here, although one that counts comes after them.
+    /// The predecessors of valid barriers that are missing or invalid here.
     fn missing_barriers(&self) -> BTreeSet<Digest> {
-        let earlier = self.ledger.closing().flat_map(|(_, barrier)| &barrier.after);
-        earlier.filter(|digest| !self.ledger.counts(digest)).copied().collect()
+        let earlier = self.ledger.rekeying().flat_map(|(_, barrier)| &barrier.after);
+        earlier.filter(|digest| !self.ledger.is_valid(digest)).copied().collect()
     }
 
     fn origin(&self) -> KeyId {
         self.ledger.origin().unwrap_or(self.stored.key.id()).clone()
     }
 
-    /// Makes a new key, and names it as the next one. False if the ledger is full.
-    pub(super) fn state_new_key(&mut self) -> bool {
-        Secret::new(&*self.generator.draw()).is_some_and(|key| self.state_key(key, false))
+    /// Generates a key, and signs it as the next one. False if the ledger is full.
+    pub(super) fn sign_new_key(&mut self) -> bool {
+        Secret::new(&*self.generator.draw()).is_some_and(|key| self.sign_key(key, false))
     }
 
-    /// Names `key` as the next one. False if the ledger is full.
-    pub(super) fn state_key(&mut self, key: Secret, adopted: bool) -> bool {
+    /// Signs `key` as the next one. False if the ledger is full.
+    pub(super) fn sign_key(&mut self, key: Secret, adopted: bool) -> bool {
         let (number, basis, after) = (self.ledger.next_number(), self.ledger.basis(), self.ledger.latest());
         let lacks = self.missing_barriers();
         let new = NewKey {
@@ -63,17 +63,18 @@ impl Membership {
             lacks,
             adopted,
         };
-        let stated = self.state(Body::Key(new));
-        if stated {
-            // A node that has nothing but this key can trust the author by this join, and through it all earlier keys.
+        let signed = self.sign(Body::Key(new));
+        if signed {
+            // A new node has only this key. This join lets it trust the author, and through the author's statements all
+            // earlier keys.
             let join = self.ledger.statement_of(self.own_id()).and_then(|join| join.with_key(&key));
             self.ledger.merge(join.into_iter().collect(), None, self.now.unix_ms);
             self.stored.next = Some(key);
         }
-        stated
+        signed
     }
 
-    fn state(&mut self, body: Body) -> bool {
+    fn sign(&mut self, body: Body) -> bool {
         let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
         if merged.changed {
             self.log_new_barriers(&merged);
@@ -83,27 +84,27 @@ impl Membership {
         merged.changed
     }
 
-    /// Merges the statements of another node, and returns the barriers among them that do not count. `anchors`: see
+    /// Merges the statements of another node, and returns the invalid barriers among them. `anchors`: see
     /// [`Ledger::merge`](super::Ledger::merge).
     pub(super) fn merge(&mut self, statements: Vec<Statement>, anchors: Option<&Anchors>) -> Vec<Barrier> {
-        let is_valid = |one: &Statement| self.ledger.entry(&one.body.digest()).is_some() || one.is_authentic();
-        if !statements.iter().all(is_valid) || self.is_unrelated(&statements, anchors) {
+        let is_authentic = |one: &Statement| self.ledger.entry(&one.body.digest()).is_some() || one.is_authentic();
+        if !statements.iter().all(is_authentic) || self.is_unrelated(&statements, anchors) {
             return Vec::new();
         }
         let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
         if merged.changed {
             self.log_new_barriers(&merged);
             self.ledger_changed();
-            for digest in &merged.voided {
+            for digest in &merged.invalidated {
                 self.uphold(digest);
             }
         }
         merged.refused
     }
 
-    /// Whether `statements` leave this node out by a barrier that knows none of its cluster. The author has then
-    /// changed its key while it was still alone. It forms its own cluster, and must not take this one from those that
-    /// are in it.
+    /// Whether `statements` exclude this node by a barrier that lists no member of this cluster besides its author.
+    /// That author rotated its key while it was still alone. It forms a cluster of its own, and must not exclude the
+    /// members of this one.
     fn is_unrelated(&self, statements: &[Statement], anchors: Option<&Anchors>) -> bool {
         let is_known = |node: &NodeId| self.ledger.is_member(node);
         let is_suspect = |one: &Statement| match &one.body {
@@ -116,7 +117,8 @@ impl Membership {
         if !self.is_member() || !statements.iter().any(is_suspect) {
             return false;
         }
-        // The early barriers of a cluster know none of its later members either, but those have joined after them.
+        // A cluster's early barriers list none of its later members either, but those joined with later keys. A trial
+        // merge tells the two cases apart.
         let is_member_with = |statements: Vec<Statement>| {
             let mut trial = self.ledger.clone();
             trial.merge(statements, anchors, self.now.unix_ms);
@@ -126,18 +128,19 @@ impl Membership {
             && is_member_with(statements.iter().filter(|one| !is_suspect(one)).cloned().collect())
     }
 
-    /// Signs a voided expulsion again if this node had accepted it before its author was expelled.
+    /// Signs an invalidated expulsion again if this node had accepted it before its author was excluded.
     ///
-    /// A node that was away does not know what the author has stated since. Its barrier voids those statements just as
-    /// it would void a thief's. Only their witnesses can tell the two apart, by the time.
+    /// A node that was offline does not know the recent statements of a node that it expels. Its barrier invalidates
+    /// them, just as it invalidates those signed on a stolen node. Only a witness can tell the two cases apart, by the
+    /// time at which it accepted a statement.
     fn uphold(&mut self, digest: &Digest) {
-        let (Some(entry), Some(voided)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
-        let signers = voided.authorities().map(|node| (node.clone(), entry.accepted_ms));
-        let upholds: Vec<(NodeId, u64)> = voided.upholds.iter().cloned().chain(signers).collect();
-        let is_late = upholds.iter().any(|(node, at_ms)| self.was_shut_out(node, *at_ms));
+        let (Some(entry), Some(invalidated)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
+        let signers = invalidated.authorities().map(|node| (node.clone(), entry.accepted_ms));
+        let upholds: Vec<(NodeId, u64)> = invalidated.upholds.iter().cloned().chain(signers).collect();
+        let is_late = upholds.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms));
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (reason, expels): (_, Vec<Expulsion>) =
-            (voided.reason.clone(), voided.expels.iter().filter(is_open).cloned().collect());
+            (invalidated.reason.clone(), invalidated.expels.iter().filter(is_open).cloned().collect());
         if expels.is_empty() {
             return;
         }
@@ -150,16 +153,16 @@ impl Membership {
             }
         } else {
             let lacks = self.missing_barriers();
-            self.state(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, expels, None) }));
+            self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, expels, None) }));
         }
     }
 
-    /// Whether an expulsion had shut out `node` by the time `at_ms`. One that only omits it has not, if the node has
-    /// joined by a key that was chosen after that expulsion.
-    fn was_shut_out(&self, node: &NodeId, at_ms: u64) -> bool {
-        let joins = || self.ledger.joins().chain(self.ledger.left_out()).filter(|join| join.node == *node);
+    /// Whether an expulsion had excluded `node` at or before `at_ms`. An expulsion that only omits the node does not
+    /// exclude it if the node has joined with a later key.
+    fn was_excluded(&self, node: &NodeId, at_ms: u64) -> bool {
+        let joins = || self.ledger.joins().chain(self.ledger.omitted()).filter(|join| join.node == *node);
         let supersedes = |barrier| joins().all(|join| self.ledger.superseding(&join.key).contains(&barrier));
-        let mut earlier = self.ledger.barriers().filter(|(_, barrier)| barrier.shut_out_by(node, at_ms));
+        let mut earlier = self.ledger.barriers().filter(|(_, barrier)| barrier.excludes_at(node, at_ms));
         earlier.any(|(_, barrier)| barrier.expels(node) || supersedes(barrier))
     }
 
@@ -178,7 +181,7 @@ impl Membership {
 
     /// The name of an identity, for messages.
     pub(super) fn name_of(&self, node: &NodeId) -> String {
-        let join = self.ledger.join_of(node).or_else(|| self.ledger.left_out().find(|join| join.node == *node));
+        let join = self.ledger.join_of(node).or_else(|| self.ledger.omitted().find(|join| join.node == *node));
         join.map_or_else(|| node.to_string(), |join| join.name.clone())
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::NoResponse;
 use super::guests::{GuestRefusal, GuestRequest, Overview, Profile};
-use super::sighting::Sighting;
+use super::observation::Observation;
 use super::statement::{Join, Reason, is_name};
 use super::status::{Standing, Status};
 use super::{Action, Membership};
@@ -22,7 +22,7 @@ const FIRST_SYNC_TIMEOUT_MS: u64 = 8_000;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "command")]
 pub enum Command {
-    /// Only report.
+    /// Report the progress, and change nothing.
     Progress,
     /// Expel a node.
     Expel {
@@ -34,9 +34,9 @@ pub enum Command {
         /// The members of gossip without a record that get the new key, too.
         serf_agents: Vec<String>,
     },
-    /// Record the key in use for the absent nodes, after a manual `keys` step has changed the keyrings of all others.
+    /// Sign the primary key for the offline nodes, after a manual `keys` step has changed the keyrings of all others.
     Stepped {
-        /// Whether a key was removed. If the cluster then has no earlier key left, their holders are shut out.
+        /// Whether a key was removed. If no earlier key is left, a barrier excludes unknown holders of those keys.
         removed: bool,
     },
     /// Ask the nodes at these addresses whether they have a newer key.
@@ -54,9 +54,9 @@ pub enum Command {
         /// Its name.
         name: String,
     },
-    /// Ask every living member for its guests and their handshakes.
+    /// Ask every live member for its guests and their handshakes.
     SurveyGuests {
-        /// Whether a change follows, so that this node must know its cluster first.
+        /// Whether a change follows, for which this node must have synchronized its ledger.
         before_change: bool,
     },
 }
@@ -75,7 +75,7 @@ pub struct Reply {
 pub struct Recorded {
     /// The identities that it expels, or that were expelled before. The one that joined last comes first.
     pub expelled: Vec<Expulsion>,
-    /// The keys that were in the ring until then.
+    /// The keys that were in the keyring before the command.
     pub replaced: Vec<Fingerprint>,
     /// The guest that it has added.
     pub guest: Option<Profile>,
@@ -85,7 +85,7 @@ pub struct Recorded {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Refused {
-    /// The node does not know its cluster yet. The command may be repeated.
+    /// The node has not synchronized its ledger yet. The command may be repeated.
     NotYet,
     /// This node is not a member.
     Outsider(Standing),
@@ -93,19 +93,19 @@ pub enum Refused {
     Own,
     /// No node has had that name.
     Unknown,
-    /// The node of that name has this one now.
+    /// The node was renamed; this is its current name.
     Renamed(String),
-    /// A living node with another name has the same identity.
+    /// A live node with another name has the same identity.
     Copy(String, NodeId),
     /// These members of gossip have no valid record.
     Strangers(Vec<String>),
-    /// These nodes are away, and cannot fetch a new key by themselves.
+    /// These legacy nodes are offline, and cannot fetch a new key by themselves.
     OlderAway(Vec<String>),
-    /// This node has members, and has met none since its start.
+    /// The ledger has other members, but this node has met none since it started.
     Isolated,
-    /// Older nodes need a free slot in their keyrings; this is the number of keys in use.
+    /// Legacy nodes need a free slot in their keyrings; this is the number of installed keys.
     TooManyKeys(usize),
-    /// No further statement fits.
+    /// The ledger is full.
     Full,
     /// The guest cannot be added or removed.
     Guest(GuestRefusal),
@@ -116,13 +116,13 @@ pub enum Refused {
 pub struct Progress {
     /// The state of this node.
     pub status: Status,
-    /// The key that the cluster is to use.
+    /// The target key.
     pub target: Option<Fingerprint>,
     /// The members, this node included, by name. They get the key, and no other identity does.
     pub nodes: Vec<NodeProgress>,
-    /// The living members of gossip without a valid record.
+    /// The live members of gossip without a valid record.
     pub strangers: Vec<String>,
-    /// The living members of gossip that are shut out. Gossip notices within seconds that they have another key.
+    /// The live members of gossip that are excluded. They have another key, so gossip marks them failed within seconds.
     pub outsiders: Vec<String>,
     /// The guests.
     #[serde(default)]
@@ -138,7 +138,7 @@ pub struct NodeProgress {
     pub node_id: NodeId,
     /// Its stage.
     pub reach: Reach,
-    /// Whether it cannot fetch a key by itself, as far as gossip shows.
+    /// Whether its gossip tags mark it as a legacy node, which cannot fetch a key by itself.
     pub older: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,
@@ -148,9 +148,9 @@ pub struct NodeProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reach {
-    /// Gossip shows it with the key.
+    /// Its record in gossip names the target key.
     Current,
-    /// It says that it uses the key.
+    /// It reports that it uses the target key, but its record in gossip is not updated yet.
     Switched,
     /// It is up, and has another key.
     Behind,
@@ -208,8 +208,8 @@ impl Display for Refused {
 }
 
 impl Membership {
-    /// Records what a command asks for.
-    pub(super) fn obey(&mut self, command: Command) -> Result<Recorded, Refused> {
+    /// Executes a command.
+    pub(super) fn execute(&mut self, command: Command) -> Result<Recorded, Refused> {
         let replaced = self.ring().iter().map(super::Secret::fingerprint).collect();
         let (mut expelled, mut guest) = (Vec::new(), None);
         match command {
@@ -237,12 +237,12 @@ impl Membership {
         if standing != Standing::Member {
             return Err(Refused::Outsider(standing));
         }
-        let has_peers = self.living().any(|(.., sighting)| sighting.direct);
+        let has_peers = self.live_peers().any(|(.., seen)| seen.direct);
         let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_TIMEOUT_MS);
-        let is_informed = self.contacts.synced || !has_peers || !is_new;
+        let is_synced = self.contacts.synced || !has_peers || !is_new;
         let primary = self.primary().id();
-        let is_foreign = !self.own_keys().contains(primary) && !self.rollout.companions.contains(primary);
-        let is_ready = self.connected_ms.is_some() && self.is_member() && is_informed && !is_foreign;
+        let is_foreign = !self.own_keys().contains(primary) && !self.rollout.gossiped_keys.contains(primary);
+        let is_ready = self.connected_ms.is_some() && self.is_member() && is_synced && !is_foreign;
         if is_ready { Ok(()) } else { Err(Refused::NotYet) }
     }
 
@@ -250,8 +250,8 @@ impl Membership {
         self.check_authority()?;
         let joins = self.resolve(wanted)?;
         let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
-        let is_stranger = self.sightings.get(wanted).is_some_and(|sighting| {
-            sighting.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
+        let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
+            seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
         });
         let (earlier, new): (Vec<&Join>, Vec<&Join>) =
             joins.iter().partition(|join| self.ledger.is_expelled(&join.node));
@@ -264,7 +264,7 @@ impl Membership {
             return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
         }
         let expulsion = |join: &&Join| {
-            // A record can name any WireGuard key. A key that a remaining member has must not be refused.
+            // A record can name any WireGuard key. The key of a remaining member must not be refused.
             let is_shared =
                 self.ledger.members().any(|other| other.wireguard == join.wireguard && !joins.contains(other));
             let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
@@ -281,12 +281,12 @@ impl Membership {
             return Err(Refused::Full);
         }
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
-        let stated = self.state_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.state_new_key();
-        if stated { Ok(expels) } else { Err(Refused::Full) }
+        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
+        if signed { Ok(expels) } else { Err(Refused::Full) }
     }
 
-    /// The identities that the owner means by a node id or a name, the one that joined last first. A name stands for
-    /// every identity that had it last: the thief of a node can make new ones.
+    /// Resolves a node id or a name to identities, the one that joined last first. A name matches every identity whose
+    /// latest name it is, because an attacker with a stolen node can create new identities.
     fn resolve(&self, wanted: &str) -> Result<Vec<Join>, Refused> {
         if wanted == self.name || wanted == self.own_id().as_str() {
             return Err(Refused::Own);
@@ -294,53 +294,54 @@ impl Membership {
         if let Some(join) = self.ledger.identities().find(|join| join.node.as_str() == wanted) {
             return Ok(vec![join.clone()]);
         }
-        let shown = self.sightings.get(wanted).and_then(|sighting| sighting.node.as_ref());
+        let listed = self.observed.get(wanted).and_then(|seen| seen.node.as_ref());
         let named: BTreeSet<&NodeId> =
-            self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(shown).collect();
-        // What gossip shows is only a claim: an expelled node could put a member's id under its own name.
+            self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(listed).collect();
+        // An id in gossip is unauthenticated: an expelled node could announce a member's id under its own name.
         let has_signed = |node: &NodeId| self.ledger.joins().any(|join| join.node == *node && join.name == wanted);
-        let (mut meant, mut renamed) = (Vec::new(), None);
-        let is_contested = shown.is_some_and(|node| !has_signed(node)) && named.len() > 1;
+        let (mut matched, mut renamed) = (Vec::new(), None);
+        let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
         for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
-            let is_twin = |(name, sighting): &(&String, &Sighting)| {
-                *name != wanted && sighting.is_alive() && sighting.node.as_ref() == Some(&join.node)
+            let is_clone = |(name, seen): &(&String, &Observation)| {
+                *name != wanted && seen.is_alive() && seen.node.as_ref() == Some(&join.node)
             };
-            let twin = self.sightings.iter().find(is_twin).map(|(name, _)| name.clone());
-            match twin {
-                Some(twin) if shown == Some(&join.node) && !is_contested => {
-                    return Err(Refused::Copy(twin, join.node.clone()));
+            let clone = self.observed.iter().find(is_clone).map(|(name, _)| name.clone());
+            match clone {
+                Some(clone) if listed == Some(&join.node) && !is_contested => {
+                    return Err(Refused::Copy(clone, join.node.clone()));
                 }
-                Some(twin) => renamed = Some(twin),
-                None if join.name != wanted && !(shown == Some(&join.node) && has_signed(&join.node)) => {
+                Some(clone) => renamed = Some(clone),
+                None if join.name != wanted && !(listed == Some(&join.node) && has_signed(&join.node)) => {
                     renamed = Some(join.name.clone())
                 }
                 None if join.node == *self.own_id() => return Err(Refused::Own),
-                None => meant.push(join.clone()),
+                None => matched.push(join.clone()),
             }
         }
         let generation =
             |join: &Join| self.ledger.statement_of(&join.node).map(super::statement::Statement::generation);
-        meant.sort_by_key(|join| std::cmp::Reverse((shown == Some(&join.node), generation(join))));
+        matched.sort_by_key(|join| std::cmp::Reverse((listed == Some(&join.node), generation(join))));
         match renamed {
-            Some(name) if meant.is_empty() && !self.sightings.contains_key(wanted) => Err(Refused::Renamed(name)),
-            _ => Ok(meant),
+            Some(name) if matched.is_empty() && !self.observed.contains_key(wanted) => Err(Refused::Renamed(name)),
+            _ => Ok(matched),
         }
     }
 
     fn rotate(&mut self, serf_agents: Vec<String>) -> Result<(), Refused> {
         self.check_authority()?;
-        let is_out = |name: &String| self.ledger.closing().any(|(_, barrier)| barrier.expelled_name() == Some(name));
+        let is_excluded =
+            |name: &String| self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
         let strangers: Vec<String> =
-            self.strangers().filter(|name| !serf_agents.contains(name) && !is_out(name)).cloned().collect();
+            self.strangers().filter(|name| !serf_agents.contains(name) && !is_excluded(name)).cloned().collect();
         if !strangers.is_empty() {
             return Err(Refused::Strangers(strangers));
         }
-        let is_older = |(name, sighting): &(&String, &Sighting)| {
-            let is_member = sighting.node.as_ref().is_some_and(|node| self.ledger.is_member(node));
-            is_member && !sighting.direct || serf_agents.contains(name)
+        let is_legacy = |(name, seen): &(&String, &Observation)| {
+            let is_member = seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node));
+            is_member && !seen.direct || serf_agents.contains(name)
         };
         let (present, away): (Vec<_>, Vec<_>) =
-            self.sightings.iter().filter(is_older).partition(|(_, sighting)| sighting.is_alive());
+            self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
         if !away.is_empty() {
             return Err(Refused::OlderAway(away.into_iter().map(|(name, _)| name.clone()).collect()));
         }
@@ -350,10 +351,10 @@ impl Membership {
         if self.contacts.met_ms.is_none() && self.ledger.members().any(|join| join.name != self.name) {
             return Err(Refused::Isolated);
         }
-        let stated = !self.is_full()
-            && self.state_barrier(Reason::Rotation { serf_agents }, Vec::new(), None)
-            && self.state_new_key();
-        if stated { Ok(()) } else { Err(Refused::Full) }
+        let signed = !self.is_full()
+            && self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None)
+            && self.sign_new_key();
+        if signed { Ok(()) } else { Err(Refused::Full) }
     }
 
     fn stepped(&mut self, removed: bool) -> Result<(), Refused> {
@@ -364,11 +365,11 @@ impl Membership {
         }
         let is_last = removed && self.own_keys().iter().all(|other| other == key.id());
         let is_open = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
-        let closes = is_last && self.ledger.keys().into_iter().any(is_open);
-        if closes && !self.state_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None) {
+        let rekeys = is_last && self.ledger.keys().into_iter().any(is_open);
+        if rekeys && !self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None) {
             return Err(Refused::Full);
         }
-        if (closes || key != self.stored.key) && !self.state_key(key, true) {
+        if (rekeys || key != self.stored.key) && !self.sign_key(key, true) {
             return Err(Refused::Full);
         }
         Ok(())
@@ -376,12 +377,12 @@ impl Membership {
 
     /// The progress of the key change on all members.
     pub fn progress(&self) -> Progress {
-        let (shown, status) = (self.by_node(), self.status());
+        let (listed, status) = (self.by_node(), self.status());
         let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
         let node = |join: &Join| {
-            let (sighting, contact) = (shown.get(&join.node), self.contacts.peers.get(&join.wireguard));
+            let (seen, contact) = (listed.get(&join.node), self.contacts.peers.get(&join.wireguard));
             let report = contact.and_then(|contact| contact.report.as_ref());
-            let is_alive = sighting.is_some_and(|sighting| sighting.is_alive());
+            let is_alive = seen.is_some_and(|seen| seen.is_alive());
             let is_own = join.node == *self.own_id();
             let reach = match contact.and_then(|contact| contact.outcome) {
                 _ if is_own => {
@@ -391,27 +392,23 @@ impl Membership {
                         Reach::Behind
                     }
                 }
-                _ if is_alive && sighting.zip(target).is_some_and(|(sighting, key)| sighting.uses(key)) => {
-                    Reach::Current
-                }
+                _ if is_alive && seen.zip(target).is_some_and(|(seen, key)| seen.uses(key)) => Reach::Current,
                 _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
-                Some(Err(NoResponse::NoAgent)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::NoAgent,
-                Some(Err(NoResponse::Unreachable)) if sighting.is_some_and(|sighting| sighting.direct) => Reach::Away,
+                Some(Err(NoResponse::NoAgent)) if seen.is_some_and(|seen| seen.direct) => Reach::NoAgent,
+                Some(Err(NoResponse::Unreachable)) if seen.is_some_and(|seen| seen.direct) => Reach::Away,
                 _ if is_alive || report.is_some() => Reach::Behind,
                 _ => Reach::Away,
             };
             let unsaved =
                 if is_own { status.unsaved.clone() } else { report.and_then(|report| report.unsaved.clone()) };
-            let older = sighting.is_some_and(|sighting| !sighting.direct);
+            let older = seen.is_some_and(|seen| !seen.direct);
             NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
         };
         let mut nodes: Vec<NodeProgress> = self.ledger.members().map(node).collect();
         nodes.sort_by(|a, b| (&a.name, a.reach).cmp(&(&b.name, b.reach)));
-        let is_out = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
-        let outsiders = self
-            .sightings
-            .iter()
-            .filter(|(_, sighting)| sighting.is_alive() && sighting.node.as_ref().is_some_and(is_out));
+        let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
+        let outsiders =
+            self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.node.as_ref().is_some_and(is_excluded));
         Progress {
             target: target.map(super::Secret::fingerprint),
             nodes,

@@ -1,11 +1,11 @@
-//! Decides when this node exchanges statements with which other one, and at which address.
+//! Schedules the exchanges of statements, and chooses the address of each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::event::{NoResponse, Ticket};
 use super::message::{Probe, Report};
-use super::sighting::Sighting;
+use super::observation::Observation;
 use super::statement::{Bytes, Join};
 use super::status::Dispute;
 use super::{Action, Membership};
@@ -21,47 +21,47 @@ const MAX_BACKOFF_MS: u64 = 20_000;
 /// The author of a statement pushes it to every node. The other nodes wait this long, plus a jitter of up to the same
 /// time, before they begin exchanges of their own.
 const HEAD_START_MS: u64 = 1_500;
-/// Rate limit of polls, which are the exchanges that push no new statement.
+/// Rate limit of polls: exchanges that push no new statement.
 const MAX_POLLS_PER_PERIOD: usize = 3;
 const POLL_PERIOD_MS: u64 = 1_000;
-/// Interval between exchanges with one living member while nothing happens, and while members arrive.
+/// Interval between anti-entropy exchanges, each with one live member: at rest, and while members join.
 const IDLE_SYNC_MS: u64 = 300_000;
 const BUSY_SYNC_MS: u64 = 2_000;
 /// How long a member's report that it keeps the old key stays valid. The member is polled again well before that.
 const HOLD_MS: u64 = 15_000;
-/// An expelled node that has not answered for a day is tried only once an hour.
+/// After a day, an expelled node that has not answered is tried only once an hour.
 const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = 3_600_000;
-/// A node probes the targets that it has not found after this time, then at doubling intervals up to the longest one.
+/// The limits of the exponential backoff for probing the seeds that gossip has not joined.
 const FIRST_PROBE_MS: u64 = 3_000;
 const MAX_PROBE_INTERVAL_MS: u64 = 40_000;
 
 /// The state of the exchanges with all other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// By WireGuard key, which is what a sealed message proves of its sender.
+    /// The peers by WireGuard key, which is the sender's identity in a sealed message.
     pub peers: BTreeMap<WgKey, Contact>,
     pub requests: BTreeMap<Ticket, Request>,
     last_ticket: Ticket,
     /// The start of the present period of polls, and their number in it.
     polls: (u64, usize),
-    /// When the next exchange with any living member is due, when the last one began, and how many there were.
+    /// When the next anti-entropy exchange is due, when the last one began, and how many there were.
     sync_due_ms: Option<u64>,
     sync_started_ms: Option<u64>,
     syncs: usize,
     /// Whether any member has answered since the start.
     pub synced: bool,
-    /// When gossip first showed another node.
+    /// When gossip first listed another node as alive.
     pub met_ms: Option<u64>,
-    /// The addresses at which this node searches for others.
+    /// The seeds of this node.
     pub targets: Vec<String>,
-    /// The mesh addresses of the nodes that are only reached there, by WireGuard key.
+    /// The mesh addresses of the nodes that are reachable only through their tunnels, by WireGuard key.
     detours: BTreeMap<WgKey, Ipv4Addr>,
     /// While there are targets to probe: the time of the next probes, and the interval before them.
     probes: Option<(u64, u64)>,
     /// Whether this node was alone at the last pass.
     was_alone: bool,
-    /// The target that has said that this node's key is superseded, and when.
+    /// The seed that has reported this node's key as superseded, and when.
     pub superseded: Option<(String, u64)>,
 }
 
@@ -82,14 +82,14 @@ pub(super) struct Contact {
     pub reported_ms: u64,
     /// The outcome of the last exchange since the ledger's target last changed.
     pub outcome: Option<Result<(), NoResponse>>,
-    /// The dispute that its statements showed, and when.
+    /// The dispute that the last merge of its statements detected, and when.
     pub dispute: Option<(Dispute, u64)>,
 }
 
 /// A request that waits for its response.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// `follow_up`: the request carries what the response to the one before showed to be missing.
+    /// `follow_up`: this is the second request, with the statements that the peer lacks.
     Exchange {
         to: WgKey,
         address: SocketAddr,
@@ -111,7 +111,7 @@ impl Contacts {
         self.sync_due_ms = Some(self.sync_due_ms.map_or(due_ms, |earlier| earlier.min(due_ms)));
     }
 
-    /// Until when a member is known to keep the old key for older nodes; `None` if none has said so.
+    /// Until when a member is known to keep the old key for legacy nodes; `None` if no member reports that.
     pub fn held_until_ms(&self) -> Option<u64> {
         let holding =
             self.peers.values().filter(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
@@ -146,8 +146,8 @@ impl Contacts {
 }
 
 impl Membership {
-    /// Records the nodes that are reached at their mesh addresses. Those addresses are never stored: the tunnels may be
-    /// gone when the stored ones are needed.
+    /// Records the nodes that are reached at their mesh addresses. Those addresses are never stored, because a stored
+    /// address must work without a tunnel.
     pub fn set_detours(&mut self, detours: BTreeMap<WgKey, Ipv4Addr>) {
         self.contacts.detours = detours;
     }
@@ -166,7 +166,8 @@ impl Membership {
         (contact.push, contact.due_ms, contact.attempts) = (true, 0, 0);
     }
 
-    /// Restarts the backoff of all polls after the guests have changed, and gives the author its head start.
+    /// Resets the backoff of all polls after the guests have changed, and delays them so that the author can push
+    /// first.
     pub(super) fn expect_push(&mut self) {
         for contact in self.contacts.peers.values_mut() {
             (contact.due_ms, contact.attempts) = (self.now.boot_ms + HEAD_START_MS, 0);
@@ -184,8 +185,8 @@ impl Membership {
         }
     }
 
-    /// Forgets the last exchange with each node that was a member then, and is none now. Its report must not hold up
-    /// the change of the key, and it has not yet been told that it is out.
+    /// Discards the report and the outcome of each node that is no longer a member. Its report must not delay the key
+    /// change, and it has yet to receive the proof of its exclusion.
     pub(super) fn drop_outdated_reports(&mut self) {
         let members: BTreeSet<WgKey> = self.ledger.members().map(|join| join.wireguard).collect();
         for (wireguard, contact) in &mut self.contacts.peers {
@@ -223,14 +224,14 @@ impl Membership {
         self.probe_targets();
     }
 
-    /// Picks the next living member for an exchange, if one is due.
+    /// Picks the next live member for an anti-entropy exchange, if one is due.
     fn sync(&mut self) {
         if self.contacts.sync_due_ms.is_none_or(|due_ms| !self.reached(due_ms)) {
             return;
         }
-        let direct = self.living().filter(|(.., sighting)| sighting.direct);
+        let direct = self.live_peers().filter(|(.., seen)| seen.direct);
         let keys: Vec<WgKey> = direct.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
-        // Each node begins elsewhere in the list, so that not all of them ask the same one.
+        // Each node starts at another offset, which spreads the load.
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
         let pause_ms = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_MS } else { BUSY_SYNC_MS };
         self.contacts.sync_due_ms = Some(self.now.boot_ms + pause_ms);
@@ -241,22 +242,22 @@ impl Membership {
         }
     }
 
-    /// The nodes with which an exchange is wanted, now or later.
+    /// The nodes with which an exchange is needed, now or later.
     fn wanted(&self) -> Vec<Wanted> {
-        let (shown, target) = (self.by_node(), self.target_key());
+        let (listed, target) = (self.by_node(), self.target_key());
         let busy: BTreeSet<WgKey> = self.contacts.requests.values().filter_map(Request::receiver).collect();
-        let living: BTreeSet<SocketAddr> = self.living().map(|(.., sighting)| sighting.address).collect();
-        let own = self.sightings.get(&self.name).map(|sighting| sighting.address);
-        // Until the first statement every node has the same key, and gossip finds the lost ones by itself.
-        let polls = self.ledger.is_closed() || self.ledger.target().is_some() || self.is_alone();
+        let live: BTreeSet<SocketAddr> = self.live_peers().map(|(.., seen)| seen.address).collect();
+        let own = self.observed.get(&self.name).map(|seen| seen.address);
+        // Until the first key change all nodes have the same key, and gossip reconnects to failed members by itself.
+        let polls = self.ledger.is_rekeyed() || self.ledger.target().is_some() || self.is_alone();
         let new = Contact::default();
-        let judge = |join: &Join| {
-            let (contact, sighting) = (self.contacts.peers.get(&join.wireguard).unwrap_or(&new), shown.get(&join.node));
-            let alive = sighting.filter(|sighting| sighting.is_alive());
+        let classify = |join: &Join| {
+            let (contact, seen) = (self.contacts.peers.get(&join.wireguard).unwrap_or(&new), listed.get(&join.node));
+            let alive = seen.filter(|seen| seen.is_alive());
             let address = self.stored.addresses.get(&join.node).copied();
             // The node is replaced if another one has its address now. If it runs elsewhere, it contacts this node
             // itself.
-            let replaced = alive.is_none() && address.is_some_and(|at| living.contains(&at) || Some(at) == own);
+            let replaced = alive.is_none() && address.is_some_and(|at| live.contains(&at) || Some(at) == own);
             let mut max_backoff_ms = MAX_BACKOFF_MS;
             let rank = if let Some(expelled) = self.ledger.expelled().of(&join.node) {
                 let notified = contact.outcome == Some(Ok(())) && contact.dispute.is_none();
@@ -265,45 +266,45 @@ impl Membership {
                 {
                     max_backoff_ms = HOUR_MS;
                 }
-                (!notified && !replaced).then_some(if contact.push { Rank::NewsForAbsent } else { Rank::Absent })?
-            } else if let Some(sighting) = alive {
-                let lacks_key = target.is_some_and(|key| !sighting.uses(key));
-                let behind = sighting.direct && (lacks_key || self.lacks_guests(join.wireguard));
-                // The owner may have ended the dispute, and only an exchange shows that.
-                if contact.push { Rank::News } else { (behind || contact.dispute.is_some()).then_some(Rank::Behind)? }
+                (!notified && !replaced).then_some(if contact.push { Rank::PushToAbsent } else { Rank::Absent })?
+            } else if let Some(seen) = alive {
+                let lacks_key = target.is_some_and(|key| !seen.uses(key));
+                let behind = seen.direct && (lacks_key || self.lacks_guests(join.wireguard));
+                // The owner may have resolved the dispute, which only an exchange can detect.
+                if contact.push { Rank::Push } else { (behind || contact.dispute.is_some()).then_some(Rank::Behind)? }
             } else if contact.push && (!replaced || contact.probed.is_some()) {
-                Rank::NewsForAbsent
+                Rank::PushToAbsent
             } else {
-                let has_left = sighting.is_some_and(|sighting| sighting.status == Status::Left);
+                let has_left = seen.is_some_and(|seen| seen.status == Status::Left);
                 (!replaced && !has_left && (polls || contact.attempts == 0)).then_some(Rank::Absent)?
             };
             let holds = contact.report.as_ref().is_some_and(|report| report.holding) && !self.is_settled();
             let due_ms = match rank {
-                Rank::News | Rank::NewsForAbsent => 0,
+                Rank::Push | Rank::PushToAbsent => 0,
                 _ if holds => contact.due_ms.min(contact.reported_ms + HOLD_MS / 3),
                 Rank::Behind | Rank::Absent => contact.due_ms,
             };
             Some(Wanted { rank, due_ms, wireguard: join.wireguard, max_backoff_ms })
         };
         let others = self.ledger.identities().filter(|join| join.wireguard != self.wireguard);
-        others.filter(|join| !busy.contains(&join.wireguard)).filter_map(judge).collect()
+        others.filter(|join| !busy.contains(&join.wireguard)).filter_map(classify).collect()
     }
 
-    /// The address at which to try a node. After a failure the next one is tried: an expelled node can forge what
-    /// gossip shows of a member, but not the endpoints in its signed record.
+    /// The address at which to try a node. After a failure the next one is tried: an expelled node can forge a member's
+    /// address in gossip, but not the endpoints in its signed record.
     fn address_of(&self, wireguard: WgKey) -> Option<SocketAddr> {
         let join = self.ledger.identities().find(|join| join.wireguard == wireguard)?;
         let contact = self.contacts.peers.get(&wireguard)?;
-        let shown = self.sightings.get(&join.name).filter(|sighting| sighting.node.as_ref() == Some(&join.node));
+        let listed = self.observed.get(&join.name).filter(|seen| seen.node.as_ref() == Some(&join.node));
         let reported = contact.report.as_ref().and_then(|report| report.address);
         let stored = self.stored.addresses.get(&join.node).copied();
         let mut all: Vec<SocketAddr> = Vec::new();
-        // The latest join, and with it the stored address, may be that of a copy of the node's disk that is gone.
-        let is_living = |sighting: &&Sighting| sighting.is_alive() && sighting.node.as_ref() == Some(&join.node);
-        let is_gone = shown.is_none_or(|sighting| !sighting.is_alive());
-        let renamed = self.sightings.values().filter(|_| is_gone).find(is_living);
-        let [renamed, shown] = [renamed, shown].map(|sighting| sighting.map(|sighting| sighting.address));
-        all.extend([contact.probed, reported, renamed, stored, shown].into_iter().flatten());
+        // The latest join and the stored address may belong to a clone of the node that no longer runs.
+        let is_live = |seen: &&Observation| seen.is_alive() && seen.node.as_ref() == Some(&join.node);
+        let is_gone = listed.is_none_or(|seen| !seen.is_alive());
+        let renamed = self.observed.values().filter(|_| is_gone).find(is_live);
+        let [renamed, listed] = [renamed, listed].map(|seen| seen.map(|seen| seen.address));
+        all.extend([contact.probed, reported, renamed, stored, listed].into_iter().flatten());
         if all.is_empty() || contact.address_index > 0 {
             let port = all.first().map_or(self.port, SocketAddr::port);
             let record = self.ledger.statement_of(&join.node)?.record()?;
@@ -314,16 +315,16 @@ impl Membership {
         all.get(contact.address_index % all.len().max(1)).copied()
     }
 
-    /// Probes the targets that gossip has not found: they may have another key by now. A node that is not alone does
-    /// so, too, because the nodes that it has found may have the same superseded key.
+    /// Probes the seeds that are not live members of gossip: they may have a newer key. A node that is not alone also
+    /// probes, because its peers may all have the same superseded key.
     fn probe_targets(&mut self) {
         let is_alone = self.is_alone();
         if std::mem::replace(&mut self.contacts.was_alone, is_alone) != is_alone {
             (self.contacts.probes, self.contacts.superseded) = (None, None);
         }
-        let alive = self.sightings.values().filter(|sighting| sighting.is_alive());
-        let found: BTreeSet<SocketAddr> = alive.map(|sighting| sighting.address).collect();
-        // A host name may stand for a member that gossip shows, and would then be looked up for ever.
+        let alive = self.observed.values().filter(|seen| seen.is_alive());
+        let found: BTreeSet<SocketAddr> = alive.map(|seen| seen.address).collect();
+        // A host name may resolve to a live member, and would then be probed forever.
         let is_lost = |target: &&String| is_alone || socket(target, self.port).is_some_and(|at| !found.contains(&at));
         let lost: Vec<String> = self.contacts.targets.iter().filter(is_lost).cloned().collect();
         if lost.is_empty() {
@@ -347,7 +348,7 @@ impl Request {
     }
 }
 
-/// A node with which an exchange is wanted.
+/// A node with which an exchange is needed.
 struct Wanted {
     rank: Rank,
     due_ms: u64,
@@ -358,13 +359,12 @@ struct Wanted {
 /// The reasons for an exchange, the most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// This node has new statements for a living member.
-    News,
-    /// This node has new statements for a node that gossip does not show as alive.
-    NewsForAbsent,
-    /// A living member does not show the key that the cluster is to use or its guests, or was on the other side of a
-    /// dispute.
+    /// This node has new statements for a live member.
+    Push,
+    /// This node has new statements for a node that is not alive in gossip.
+    PushToAbsent,
+    /// A live member lacks the target key or the current guests, or was on the other side of a dispute.
     Behind,
-    /// A node that gossip does not show as alive may have another key.
+    /// A node that is not alive in gossip may have another key.
     Absent,
 }

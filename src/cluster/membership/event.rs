@@ -3,19 +3,19 @@
 use std::net::SocketAddr;
 
 use super::command::{Command, Reply};
-use super::order::OrderStep;
+use super::legacy_order::OrderStep;
 use super::secret::Secret;
 use super::stored::Stored;
 use crate::KeyStep;
 use mesh::Expelled;
 
-/// Pairs an action with the event that answers it, or an event with the action that answers it.
+/// Matches a request with its response.
 pub type Ticket = u64;
 
-/// What has happened, or the answer to an [`Action`].
+/// An input, or the result of an [`Action`].
 #[derive(Debug)]
 pub enum Event {
-    /// Whether this node's gossip passes direct requests on. A `serf agent` and an older `gossipd` do not.
+    /// Whether this node's gossip relays direct requests. A `serf agent` and an older `gossipd` do not.
     Direct(bool),
     /// A direct request has arrived. [`Action::Respond`] answers it.
     Request(Ticket, Vec<u8>),
@@ -31,13 +31,13 @@ pub enum Event {
     Reset,
     /// The answer to [`Action::SetKey`].
     KeySet(KeySet),
-    /// The answer to [`Action::Broadcast`]: the nodes that have not done it, as gossip describes them.
+    /// The answer to [`Action::Broadcast`]. The error is the message that names the nodes on which the step failed.
     Broadcast(Result<(), String>),
     /// The answer to [`Action::Order`] from the node with this name. The error is its cause; `None` for no answer.
     Ordered(String, Result<(), Option<String>>),
-    /// A sealed order from `node-agent expel` of version 7fafa6c. [`Action::Obey`] answers it.
+    /// A sealed order from `node-agent expel` of version 7fafa6c. [`Action::AnswerOrder`] answers it.
     Order(Ticket, Vec<u8>),
-    /// The identities that the older node with this name refuses.
+    /// The list of expelled identities of the legacy node with this name.
     Listed(String, Expelled),
 }
 
@@ -54,23 +54,23 @@ pub enum Action {
     Send(Ticket, SocketAddr, Vec<u8>),
     /// Answer a direct request. An empty response reveals nothing.
     Respond(Ticket, Vec<u8>),
-    /// Look up a target to join. The answer is [`Event::Resolved`], if there are addresses.
+    /// Resolve a seed. The answer is [`Event::Resolved`], if it has addresses.
     Resolve(String),
     /// Answer a command.
     Reply(Ticket, Box<Reply>),
     /// Change the keyring of this node's gossip. The answer is [`Event::KeySet`].
     SetKey(KeyUse, Secret),
-    /// Have every member of gossip take this step. The key travels under the key in use. The answer is
+    /// Perform this step on every member of gossip. The key is sent encrypted with the primary key. The answer is
     /// [`Event::Broadcast`].
     Broadcast(KeyStep, Secret),
-    /// Send a sealed order through gossip to the older node with this name. The answer is [`Event::Ordered`].
+    /// Send a sealed order through gossip to the legacy node with this name. The answer is [`Event::Ordered`].
     Order(String, Vec<u8>),
     /// Answer an order. With `Ok`, first take the step in this node's gossip, if there is one. `Err` has the reason for
     /// a refusal.
-    Obey(Ticket, Result<Option<(OrderStep, Secret)>, String>),
+    AnswerOrder(Ticket, Result<Option<(OrderStep, Secret)>, String>),
     /// Have gossip join this address, which has the same key now.
     Join(SocketAddr),
-    /// Have gossip forget the failed member with this name.
+    /// Prune the failed member with this name from gossip.
     Forget(String),
 }
 
@@ -83,7 +83,7 @@ pub enum NoResponse {
     NoAgent,
 }
 
-/// What this node's gossip is to do with a key.
+/// A change of the local gossip keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUse {
     /// Decrypt with it, without saving or listing it.
@@ -106,7 +106,7 @@ pub enum KeySet {
 }
 
 impl KeyUse {
-    /// The word for it in gossip's request `own-key`.
+    /// The value of `Step` in gossip's request `own-key`.
     pub const fn word(self) -> &'static str {
         match self {
             KeyUse::Hear => "hear",

@@ -1,8 +1,7 @@
-//! The exchange of statements between two nodes. This is the only code in which a key is handed out, and only a member
-//! gets it.
+//! The exchange of statements between two nodes. The target key travels in a report, which only a member gets.
 //!
-//! A request lists the statements that its sender has, and the response carries the missing ones. If the response shows
-//! that the other node lacks some, a second request carries those.
+//! A request lists the digests of its sender's statements, and the response carries the statements that the sender
+//! lacks. If the responder lacks some too, a second request carries those.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,16 +21,16 @@ use mesh::WgKey;
 const MAX_PROBED_ADDRESSES: usize = 4;
 
 impl Membership {
-    /// Sends a request. `theirs`: the statements that the receiver has just said that it has.
+    /// Sends a request. For a second request, `theirs` has the digests from the receiver's response.
     pub(super) fn request(&mut self, to: WgKey, address: SocketAddr, theirs: Option<&BTreeSet<Digest>>) {
         let nonce = Bytes(*self.generator.draw());
         let is_member = self.ledger.member_with(to).is_some();
         let mut statements = match theirs {
             Some(theirs) => self.missing(theirs),
-            None => self.notice(to, &[]),
+            None => self.exclusion_proof(to, &[]),
         };
         statements.extend(self.own_join());
-        let have = if is_member { self.ledger.counted().clone() } else { BTreeSet::new() };
+        let have = if is_member { self.ledger.valid().clone() } else { BTreeSet::new() };
         let message = Message { nonce, have, statements, report: self.report_for(to) };
         if let Some(bytes) = message.seal(REQUEST, &self.identity, to, &self.generator.draw()) {
             let ticket = self.contacts.begin(Request::Exchange { to, address, nonce, follow_up: theirs.is_some() });
@@ -48,12 +47,12 @@ impl Membership {
         }
         let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
         let Message { nonce, have: theirs, statements, report } = request;
-        let joins = self.take(from, statements, report);
+        let joins = self.merge_message(from, statements, report);
         let response = if self.ledger.member_with(from).is_some() {
-            let (have, statements) = (self.ledger.counted().clone(), self.missing(&theirs));
+            let (have, statements) = (self.ledger.valid().clone(), self.missing(&theirs));
             Message { nonce, have, statements, report: self.report_for(from) }
         } else {
-            Message { nonce, have: BTreeSet::new(), statements: self.notice(from, &joins), report: None }
+            Message { nonce, have: BTreeSet::new(), statements: self.exclusion_proof(from, &joins), report: None }
         };
         response.seal(RESPONSE, &self.identity, from, &self.generator.draw())
     }
@@ -81,8 +80,8 @@ impl Membership {
             Some(Request::Probe { target, address, probe }) => {
                 let answerer = response.ok().and_then(|bytes| probe.answerer(&bytes));
                 if let Some(wireguard) = answerer.filter(|_| probe.key == *self.primary().id()) {
-                    // Any former holder of the key can answer a probe. So only a node that is alone takes the answer as
-                    // a sign that its key is superseded; other nodes wait for signed statements.
+                    // Any former holder of the key can answer a probe. So only a node that is alone concludes that its
+                    // key is superseded; other nodes wait for signed statements.
                     if self.is_alone() {
                         self.contacts.superseded = Some((target, self.now.boot_ms));
                     }
@@ -100,9 +99,9 @@ impl Membership {
         let Message { have: theirs, statements, report, .. } = response;
         let same_key = report.as_ref().is_some_and(|report| report.uses == *self.primary().id());
         self.contacts.synced |= report.is_some();
-        self.take(from, statements, report);
+        self.merge_message(from, statements, report);
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
-        let sent_all = follow_up || member.is_none() || self.ledger.counted().is_subset(&theirs);
+        let sent_all = follow_up || member.is_none() || self.ledger.valid().is_subset(&theirs);
         if let Some(contact) = self.contacts.peers.get_mut(&from) {
             contact.outcome = sent_all.then_some(Ok(()));
         }
@@ -115,15 +114,15 @@ impl Membership {
         }
         // Gossip messages between the two nodes were dropped while their keys differed. A join resynchronizes them at
         // once.
-        let shown = self.by_node().get(&node).is_some_and(|shown| shown.is_alive() && shown.uses(self.primary()));
-        if same_key && !shown && self.is_member() {
+        let listed = self.by_node().get(&node).is_some_and(|listed| listed.is_alive() && listed.uses(self.primary()));
+        if same_key && !listed && self.is_member() {
             self.actions.push_back(Action::Join(self.contacts.route(from, address)));
         }
     }
 
     /// Merges the statements and the report from the peer with the WireGuard key `from`. Returns up to two of the
     /// peer's own `Join` statements, unverified.
-    fn take(&mut self, from: WgKey, statements: Vec<Statement>, mut report: Option<Report>) -> Vec<Statement> {
+    fn merge_message(&mut self, from: WgKey, statements: Vec<Statement>, mut report: Option<Report>) -> Vec<Statement> {
         let is_own_join = |one: &&Statement| matches!(&one.body, Body::Join(join) if join.wireguard == from);
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
         let keys = self.own_keys();
@@ -131,7 +130,7 @@ impl Membership {
         let refused = self.merge(statements, Some(&anchors));
         self.follow_target();
         if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
-            self.take_guests(from, report.guests.take());
+            self.merge_guest_report(from, report.guests.take());
         }
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
@@ -163,16 +162,15 @@ impl Membership {
         joins
     }
 
-    /// Returns a `Dispute` if the peer's rejected `Barrier` (a statement that restricts membership) and a valid local
-    /// one each exclude a signer of the other.
+    /// Returns a `Dispute` if the peer's rejected barrier and a valid local one each exclude a signer of the other.
     fn dispute(&self, theirs: &Barrier, peer: &str, member: bool) -> Option<Dispute> {
         // Omitting a signer counts as excluding it only if the peer is a member, since an expelled node can omit any
         // identity. Otherwise each barrier must explicitly expel a signer of the other.
-        let shuts_out = |one: &Barrier, other: &Barrier| {
+        let excludes = |one: &Barrier, other: &Barrier| {
             let mut signers = other.authorities().chain(other.upholds.iter().map(|(node, _)| node));
             signers.any(|node| one.expels(node) || member && one.omits(node))
         };
-        let (_, ours) = self.ledger.barriers().find(|(_, ours)| shuts_out(ours, theirs) && shuts_out(theirs, ours))?;
+        let (_, ours) = self.ledger.barriers().find(|(_, ours)| excludes(ours, theirs) && excludes(theirs, ours))?;
         let [ours, theirs] = [ours, theirs].map(|one| self.name_of(one.orderer.as_ref().unwrap_or(&one.author)));
         Some(Dispute { ours, theirs, peer: peer.to_owned(), member })
     }
@@ -181,7 +179,7 @@ impl Membership {
     fn report_for(&self, to: WgKey) -> Option<Report> {
         self.ledger.member_with(to).filter(|_| self.is_member())?;
         Some(Report {
-            address: self.sightings.get(&self.name).map(|own| own.address),
+            address: self.observed.get(&self.name).map(|own| own.address),
             target: self.target_key().cloned(),
             uses: self.primary().id().clone(),
             direct: self.direct,
@@ -196,9 +194,9 @@ impl Membership {
         self.ledger.statements().filter(|(digest, _)| !theirs.contains(digest)).map(|(_, one)| one.clone()).collect()
     }
 
-    /// The statements that prove to the peer `to` that it is excluded from the cluster. Empty for a member, and unless
-    /// the ledger or one of `joins` shows that the peer once held a cluster key.
-    fn notice(&self, to: WgKey, joins: &[Statement]) -> Vec<Statement> {
+    /// The statements that prove to the peer `to` that it is excluded. Empty for a member, and unless the ledger or one
+    /// of `joins` proves that the peer once held a cluster key.
+    fn exclusion_proof(&self, to: WgKey, joins: &[Statement]) -> Vec<Statement> {
         if self.ledger.member_with(to).is_some() {
             return Vec::new();
         }
@@ -208,15 +206,15 @@ impl Membership {
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
         });
         let mut joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
-        let barrier = joins.find_map(|join| self.ledger.shutting_out(&join.node, &join.key));
+        let barrier = joins.find_map(|join| self.ledger.excluding(&join.node, &join.key));
         barrier.map(|barrier| self.ledger.proof(barrier)).unwrap_or_default()
     }
 
     /// This node's `Join` statement, even if a barrier has invalidated it.
     fn own_join(&self) -> Option<Statement> {
         let mut all = self.ledger.entries().map(|(_, entry)| &entry.statement);
-        let void = || all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id()));
-        self.ledger.statement_of(self.own_id()).or_else(void).cloned()
+        let invalid = || all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id()));
+        self.ledger.statement_of(self.own_id()).or_else(invalid).cloned()
     }
 
     /// Asks the node at `target` whether this node's key is an earlier one of its cluster.

@@ -1,5 +1,5 @@
-//! The statements that a node has accepted, and what follows from them: the members, the expelled identities and the
-//! key to use.
+//! The statements that a node has accepted, and the state derived from them: the members, the expelled identities and
+//! the target key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +25,17 @@ pub struct Entry {
     pub accepted_ms: u64,
 }
 
-/// The statements of one node. A statement is added only if it is valid ("counts") at that moment. It stays stored if a
-/// later one voids it.
+/// The statements of one node. A statement is added only if it is valid at that moment. It stays stored if a later one
+/// invalidates it.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     entries: BTreeMap<Digest, Entry>,
     bytes: usize,
-    counted: BTreeSet<Digest>,
-    /// The latest join that counts of each identity.
+    valid: BTreeSet<Digest>,
+    /// The latest valid join of each identity.
     joined: BTreeMap<NodeId, Digest>,
     expelled: Expelled,
-    /// The ids of all expelled identities. `expelled` has a limit.
+    /// The ids of all expelled identities. Unlike `expelled`, this set has no size limit.
     refused: BTreeSet<NodeId>,
     basis: Option<Digest>,
     target: Option<Digest>,
@@ -44,11 +44,11 @@ pub struct Ledger {
 /// The result of [`Ledger::merge`].
 #[derive(Debug, Default)]
 pub struct Merged {
-    /// The barriers and keys that count now, and did not before.
+    /// The barriers and key statements that have become valid.
     pub new: Vec<Digest>,
-    /// The barriers that counted before, and do not now.
-    pub voided: Vec<Digest>,
-    /// The barriers that were offered, and do not count.
+    /// The barriers that have become invalid.
+    pub invalidated: Vec<Digest>,
+    /// The offered barriers that are invalid.
     pub refused: Vec<Barrier>,
     /// Whether a statement was added.
     pub changed: bool,
@@ -66,8 +66,8 @@ impl Ledger {
         ledger
     }
 
-    /// Adds those `offered` statements that count. The caller has checked their signatures. `anchors` is `None` for the
-    /// statements of this node.
+    /// Adds the valid statements among `offered`. The caller has verified their signatures. `anchors` is `None` for
+    /// statements that this node has signed.
     pub fn merge(&mut self, offered: Vec<Statement>, anchors: Option<&Anchors>, now_ms: u64) -> Merged {
         let mut offered: BTreeMap<Digest, Statement> =
             offered.into_iter().map(|one| (one.body.digest(), one)).collect();
@@ -79,14 +79,14 @@ impl Ledger {
                 })
                 .collect();
         offered.retain(|digest, _| !self.entries.contains_key(digest));
-        let (before, mut changed) = (self.counted.clone(), false);
+        let (before, mut changed) = (self.valid.clone(), false);
         let mut anchors = anchors.cloned();
-        // A new barrier may void one that was in force, and so let further statements in.
+        // A new barrier may invalidate one that was in force, and so make further statements valid.
         while !offered.is_empty() {
             anchors.iter_mut().for_each(|anchors| anchors.keys.extend(self.lineage().cloned()));
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
-            let admitted = verdict::supported(&bodies, &self.counted, anchors.as_ref());
+            let admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
             let admitted: Vec<(Digest, Statement)> =
                 offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
             if !self.insert(admitted, now_ms) {
@@ -96,9 +96,13 @@ impl Ledger {
         }
         let is_join = |digest: &&Digest| matches!(self.body(digest), Some(Body::Join(_)));
         Merged {
-            new: self.counted.difference(&before).filter(|digest| !is_join(digest)).copied().collect(),
-            voided: before.difference(&self.counted).filter(|digest| self.barrier(digest).is_some()).copied().collect(),
-            refused: barriers.into_iter().filter(|(digest, _)| !self.counts(digest)).map(|(_, one)| one).collect(),
+            new: self.valid.difference(&before).filter(|digest| !is_join(digest)).copied().collect(),
+            invalidated: before
+                .difference(&self.valid)
+                .filter(|digest| self.barrier(digest).is_some())
+                .copied()
+                .collect(),
+            refused: barriers.into_iter().filter(|(digest, _)| !self.is_valid(digest)).map(|(_, one)| one).collect(),
             changed,
         }
     }
@@ -106,9 +110,9 @@ impl Ledger {
     /// Adds the statements that fit, and returns whether there were any.
     fn insert(&mut self, statements: Vec<(Digest, Statement)>, accepted_ms: u64) -> bool {
         if self.bytes > MAX_ROUTINE_BYTES {
-            // Void statements are dropped only when space is short: an expelled node can have made any number of them.
-            let void = self.entries.extract_if(.., |digest, _| !self.counted.contains(digest));
-            self.bytes -= void.map(|(_, entry)| entry.statement.size()).sum::<usize>();
+            // Invalid statements are dropped when space is short: an expelled node can have signed any number.
+            let invalid = self.entries.extract_if(.., |digest, _| !self.valid.contains(digest));
+            self.bytes -= invalid.map(|(_, entry)| entry.statement.size()).sum::<usize>();
         }
         let before = self.entries.len();
         for (digest, statement) in statements {
@@ -127,7 +131,7 @@ impl Ledger {
     }
 
     fn evaluate(&mut self) {
-        self.counted = verdict::counted(&self.bodies());
+        self.valid = verdict::valid(&self.bodies());
         let mut joins: Vec<(u64, Digest, NodeId)> = Vec::new();
         for (digest, statement) in self.statements() {
             if let Body::Join(join) = &statement.body {
@@ -143,8 +147,8 @@ impl Ledger {
         for one in expulsions {
             self.expelled.add(one);
         }
-        let closing: Vec<Digest> = self.closing().map(|(digest, _)| digest).collect();
-        self.basis = (!closing.is_empty()).then(|| Digest::of(closing.iter().map(|digest| &digest.0[..])));
+        let rekeying: Vec<Digest> = self.rekeying().map(|(digest, _)| digest).collect();
+        self.basis = (!rekeying.is_empty()).then(|| Digest::of(rekeying.iter().map(|digest| &digest.0[..])));
         let basis = self.basis();
         let current = self.new_keys().filter(|(_, new)| new.basis == basis);
         self.target = current.max_by_key(|(digest, new)| (new.number, &new.key, *digest)).map(|(digest, _)| digest);
@@ -158,17 +162,17 @@ impl Ledger {
         self.entries.get(digest).map(|entry| &entry.statement.body)
     }
 
-    /// All entries, void ones included.
+    /// All entries, invalid ones included.
     pub fn entries(&self) -> impl Iterator<Item = (&Digest, &Entry)> {
         self.entries.iter()
     }
 
-    /// The entry with this digest, even if it is void.
+    /// The entry with this digest, even if it is invalid.
     pub fn entry(&self, digest: &Digest) -> Option<&Entry> {
         self.entries.get(digest)
     }
 
-    /// The barrier with this digest, even if it is void.
+    /// The barrier with this digest, even if it is invalid.
     pub fn barrier(&self, digest: &Digest) -> Option<&Barrier> {
         if let Some(Body::Barrier(barrier)) = self.body(digest) { Some(barrier) } else { None }
     }
@@ -178,54 +182,54 @@ impl Ledger {
         self.bytes
     }
 
-    /// Whether the statement is stored, and counts.
-    pub fn counts(&self, digest: &Digest) -> bool {
-        self.counted.contains(digest)
+    /// Whether the statement is stored and valid.
+    pub fn is_valid(&self, digest: &Digest) -> bool {
+        self.valid.contains(digest)
     }
 
-    /// The digests of the statements that count.
-    pub fn counted(&self) -> &BTreeSet<Digest> {
-        &self.counted
+    /// The digests of the valid statements.
+    pub fn valid(&self) -> &BTreeSet<Digest> {
+        &self.valid
     }
 
-    /// The statements that count.
+    /// The valid statements.
     pub fn statements(&self) -> impl Iterator<Item = (Digest, &Statement)> {
-        self.counted.iter().filter_map(|digest| Some((*digest, &self.entries.get(digest)?.statement)))
+        self.valid.iter().filter_map(|digest| Some((*digest, &self.entries.get(digest)?.statement)))
     }
 
-    /// The joins that count.
+    /// The valid joins.
     pub fn joins(&self) -> impl Iterator<Item = &Join> {
         self.statements().filter_map(|(_, one)| if let Body::Join(join) = &one.body { Some(join) } else { None })
     }
 
-    /// The barriers that count.
+    /// The valid barriers.
     pub fn barriers(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
-        self.counted.iter().filter_map(|digest| Some((*digest, self.barrier(digest)?)))
+        self.valid.iter().filter_map(|digest| Some((*digest, self.barrier(digest)?)))
     }
 
-    /// The barriers that count and close the cluster.
-    pub fn closing(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
-        self.barriers().filter(|(_, barrier)| barrier.closes())
+    /// The valid barriers that require a new key.
+    pub fn rekeying(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
+        self.barriers().filter(|(_, barrier)| barrier.rekeys())
     }
 
     fn new_keys(&self) -> impl Iterator<Item = (Digest, &NewKey)> {
         self.statements().filter_map(|(at, one)| if let Body::Key(new) = &one.body { Some((at, new)) } else { None })
     }
 
-    /// The digest of all barriers that close the cluster.
+    /// The digest of all valid rekeying barriers.
     pub fn basis(&self) -> Digest {
         self.basis.unwrap_or_else(|| Digest::of([]))
     }
 
-    /// Whether any barrier closes the cluster. Until then no key is superseded.
-    pub fn is_closed(&self) -> bool {
+    /// Whether there is a valid rekeying barrier. Without one, no key is superseded.
+    pub fn is_rekeyed(&self) -> bool {
         self.basis.is_some()
     }
 
-    /// The closing barriers that no other one comes after.
+    /// The rekeying barriers that have no successor.
     pub fn latest(&self) -> BTreeSet<Digest> {
-        let earlier: BTreeSet<&Digest> = self.closing().flat_map(|(_, barrier)| &barrier.after).collect();
-        self.closing().map(|(digest, _)| digest).filter(|digest| !earlier.contains(digest)).collect()
+        let earlier: BTreeSet<&Digest> = self.rekeying().flat_map(|(_, barrier)| &barrier.after).collect();
+        self.rekeying().map(|(digest, _)| digest).filter(|digest| !earlier.contains(digest)).collect()
     }
 
     /// The number for the next key.
@@ -233,13 +237,13 @@ impl Ledger {
         self.new_keys().map(|(_, new)| new.number.saturating_add(1)).max().unwrap_or(1)
     }
 
-    /// The key that the cluster is to use; `None` if none was chosen with the knowledge of all barriers.
+    /// The statement of the target key; `None` if no key was chosen with knowledge of all rekeying barriers.
     pub fn target(&self) -> Option<(Digest, &NewKey)> {
         let digest = self.target?;
         if let Some(Body::Key(new)) = self.body(&digest) { Some((digest, new)) } else { None }
     }
 
-    /// The keys that any statement names, even a void one.
+    /// The keys that any statement names, even an invalid one.
     pub fn keys(&self) -> BTreeSet<&KeyId> {
         let keys = self.entries.values().flat_map(|entry| match &entry.statement.body {
             Body::Join(Join { key, .. }) | Body::Key(NewKey { key, .. }) => vec![key],
@@ -248,7 +252,7 @@ impl Ledger {
         keys.collect()
     }
 
-    /// The keys that the statements which count tie to this cluster.
+    /// The keys that valid statements bind to this cluster.
     fn lineage(&self) -> impl Iterator<Item = &KeyId> {
         let keys = self.statements().flat_map(|(_, one)| match &one.body {
             Body::Join(join) => [Some(&join.key), None],
@@ -258,7 +262,7 @@ impl Ledger {
         keys.flatten()
     }
 
-    /// The key with which this ledger begins; `None` until there is a barrier or a new key.
+    /// The first key of the cluster; `None` until there is a barrier or a key statement.
     pub fn origin(&self) -> Option<&KeyId> {
         let origins = self.statements().filter_map(|(digest, one)| match &one.body {
             Body::Barrier(Barrier { origin, .. }) | Body::Key(NewKey { origin, .. }) => {
@@ -269,40 +273,40 @@ impl Ledger {
         origins.min().map(|(_, origin)| origin)
     }
 
-    /// The closing barriers that `key` was not chosen after.
+    /// The rekeying barriers that supersede `key`: those that it was not chosen after.
     pub fn superseding(&self, key: &KeyId) -> Vec<&Barrier> {
-        if !self.is_closed() {
+        if !self.is_rekeyed() {
             return Vec::new();
         }
         let before =
             verdict::known_to(&self.bodies(), self.new_keys().map(|(_, new)| new).filter(|new| new.key == *key));
-        self.closing().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
+        self.rekeying().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
     }
 
-    /// Whether `key` was chosen in the history that counts here, and was superseded since. A key of the other side of a
-    /// dispute was chosen after a barrier that does not count here.
+    /// Whether `key` is a superseded key of this node's own history. That excludes a key of the other side of a
+    /// dispute, which was chosen after a barrier that is invalid here.
     pub fn has_retired(&self, key: &KeyId) -> bool {
-        let is_ours = self.new_keys().any(|(_, new)| new.key == *key && new.after.is_subset(&self.counted));
+        let is_ours = self.new_keys().any(|(_, new)| new.key == *key && new.after.is_subset(&self.valid));
         (is_ours || self.origin() == Some(key)) && !self.superseding(key).is_empty()
     }
 
-    /// The names of the expelled nodes that may know `key`: it is older than their expulsion, or they have shown it.
+    /// The names of the expelled nodes that may know `key`: it predates their expulsion, or they have joined with it.
     pub fn exposed_to(&self, key: &KeyId) -> BTreeSet<&str> {
         let later = self.superseding(key).into_iter().filter_map(Barrier::expelled_name).map(String::as_str);
         later.chain(self.leaks(key).map(|join| join.name.as_str())).collect()
     }
 
-    /// The joins by which expelled identities have shown `key`.
+    /// The joins which prove that an expelled identity holds `key`.
     pub fn leaks(&self, key: &KeyId) -> impl Iterator<Item = &Join> {
         self.joins().filter(move |join| join.key == *key && self.refused.contains(&join.node))
     }
 
-    /// The expelled identities, the first one first.
+    /// The expelled identities, in the order of their expulsion.
     pub fn expelled(&self) -> &Expelled {
         &self.expelled
     }
 
-    /// Whether a barrier that counts expels this identity.
+    /// Whether a valid barrier expels this identity.
     pub fn is_expelled(&self, node: &NodeId) -> bool {
         self.refused.contains(node)
     }
@@ -312,7 +316,7 @@ impl Ledger {
         if let Some(Body::Join(join)) = self.body(self.joined.get(node)?) { Some(join) } else { None }
     }
 
-    /// The statement with that join.
+    /// The statement of the latest join of an identity.
     pub fn statement_of(&self, node: &NodeId) -> Option<&Statement> {
         self.entries.get(self.joined.get(node)?).map(|entry| &entry.statement)
     }
@@ -332,27 +336,28 @@ impl Ledger {
         self.identities().filter(|join| !self.refused.contains(&join.node))
     }
 
-    /// The member that has this WireGuard key. An expelled node has its secret key, so a member that shares the key of
-    /// one is not trusted with it.
+    /// The member that has this WireGuard key; `None` if an expelled node has the same key, since that node could
+    /// impersonate the member.
     pub fn member_with(&self, wireguard: WgKey) -> Option<&Join> {
         let refused = self.expelled.iter().any(|one| one.key == wireguard);
         self.members().find(|join| join.wireguard == wireguard).filter(|_| !refused)
     }
 
-    /// The identities whose joins are all void: a barrier has closed the cluster without them.
-    pub fn left_out(&self) -> impl Iterator<Item = &Join> {
+    /// The joins of the identities that have no valid one, because a barrier omits them.
+    pub fn omitted(&self) -> impl Iterator<Item = &Join> {
         self.entries.values().filter_map(|entry| match &entry.statement.body {
             Body::Join(join) if !self.joined.contains_key(&join.node) => Some(join),
             Body::Join(_) | Body::Barrier(_) | Body::Key(_) => None,
         })
     }
 
-    /// The barrier that shuts out `node`, which holds `key`: one that expels it, or else the first that omits it.
-    pub fn shutting_out(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
+    /// The barrier that excludes `node`, which holds `key`: the first that expels it, or else the first that omits it.
+    pub fn excluding(&self, node: &NodeId, key: &KeyId) -> Option<&Barrier> {
         let expelling = self.barriers().map(|(_, barrier)| barrier).filter(|barrier| barrier.expels(node));
         let omitting = || self.superseding(key).into_iter().filter(|barrier| barrier.omits(node));
         let first_omitting = || {
-            // The statement of the key may be void. Its holder is then not convinced by a barrier from before it.
+            // The statement of `key` may be invalid here, but valid for `node`. There, a barrier that precedes the key
+            // does not exclude `node`, so any other barrier is preferred.
             let bodies = self.bodies();
             let named = bodies.values().filter_map(|body| if let Body::Key(new) = body { Some(new) } else { None });
             let before = verdict::known_to(&bodies, named.filter(|new| new.key == *key));
@@ -362,8 +367,8 @@ impl Ledger {
         expelling.min_by_key(|barrier| barrier.at_ms).or_else(first_omitting)
     }
 
-    /// `barrier` and the statements that it rests on. They prove to a node that it is out, and tell it nothing about
-    /// what has happened since.
+    /// `barrier` and the statements that its validity depends on. They prove to a node that it is excluded, and reveal
+    /// no later change.
     pub fn proof(&self, barrier: &Barrier) -> Vec<Statement> {
         let before = verdict::history(&self.bodies(), &barrier.after);
         let earlier = before.iter().filter_map(|digest| self.barrier(digest));

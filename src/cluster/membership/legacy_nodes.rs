@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use log::Level;
 
 use super::event::KeyUse;
-use super::order::{Order, OrderStep};
+use super::legacy_order::{Order, OrderStep};
+use super::observation::Observation;
 use super::secret::{KeyId, Secret};
-use super::sighting::Sighting;
 use super::statement::{Reason, is_name};
 use super::status::Wait;
 use super::{Action, Membership, RETRY_MS};
@@ -32,9 +32,9 @@ pub(super) struct LegacyState {
     /// The file `expelled` as it was last read, and what was last asked to be written there.
     pub file: Option<Expelled>,
     pub written: Option<Expelled>,
-    /// The expulsions by older nodes that no statement has yet.
+    /// The expulsions by legacy nodes that are in no statement yet.
     pub imports: Vec<Import>,
-    /// The key that an older node has ordered, and that node.
+    /// The key that a legacy node has ordered this node to use, and that legacy node.
     pub ordered: Option<(KeyId, NodeId)>,
     /// The broadcast in flight, and its key.
     broadcasting: Option<(KeyStep, KeyId)>,
@@ -47,10 +47,10 @@ pub(super) struct LegacyState {
     /// The orders for the target, by the name of their receiver.
     orders: BTreeMap<String, Delivery>,
     /// When the first node was ordered to drop the old key.
-    cut_ms: Option<u64>,
+    cutover_ms: Option<u64>,
 }
 
-/// An expulsion by an older node.
+/// An expulsion by a legacy node.
 #[derive(Debug)]
 pub(super) struct Import {
     pub expulsion: Expulsion,
@@ -72,24 +72,24 @@ struct Delivery {
 impl LegacyState {
     /// Resets the progress after the target key has changed.
     pub fn restart(&mut self) {
-        (self.broadcast, self.failure, self.retry_ms, self.cut_ms) = (None, None, 0, None);
+        (self.broadcast, self.failure, self.retry_ms, self.cutover_ms) = (None, None, 0, None);
         self.orders.retain(|_, delivery| delivery.sending.is_some());
         self.orders.values_mut().for_each(|delivery| (delivery.done, delivery.failure) = (None, None));
     }
 }
 
 impl Membership {
-    /// The living members that cannot switch to `key` by themselves, this node included.
-    fn lagging(&self, key: &Secret) -> Vec<(&String, &Sighting)> {
-        let is_direct = |node: &NodeId, sighting: &Sighting| {
-            // An expelled node can remove the tag from what gossip shows. A report is authentic.
+    /// The live legacy members that have not switched to `key`, this node included.
+    fn lagging(&self, key: &Secret) -> Vec<(&String, &Observation)> {
+        let is_direct = |node: &NodeId, seen: &Observation| {
+            // An expelled node can remove the tag in gossip, so the authenticated report takes precedence.
             let contact = self.ledger.join_of(node).and_then(|join| self.contacts.peers.get(&join.wireguard));
-            contact.and_then(|contact| contact.report.as_ref()).map_or(sighting.direct, |report| report.direct)
+            contact.and_then(|contact| contact.report.as_ref()).map_or(seen.direct, |report| report.direct)
         };
-        let others = self.living().filter(|(_, node, sighting)| !is_direct(node, sighting));
-        let own = self.sightings.get_key_value(&self.name).filter(|_| !self.direct);
-        let all = others.map(|(name, _, sighting)| (name, sighting)).chain(own);
-        all.filter(|(_, sighting)| sighting.keys != [key.fingerprint()]).collect()
+        let others = self.live_peers().filter(|(_, node, seen)| !is_direct(node, seen));
+        let own = self.observed.get_key_value(&self.name).filter(|_| !self.direct);
+        let all = others.map(|(name, _, seen)| (name, seen)).chain(own);
+        all.filter(|(_, seen)| seen.keys != [key.fingerprint()]).collect()
     }
 
     /// The members of gossip without a record that the owner has named for the present rotation.
@@ -97,18 +97,18 @@ impl Membership {
         let reasons = self.ledger.superseding(self.stored.key.id()).into_iter().map(|barrier| &barrier.reason);
         let named = reasons
             .filter_map(|reason| if let Reason::Rotation { serf_agents } = reason { Some(serf_agents) } else { None });
-        named.flatten().filter(|name| self.sightings.get(*name).is_some_and(Sighting::is_alive)).collect()
+        named.flatten().filter(|name| self.observed.get(*name).is_some_and(Observation::is_alive)).collect()
     }
 
-    /// Whether this node keeps the old key for older nodes.
+    /// Whether this node keeps the old key for legacy nodes.
     pub(super) fn is_holding(&self) -> bool {
         let generated = self.ledger.target().is_some_and(|(_, new)| !new.adopted);
         let Some(key) = self.target_key().filter(|_| generated && !self.is_settled()) else { return false };
         !self.lagging(key).is_empty() || self.exposure().is_empty() && !self.serf_agents().is_empty()
     }
 
-    /// Takes the next step for the older nodes. Returns whether this node has to keep the old key for them.
-    pub(super) fn serve_older(&mut self, key: &Secret) -> bool {
+    /// Takes the next step for the legacy nodes. Returns whether this node has to keep the old key for them.
+    pub(super) fn serve_legacy(&mut self, key: &Secret) -> bool {
         if !self.is_holding() {
             return false;
         }
@@ -120,7 +120,7 @@ impl Membership {
             }
             return true;
         }
-        // An older node answers its last order under the new key.
+        // A legacy node encrypts the answer to its last order with the new key.
         if self.rollout.accepted.as_ref() != Some(key.id()) {
             self.set_key(KeyUse::Hear, key);
             return true;
@@ -128,23 +128,23 @@ impl Membership {
         !leads || self.order(key)
     }
 
-    /// The living members of gossip that would read a broadcast, and are not known to belong to the cluster.
+    /// The live members of gossip that could read a broadcast, and are not known to belong to the cluster.
     fn eavesdroppers(&self) -> Vec<String> {
         let named = self.serf_agents();
-        // A member that still uses a key which this node has dropped would forward the broadcast under that key.
-        let stale = self.living().filter(|(.., sighting)| !sighting.uses_any(self.ring())).map(|(name, ..)| name);
+        // A member whose primary key this node has dropped would rebroadcast the new key encrypted with that old one.
+        let stale = self.live_peers().filter(|(.., seen)| !seen.uses_any(self.ring())).map(|(name, ..)| name);
         self.strangers().filter(|name| !named.contains(name)).chain(stale).cloned().collect()
     }
 
-    /// Takes the next of Serf's steps, once the records of the older nodes show the one before.
+    /// Takes the next of Serf's steps, once the records of the legacy nodes confirm the previous one.
     fn broadcast(&mut self, key: &Secret) {
-        if self.older.broadcasting.is_some() || !self.reached(self.older.retry_ms) {
+        if self.legacy.broadcasting.is_some() || !self.reached(self.legacy.retry_ms) {
             return;
         }
         let lagging = self.lagging(key);
-        let all_hold = lagging.iter().all(|(_, sighting)| sighting.keys.contains(&key.fingerprint()));
-        let all_use = self.primary() == key && lagging.iter().all(|(_, sighting)| sighting.uses(key));
-        let next = match self.older.broadcast {
+        let all_hold = lagging.iter().all(|(_, seen)| seen.keys.contains(&key.fingerprint()));
+        let all_use = self.primary() == key && lagging.iter().all(|(_, seen)| seen.uses(key));
+        let next = match self.legacy.broadcast {
             None | Some(KeyStep::Install) if !self.eavesdroppers().is_empty() => None,
             None => Some((KeyStep::Install, key)),
             Some(KeyStep::Install) => all_hold.then_some((KeyStep::Use, key)),
@@ -152,16 +152,16 @@ impl Membership {
                 self.ring().iter().find(|old| all_use && *old != key).map(|old| (KeyStep::Remove, old))
             }
         };
-        let is_stuck = self.older.broadcast.is_some()
-            && !(all_hold && (all_use || self.older.broadcast == Some(KeyStep::Install)));
+        let is_stuck = self.legacy.broadcast.is_some()
+            && !(all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install)));
         match next.map(|(step, key)| (step, key.clone())) {
             Some((step, subject)) => {
-                self.older.broadcasting = Some((step, key.id().clone()));
+                self.legacy.broadcasting = Some((step, key.id().clone()));
                 self.actions.push_back(Action::Broadcast(step, subject));
             }
-            // A node that has missed a step never shows it. The steps do no harm when they are repeated.
-            None if is_stuck && self.reached(self.older.retry_ms + TAKEOVER_MS) => {
-                (self.older.broadcast, self.changed) = (None, true);
+            // A node that has missed a step never confirms it. The steps are idempotent, so they start again.
+            None if is_stuck && self.reached(self.legacy.retry_ms + TAKEOVER_MS) => {
+                (self.legacy.broadcast, self.changed) = (None, true);
             }
             None => {}
         }
@@ -169,11 +169,11 @@ impl Membership {
 
     /// Handles the result of a broadcast.
     pub(super) fn broadcast_ended(&mut self, result: Result<(), String>) {
-        let Some((step, key)) = self.older.broadcasting.take() else { return };
+        let Some((step, key)) = self.legacy.broadcasting.take() else { return };
         if self.target_key().is_some_and(|target| *target.id() == key) {
             let pause_ms = if result.is_ok() { 0 } else { RETRY_MS };
-            self.older.broadcast = if result.is_ok() { Some(step) } else { self.older.broadcast };
-            (self.older.failure, self.older.retry_ms) = (result.err(), self.now.boot_ms + pause_ms);
+            self.legacy.broadcast = if result.is_ok() { Some(step) } else { self.legacy.broadcast };
+            (self.legacy.failure, self.legacy.retry_ms) = (result.err(), self.now.boot_ms + pause_ms);
         }
     }
 
@@ -183,30 +183,29 @@ impl Membership {
     /// second it makes that its only key. It never gets the step `use`: with both keys in its keyring, the expelled
     /// node could make it list the new one.
     fn order(&mut self, key: &Secret) -> bool {
-        let wireguard = |sighting: &Sighting| Some(self.ledger.join_of(sighting.node.as_ref()?)?.wireguard);
-        let lagging =
-            self.lagging(key).into_iter().filter_map(|(name, sighting)| Some((name.clone(), wireguard(sighting)?)));
+        let wireguard = |seen: &Observation| Some(self.ledger.join_of(seen.node.as_ref()?)?.wireguard);
+        let lagging = self.lagging(key).into_iter().filter_map(|(name, seen)| Some((name.clone(), wireguard(seen)?)));
         let lagging: Vec<(String, WgKey)> = lagging.filter(|(_, to)| self.ledger.member_with(*to).is_some()).collect();
-        let done = |name: &String| self.older.orders.get(name).and_then(|delivery| delivery.done);
-        let all_accept = self.older.cut_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
+        let done = |name: &String| self.legacy.orders.get(name).and_then(|delivery| delivery.done);
+        let all_accept = self.legacy.cutover_ms.is_some() || lagging.iter().all(|(name, _)| done(name).is_some());
         let step = if all_accept { OrderStep::Alone } else { OrderStep::Hear };
         let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
         if all_accept {
-            let cut_ms = *self.older.cut_ms.get_or_insert(self.now.boot_ms);
-            if open.is_empty() || self.reached(cut_ms + STRAGGLER_MS) {
+            let cutover_ms = *self.legacy.cutover_ms.get_or_insert(self.now.boot_ms);
+            if open.is_empty() || self.reached(cutover_ms + STRAGGLER_MS) {
                 return false;
             }
         }
         let expelled = self.ledger.expelled().iter().last().cloned();
         let text = Order { step, key: Some(key.clone()), expelled }.text();
         for (name, to) in open {
-            let delivery = self.older.orders.entry(name.clone()).or_default();
+            let delivery = self.legacy.orders.entry(name.clone()).or_default();
             let (is_idle, retry_ms) = (delivery.sending.is_none(), delivery.retry_ms);
             if is_idle
                 && self.reached(retry_ms)
                 && let Some(sealed) = sealed::seal(&self.identity, to, &self.generator.draw(), text.as_bytes())
             {
-                self.older.orders.entry(name.clone()).or_default().sending = Some((step, key.id().clone()));
+                self.legacy.orders.entry(name.clone()).or_default().sending = Some((step, key.id().clone()));
                 self.actions.push_back(Action::Order(name, sealed));
             }
         }
@@ -216,7 +215,7 @@ impl Membership {
     /// Handles the answer to an order.
     pub(super) fn order_ended(&mut self, name: String, result: Result<(), Option<String>>) {
         let target = self.target_key().map(|key| key.id().clone());
-        let delivery = self.older.orders.entry(name).or_default();
+        let delivery = self.legacy.orders.entry(name).or_default();
         let Some((step, _)) = delivery.sending.take().filter(|(_, key)| Some(key) == target.as_ref()) else { return };
         match result {
             Ok(()) => (delivery.done, delivery.failure) = (Some(step), None),
@@ -225,12 +224,12 @@ impl Membership {
     }
 
     /// What this node waits for because of legacy nodes; `None` if they delay nothing.
-    pub(super) fn older_wait(&self) -> Option<Wait> {
+    pub(super) fn legacy_wait(&self) -> Option<Wait> {
         let key = self.target_key().filter(|_| self.is_holding())?;
         let nodes: Vec<String> = self.lagging(key).into_iter().map(|(name, _)| name.clone()).collect();
         if self.exposure().is_empty() {
             let strangers = self.eavesdroppers();
-            return Some(match &self.older.failure {
+            return Some(match &self.legacy.failure {
                 _ if !strangers.is_empty() && self.primary() != key => Wait::Strangers { nodes: strangers },
                 Some(cause) => Wait::Refusal { cause: cause.clone() },
                 None => {
@@ -241,14 +240,14 @@ impl Membership {
         if !self.direct {
             return Some(Wait::Upgrade { nodes: vec![self.name.clone()], cause: None });
         }
-        let failure = |name: &String| self.older.orders.get(name)?.failure.as_ref();
+        let failure = |name: &String| self.legacy.orders.get(name)?.failure.as_ref();
         let failed: Vec<String> = nodes.iter().filter(|name| failure(name).is_some()).cloned().collect();
         let cause = failed.iter().find_map(|name| failure(name)?.clone());
         Some(if failed.is_empty() { Wait::Older { nodes } } else { Wait::Upgrade { nodes: failed, cause } })
     }
 
-    /// Checks an order of an older node, and records its expulsion. Returns the step for this node's gossip.
-    pub(super) fn take_order(&mut self, bytes: &[u8]) -> Result<Option<(OrderStep, Secret)>, String> {
+    /// Validates an order of a legacy node, and records its expulsion. Returns the step for this node's gossip.
+    pub(super) fn handle_order(&mut self, bytes: &[u8]) -> Result<Option<(OrderStep, Secret)>, String> {
         let (from, text) = sealed::open(&self.identity, bytes).ok_or("it is not for this node, or was changed")?;
         let orderer = self.ledger.member_with(from).ok_or("it comes from no node of the cluster")?.node.clone();
         let Order { step, key, expelled } = Order::parse(&text).ok_or("it cannot be read")?;
@@ -257,26 +256,26 @@ impl Membership {
             return Err("another change of the key is under way, and ends by itself".to_owned());
         }
         if let Some(expulsion) = expelled.filter(|one| !self.ledger.is_expelled(&one.node_id)) {
-            self.older.imports.push(Import { expulsion, source: Some(orderer.clone()) });
-            self.state_imports();
+            self.legacy.imports.push(Import { expulsion, source: Some(orderer.clone()) });
+            self.sign_imports();
         }
         let Some(key) = key else { return Ok(None) };
         if !is_target {
-            self.rollout.companions.insert(key.id().clone());
-            (self.older.ordered, self.rollout.leak_ms) = (Some((key.id().clone(), orderer)), None);
+            self.rollout.gossiped_keys.insert(key.id().clone());
+            (self.legacy.ordered, self.rollout.leak_ms) = (Some((key.id().clone(), orderer)), None);
         }
         Ok(Some((step, key)))
     }
 
-    /// Imports the lines of the file `expelled` that this node has not written: an older version has.
+    /// Imports the lines that an older version has added to the file `expelled`.
     pub(super) fn read_expelled_file(&mut self, listed: Expelled) {
-        (self.older.file, self.older.written) = (Some(listed.clone()), None);
+        (self.legacy.file, self.legacy.written) = (Some(listed.clone()), None);
         self.queue_imports(listed, None);
     }
 
-    /// Imports the identities that the older member `name` refuses.
+    /// Imports the list of expelled identities of the legacy member `name`.
     pub(super) fn read_list(&mut self, name: &str, listed: Expelled) {
-        let source = self.living().find(|(other, ..)| *other == name).map(|(_, node, _)| node.clone());
+        let source = self.live_peers().find(|(other, ..)| *other == name).map(|(_, node, _)| node.clone());
         if source.is_some() {
             self.queue_imports(listed, source);
         }
@@ -284,9 +283,9 @@ impl Membership {
 
     pub(super) fn queue_imports(&mut self, listed: Expelled, source: Option<NodeId>) {
         for expulsion in listed.into_vec() {
-            let is_queued = self.older.imports.iter().any(|import| import.expulsion.node_id == expulsion.node_id);
-            if !is_queued && self.is_news(&expulsion, source.is_some()) {
-                self.older.imports.push(Import { expulsion, source: source.clone() });
+            let is_queued = self.legacy.imports.iter().any(|import| import.expulsion.node_id == expulsion.node_id);
+            if !is_queued && self.is_importable(&expulsion, source.is_some()) {
+                self.legacy.imports.push(Import { expulsion, source: source.clone() });
             }
         }
     }
@@ -294,41 +293,42 @@ impl Membership {
     /// Whether an entry in the list of a legacy node is valid and in no statement yet. A legacy node also accepts
     /// entries from an expelled node whose expulsion it has missed. `foreign`: the entry is not from this node's own
     /// file.
-    fn is_news(&self, line: &Expulsion, foreign: bool) -> bool {
+    fn is_importable(&self, line: &Expulsion, foreign: bool) -> bool {
         let mut barriers = self.ledger.entries().filter_map(|(digest, _)| self.ledger.barrier(digest));
-        let is_stated = barriers.any(|barrier| barrier.expels(&line.node_id));
+        let is_signed = barriers.any(|barrier| barrier.expels(&line.node_id));
         let author = self.ledger.expelled().iter().find(|one| one.name == line.by && one.at <= line.at);
-        // This node has accepted its own lines in their order. So a later line is by another node of that name.
-        let own = self.older.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
+        // This node accepted the lines of its own file in order. If an earlier line expels the author's name, this line
+        // is by a new node with that name.
+        let own = self.legacy.file.iter().flat_map(Expelled::iter).take_while(|one| one.node_id != line.node_id);
         let is_namesake = self.ledger.members().any(|join| join.name == line.by)
             || !foreign && own.into_iter().any(|one| one.name == line.by);
-        !is_stated && (author.is_none() || is_namesake) && is_name(&line.name) && is_name(&line.by)
+        !is_signed && (author.is_none() || is_namesake) && is_name(&line.name) && is_name(&line.by)
     }
 
-    /// Turns the imports into statements when their time has come, and keeps the file `expelled` up to date.
+    /// Signs the queued imports once they are due, and keeps the file `expelled` up to date.
     pub(super) fn import(&mut self) {
         let since_ms = self.connected_ms.unwrap_or(0);
-        if !self.older.imports.is_empty() && (self.contacts.synced || self.reached(since_ms + IMPORT_DELAY_MS)) {
-            self.state_imports();
+        if !self.legacy.imports.is_empty() && (self.contacts.synced || self.reached(since_ms + IMPORT_DELAY_MS)) {
+            self.sign_imports();
         }
-        let Some(file) = &self.older.file else { return };
+        let Some(file) = &self.legacy.file else { return };
         let expelled = self.expelled();
         if file.digest() != expelled.digest()
-            && self.older.written.as_ref() != Some(&expelled)
+            && self.legacy.written.as_ref() != Some(&expelled)
             && self.storage.failure.is_none()
         {
-            self.older.written = Some(expelled.clone());
+            self.legacy.written = Some(expelled.clone());
             self.actions.push_back(Action::StoreExpelled(expelled));
         }
     }
 
-    fn state_imports(&mut self) {
+    fn sign_imports(&mut self) {
         if !self.is_member() {
             return;
         }
         let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();
-        for Import { expulsion, source } in std::mem::take(&mut self.older.imports) {
-            if self.is_news(&expulsion, source.is_some()) {
+        for Import { expulsion, source } in std::mem::take(&mut self.legacy.imports) {
+            if self.is_importable(&expulsion, source.is_some()) {
                 by_source.entry(source).or_default().push(expulsion);
             } else if !self.ledger.is_expelled(&expulsion.node_id) {
                 let Expulsion { by, name, .. } = expulsion;
@@ -339,7 +339,7 @@ impl Membership {
             }
         }
         for (source, expels) in by_source {
-            self.state_barrier(Reason::Import, expels, source);
+            self.sign_barrier(Reason::Import, expels, source);
         }
     }
 }

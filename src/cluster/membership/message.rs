@@ -20,31 +20,31 @@ const PROBE_ANSWER: u8 = 4;
 
 const PROBE_LABEL: &[u8] = b"clusteros-init key probe 1";
 
-/// A request or a response. Only the identity that it is sealed for can read it, and learns who sealed it.
+/// A request or a response. It is encrypted for one identity, and authenticates its sender.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) struct Message {
-    /// A response repeats the nonce of its request, so a recorded one is of no use.
+    /// A response repeats the nonce of its request, which prevents replays.
     pub nonce: Bytes<32>,
-    /// The digests of the statements that count for the sender. Empty in a response to a stranger.
+    /// The digests of the sender's valid statements. Empty if the receiver is not a member.
     pub have: BTreeSet<Digest>,
     /// Statements that the receiver may lack.
     pub statements: Vec<Statement>,
-    /// Only for a member.
+    /// The sender's state; `None` unless both nodes are members.
     pub report: Option<Report>,
 }
 
-/// What a member tells another one about itself.
+/// The state of a member, as it reports it to another member.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Report {
     /// Its gossip address.
     pub address: Option<SocketAddr>,
-    /// The key that the cluster is to use, by its statements.
+    /// The target key of its ledger.
     pub target: Option<Secret>,
     /// The key that its gossip uses.
     pub uses: KeyId,
-    /// Whether it takes direct requests, and changes its key by itself.
+    /// Whether it accepts direct requests, and switches its key by itself.
     pub direct: bool,
-    /// Whether it keeps the old key for nodes of older versions.
+    /// Whether it keeps the old key for legacy nodes.
     pub holding: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,
@@ -55,7 +55,7 @@ pub(super) struct Report {
 impl Message {
     /// Encrypts the message as a [`REQUEST`] or a [`RESPONSE`]. `None` if `to` is a weak key.
     pub fn seal(&self, kind: u8, from: &Identity, to: WgKey, salt: &[u8; 32]) -> Option<Vec<u8>> {
-        // The kind is also inside the seal: otherwise a message could be passed off as one of the other kind.
+        // The kind is also authenticated, or a request could be replayed as a response.
         let mut text = Zeroizing::new(vec![kind]);
         serde_json::to_writer(&mut *text, self).ok()?;
         Some([vec![kind], sealed::seal(from, to, salt, &text)?].concat())
@@ -68,8 +68,8 @@ impl Message {
     }
 }
 
-/// Asks an unknown node whether its cluster has had a key. Only a node that knows the id of the key can answer, and
-/// only such a node learns which key is meant.
+/// Asks an unknown node whether a key is a former key of its cluster. Only a node that knows the id of the key can
+/// answer, or learn which key is meant.
 #[derive(Debug)]
 pub(super) struct Probe {
     pub key: KeyId,
@@ -92,7 +92,7 @@ impl Probe {
         probes.find(|probe| probe.proof(PROBE, &[]) == proof)
     }
 
-    /// The answer of the node with the key `wireguard`: its cluster has had the key, and has another one now.
+    /// The positive answer of the node with the WireGuard key `wireguard`: its cluster has replaced the key.
     pub fn answer(&self, wireguard: WgKey) -> Vec<u8> {
         [&[PROBE_ANSWER][..], &wireguard.0, &self.proof(PROBE_ANSWER, &wireguard.0)].concat()
     }

@@ -1,10 +1,34 @@
-//! Membership and the cluster's key as replicated state.
+//! Membership and the cluster key as replicated state.
 //!
-//! A command records a signed statement. Every node stores the statements (`ledger`), merges them on contact
-//! (`exchange`), decides which of them are valid (`verdict`), and brings its own gossip to the key that follows from
-//! them (`rollout`). No step depends on the node that took the command. `docs/reference/keys.md` has the rules.
+//! Each node keeps a ledger of signed statements, and two nodes merge their ledgers whenever they meet:
 //!
-//! The caller passes facts and events, then performs every action of [`Membership::next`], and calls that again at
+//! | statement | signed by | meaning |
+//! |---|---|---|
+//! | join | a key derived from a cluster key | this identity has proved possession of that cluster key |
+//! | barrier | a member | only the listed identities, less the expelled ones, and holders of a later key are members |
+//! | key | a member | this is the next key, chosen with knowledge of exactly these barriers |
+//!
+//! `expel` and `rotate` sign a barrier and a key. A node uses a key only if it was chosen after all barriers that are
+//! valid on that node. After concurrent commands there is no such key, so the first live member generates another. No
+//! step depends on the node that ran the command. A statement is stored before it is sent, and before gossip saves its
+//! key. It names its cluster's first key, and is invalid in any other cluster.
+//!
+//! The exchange is encrypted for the identities of the two nodes, and `gossipd` only relays it through its TCP port. So
+//! it works between nodes with different cluster keys. `docs/reference/keys.md` has the rules for users.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | valid | a statement that satisfies the rules in `verdict`; a barrier that arrives later can invalidate it |
+//! | rekeying barrier | a rotation or an expulsion, which requires a new key; an imported expulsion does not |
+//! | superseded | a key that was not chosen after every valid rekeying barrier |
+//! | excluded | an identity that a barrier expels, or that it omits and that has only a superseded key |
+//! | target key, settled key | the key that the ledger selects; the last target to which this node has fully switched |
+//! | uphold | to sign an invalidated expulsion again, as a witness that it predates its signer's exclusion |
+//! | dispute | two partitions have each excluded a signer of the other's barriers |
+//! | legacy node | one that exchanges no statements: version 4729dd7 or 7fafa6c, or with a `serf agent` |
+//!
+//! `ledger` stores the statements, `exchange` merges them, and `rollout` switches gossip to the target key. The caller
+//! passes facts and events, performs every action of [`Membership::next`], and calls that again at
 //! [`Membership::deadline`].
 
 mod authoring;
@@ -15,11 +39,11 @@ mod exchange;
 mod guests;
 mod ledger;
 mod legacy_nodes;
+mod legacy_order;
 mod message;
-mod order;
+mod observation;
 mod rollout;
 mod secret;
-mod sighting;
 mod statement;
 mod status;
 mod stored;
@@ -46,36 +70,36 @@ pub use guests::{
 };
 pub use ledger::Ledger;
 use legacy_nodes::LegacyState;
+pub use legacy_order::{Order, OrderStep};
 use mesh::keyring::Fingerprint;
 use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
-pub use order::{Order, OrderStep};
+use observation::Observation;
 use rollout::Rollout;
 use secret::Generator;
 pub use secret::{KeyId, Secret};
-use sighting::Sighting;
 pub use status::{Dispute, Standing, Status, Wait};
 pub use stored::{Configured, Stored};
 
-/// The gossip tag of a node that takes direct requests. A node without it is older, or runs a `serf agent`.
+/// The gossip tag of a node that accepts direct requests. A node without it is a legacy node.
 pub const TAG: &str = "m";
 
 /// Interval between attempts after a write or a request to gossip has failed.
 const RETRY_MS: u64 = 3_000;
 
-/// What a node starts from.
+/// The initial state of [`Membership`].
 #[derive(Debug)]
 pub struct Setup {
     /// Its identity.
     pub identity: Arc<Identity>,
     /// Its name in gossip.
     pub name: String,
-    /// The port of its gossip. It is tried on nodes whose own port is not known.
+    /// Its gossip port, which is also the default for nodes whose port is unknown.
     pub port: u16,
     /// Its stored state.
     pub stored: Stored,
     /// The keys in its configuration.
     pub configured: Vec<Fingerprint>,
-    /// Random bytes, from which new keys are made.
+    /// The seed of the generator of new keys.
     pub seed: Zeroizing<[u8; 32]>,
 }
 
@@ -91,20 +115,20 @@ pub struct Membership {
     stored: Stored,
     ledger: Ledger,
     storage: Storage,
-    /// The keys in gossip's file, the primary first.
+    /// The keys in gossip's keyring file, the primary first.
     saved_ring: Vec<Secret>,
-    /// Whether this node's gossip passes direct requests on.
+    /// Whether this node's gossip relays direct requests.
     direct: bool,
-    /// Since when gossip has shown its members without a break.
+    /// Since when gossip's RPC has been answering without interruption.
     connected_ms: Option<u64>,
     /// The members of gossip, by name.
-    sightings: BTreeMap<String, Sighting>,
-    /// The identities that have shown a superseded key, and are no members.
+    observed: BTreeMap<String, Observation>,
+    /// The identities that are excluded because they have only a superseded key.
     barred: BTreeMap<NodeId, WgKey>,
     contacts: Contacts,
     guests: Guests,
     rollout: Rollout,
-    older: LegacyState,
+    legacy: LegacyState,
     /// Whether anything has changed since the last pass over all tasks.
     changed: bool,
     /// When the next pass is due without a change.
@@ -140,12 +164,12 @@ impl Membership {
             storage: Storage { outdated, failure: None },
             direct: true,
             connected_ms: None,
-            sightings: BTreeMap::new(),
+            observed: BTreeMap::new(),
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
             guests: Guests::default(),
             rollout: Rollout::default(),
-            older: LegacyState::default(),
+            legacy: LegacyState::default(),
             changed: true,
             due_ms: None,
             actions: VecDeque::new(),
@@ -154,7 +178,7 @@ impl Membership {
         membership
     }
 
-    /// Records the keys in gossip's file.
+    /// Records the keys in gossip's keyring file.
     pub fn set_keyring(&mut self, now: Now, keyring: &Keyring) {
         self.now = now;
         if self.saved_ring.iter().map(Secret::fingerprint).ne(keyring.fingerprints()) && keyring.keys().next().is_some()
@@ -167,7 +191,7 @@ impl Membership {
     /// Records the identities in the file `expelled`.
     pub fn set_expelled_file(&mut self, now: Now, listed: Expelled) {
         self.now = now;
-        if self.older.file.as_ref() != Some(&listed) {
+        if self.legacy.file.as_ref() != Some(&listed) {
             self.read_expelled_file(listed);
             self.changed = true;
         }
@@ -179,7 +203,7 @@ impl Membership {
         match members {
             Some(members) => {
                 self.connected_ms.get_or_insert(now.boot_ms);
-                self.sight(members);
+                self.observe(members);
             }
             None => {
                 self.connected_ms = None;
@@ -188,7 +212,7 @@ impl Membership {
         }
     }
 
-    /// Records the addresses at which this node searches for others while it is alone.
+    /// Records the seeds, through which this node tries to join while it is alone.
     pub fn set_targets(&mut self, targets: &[String]) {
         targets.clone_into(&mut self.contacts.targets);
     }
@@ -205,7 +229,7 @@ impl Membership {
             Event::Response(ticket, response) => self.responded(ticket, response),
             Event::Resolved(target, addresses) => self.probe(&target, &addresses),
             Event::Command(ticket, command) => {
-                let outcome = self.obey(command);
+                let outcome = self.execute(command);
                 self.advance();
                 self.actions.push_back(Action::Reply(ticket, Box::new(Reply { outcome, progress: self.progress() })));
             }
@@ -215,8 +239,8 @@ impl Membership {
             Event::Broadcast(result) => self.broadcast_ended(result),
             Event::Ordered(name, result) => self.order_ended(name, result),
             Event::Order(ticket, sealed) => {
-                let step = self.take_order(&sealed);
-                self.actions.push_back(Action::Obey(ticket, step));
+                let step = self.handle_order(&sealed);
+                self.actions.push_back(Action::AnswerOrder(ticket, step));
             }
             Event::Listed(name, listed) => self.read_list(&name, listed),
         }
@@ -236,12 +260,12 @@ impl Membership {
                 return Some(Action::Store(stored));
             }
             match self.actions.pop_front() {
-                // After a restart the node would have the new key, but not the statements that say which nodes must not
-                // get it.
+                // The ledger is not on the disk. With a saved key, a restarted node would have that key without the
+                // barriers that say which nodes must not get it.
                 Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.failure.is_some() => {
                     return Some(Action::SetKey(KeyUse::SwitchUnsaved, key));
                 }
-                Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.older.written = None,
+                Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.legacy.written = None,
                 Some(action) => return Some(action),
                 None if self.changed || self.due_ms.is_some_and(|due_ms| due_ms <= now.boot_ms) => self.advance(),
                 None => return None,
@@ -260,7 +284,7 @@ impl Membership {
         &self.ledger
     }
 
-    /// The keys that this node's gossip has: those of its file, unless the last one could not be saved.
+    /// The keys of this node's gossip: those of the keyring file, or the last key if that could not be saved.
     pub fn keyring(&self) -> Keyring {
         Keyring::new(self.ring().iter().map(Secret::bytes))
     }
@@ -268,13 +292,13 @@ impl Membership {
     /// The expelled identities.
     pub fn expelled(&self) -> Expelled {
         let mut expelled = self.ledger.expelled().clone();
-        for import in &self.older.imports {
+        for import in &self.legacy.imports {
             expelled.add(import.expulsion.clone());
         }
         expelled
     }
 
-    /// The identities that are not members because the cluster key that they have shown is superseded.
+    /// The identities that are excluded because they have only a superseded key.
     pub fn barred(&self) -> &BTreeMap<NodeId, WgKey> {
         &self.barred
     }
@@ -294,7 +318,7 @@ impl Membership {
         self.import();
         self.roll_out();
         self.contact();
-        self.forget_outsiders();
+        self.prune_excluded();
     }
 
     /// Whether the time `due_ms` has come. If not, a pass is scheduled for it.
@@ -319,7 +343,7 @@ impl Membership {
         }
     }
 
-    /// Forgets the cluster, and begins with the key in use as a new node does.
+    /// Discards the ledger, and starts as a new node with the primary key.
     fn reset(&mut self) {
         let key = self.primary().clone();
         let refused = if self.stored.contested { Expelled::default() } else { self.expelled() };
@@ -328,7 +352,7 @@ impl Membership {
             format!("key {} is not of this node's cluster: it begins anew with it", key.fingerprint()),
         );
         (self.stored, self.ledger) = (Stored::new(key), Ledger::default());
-        (self.rollout, self.older.imports) = (Rollout::default(), Vec::new());
+        (self.rollout, self.legacy.imports) = (Rollout::default(), Vec::new());
         self.contacts.clear();
         self.queue_imports(refused, None);
         self.ledger_changed();
@@ -342,17 +366,17 @@ impl Membership {
         self.ledger.is_member(self.own_id())
     }
 
-    /// The keys of this node's gossip, the primary first.
+    /// The keyring of this node's gossip, the primary key first.
     fn ring(&self) -> &[Secret] {
         self.rollout.unsaved.as_ref().map_or(&self.saved_ring, std::slice::from_ref)
     }
 
-    /// The key that this node's gossip uses.
+    /// The key with which this node's gossip encrypts.
     fn primary(&self) -> &Secret {
         self.ring().first().unwrap_or(&self.stored.key)
     }
 
-    /// The keys of the ring that belong to this cluster. Any other one may have been copied from another cluster.
+    /// The keys in the keyring that belong to this cluster. Any other key may have been copied from another cluster.
     fn own_keys(&self) -> BTreeSet<KeyId> {
         let known = self.ledger.keys();
         let is_own = |key: &&Secret| **key == self.stored.key || known.contains(key.id());
@@ -360,11 +384,11 @@ impl Membership {
     }
 
     fn ledger_changed(&mut self) {
-        self.sightings.values_mut().for_each(Sighting::recheck);
+        self.observed.values_mut().for_each(Observation::recheck);
         self.drop_outdated_reports();
         self.evaluate_guests();
         self.stored.contested |= self.ledger.join_of(self.own_id()).is_some() && !self.is_member();
-        self.stored.contested |= self.ledger.left_out().any(|join| join.node == *self.identity.node_id());
+        self.stored.contested |= self.ledger.omitted().any(|join| join.node == *self.identity.node_id());
         (self.storage.outdated, self.changed) = (true, true);
     }
 

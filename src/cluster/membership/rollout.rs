@@ -1,37 +1,37 @@
-//! Switches this node's gossip to the key that the statements name, and signs the statements that are missing for that.
+//! Switches this node's gossip to the target key, and signs any statement that is missing for that.
 //!
-//! A node switches from the old key to the new one in one step. While it accepted both, a holder of the old key could
-//! have it list the new one through Serf's own requests. Tunnels do not notice the switch, and gossip tolerates the
-//! short time in which the nodes have different keys.
+//! A node switches from the old key to the new one in one step. If its keyring had both, a holder of the old key could
+//! read the new one through Serf's `list-keys`. The switch does not affect tunnels, and gossip tolerates the short time
+//! in which the nodes have different keys.
 
 use std::collections::BTreeSet;
 
 use log::Level;
 
 use super::event::{KeySet, KeyUse};
+use super::observation::Observation;
 use super::secret::{KeyId, Secret};
-use super::sighting::Sighting;
 use super::statement::{Digest, Reason};
 use super::{Action, Membership, RETRY_MS};
 use mesh::{Expulsion, NodeId};
 
-/// After gossip has come up, a node waits this long for its members before it decides anything for the cluster.
+/// After gossip has started, a node waits this long for its members before it signs a missing statement.
 const STARTUP_WAIT_MS: u64 = 3_000;
 /// Any node can sign a missing statement, so the nodes take turns in the order of their ids. The first waits
 /// `FIRST_TURN_MS`, and each further one `TURN_MS` longer, up to `LAST_RANK`.
 const FIRST_TURN_MS: u64 = 700;
 const TURN_MS: u64 = 3_000;
 const LAST_RANK: usize = 5;
-/// A node waits this long for a key that another one has chosen, before it chooses one itself.
+/// Timeout for receiving the target key from another node. Then this node generates a new one.
 const KEY_WAIT_MS: u64 = 8_000;
 /// Timeout for the next step of a key change by Serf's steps. Then this node takes the step itself.
 const SERF_STEP_MS: u64 = 4_000;
-/// Timeout for a member to supply the statement that names an unknown key in use.
+/// Timeout for a member to supply the statement for an unknown primary key.
 const UNKNOWN_KEY_MS: u64 = 10_000;
 /// Timeout for a legacy node to complete its expulsion with a key of its own.
-const OLDER_EXPULSION_MS: u64 = 20_000;
+const LEGACY_EXPULSION_MS: u64 = 20_000;
 
-/// The progress of this node towards the key of the cluster.
+/// The progress of this node towards the target key.
 #[derive(Debug, Default)]
 pub(super) struct Rollout {
     /// The basis and the target of the ledger at the last pass, and when they last changed.
@@ -39,12 +39,12 @@ pub(super) struct Rollout {
     pub since_ms: u64,
     /// When the keyring last changed.
     ring_ms: u64,
-    /// Since when an expelled identity is known to hold the key in use, or an older node last ordered a step.
+    /// Since when an expelled identity is known to hold the settled key. An order of a legacy node resets it.
     pub leak_ms: Option<u64>,
-    /// The keys that were in the ring beside the settled one, or beside one of these: they came through this cluster's
-    /// gossip.
-    pub companions: BTreeSet<KeyId>,
-    /// The key that gossip uses although its file does not have it, and why it does not.
+    /// The keys that came through this cluster's gossip: each was in the keyring together with the settled key, or with
+    /// another key of this set.
+    pub gossiped_keys: BTreeSet<KeyId>,
+    /// The primary key if it could not be written to the keyring file, and the error.
     pub unsaved: Option<Secret>,
     pub unsaved_cause: Option<String>,
     /// The request to gossip in flight.
@@ -58,18 +58,18 @@ pub(super) struct Rollout {
 }
 
 impl Membership {
-    /// The key that the cluster is to use, if this node has it.
+    /// The target key, if this node has it.
     pub(super) fn target_key(&self) -> Option<&Secret> {
         let (_, new) = self.ledger.target()?;
         let mut held = self.stored.next.iter().chain([&self.stored.key]).chain(self.ring());
         held.find(|key| *key.id() == new.key)
     }
 
-    /// Whether this node has reached the key that its statements call for.
+    /// Whether this node has completed its switch to the target key, or needs none.
     pub(super) fn is_settled(&self) -> bool {
         match self.ledger.target() {
             Some((digest, _)) => self.stored.settled == Some(digest),
-            None => !self.ledger.is_closed(),
+            None => !self.ledger.is_rekeyed(),
         }
     }
 
@@ -79,11 +79,11 @@ impl Membership {
             return BTreeSet::new();
         }
         let mut keys = self.own_keys();
-        // A key that came through gossip is known to every node that knew the key before it.
-        let is_companion = |key: &Secret| self.rollout.companions.contains(key.id()) && !keys.contains(key.id());
-        // A restart forgets which keys came that way, so during a change every key but the target counts as one.
+        // A key that came through gossip is known to every holder of the previous key.
+        let is_gossiped = |key: &Secret| self.rollout.gossiped_keys.contains(key.id()) && !keys.contains(key.id());
+        // `gossiped_keys` is lost at a restart, so during a change every key but the target is assumed to be in it.
         let is_unexplained = !self.is_settled() && self.ring().iter().any(|key| Some(key) != self.target_key());
-        if is_unexplained || self.ring().iter().any(is_companion) {
+        if is_unexplained || self.ring().iter().any(is_gossiped) {
             keys.insert(self.stored.key.id().clone());
         }
         keys.iter().flat_map(|key| self.ledger.exposed_to(key)).collect()
@@ -95,44 +95,43 @@ impl Membership {
         self.storage.failure.as_ref().map(|(cause, _)| cause.as_str()).or(keyring)
     }
 
-    /// Notes a change of the ledger's target.
+    /// Resets the timers and the exchanges if the ledger's target has changed.
     pub(super) fn follow_target(&mut self) {
         let goal = (self.ledger.basis(), self.ledger.target().map(|(digest, _)| digest));
         let before = self.rollout.goal.replace(goal);
         if before != Some(goal) {
             (self.rollout.since_ms, self.rollout.leak_ms, self.rollout.retry_ms) = (self.now.boot_ms, None, 0);
-            self.older.restart();
+            self.legacy.restart();
             if before.is_some() {
                 self.restart_contacts();
             }
         }
     }
 
-    /// Handles a change of gossip's file.
+    /// Handles a change of gossip's keyring file.
     pub(super) fn ring_changed(&mut self) {
         self.rollout.unsaved.take_if(|key| self.saved_ring.first() == Some(key));
         let ring = self.saved_ring.iter().map(|key| key.id().clone());
         if self.saved_ring.contains(&self.stored.key) {
-            self.rollout.companions = ring.collect();
-        } else if ring.clone().any(|key| self.rollout.companions.contains(&key)) {
-            // An older node may begin a second rotation before a statement has named the key of the first.
-            self.rollout.companions.extend(ring);
+            self.rollout.gossiped_keys = ring.collect();
+        } else if ring.clone().any(|key| self.rollout.gossiped_keys.contains(&key)) {
+            // A legacy node may begin a second rotation before the key of the first has a statement.
+            self.rollout.gossiped_keys.extend(ring);
         }
-        if !self.own_keys().contains(self.primary().id()) && !self.rollout.companions.contains(self.primary().id()) {
-            // A member may know the statement that names this key.
+        if !self.own_keys().contains(self.primary().id()) && !self.rollout.gossiped_keys.contains(self.primary().id()) {
+            // Another member may have the statement for this key.
             self.push_to_all();
         }
-        self.sightings.values_mut().for_each(Sighting::recheck);
+        self.observed.values_mut().for_each(Observation::recheck);
         (self.rollout.ring_ms, self.changed) = (self.now.boot_ms, true);
     }
 
-    /// Forgets the keys that were only in gossip's memory: it may have restarted, and then has only the keys of its
-    /// file.
+    /// Forgets the keys that were only in gossip's memory: it may have restarted from its keyring file.
     pub(super) fn gossip_lost(&mut self) {
         (self.rollout.unsaved, self.rollout.accepted) = (None, None);
     }
 
-    /// Takes the next step towards the key of the cluster.
+    /// Takes the next step towards the target key.
     pub(super) fn roll_out(&mut self) {
         self.follow_target();
         if !self.is_member() {
@@ -144,14 +143,14 @@ impl Membership {
         let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
             let wait_ms = if self.ledger.target().is_some() { KEY_WAIT_MS } else { 0 };
             if self.is_turn(self.rollout.since_ms + wait_ms) {
-                self.state_new_key();
+                self.sign_new_key();
             }
             return;
         };
         let ((digest, new), key) = (target, key.clone());
         let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
         let (adopted, is_primary) = (new.adopted, *self.primary() == key);
-        // The manual steps leave the old key in the ring until the owner removes it.
+        // The manual steps leave the old key in the keyring until the owner removes it.
         let reached = if adopted {
             is_primary && !self.own_keys().iter().any(is_superseded)
         } else {
@@ -164,26 +163,26 @@ impl Membership {
             if self.reached(self.rollout.since_ms + wait_ms) {
                 self.set_key(KeyUse::Switch, &key);
             }
-        } else if !self.serve_older(&key) && !self.is_held() {
+        } else if !self.serve_legacy(&key) && !self.is_held() {
             self.set_key(KeyUse::Switch, &key);
         }
     }
 
-    /// Whether another member keeps the old key for older nodes, or may do so without this node's knowledge.
+    /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
     fn is_held(&mut self) -> bool {
         let holds = self.contacts.held_until_ms().is_some_and(|until_ms| !self.reached(until_ms));
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
-        let is_informed = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
-        holds || !(is_informed || is_author && !self.is_alone() || self.has_started())
+        let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
+        holds || !(is_synced || is_author && !self.is_alone() || self.has_started())
     }
 
     fn has_started(&mut self) -> bool {
         self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + STARTUP_WAIT_MS))
     }
 
-    /// Whether it is this node's turn to act for the cluster, on a task that arose at `since_ms`.
+    /// Whether it is this node's turn to perform a task that any member could, and that arose at `since_ms`.
     pub(super) fn is_turn(&mut self, since_ms: u64) -> bool {
-        let before = self.living().filter(|(_, node, sighting)| sighting.direct && *node < self.own_id());
+        let before = self.live_peers().filter(|(_, node, seen)| seen.direct && *node < self.own_id());
         let rank = before.take(LAST_RANK).count() as u64;
         self.has_started() && self.reached(since_ms + FIRST_TURN_MS + rank * TURN_MS)
     }
@@ -194,50 +193,50 @@ impl Membership {
         }
         self.stored.former.insert(key.fingerprint());
         (self.stored.key, self.stored.settled, self.stored.next) = (key, Some(target), None);
-        self.rollout.companions = self.ring().iter().map(|key| key.id().clone()).collect();
+        self.rollout.gossiped_keys = self.ring().iter().map(|key| key.id().clone()).collect();
         self.contacts.superseded = None;
-        self.sightings.values_mut().for_each(Sighting::recheck);
+        self.observed.values_mut().for_each(Observation::recheck);
         (self.storage.outdated, self.changed) = (true, true);
     }
 
     /// Checks the settled key: it must be stored, in use, and unknown to expelled nodes.
     fn keep_settled(&mut self) {
         let key = self.stored.key.clone();
-        let is_ordered = self.older.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
+        let is_ordered = self.legacy.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
         if self.ledger.leaks(key.id()).next().is_some() {
             let leak_ms = *self.rollout.leak_ms.get_or_insert(self.now.boot_ms);
             if is_ordered && *self.primary() != key {
                 if self.is_turn(self.rollout.ring_ms) {
-                    let orderer = self.older.ordered.take().map(|(_, orderer)| orderer);
-                    let _ = self.expel_again(orderer) && self.state_key(self.primary().clone(), true);
+                    let orderer = self.legacy.ordered.take().map(|(_, orderer)| orderer);
+                    let _ = self.expel_again(orderer) && self.sign_key(self.primary().clone(), true);
                 }
-            } else if self.living().next().is_some() && self.is_turn(leak_ms + OLDER_EXPULSION_MS) {
-                // A node without a living member may be the one that was away, and would leave the others out.
-                let _ = self.expel_again(None) && self.state_new_key();
+            } else if self.live_peers().next().is_some() && self.is_turn(leak_ms + LEGACY_EXPULSION_MS) {
+                // An isolated node may have a stale ledger, and its barrier would omit the newer members.
+                let _ = self.expel_again(None) && self.sign_new_key();
             }
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
             self.set_key(KeyUse::Switch, &key);
-        } else if *self.primary() != key && self.rollout.companions.contains(self.primary().id()) {
+        } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
             if self.is_turn(self.rollout.ring_ms + SERF_STEP_MS) {
-                self.state_key(self.primary().clone(), true);
+                self.sign_key(self.primary().clone(), true);
             }
         } else {
             self.examine_primary();
         }
     }
 
-    /// Signs a barrier against the expelled identities that have shown the settled key.
+    /// Signs another barrier against the expelled identities that hold the settled key.
     fn expel_again(&mut self, orderer: Option<NodeId>) -> bool {
         let leaks = self.ledger.leaks(self.stored.key.id());
         let expels: Vec<Expulsion> = leaks.filter_map(|join| self.ledger.expelled().of(&join.node).cloned()).collect();
         let Some(name) = expels.first().map(|one| one.name.clone()) else { return false };
-        self.state_barrier(Reason::Expulsion { name }, expels, orderer)
+        self.sign_barrier(Reason::Expulsion { name }, expels, orderer)
     }
 
-    /// Handles a key in use that did not come through this cluster: the file was restored, or copied from elsewhere.
+    /// Handles a primary key that did not come through this cluster: the keyring file was restored or copied.
     fn examine_primary(&mut self) {
         let (key, primary) = (self.stored.key.clone(), self.primary().id().clone());
-        if primary == *key.id() || self.rollout.companions.contains(&primary) {
+        if primary == *key.id() || self.rollout.gossiped_keys.contains(&primary) {
             return;
         }
         let is_earlier = self.own_keys().contains(&primary) && self.is_member();
@@ -249,10 +248,10 @@ impl Membership {
             return;
         }
         let is_used = |report: &super::message::Report| report.uses == *key.id();
-        let is_missed = self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(is_used));
+        let is_in_use = self.contacts.peers.values().any(|contact| contact.report.as_ref().is_some_and(is_used));
         if self.shares_primary() {
             self.reset();
-        } else if is_earlier || is_missed {
+        } else if is_earlier || is_in_use {
             self.set_key(KeyUse::Switch, &key);
         }
     }
@@ -282,7 +281,7 @@ impl Membership {
                     self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
                 }
                 (self.rollout.unsaved, self.rollout.unsaved_cause, self.rollout.accepted) = (Some(key), cause, None);
-                self.sightings.values_mut().for_each(Sighting::recheck);
+                self.observed.values_mut().for_each(Observation::recheck);
             }
         }
         self.rollout.retry_ms = self.now.boot_ms + RETRY_MS;

@@ -14,12 +14,12 @@ use mesh::{Identity, Keyring, NodeId};
 
 const SIGNER_LABEL: &[u8] = b"clusteros-init key signer 1";
 
-/// The public half of an Ed25519 key that is derived from a cluster key. With it a node that never had the cluster key
-/// can check a signature by a holder of that key.
+/// The public half of an Ed25519 key pair that is derived from a cluster key. With it, a node that never had the
+/// cluster key can verify a signature by a holder of that key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct KeyId(pub(super) NodeId);
 
-/// A cluster key. It is wiped when dropped, and never shown.
+/// A cluster key. It is zeroized when dropped, and `Debug` prints only its fingerprint.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     bytes: Zeroizing<Vec<u8>>,
@@ -55,7 +55,7 @@ impl Secret {
         &self.id
     }
 
-    /// The short name that people see.
+    /// The short hash that identifies the key in logs and command output.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
@@ -65,7 +65,7 @@ impl Secret {
         Keyring::new([self.bytes.as_slice()])
     }
 
-    /// Signs `message` for [`Secret::id`].
+    /// Signs `message`; the signature verifies with [`Secret::id`].
     pub(super) fn sign(&self, message: &[u8]) -> [u8; 64] {
         signer(&self.bytes).sign(message)
     }
@@ -75,7 +75,7 @@ fn signer(key: &[u8]) -> Identity {
     Identity::from_seed(&derive(key, &[SIGNER_LABEL]))
 }
 
-/// HKDF-SHA256 of `key` without a salt, with the parts of `info` joined.
+/// HKDF-SHA256 of `key` without a salt, with the parts of `info` concatenated.
 pub(super) fn derive(key: &[u8], info: &[&[u8]]) -> Zeroizing<[u8; 32]> {
     let mut bytes = Zeroizing::new([0; 32]);
     // HKDF fails only for more than 255 * 32 bytes.

@@ -1,4 +1,4 @@
-//! The signed statements from which the members of a cluster and its key follow.
+//! The signed statements that determine the members of a cluster and its key.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display, Formatter};
@@ -13,23 +13,23 @@ use super::secret::{KeyId, Secret};
 use mesh::record::{TAGS, Tags};
 use mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
 
-/// The start of the signed bytes: the signature is not valid for any other purpose.
+/// The prefix of the signed bytes, for domain separation.
 const LABEL: &[u8] = b"clusteros-init membership statement 1\0";
 
 /// Size limit of a node name in bytes, as in Serf.
 const NAME_BYTES: usize = 128;
 
-/// Bytes that are written in base64.
+/// Bytes that are serialized as base64.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bytes<const N: usize>(pub(super) [u8; N]);
 
-/// The first half of a SHA-256 hash. It names a statement, or a set of them.
+/// The first half of a SHA-256 hash. It identifies a statement, or a set of statements.
 pub type Digest = Bytes<16>;
 
 serde_as_text!(Bytes<16>, Bytes<32>, Bytes<64>);
 
 impl Digest {
-    /// The digest of the joined `parts`.
+    /// The digest of the concatenated `parts`.
     pub(super) fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
         let hash = parts.into_iter().fold(Sha256::new(), Sha256::chain_update).finalize();
         Bytes(hash.first_chunk().copied().unwrap_or_default())
@@ -57,11 +57,11 @@ impl<const N: usize> FromStr for Bytes<N> {
     }
 }
 
-/// An identity has shown that it holds a cluster key. The statement is signed with that key, so every witness makes
-/// the same one.
+/// An identity has proved possession of a cluster key. The statement is signed with that key, so every node that sees
+/// the proof produces the same statement.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Join {
-    /// The key that it has shown.
+    /// The cluster key that it holds.
     pub key: KeyId,
     /// Its id.
     pub node: NodeId,
@@ -71,37 +71,38 @@ pub struct Join {
     pub name: String,
 }
 
-/// A member closes the cluster: from now on only the identities that it knew belong to it, and those that show a key
-/// chosen after this statement.
+/// Restricts the membership to the identities that the author knew, and to those that prove possession of a key chosen
+/// after this statement.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Barrier {
     /// The member that signed it.
     pub author: NodeId,
-    /// The key with which the author's ledger begins. An identity can move to another cluster, and its statements must
-    /// not follow it there.
+    /// The first key of the author's cluster. It binds the statement to that cluster, since an identity can move to
+    /// another.
     pub origin: KeyId,
-    /// The node of an older version that gave the order. The statement falls with either of the two.
+    /// The legacy node that ordered the expulsion. The statement is valid only if both it and the author may sign.
     pub orderer: Option<NodeId>,
     /// When it was signed, in milliseconds since 1970.
     pub at_ms: u64,
     /// Why it was signed.
     pub reason: Reason,
-    /// The identities that are refused for good.
+    /// The identities that are permanently refused.
     pub expels: Vec<Expulsion>,
-    /// The statements of these identities that the author had accepted. Their other statements do not count.
+    /// The statements by the expelled identities that the author had accepted. Their other statements become invalid.
     pub accepts: BTreeSet<Digest>,
-    /// For an expulsion: the keys in the author's ring. No other statement names a key that was only installed.
+    /// For an expulsion: the keys in the author's keyring, which the expelled node may know. A key that was installed
+    /// but never used appears in no other statement.
     pub exposes: BTreeSet<KeyId>,
     /// The identities that had joined, expelled ones included.
     pub knows: BTreeSet<NodeId>,
     /// The latest barriers that the author had accepted.
     pub after: BTreeSet<Digest>,
-    /// If the author upholds a voided expulsion: the identities that have signed it before, each with the time at which
-    /// its witness accepted that. The statement falls if one of them turns out to have been shut out by then.
+    /// If the author upholds an invalidated expulsion: its earlier signers, each with the time at which a witness
+    /// accepted that signer's statement. This barrier is invalid if a signer was already excluded at that time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upholds: Vec<(NodeId, u64)>,
-    /// If it upholds an expulsion: the barriers that those in `after` come after, and that the author had not accepted.
-    /// The author could not check the times in `upholds` against them.
+    /// If the author upholds an expulsion: the predecessors of `after` that the author had not accepted, and so could
+    /// not compare with the times in `upholds`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacks: BTreeSet<Digest>,
 }
@@ -120,12 +121,12 @@ pub enum Reason {
         /// The name of that node. A member of gossip without a record has a name, but no identity to refuse.
         name: String,
     },
-    /// An older version has expelled the identities, and has changed the key itself. Such a statement only refuses
-    /// them: it does not close the cluster, and needs no new key.
+    /// A legacy node has expelled the identities, and has changed the key itself. The barrier only refuses them: it
+    /// omits no other identity, and requires no new key.
     Import,
 }
 
-/// A member names the next key of the cluster.
+/// A member selects the next key of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NewKey {
     /// The member that signed it.
@@ -134,21 +135,21 @@ pub struct NewKey {
     pub origin: KeyId,
     /// The key.
     pub key: KeyId,
-    /// One more than the highest number that the author knew. Of two keys with the same basis the higher one wins.
+    /// One more than the highest number that the author knew. Among keys with the same basis, the highest number wins.
     pub number: u64,
     /// The digest of all barriers that the author had accepted. Only a node that accepts exactly these uses the key.
     pub basis: Digest,
     /// The latest of these barriers.
     pub after: BTreeSet<Digest>,
-    /// The barriers that those come after, and that the author had not accepted. An expelled node can pass on a barrier
-    /// without the earlier one that expels it, and must not get a key that seems to be chosen after both.
+    /// The predecessors of `after` that the author had not accepted. An expelled node can forward a barrier and
+    /// withhold the earlier one that expels it. It must not then get a key that appears to be chosen after both.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lacks: BTreeSet<Digest>,
-    /// Whether gossip used the key already, because it was changed step by step.
+    /// Whether gossip already used the key, after a change by Serf's steps (install, use, remove).
     pub adopted: bool,
 }
 
-/// What a statement says.
+/// The signed content of a statement.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Body {
@@ -163,17 +164,17 @@ pub enum Body {
 /// A statement as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Statement {
-    /// What it says.
+    /// The signed content.
     pub body: Body,
     signature: Bytes<64>,
-    /// For a [`Join`]: any record of the identity. It proves that the name and the WireGuard key are that identity's.
+    /// For a [`Join`]: any signed record of the identity, which authenticates the name and the WireGuard key.
     #[serde(default, skip_serializing_if = "Tags::is_empty")]
     record: Tags,
 }
 
 impl Barrier {
-    /// Whether the barrier closes the cluster, and so needs a new key.
-    pub fn closes(&self) -> bool {
+    /// Whether the barrier restricts the membership to `knows`, and so requires a new key.
+    pub fn rekeys(&self) -> bool {
         self.reason != Reason::Import
     }
 
@@ -182,30 +183,30 @@ impl Barrier {
         self.expels.iter().any(|expelled| expelled.node_id == *node)
     }
 
-    /// The name of the node that it expels, if it is the owner's expulsion.
+    /// The name of the expelled node; `None` for a rotation or an import.
     pub fn expelled_name(&self) -> Option<&String> {
         if let Reason::Expulsion { name } = &self.reason { Some(name) } else { None }
     }
 
-    /// Whether it closes the cluster without this identity.
+    /// Whether it is a rekeying barrier that does not list this identity.
     pub fn omits(&self, node: &NodeId) -> bool {
-        self.closes() && !self.knows.contains(node)
+        self.rekeys() && !self.knows.contains(node)
     }
 
-    /// Whether it is an expulsion that has shut out `node` by the time `at_ms`, by name or by omitting it.
-    pub fn shut_out_by(&self, node: &NodeId, at_ms: u64) -> bool {
+    /// Whether it is an expulsion, signed at or before `at_ms`, that expels or omits `node`.
+    pub fn excludes_at(&self, node: &NodeId, at_ms: u64) -> bool {
         let is_expulsion = !matches!(self.reason, Reason::Rotation { .. });
         is_expulsion && self.at_ms <= at_ms && (self.expels(node) || self.omits(node))
     }
 
-    /// The identities on whose authority it rests.
+    /// The author and the orderer, which must both be authorized to sign it.
     pub fn authorities(&self) -> impl Iterator<Item = &NodeId> {
         std::iter::once(&self.author).chain(&self.orderer)
     }
 }
 
 impl Body {
-    /// The name of the statement with this body.
+    /// The id of the statement with this body.
     pub fn digest(&self) -> Digest {
         Digest::of([self.signed_bytes().as_slice()])
     }
@@ -217,7 +218,7 @@ impl Body {
 }
 
 impl Statement {
-    /// States that the node with `record`, which was read from `tags`, holds `key`.
+    /// Signs a join for the node with `record`, which was decoded from `tags` and proves possession of `key`.
     pub fn join(key: &Secret, record: &Record, tags: &Tags) -> Statement {
         let (node, name) = (record.node_id.clone(), record.name.clone());
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
@@ -226,7 +227,7 @@ impl Statement {
         Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
     }
 
-    /// This join for another key; `None` if the statement is no join.
+    /// The same join, signed with another cluster key; `None` if the statement is not a join.
     pub(super) fn with_key(&self, key: &Secret) -> Option<Statement> {
         Some(Statement::join(key, &self.record()?, &self.record))
     }
@@ -236,7 +237,7 @@ impl Statement {
         Statement { signature: Bytes(author.sign(&body.signed_bytes())), body, record: Tags::new() }
     }
 
-    /// The record in a [`Join`], if its signature is right.
+    /// The record in a [`Join`], if its signature verifies.
     pub fn record(&self) -> Option<Record> {
         let Body::Join(join) = &self.body else { return None };
         let record = Record::decode_signed(&join.name, &self.record).ok()?;
@@ -248,7 +249,7 @@ impl Statement {
         self.record.get("gen").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Whether its signatures are right, and its names fit into a line of the file `expelled`.
+    /// Whether its signatures verify, and its names fit into a line of the file `expelled`.
     pub fn is_authentic(&self) -> bool {
         let signer = match &self.body {
             Body::Join(join) if is_name(&join.name) && self.record().is_some() => &join.key.0,

@@ -13,9 +13,9 @@ use mesh::keyring::Fingerprint;
 
 /// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
 const PEER_INFO_TTL_MS: u64 = 120_000;
-/// A void expulsion is shown for this long.
-const VOID_SHOWN_MS: u64 = 86_400_000;
-/// The ledger counts as full when less than this is left for joins and rotations.
+/// How long `status` reports an invalidated expulsion.
+const INVALID_EXPULSION_TTL_MS: u64 = 86_400_000;
+/// The ledger is reported as full when less than this is left for joins and rotations.
 const RESERVE_BYTES: usize = 64 << 10;
 
 /// Advice for a node that needs the present key.
@@ -31,11 +31,11 @@ pub struct Status {
     pub standing: Standing,
     /// What a change of the key waits for; `None` if there is none.
     pub waiting: Option<Wait>,
-    /// The expelled nodes that may know the key in use.
+    /// The expelled nodes that may know the primary key.
     pub exposed_to: Vec<String>,
-    /// The parts of the cluster that have shut each other out.
+    /// The disputes between this node and other partitions.
     pub disputes: Vec<Dispute>,
-    /// The nodes that are members again, each with the node whose expulsion of it does not count.
+    /// The nodes whose expulsion was invalidated, each with the node that had expelled it.
     pub void_expulsions: Vec<(String, String)>,
     /// Why the statements or the key are not on the disk.
     pub unsaved: Option<String>,
@@ -44,7 +44,7 @@ pub struct Status {
     /// The guests that the owner should review.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests_to_review: Vec<Review>,
-    /// Why this node admits no guest, although the file of one has it.
+    /// Why this node admits no guest, although it is a peer in a guest's file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guests_refused: Option<String>,
 }
@@ -53,7 +53,7 @@ pub struct Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "state")]
 pub enum Standing {
-    /// It does, as far as it knows.
+    /// It is a member according to its own ledger.
     #[default]
     Member,
     /// It was expelled.
@@ -63,7 +63,7 @@ pub enum Standing {
     },
     /// The cluster has changed its key without it.
     Superseded {
-        /// The node, or the address, from which that is known.
+        /// The node or the seed that has reported it.
         says: String,
     },
 }
@@ -72,47 +72,47 @@ pub enum Standing {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "for")]
 pub enum Wait {
-    /// A member has to choose the new key, or to pass it on.
+    /// A member has to generate the new key, or to send it.
     Key,
-    /// This node's gossip has to take the new key.
+    /// This node's gossip has to switch to the new key.
     Gossip {
         /// Why it has not.
         cause: Option<String>,
     },
-    /// Older nodes are getting the new key.
+    /// The new key is being delivered to legacy nodes.
     Older {
         /// Their names; none if only another member sees them.
         nodes: Vec<String>,
     },
-    /// These nodes cannot be given a key in secret.
+    /// These nodes support no encrypted delivery of a key.
     Upgrade {
         /// Their names.
         nodes: Vec<String>,
         /// What one of them has answered.
         cause: Option<String>,
     },
-    /// These members of gossip would read the new key on its way to the older nodes.
+    /// These members of gossip could read the new key while it is broadcast to the legacy nodes.
     Strangers {
         /// Their names.
         nodes: Vec<String>,
     },
     /// A step of Serf has failed.
     Refusal {
-        /// The nodes that have not taken it, as gossip describes them.
+        /// The message that names the nodes on which it failed.
         cause: String,
     },
 }
 
-/// Two parts of the cluster have each shut out a node that has signed statements of the other.
+/// Two partitions have each excluded a node that has signed statements of the other.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Dispute {
-    /// The node whose statement counts here.
+    /// The signer of the barrier that is valid here.
     pub ours: String,
-    /// The node whose statement counts on the other side.
+    /// The signer of the barrier that is valid on the other side.
     pub theirs: String,
     /// A node of the other side.
     pub peer: String,
-    /// Whether that node is a member here. If not, nothing is missing on this side.
+    /// Whether that node is a member here. If not, this side has lost no member, and is healthy.
     pub member: bool,
 }
 
@@ -216,19 +216,20 @@ impl Membership {
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
         // The owner has set up a new node under the name of the expelled one.
-        disputes.retain(|dispute| dispute.member || !self.living().any(|(name, ..)| *name == dispute.peer));
+        disputes.retain(|dispute| dispute.member || !self.live_peers().any(|(name, ..)| *name == dispute.peer));
         disputes.dedup_by(|a, b| (&a.ours, &a.theirs) == (&b.ours, &b.theirs));
-        let recent = self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + VOID_SHOWN_MS);
-        let void = recent
-            .filter(|(digest, _)| !self.ledger.counts(digest))
+        let recent =
+            self.ledger.entries().filter(|(_, entry)| self.now.unix_ms < entry.accepted_ms + INVALID_EXPULSION_TTL_MS);
+        let invalid = recent
+            .filter(|(digest, _)| !self.ledger.is_valid(digest))
             .filter_map(|(digest, _)| self.ledger.barrier(digest));
-        let void = void.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
+        let invalid = invalid.flat_map(|barrier| &barrier.expels).filter(|one| self.ledger.is_member(&one.node_id));
         let superseded = self.contacts.superseded.as_ref().filter(|(_, at_ms)| is_fresh(at_ms) && self.is_settled());
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
             Standing::Expelled { by: expulsion.by.clone() }
         } else if let Some(barrier) =
-            self.ledger.shutting_out(own, self.primary().id()).filter(|_| self.barred.contains_key(own))
+            self.ledger.excluding(own, self.primary().id()).filter(|_| self.barred.contains_key(own))
         {
             Standing::Superseded { says: self.name_of(&barrier.author) }
         } else {
@@ -240,7 +241,7 @@ impl Membership {
             waiting: self.waiting(),
             exposed_to: self.exposure().into_iter().map(str::to_owned).collect(),
             disputes,
-            void_expulsions: void.map(|one| (one.name.clone(), one.by.clone())).collect(),
+            void_expulsions: invalid.map(|one| (one.name.clone(), one.by.clone())).collect(),
             unsaved: self.unsaved_cause().map(str::to_owned),
             full: self.is_full(),
             guests_to_review: self.guest_reviews(),
@@ -263,14 +264,14 @@ impl Membership {
         let cause =
             self.connected_ms.map_or_else(|| Some("it does not answer".to_owned()), |_| self.rollout.failure.clone());
         let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };
-        Some(self.older_wait().unwrap_or(own))
+        Some(self.legacy_wait().unwrap_or(own))
     }
 
-    /// The hosts of the identities that this node knows, expelled ones included. If one of them uses another key, the
-    /// owner has nothing to do about it, unless it is of an older version.
+    /// The hosts of all known identities, expelled ones included, except those of legacy members. A key mismatch with
+    /// one of these hosts needs no action by the owner.
     pub fn known_hosts(&self) -> BTreeSet<IpAddr> {
-        let shown = self.by_node();
-        let is_older = |node| self.ledger.is_member(node) && shown.get(node).is_some_and(|sighting| !sighting.direct);
-        self.stored.addresses.iter().filter(|(node, _)| !is_older(*node)).map(|(_, address)| address.ip()).collect()
+        let listed = self.by_node();
+        let is_legacy = |node| self.ledger.is_member(node) && listed.get(node).is_some_and(|seen| !seen.direct);
+        self.stored.addresses.iter().filter(|(node, _)| !is_legacy(*node)).map(|(_, address)| address.ip()).collect()
     }
 }

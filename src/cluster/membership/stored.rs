@@ -1,4 +1,4 @@
-//! The format of `/var/lib/cluster-os/membership.json`, and what a configured key means for a node that has this file.
+//! The format of `/var/lib/cluster-os/membership.json`, and the classification of a changed key in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::guests::Book;
+use super::guests::GuestLedger;
 use super::ledger::{Entry, Ledger};
 use super::secret::Secret;
 use super::statement::Digest;
@@ -16,11 +16,11 @@ use mesh::keyring::Fingerprint;
 /// The version of the format.
 const VERSION: u32 = 1;
 
-/// What a node remembers of its cluster.
+/// The persistent membership state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Stored {
     version: u32,
-    /// The key that this node last settled on.
+    /// The settled key: the last one to which this node has fully switched.
     pub key: Secret,
     /// The statement that named this key; `None` for the first key of the node.
     pub(super) settled: Option<Digest>,
@@ -28,25 +28,25 @@ pub struct Stored {
     pub(super) next: Option<Secret>,
     /// The keys that this node has used, or was configured with.
     pub(super) former: BTreeSet<Fingerprint>,
-    /// Whether this node was shut out, or was part of a dispute. Its statements may then be void in its cluster.
+    /// Whether this node was excluded, or was part of a dispute. Its statements may then be invalid on other nodes.
     pub contested: bool,
     /// The last gossip address of each identity.
     pub(super) addresses: BTreeMap<NodeId, SocketAddr>,
     pub(super) statements: Vec<Entry>,
     /// A version without guests ignores this field, and drops it at its next write.
-    #[serde(default, skip_serializing_if = "Book::is_empty")]
-    pub(super) guests: Book,
+    #[serde(default, skip_serializing_if = "GuestLedger::is_empty")]
+    pub(super) guests: GuestLedger,
 }
 
 /// What to do with the stored state when the configured key has changed to one that is not in the keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Configured {
-    /// The configured key is an older one. The stored key stays.
+    /// The configured key is an earlier key of this cluster. The stored key stays.
     Older,
-    /// The configured key is that of the cluster before, and the node has met no other one since: the change was a
-    /// mistake. The previous state is restored.
+    /// The configured key is that of the previous cluster, and the node has met no other node since it left that one.
+    /// The change was a mistake, so the previous state is restored.
     Back,
-    /// The configured key is new. The node begins with it as if it were new itself.
+    /// The configured key is unknown. The node discards its state, and starts as a new node with that key.
     New,
 }
 
@@ -61,10 +61,10 @@ impl Stored {
         Ledger::new(self.statements.clone()).members().map(|join| join.name.clone()).collect()
     }
 
-    /// The state of a node that knows nothing but its key.
+    /// The state of a new node with this key.
     pub fn new(key: Secret) -> Stored {
         let (former, addresses) = (BTreeSet::from([key.fingerprint()]), BTreeMap::new());
-        let (settled, next, statements, guests) = (None, None, Vec::new(), Book::default());
+        let (settled, next, statements, guests) = (None, None, Vec::new(), GuestLedger::default());
         Stored { version: VERSION, key, settled, next, former, contested: false, addresses, statements, guests }
     }
 
@@ -84,17 +84,18 @@ impl Stored {
         Zeroizing::new(serde_json::to_string(self).unwrap_or_default() + "\n")
     }
 
-    /// The statements, evaluated.
+    /// The ledger of the stored statements.
     pub fn ledger(&self) -> Ledger {
         Ledger::new(self.statements.clone())
     }
 
     /// Whether the node has met another identity.
-    pub fn has_company(&self) -> bool {
+    pub fn has_peers(&self) -> bool {
         self.ledger().identities().nth(1).is_some()
     }
 
-    /// Whether the cluster has had `key`. A contested node knows keys of the other side, and is to take one of them.
+    /// Whether `key` is or was a key of this cluster. A contested node also knows keys of the other side. Those are
+    /// left out, because the operator ends the dispute by configuring one of them.
     pub fn has_had(&self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let is_named = if self.contested { ledger.has_retired(key.id()) } else { ledger.keys().contains(key.id()) };
@@ -102,11 +103,11 @@ impl Stored {
     }
 
     /// Classifies a changed configured key. `previous` is the state from before the last [`Configured::New`].
-    pub fn judge(&self, configured: &Secret, previous: Option<&Stored>) -> Configured {
+    pub fn classify(&self, configured: &Secret, previous: Option<&Stored>) -> Configured {
         let had_before = previous.is_some_and(|previous| previous.has_had(configured));
         match (self.has_had(configured), had_before) {
             (true, _) => Configured::Older,
-            (false, true) if self.has_company() => Configured::Older,
+            (false, true) if self.has_peers() => Configured::Older,
             (false, true) => Configured::Back,
             (false, false) => Configured::New,
         }

@@ -22,7 +22,7 @@ fn key(byte: u8) -> Secret {
 }
 
 /// The member `nodeN` of gossip, with a record that was made with `key`.
-fn shown(seed: u8, key: &Secret) -> Member {
+fn announced(seed: u8, key: &Secret) -> Member {
     let record = Record { keys: vec![key.fingerprint()], ..record(&identity(seed), &format!("node{seed}")) };
     let mut tags = record.tags(&identity(seed), &key.keyring());
     tags.insert(TAG.to_owned(), "1".to_owned());
@@ -45,7 +45,7 @@ impl Node {
     }
 
     fn meet(&mut self, seeds: &[u8], key: &Secret) {
-        let members: Vec<Member> = seeds.iter().map(|seed| shown(*seed, key)).collect();
+        let members: Vec<Member> = seeds.iter().map(|seed| announced(*seed, key)).collect();
         self.0.set_members(self.0.now, Some(&members));
         self.drain();
     }
@@ -68,11 +68,11 @@ impl Node {
     }
 
     fn expel(&mut self, name: &str) -> Result<usize, Refused> {
-        self.0.obey(Command::Expel { node: name.to_owned() }).map(|recorded| recorded.expelled.len())
+        self.0.execute(Command::Expel { node: name.to_owned() }).map(|recorded| recorded.expelled.len())
     }
 
     fn rotate(&mut self) {
-        self.0.obey(Command::Rotate { serf_agents: Vec::new() }).unwrap();
+        self.0.execute(Command::Rotate { serf_agents: Vec::new() }).unwrap();
     }
 
     fn statements(&self) -> Vec<Statement> {
@@ -148,7 +148,7 @@ fn a_changed_statement_is_not_authentic() {
         assert!(!changed.is_authentic(), "{changed:?}");
     }
     // A holder of the key cannot put its own WireGuard key under a member's id.
-    let (member, own) = (shown(2, &key(7)), identity(9).wireguard_key());
+    let (member, own) = (announced(2, &key(7)), identity(9).wireguard_key());
     let forged = Record { key: own, ..Record::decode_signed("node2", &member.tags).unwrap() };
     assert!(!Statement::join(&key(7), &forged, &member.tags).is_authentic());
 }
@@ -164,7 +164,7 @@ fn concurrent_barriers_leave_no_key_to_use() {
 }
 
 #[test]
-fn an_expulsion_by_an_expelled_node_counts_only_if_a_witness_had_it_first() {
+fn an_expulsion_by_an_expelled_node_is_valid_only_if_a_witness_had_it_first() {
     for (witnessed_ms, members) in [(30_000, vec!["node1", "node2", "node4"]), (15_000, vec!["node1", "node4"])] {
         let [mut one, _, mut three, mut four] = four();
         one.at(20_000).expel("node3").unwrap();
@@ -179,7 +179,7 @@ fn an_expulsion_by_an_expelled_node_counts_only_if_a_witness_had_it_first() {
 }
 
 #[test]
-fn a_late_expulsion_is_not_upheld_by_a_witness_that_was_spared_the_earlier_barrier() {
+fn a_late_expulsion_is_not_upheld_by_a_witness_that_missed_the_earlier_barrier() {
     let [mut one, mut two, mut three, mut four, mut five] =
         [1, 2, 3, 4, 5].map(|seed| Node::new(seed, &[1, 2, 3, 4, 5]));
     one.at(20_000).expel("node3").unwrap();
@@ -219,7 +219,7 @@ fn a_cycle_of_expulsions_ends_the_same_in_every_order() {
 }
 
 #[test]
-fn a_node_that_rotates_before_it_has_met_its_cluster_takes_no_one_along() {
+fn a_node_that_rotates_before_it_has_met_its_cluster_excludes_no_member() {
     let mut new = Node::new(5, &[]);
     new.rotate();
     let mut one = Node::new(1, &[2, 5]);
@@ -275,10 +275,10 @@ fn an_expulsion_exposes_a_key_that_was_only_installed_or_came_through_gossip() {
 }
 
 #[test]
-fn a_copy_of_a_living_member_does_not_replace_it() {
+fn a_clone_of_a_live_member_does_not_replace_it() {
     let mut one = Node::new(1, &[2]);
     let copy = Record { generation: 11, ..record(&identity(2), "copy") };
-    one.0.set_members(one.0.now, Some(&[shown(1, &key(7)), shown(2, &key(7)), member(&copy, &identity(2))]));
+    one.0.set_members(one.0.now, Some(&[announced(1, &key(7)), announced(2, &key(7)), member(&copy, &identity(2))]));
     one.drain();
     assert_eq!(one.members(), ["node1", "node2"]);
     assert_eq!(one.expel("copy"), Err(Refused::Copy("node2".to_owned(), identity(2).node_id().clone())));
@@ -292,7 +292,7 @@ fn a_name_stands_for_every_identity_that_had_it_last() {
         Member { tags: record.tags(&identity(seed), &key(7).keyring()).into(), ..member(&record, &identity(seed)) }
     };
     let mut show = |others: Vec<Member>| {
-        one.0.set_members(one.0.now, Some(&[vec![shown(1, &key(7))], others].concat()));
+        one.0.set_members(one.0.now, Some(&[vec![announced(1, &key(7))], others].concat()));
         one.drain();
     };
     show(vec![named(3, "box", 10), named(4, "old", 10)]);
@@ -312,8 +312,8 @@ fn a_name_stands_for_every_identity_that_had_it_last() {
 fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
     let mut one = Node::new(1, &[2, 3]);
     let older = Member { status: Status::Failed, ..member(&record(&identity(2), "node2"), &identity(2)) };
-    one.0.set_members(one.0.now, Some(&[shown(1, &key(7)), older]));
-    let refused = one.0.obey(Command::Rotate { serf_agents: Vec::new() });
+    one.0.set_members(one.0.now, Some(&[announced(1, &key(7)), older]));
+    let refused = one.0.execute(Command::Rotate { serf_agents: Vec::new() });
     assert_eq!((refused, one.expel("node3")), (Err(Refused::OlderAway(vec!["node2".to_owned()])), Ok(1)));
 }
 
@@ -321,8 +321,8 @@ fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
 fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
     let mut one = Node::new(1, &[2]);
     let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)] };
-    one.0.obey(rotation.clone()).unwrap();
-    assert_eq!((one.0.obey(rotation), one.0.status().full), (Err(Refused::Full), true));
+    one.0.execute(rotation.clone()).unwrap();
+    assert_eq!((one.0.execute(rotation), one.0.status().full), (Err(Refused::Full), true));
     assert_eq!(one.expel("node2"), Ok(1));
 }
 
@@ -352,15 +352,14 @@ fn the_stored_format_stays_readable() {
     crate::golden::assert_golden("membership.json", &text);
     let read = Stored::parse(text.as_bytes()).unwrap();
     assert!(
-        read.ledger().counted() == one.0.ledger.counted()
-            && read.statements.iter().all(|one| one.statement.is_authentic())
+        read.ledger().valid() == one.0.ledger.valid() && read.statements.iter().all(|one| one.statement.is_authentic())
     );
     let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err();
     assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
 
     // The key 7 is the cluster's first one.
     let (alone, other) = (Stored::new(key(8)), key(9));
-    assert_eq!((read.judge(&key(7), None), read.judge(&other, None)), (Configured::Older, Configured::New));
-    assert_eq!(alone.judge(&key(7), Some(&read)), Configured::Back);
-    assert_eq!(read.judge(&key(8), Some(&alone)), Configured::Older);
+    assert_eq!((read.classify(&key(7), None), read.classify(&other, None)), (Configured::Older, Configured::New));
+    assert_eq!(alone.classify(&key(7), Some(&read)), Configured::Back);
+    assert_eq!(read.classify(&key(8), Some(&alone)), Configured::Older);
 }

@@ -1,12 +1,13 @@
-//! Decides which statements count. The result depends on the set of statements alone, not on their order.
+//! Decides which statements are valid. The result depends only on the set of statements, not on their order.
 //!
-//! - A join counts unless a barrier omits the identity, and the key that it has shown was not chosen after that one.
-//! - A barrier or a new key counts if a join of its author counts, and every barrier that expels the author accepts it.
-//! - A barrier that upholds an expulsion counts unless one that its author did not know has shut out the first signer
-//!   before the witness accepted that expulsion.
+//! - A join is valid if its key was chosen after every barrier that omits the identity.
+//! - A barrier or a new key is valid if its author has a valid join, and every barrier that expels the author lists the
+//!   statement in `accepts`.
+//! - A barrier that upholds an expulsion is invalid if another barrier, unknown to its author, had excluded the
+//!   original signer before the witness accepted that expulsion.
 //!
-//! Barriers can void each other, so these rules have a fixed point rather than a direct answer. [`counted`] finds it by
-//! alternating between what may count and what must count.
+//! Barriers can invalidate each other, so [`valid`] computes a fixed point: it alternates between the statements that
+//! may be valid and those that must be.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +18,18 @@ use mesh::NodeId;
 /// The bodies of statements, by digest.
 pub(super) type Bodies<'a> = BTreeMap<Digest, &'a Body>;
 
-/// What ties the statements of another node to this node's cluster. Anyone can sign a join with a key of their own, and
-/// a member may have signed statements in another cluster.
+/// The trust anchors for the statements of another node. Any host can sign a join with a key of its own, and a member
+/// may have signed statements in another cluster.
 #[derive(Clone, Debug)]
 pub struct Anchors {
-    /// The keys of this cluster. A statement that names one of them ties its other keys to the cluster, too.
+    /// The keys of this cluster. A key statement that names one of them makes its other key an anchor, too.
     pub keys: BTreeSet<KeyId>,
-    /// If the sender is no member: the keys by which an identity may join that no barrier knows.
+    /// If the sender is not a member: the only keys that admit an identity which no barrier lists.
     pub open: Option<BTreeSet<KeyId>>,
 }
 
-/// The statements that count.
-pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
+/// The digests of the valid statements.
+pub(super) fn valid(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     let mut bodies = bodies.clone();
     loop {
         let mut certain = BTreeSet::new();
@@ -41,7 +42,7 @@ pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
             }
             certain = next;
         };
-        // The undecided barriers void each other in a circle. Every node breaks it by dropping the latest one.
+        // The undecided barriers invalidate each other in a cycle. Every node breaks it by dropping the latest one.
         let undecided =
             possible.difference(&certain).filter_map(|digest| Some((barrier(&bodies, digest)?.at_ms, digest)));
         match undecided.max() {
@@ -51,8 +52,8 @@ pub(super) fn counted(bodies: &Bodies<'_>) -> BTreeSet<Digest> {
     }
 }
 
-/// The statements that would count if the barriers among `in_force` did, and no others.
-/// With `anchors`, a statement that is not in force must also be tied to them.
+/// The statements that would be valid if exactly the barriers in `in_force` were. With `anchors`, a statement outside
+/// `in_force` must also chain to an anchor.
 pub(super) fn supported(
     bodies: &Bodies<'_>,
     in_force: &BTreeSet<Digest>,
@@ -75,7 +76,7 @@ pub(super) fn supported(
     }
 }
 
-/// The barriers in `latest`, and all that came before them.
+/// The barriers in `latest`, and all their predecessors.
 pub(super) fn history(bodies: &Bodies<'_>, latest: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     history_without(bodies, latest, &BTreeSet::new())
 }
@@ -99,13 +100,13 @@ fn barrier<'a>(bodies: &Bodies<'a>, digest: &Digest) -> Option<&'a Barrier> {
     if let Some(Body::Barrier(barrier)) = bodies.get(digest) { Some(barrier) } else { None }
 }
 
-/// What the statements that are supported so far have established.
+/// The facts established by the statements that are supported so far.
 struct Support<'a> {
     bodies: &'a Bodies<'a>,
     /// The barriers that are in force.
     barriers: Vec<(Digest, &'a Barrier)>,
     anchors: Option<Anchors>,
-    /// The identities that a supported barrier knows. Only kept while there are anchors.
+    /// The identities that a supported barrier lists. It is filled only if there are anchors.
     known: BTreeSet<&'a NodeId>,
     joined: BTreeSet<&'a NodeId>,
     /// For each key, the statements that name it.
@@ -118,7 +119,7 @@ impl<'a> Support<'a> {
         Support { bodies, barriers: Vec::new(), anchors: None, known, joined, chosen: BTreeMap::new() }
     }
 
-    /// Whether the statement is supported. If so, it supports later ones.
+    /// Whether the statement is supported. If so, its facts are recorded for the next statements.
     fn admit(&mut self, digest: &Digest, body: &'a Body, in_force: bool) -> bool {
         if !in_force && !self.is_anchored(body) {
             return false;
@@ -128,13 +129,13 @@ impl<'a> Support<'a> {
                 self.joined.insert(&join.node);
             }
             Body::Barrier(barrier)
-                if barrier.authorities().all(|node| self.may_state(node, digest)) && !self.is_late(digest, barrier) =>
+                if barrier.authorities().all(|node| self.may_sign(node, digest)) && !self.is_late(digest, barrier) =>
             {
                 if self.anchors.is_some() {
                     self.known.extend(&barrier.knows);
                 }
             }
-            Body::Key(new) if self.may_state(&new.author, digest) => {
+            Body::Key(new) if self.may_sign(&new.author, digest) => {
                 self.chosen.entry(&new.key).or_default().push(new);
                 if let (Some(anchors), false) = (&mut self.anchors, in_force) {
                     anchors.keys.extend([new.key.clone(), new.origin.clone()]);
@@ -158,7 +159,7 @@ impl<'a> Support<'a> {
         }
     }
 
-    /// Whether every barrier lets this join through.
+    /// Whether the key of this join was chosen after every barrier that omits its identity.
     fn passes(&self, join: &Join) -> bool {
         let mut omitting = self.barriers.iter().filter(|(_, barrier)| barrier.omits(&join.node)).peekable();
         if omitting.peek().is_none() {
@@ -169,19 +170,19 @@ impl<'a> Support<'a> {
         omitting.all(|(digest, _)| before.contains(digest))
     }
 
-    /// Whether `barrier` upholds the statement of an identity that was shut out already. Its author has checked that
-    /// against the barriers that it had accepted.
+    /// Whether `barrier` upholds an expulsion whose signer was already excluded. Only barriers unknown to its author
+    /// are checked here: the author has checked the others.
     fn is_late(&self, digest: &Digest, barrier: &Barrier) -> bool {
         if barrier.upholds.is_empty() {
             return false;
         }
         let before = history_without(self.bodies, &barrier.after, &barrier.lacks);
         let mut unknown = self.barriers.iter().filter(|(other, _)| other != digest && !before.contains(other));
-        unknown.any(|(_, other)| barrier.upholds.iter().any(|(node, at_ms)| other.shut_out_by(node, *at_ms)))
+        unknown.any(|(_, other)| barrier.upholds.iter().any(|(node, at_ms)| other.excludes_at(node, *at_ms)))
     }
 
-    /// Whether `node` has the authority for the statement `digest`.
-    fn may_state(&self, node: &NodeId, digest: &Digest) -> bool {
+    /// Whether `node` is authorized to sign the statement `digest`.
+    fn may_sign(&self, node: &NodeId, digest: &Digest) -> bool {
         let allows = |(own, barrier): &(Digest, &Barrier)| {
             own == digest || !barrier.expels(node) || barrier.accepts.contains(digest)
         };

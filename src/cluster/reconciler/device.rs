@@ -105,7 +105,7 @@ impl Reconciler {
     /// list as members. It is empty until a barrier has closed the cluster.
     fn leftovers(&self, known: &Observed) -> BTreeSet<WgKey> {
         let (ledger, keys) = (self.membership.ledger(), known.peers.iter().map(|peer| peer.key));
-        let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_closed() && self.roster.awaits(key)).collect();
+        let mut awaited: BTreeSet<WgKey> = keys.filter(|key| ledger.is_rekeyed() && self.roster.awaits(key)).collect();
         if !awaited.is_empty() {
             for join in ledger.members() {
                 awaited.remove(&join.wireguard);

@@ -49,7 +49,7 @@ impl Reconciler {
     /// includes a peer without a join: the roster would keep it for its grace period when its key is gone.
     fn barred(&self) -> BTreeMap<NodeId, WgKey> {
         let (ledger, mut barred) = (self.membership.ledger(), self.membership.barred().clone());
-        if ledger.is_closed() {
+        if ledger.is_rekeyed() {
             let peers = self.roster.verified().map(|peer| peer.record());
             let unknown = peers.filter(|record| ledger.join_of(&record.node_id).is_none());
             barred.extend(unknown.map(|record| (record.node_id.clone(), record.key)));

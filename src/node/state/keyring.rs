@@ -126,7 +126,7 @@ fn classify_configured_key(
 ) -> Result<Configured, Failure> {
     let previous = membership_file::read(&paths.previous_membership())?;
     Ok(match stored {
-        Some(stored) => stored.judge(key, previous.as_ref()),
+        Some(stored) => stored.classify(key, previous.as_ref()),
         // `node-agent start` has not run since the configured key changed, or the file was removed.
         None if previous.is_some() => {
             previous.filter(|previous| previous.has_had(key)).map_or(Configured::New, |_| Configured::Back)

@@ -6,14 +6,14 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::book::{Change, Guest, MAX_GUESTS, Signed, is_endpoint, is_guest_name};
 use super::entries::{EntryNode, Profile};
+use super::ledger::{Change, Guest, MAX_GUESTS, Signed, is_endpoint, is_guest_name};
 use crate::member::contributes;
 use crate::membership::statement::Digest;
 use crate::membership::{Membership, Refused};
 use mesh::{NodeId, Subnet, WgKey, address};
 
-/// Stands for an endpoint that cannot be recorded.
+/// The placeholder for a malformed endpoint.
 const PLACEHOLDER: &str = "HOST";
 
 /// What `node-agent guest add` asks for.
@@ -53,7 +53,7 @@ pub enum GuestRefusal {
     NoGateway(String),
     /// The subnet has no free address.
     NoAddress,
-    /// No further guest fits.
+    /// The limit of guests or of statements is reached.
     Full,
 }
 
@@ -92,8 +92,8 @@ impl From<GuestRefusal> for Refused {
 }
 
 impl Membership {
-    /// Adds a guest, and returns the contents of its file. A guest with the same name and key is replaced, and keeps
-    /// its Services, its address if that is still free, and its gateway if that still serves and no other is named.
+    /// Adds a guest, and returns the contents of its file. A guest with the same name and key is replaced. It keeps its
+    /// Services, its address if that is still free, and its gateway if that is still eligible and no other is named.
     pub(in crate::membership) fn add_guest(&mut self, request: GuestRequest) -> Result<Profile, Refused> {
         self.check_authority()?;
         let GuestRequest { name, key, key_made_here, mesh, services, via, endpoint } = request;
@@ -113,7 +113,7 @@ impl Membership {
         let author = self.own_id().clone();
         let key_made_by =
             if key_made_here { Some(author.clone()) } else { earlier.and_then(|one| one.key_made_by.clone()) };
-        // The book refuses an addition with an unusual endpoint, so the advice for a renewal gets a placeholder.
+        // An addition with a malformed endpoint would be invalid, so it records a placeholder for the renewal advice.
         let endpoint = endpoint.map(|text| if is_endpoint(&text) { text } else { PLACEHOLDER.to_owned() });
         let address = self.guest_address(key, mesh, earlier.map(|one| one.address)).ok_or(GuestRefusal::NoAddress)?;
         let services = services.or(earlier.and_then(|one| one.services));
@@ -133,7 +133,8 @@ impl Membership {
         Ok(Profile { guest, mesh, nodes })
     }
 
-    /// The peers of a renewed guest and the owner's endpoint for its gateway; `None` if that node no longer serves.
+    /// The peers of a renewed guest and the owner's endpoint for its gateway; `None` if that node is no longer
+    /// eligible.
     fn kept_entries(&self, guest: &Guest) -> Option<(Vec<EntryNode>, Option<String>)> {
         let gateway = guest.entries.first()?;
         let endpoint = guest.endpoint.clone().filter(|text| text != PLACEHOLDER);
@@ -171,10 +172,10 @@ impl Membership {
     /// The first address of the guest with this key that no member and no other guest has.
     fn guest_address(&self, key: WgKey, mesh: Subnet, earlier: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let joined = self.ledger.members().filter_map(|join| self.ledger.statement_of(&join.node)?.record());
-        let shown = self.sightings.iter().filter_map(|(name, sighting)| sighting.signed_record(name));
+        let listed = self.observed.iter().filter_map(|(name, seen)| seen.signed_record(name));
         let others = self.stored.guests.additions().map(|(_, guest)| guest).filter(|guest| guest.key != key);
         let taken: BTreeSet<Ipv4Addr> =
-            joined.chain(shown).map(|record| record.address).chain(others.map(|guest| guest.address)).collect();
+            joined.chain(listed).map(|record| record.address).chain(others.map(|guest| guest.address)).collect();
         let next = || Some(address::next(&NodeId::of(&key.0), mesh, 0, &taken)?.1);
         earlier.filter(|address| mesh.is_host_address(*address) && !taken.contains(address)).or_else(next)
     }

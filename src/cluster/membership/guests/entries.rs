@@ -1,7 +1,7 @@
 //! Chooses the nodes that are peers in the file of a guest, and writes that file.
 //!
-//! The file cannot follow the cluster. So it sends the whole mesh to one *gateway*, which also reaches nodes that join
-//! later or are behind NAT. Further nodes are reached directly, so that the owner gets in while the gateway is down.
+//! The file is static. So it routes the whole mesh through one *gateway*, which also reaches nodes that join later or
+//! are behind NAT. Further nodes are direct peers, so that the owner can log in while the gateway is down.
 
 use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,13 +9,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::book::{Guest, MAX_ENTRIES};
 use super::command::GuestRefusal;
+use super::ledger::{Guest, MAX_ENTRIES};
 use crate::membership::Membership;
 use mesh::peers::NAT_KEEPALIVE_SECS;
 use mesh::{NodeId, Subnet, WgKey};
 
-/// A laptop roams through networks with tunnels of their own, and every one of them carries this MTU.
+/// The minimum MTU of IPv6. A roaming laptop may be behind other tunnels, and all of them carry this size.
 const MTU: u16 = 1280;
 
 /// A node that is a peer in the file of a guest.
@@ -44,8 +44,8 @@ pub struct Profile {
     pub nodes: Vec<EntryNode>,
 }
 
-/// From where an address can be reached, the widest first. A home router blocks incoming IPv6, so a global IPv6 address
-/// promises less than a public IPv4 address.
+/// The reachability of an address, the widest first. A home router blocks incoming IPv6, so a global IPv6 address ranks
+/// below a public IPv4 address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     PublicIpv4,
@@ -89,15 +89,15 @@ impl Membership {
     /// among those this one. A node whose port seems closed comes last. `has_endpoint`: the guest reaches the gateway
     /// at another address, and so not its LAN.
     pub(super) fn choose_entries(&self, via: Option<&str>, has_endpoint: bool) -> Result<Vec<EntryNode>, GuestRefusal> {
-        let living = self.sightings.iter().filter(|(_, sighting)| sighting.is_alive());
-        let candidates = living.filter_map(|(name, sighting)| {
-            let record = sighting.signed_record(name)?;
+        let live = self.observed.iter().filter(|(_, seen)| seen.is_alive());
+        let candidates = live.filter_map(|(name, seen)| {
+            let record = seen.signed_record(name)?;
             self.ledger.member_with(record.key).filter(|join| join.node == record.node_id)?;
             let peer = self.guests.peers.get(&record.key);
             let admits = if record.key == self.wireguard {
                 self.guests.device.failure.is_none()
             } else {
-                sighting.direct && peer.is_some_and(|peer| peer.has_guests == Some(true) && peer.failure.is_none())
+                seen.direct && peer.is_some_and(|peer| peer.has_guests == Some(true) && peer.failure.is_none())
             };
             let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
             let joined =
@@ -114,7 +114,7 @@ impl Membership {
         });
         let gateway = nodes.first().filter(|first| via.is_none_or(|via| first.name == via)).cloned();
         let gateway = gateway.ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
-        // A public node can join two homes with the same private addresses, so an equal /24 then proves no common LAN.
+        // A public node can connect two sites with the same private subnet, so an equal /24 then proves no common LAN.
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);
         let is_direct = |node: &EntryNode| node.is_reached_with(&gateway) && (is_one_lan || !node.is_private());
         nodes.retain(|node| *node == gateway || node.key != gateway.key && is_direct(node) && !is_closed(node));
@@ -126,7 +126,7 @@ impl Membership {
 impl Profile {
     /// The file for `wg-quick`. `private_key` is in base64; `endpoint` replaces that of the gateway.
     pub fn text(&self, private_key: Option<&str>, endpoint: Option<&str>) -> Zeroizing<String> {
-        // The buffer is never moved, so it leaves no copy of the key. Writing to a String cannot fail.
+        // The buffer is never reallocated, so it leaves no copy of the key. Writing to a String cannot fail.
         let mut text = Zeroizing::new(String::with_capacity(4096));
         let _ = match private_key {
             Some(key) => writeln!(text, "[Interface]\nPrivateKey = {key}"),

@@ -1,12 +1,12 @@
-//! Guests: computers with stock WireGuard that reach the mesh, and are no members.
+//! Guests: computers with stock WireGuard that reach the mesh, and are not members.
 //!
-//! Signed additions and removals (`book`) travel in the reports of members (`replication`), beside the ledger and not
-//! in it. So a version without guests still parses every message and the stored state, and ignores them. A guest's
-//! tunnels have no preshared key: nothing that it holds derives from a key of the cluster.
+//! Signed additions and removals (`ledger`) are replicated in the reports of members (`replication`), outside the
+//! membership ledger. So a version without guests still parses every message and the stored state, and ignores the
+//! guests. A guest's tunnels have no preshared key: nothing that it holds derives from a key of the cluster.
 
-mod book;
 mod command;
 mod entries;
+mod ledger;
 mod overview;
 mod replication;
 
@@ -16,24 +16,24 @@ use std::net::SocketAddr;
 use super::Membership;
 use super::statement::Digest;
 use crate::reconciler::Now;
-pub(super) use book::Book;
-pub use book::{Guest, is_guest_name};
 pub use command::{GuestRefusal, GuestRequest};
 pub use entries::{EntryNode, Profile};
+pub(super) use ledger::GuestLedger;
+pub use ledger::{Guest, is_guest_name};
 use mesh::{NodeId, WgKey};
 pub use overview::{Concern, GuestLine, Overview, Renewal, Review};
 pub(super) use replication::GuestReport;
 use replication::Peer;
 
-/// What a node derives from its [`Book`], and what it knows of the books of the others.
+/// The state derived from this node's [`GuestLedger`], and what the other members have reported of theirs.
 #[derive(Debug, Default)]
 pub(super) struct Guests {
-    /// The statements that count.
-    counted: BTreeSet<Digest>,
+    /// The digests of the valid statements.
+    valid: BTreeSet<Digest>,
     /// The digest of these; `None` if there are none.
     state: Option<Digest>,
     peers: BTreeMap<WgKey, Peer>,
-    /// The endpoints at which this node has joined others, and which those do not announce.
+    /// The endpoints through which this node has joined other nodes, and which those do not announce.
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
     /// The nodes whose WireGuard port seems closed.
     unreached: BTreeSet<WgKey>,
@@ -59,11 +59,10 @@ pub struct GuestDevice {
 }
 
 impl Membership {
-    /// The guests that this node admits, the earliest first. A node that is shut out would miss removals, and admits
-    /// none.
+    /// The guests that this node admits, the earliest first. An excluded node would miss removals, and admits none.
     pub fn guests(&self) -> Vec<&Guest> {
-        let counted = self.stored.guests.additions().filter(|(digest, _)| self.guests.counted.contains(digest));
-        let mut all: Vec<&Guest> = counted.map(|(_, guest)| guest).filter(|_| self.is_member()).collect();
+        let valid = self.stored.guests.additions().filter(|(digest, _)| self.guests.valid.contains(digest));
+        let mut all: Vec<&Guest> = valid.map(|(_, guest)| guest).filter(|_| self.is_member()).collect();
         all.retain(|guest| !self.is_node_key(guest.key));
         all.sort_by_key(|guest| guest.at_ms);
         all
@@ -93,7 +92,7 @@ impl Membership {
         (self.guests.device, self.guests.checked_ms) = (device, Some(now.boot_ms));
     }
 
-    /// Records the endpoints at which this node has joined others, and which those do not announce.
+    /// Records the endpoints through which this node has joined other nodes, and which those do not announce.
     pub fn set_joined_endpoints(&mut self, endpoints: BTreeMap<WgKey, SocketAddr>) {
         self.guests.joined_endpoints = endpoints;
     }
@@ -103,17 +102,17 @@ impl Membership {
         self.guests.unreached = keys;
     }
 
-    /// The statements that count and that one of these identities has signed. A barrier that expels them lists these.
+    /// The valid statements that these identities have signed, for `accepts` of a barrier that expels them.
     pub(super) fn guests_by(&self, is_author: impl Fn(&NodeId) -> bool) -> Vec<Digest> {
         let signed = self.stored.guests.authors().filter(|(_, author)| is_author(author));
-        signed.map(|(digest, _)| *digest).filter(|digest| self.guests.counted.contains(digest)).collect()
+        signed.map(|(digest, _)| *digest).filter(|digest| self.guests.valid.contains(digest)).collect()
     }
 
-    /// Decides which statements count, after a change of the book or of the ledger.
+    /// Decides which statements are valid, after a change of either ledger.
     pub(super) fn evaluate_guests(&mut self) {
-        self.guests.counted = self.stored.guests.settle(&self.ledger);
-        let book = &self.stored.guests;
-        let state = book::state_of(book.shared(&self.guests.counted).map(|(digest, _)| digest));
+        self.guests.valid = self.stored.guests.settle(&self.ledger);
+        let guests = &self.stored.guests;
+        let state = ledger::state_of(guests.shared(&self.guests.valid).map(|(digest, _)| digest));
         let changed = std::mem::replace(&mut self.guests.state, state) != state;
         self.guests.check_wanted |= changed || state.is_some();
         if changed {

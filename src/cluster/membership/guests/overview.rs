@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::book::{Guest, is_guest_name};
+use super::ledger::{Guest, is_guest_name};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
 use mesh::{NodeId, Subnet, WgKey};
@@ -13,9 +13,9 @@ use mesh::{NodeId, Subnet, WgKey};
 /// All guests, and the members that differ from this node, each list by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Overview {
-    /// The guests, void ones included.
+    /// The guests, those with an invalid addition included.
     pub guests: Vec<GuestLine>,
-    /// The living members that have not confirmed them since the last survey.
+    /// The live members that have not confirmed the guests since the last survey.
     pub waiting: Vec<String>,
     /// The members that are down. They fetch the guests when they are back.
     pub away: Vec<String>,
@@ -70,23 +70,23 @@ pub struct Renewal {
     pub key: WgKey,
     /// Whether it may reach Kubernetes's Services.
     pub services: bool,
-    /// Its gateway, unless that no longer serves it.
+    /// Its gateway, unless that node is no longer eligible.
     pub via: Option<String>,
     /// The endpoint that the owner gave for that gateway.
     pub endpoint: Option<String>,
 }
 
-/// A reason to review a guest, the gravest first.
+/// A reason to review a guest, the most severe first.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "reason", content = "node")]
 pub enum Concern {
-    /// This node added it, and was shut out by one that did not know the guest. The guest is locked out.
+    /// This node added it, and was excluded by a barrier that does not accept the addition. The guest is locked out.
     Void(String),
     /// This expelled node made its private key.
     KeyKnown(String),
     /// This expelled node added it.
     AddedBy(String),
-    /// This node removed it, and was shut out by one that did not know of the removal. The guest is admitted.
+    /// This node removed it, and was excluded by a barrier that does not accept the removal. The guest is admitted.
     RemovedBy(String),
     /// This expelled node is a peer in its file.
     Entry(String),
@@ -158,24 +158,24 @@ impl Membership {
         all
     }
 
-    /// Why this node admits no guest, if a guest's file has it.
+    /// Why this node admits no guest, if it is a peer in a guest's file.
     pub(in crate::membership) fn entry_failure(&self) -> Option<String> {
         self.guests.device.failure.clone().filter(|_| self.is_entry(self.wireguard))
     }
 
-    /// The additions, without a void one that has the name of one that counts: removing it would remove both.
+    /// The additions, except an invalid one with the name of a valid one: `guest remove` would remove both.
     pub(super) fn listed_guests(&self) -> impl Iterator<Item = (&Digest, &Guest)> {
-        let (all, counts) = (|| self.stored.guests.additions(), |digest| self.guests.counted.contains(digest));
+        let (all, is_valid) = (|| self.stored.guests.additions(), |digest| self.guests.valid.contains(digest));
         all().filter(move |(digest, guest)| {
-            counts(*digest) || !all().any(|(at, other)| other.name == guest.name && counts(at))
+            is_valid(*digest) || !all().any(|(at, other)| other.name == guest.name && is_valid(at))
         })
     }
 
-    /// Whether this is another living node, whose version admits no guest.
+    /// Whether this is another live node, whose version admits no guest.
     fn is_without_guests(&self, node: &NodeId) -> bool {
         let peer = self.ledger.join_of(node).and_then(|join| self.guests.peers.get(&join.wireguard));
         let has_none = peer.is_some_and(|peer| peer.has_guests == Some(false));
-        node != self.own_id() && self.living().any(|(_, id, sighting)| id == node && (has_none || !sighting.direct))
+        node != self.own_id() && self.live_peers().any(|(_, id, seen)| id == node && (has_none || !seen.direct))
     }
 
     fn renewal(&self, guest: &Guest, concern: &Concern) -> Option<Renewal> {
@@ -189,7 +189,7 @@ impl Membership {
     }
 
     fn concern(&self, digest: &Digest, guest: &Guest) -> Option<Concern> {
-        if !self.guests.counted.contains(digest) {
+        if !self.guests.valid.contains(digest) {
             return Some(Concern::Void(self.name_of(&guest.author)));
         }
         let expelled = |node: &NodeId| self.ledger.is_expelled(node).then(|| self.name_of(node));
@@ -219,7 +219,7 @@ impl Membership {
         };
         let mut all = Overview { guests: self.listed_guests().map(line).collect(), ..Overview::default() };
         all.guests.sort_by(|a, b| (&a.name, a.added).cmp(&(&b.name, b.added)));
-        let (shown, mut members) = (self.by_node(), self.ledger.members().collect::<Vec<_>>());
+        let (listed, mut members) = (self.by_node(), self.ledger.members().collect::<Vec<_>>());
         members.sort_by_key(|join| &join.name);
         for join in members {
             let (name, peer) = (join.name.clone(), self.guests.peers.get(&join.wireguard));
@@ -229,9 +229,9 @@ impl Membership {
                 all.waiting.extend((!is_checked && !self.stored.guests.is_empty()).then_some(name));
                 continue;
             }
-            match shown.get(&join.node).filter(|sighting| sighting.is_alive()) {
+            match listed.get(&join.node).filter(|seen| seen.is_alive()) {
                 None => all.away.push(name),
-                Some(sighting) if !sighting.direct => all.older.push(name),
+                Some(seen) if !seen.direct => all.older.push(name),
                 Some(_) if self.lacks_guests(join.wireguard) => all.waiting.push(name),
                 Some(_) if peer.is_some_and(|peer| peer.has_guests == Some(false)) => all.older.push(name),
                 Some(_) => all.failed.extend(peer.and_then(|peer| peer.failure.clone()).map(|cause| (name, cause))),

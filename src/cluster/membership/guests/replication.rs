@@ -1,5 +1,5 @@
-//! Carries the guests from node to node. Every report has the whole book, and a node polls each living member until
-//! that member has shown the same statements. So a removal does not depend on the node that signed it.
+//! Replicates the guests. Every report has the whole guest ledger, and a node polls each live member until that member
+//! reports the same statements. So a removal does not depend on the node that signed it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,22 +7,22 @@ use std::net::SocketAddr;
 use log::Level;
 use serde::{Deserialize, Serialize};
 
-use super::book::{Change, Signed, state_of};
+use super::ledger::{Change, Signed, state_of};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
 use mesh::WgKey;
 
 /// A handshake this far in the future comes from a wrong clock, and would hide all later ones.
 const MAX_CLOCK_LEAD_SECS: u64 = 300;
-/// The handshakes of a guest cause one write of the stored state in this time.
+/// The handshakes of a guest cause at most one write of the stored state in this interval.
 const HANDSHAKE_STORE_SECS: u64 = 3_600;
 
-/// What a member tells another one about the guests. A version without guests sends none.
+/// The part on guests of a member's report. A version without guests sends none.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct GuestReport {
     pub(super) statements: BTreeMap<Digest, Signed>,
     handshakes: BTreeMap<WgKey, u64>,
-    /// The endpoints at which the sender has joined other nodes, and which those do not announce.
+    /// The endpoints through which the sender has joined other nodes, and which those do not announce.
     #[serde(default)]
     joined_endpoints: BTreeMap<WgKey, SocketAddr>,
     /// Whether the receiver is to read its device, because the owner waits for the result.
@@ -36,7 +36,7 @@ pub struct GuestReport {
 /// What this node knows of the guests on another member.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The digest of the statements that it has shown last.
+    /// The digest of the statements in its last report.
     pub state: Option<Digest>,
     /// Whether its version has guests; `None` before its first report.
     pub has_guests: Option<bool>,
@@ -44,7 +44,7 @@ pub(super) struct Peer {
     pub is_surveyed: bool,
     /// Whether that survey has asked it a second time.
     is_asked_again: bool,
-    /// These two are from its last report.
+    /// `failure` and `joined_endpoints` are from its last report.
     pub failure: Option<String>,
     pub joined_endpoints: BTreeMap<WgKey, SocketAddr>,
 }
@@ -52,10 +52,10 @@ pub(super) struct Peer {
 impl Membership {
     /// The report for the member with the key `to`.
     pub(in crate::membership) fn guest_report(&self, to: WgKey) -> GuestReport {
-        let book = &self.stored.guests;
+        let guests = &self.stored.guests;
         GuestReport {
-            statements: book.shared(&self.guests.counted).map(|(digest, one)| (*digest, one.clone())).collect(),
-            handshakes: book.handshakes.clone(),
+            statements: guests.shared(&self.guests.valid).map(|(digest, one)| (*digest, one.clone())).collect(),
+            handshakes: guests.handshakes.clone(),
             joined_endpoints: self.guests.joined_endpoints.clone(),
             survey: self.guests.peers.get(&to).is_some_and(|peer| peer.is_surveyed),
             checked_ago_ms: self.guests.checked_ms.map(|at_ms| self.now.boot_ms.saturating_sub(at_ms)),
@@ -69,10 +69,11 @@ impl Membership {
     }
 
     /// Merges the part on guests of a report by the member with the key `from`.
-    pub(in crate::membership) fn take_guests(&mut self, from: WgKey, report: Option<GuestReport>) {
+    pub(in crate::membership) fn merge_guest_report(&mut self, from: WgKey, report: Option<GuestReport>) {
         let Some(GuestReport { statements, handshakes, joined_endpoints, survey, checked_ago_ms, failure }) = report
         else {
-            // It is asked again after the next change. After an upgrade it asks by itself.
+            // The peer's version has no guests. It is polled again after the next change; once upgraded, it polls by
+            // itself.
             let peer = Peer { state: self.guests.state, has_guests: Some(false), ..Peer::default() };
             self.guests.peers.insert(from, peer);
             return;
@@ -95,7 +96,7 @@ impl Membership {
         }
     }
 
-    /// Adds the statements that count to the book, and logs them.
+    /// Merges the valid statements into the guest ledger, and logs them.
     pub(super) fn merge_guests(&mut self, statements: BTreeMap<Digest, Signed>) {
         let names: BTreeMap<Digest, String> =
             self.stored.guests.additions().map(|(digest, guest)| (*digest, guest.name.clone())).collect();
@@ -120,27 +121,27 @@ impl Membership {
 
     /// Keeps the latest handshake of each guest.
     pub(super) fn record_handshakes(&mut self, seen: &BTreeMap<WgKey, u64>) {
-        let (book, latest) = (&mut self.stored.guests, self.now.unix_secs() + MAX_CLOCK_LEAD_SECS);
+        let (guests, latest) = (&mut self.stored.guests, self.now.unix_secs() + MAX_CLOCK_LEAD_SECS);
         for (key, at) in seen.iter().filter(|(_, at)| **at <= latest) {
-            let known = book.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(0);
-            if *at > known && book.additions().any(|(_, guest)| guest.key == *key) {
-                book.handshakes.insert(*key, *at);
+            let known = guests.handshakes.get(key).copied().filter(|known| *known <= latest).unwrap_or(0);
+            if *at > known && guests.additions().any(|(_, guest)| guest.key == *key) {
+                guests.handshakes.insert(*key, *at);
                 self.storage.outdated |= at / HANDSHAKE_STORE_SECS != known / HANDSHAKE_STORE_SECS;
             }
         }
     }
 
-    /// Whether the member with this key has yet to show this node's statements, or to answer a survey.
+    /// Whether the member with this key has yet to report this node's statements, or to answer a survey.
     pub(in crate::membership) fn lacks_guests(&self, member: WgKey) -> bool {
         let peer = self.guests.peers.get(&member);
         let is_behind = self.guests.state.is_some() && peer.and_then(|peer| peer.state) != self.guests.state;
         self.is_member() && (is_behind || peer.is_some_and(|peer| peer.is_surveyed))
     }
 
-    /// Asks this node's device and every living member for the present state of the guests.
+    /// Asks this node's device and every live member for the current state of the guests.
     pub(in crate::membership) fn survey_guests(&mut self) {
-        let living = self.living().filter(|(.., sighting)| sighting.direct);
-        let keys: Vec<WgKey> = living.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
+        let live = self.live_peers().filter(|(.., seen)| seen.direct);
+        let keys: Vec<WgKey> = live.filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard)).collect();
         for key in keys {
             let peer = self.guests.peers.entry(key).or_default();
             (peer.is_surveyed, peer.is_asked_again) = (true, false);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use super::{Node, four, key, shown};
+use super::{Node, announced, four, key};
 use crate::Member;
 use crate::membership::message::{Message, REQUEST};
 use crate::membership::statement::Bytes;
@@ -23,7 +23,7 @@ fn request(name: &str, seed: u8) -> GuestRequest {
 /// Nodes from `node1` on, which announce these addresses, and have exchanged their reports.
 fn cluster<const N: usize>(addresses: [&str; N]) -> [Node; N] {
     let member = |(seed, address): (u8, &str)| {
-        let old = shown(seed, &key(7));
+        let old = announced(seed, &key(7));
         let endpoints = vec![SocketAddr::new(address.parse().unwrap(), 51820)];
         let record = Record { endpoints, ..Record::decode_signed(&old.name, &old.tags).unwrap() };
         let mut tags = record.tags(&identity(seed), &key(7).keyring());
@@ -82,11 +82,11 @@ impl Node {
     }
 
     fn add(&mut self, request: GuestRequest) -> Result<Profile, Refused> {
-        self.0.obey(Command::AddGuest { request }).map(|recorded| recorded.guest.unwrap())
+        self.0.execute(Command::AddGuest { request }).map(|recorded| recorded.guest.unwrap())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), Refused> {
-        self.0.obey(Command::RemoveGuest { name: name.to_owned() }).map(drop)
+        self.0.execute(Command::RemoveGuest { name: name.to_owned() }).map(drop)
     }
 
     fn guests(&self) -> Vec<&str> {
@@ -236,7 +236,7 @@ fn a_peer_that_was_rolled_back_is_named_until_the_file_is_renewed() {
 }
 
 #[test]
-fn an_expulsion_names_the_guests_to_review_and_voids_later_ones() {
+fn an_expulsion_names_the_guests_to_review_and_invalidates_later_ones() {
     let mut nodes = public::<4>();
     nodes[3].add(GuestRequest { key_made_here: true, ..request("made", 21) }).unwrap();
     nodes[3].add(request("signed", 22)).unwrap();

@@ -1,7 +1,7 @@
-//! The signed additions and removals of guests, and the rules by which they count.
+//! The signed additions and removals of guests, and the rules for their validity.
 //!
-//! A statement counts as a barrier does: its author has joined, and every barrier that expels the author accepts it. So
-//! an expelled node can neither let itself in nor lock the owner out through a node that was away.
+//! Like a barrier, a statement is valid if its author has joined, and every barrier that expels the author accepts the
+//! statement. So an expelled node can neither add nor remove a guest through a node that has missed the expulsion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -13,14 +13,14 @@ use crate::membership::statement::{Bytes, Digest};
 use crate::membership::{KeyId, Ledger};
 use mesh::{Identity, NodeId, Subnet, WgKey};
 
-/// The start of the signed bytes: the signature is not valid for any other purpose.
+/// The prefix of the signed bytes, for domain separation.
 const LABEL: &[u8] = b"clusteros-init guest statement 1\0";
 
 /// The commands add no guest beyond this many, or beyond this many statements.
 pub(super) const MAX_GUESTS: usize = 100;
 const MAX_STATEMENTS: usize = 1000;
-/// Concurrent commands can exceed those limits, so a node takes this many times as much from others. The book then
-/// still fits into one message with a full ledger.
+/// Concurrent commands can exceed those limits, so a merge accepts this multiple of them. The guest ledger then still
+/// fits into one message with a full membership ledger.
 const MERGE_FACTOR: usize = 2;
 /// Maximum number of nodes in the file of a guest. With more, its QR code would not fit a terminal.
 pub(super) const MAX_ENTRIES: usize = 3;
@@ -33,7 +33,7 @@ const MAX_ENDPOINT_BYTES: usize = 260;
 pub struct Guest {
     /// The member that signed it.
     pub author: NodeId,
-    /// The key in the author's join. An identity can move to another cluster, and its guests must not follow it there.
+    /// The key in the author's join. It binds the statement to this cluster, since an identity can move to another.
     pub joined_with: KeyId,
     /// When it was signed, in milliseconds since 1970.
     pub at_ms: u64,
@@ -54,12 +54,13 @@ pub struct Guest {
     pub endpoint: Option<String>,
 }
 
-/// What a statement says.
+/// The signed content of a statement.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Change {
     Add(Guest),
-    /// The addition is gone. Its key stays, so that a node which was away finds the peer on its device.
+    /// Deletes an addition. It keeps the guest's key, so that a node which was offline can remove the peer from its
+    /// device.
     Remove {
         author: NodeId,
         addition: Digest,
@@ -74,11 +75,11 @@ pub(super) struct Signed {
     signature: Bytes<64>,
 }
 
-/// What a node stores of the guests.
+/// The stored state of the guests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Book {
-    /// The removals, and the additions that no removal which counts names. A voided addition stays until the owner
-    /// removes it.
+pub struct GuestLedger {
+    /// The removals, and the additions without a valid removal. An invalidated addition stays until the owner removes
+    /// it.
     statements: BTreeMap<Digest, Signed>,
     /// The last handshake of each guest with any node, in seconds since 1970.
     pub(super) handshakes: BTreeMap<WgKey, u64>,
@@ -90,8 +91,8 @@ impl Change {
         author
     }
 
-    /// Whether this statement counts. `digest` is its name.
-    fn counts(&self, digest: &Digest, ledger: &Ledger) -> bool {
+    /// Whether this statement, whose id is `digest`, is valid.
+    fn is_valid(&self, digest: &Digest, ledger: &Ledger) -> bool {
         let author = self.author();
         let has_joined = match self {
             Change::Add(guest) => ledger.joins().any(|join| join.node == *author && join.key == guest.joined_with),
@@ -118,7 +119,7 @@ impl Change {
 }
 
 impl Signed {
-    /// Whether it has this digest, its signature is right, and its values are usable.
+    /// Whether it has this digest, its signature verifies, and its values are well-formed.
     fn is_authentic(&self, digest: &Digest) -> bool {
         let is_usable = match &self.change {
             Change::Add(Guest { name, key, entries, endpoint, .. }) => {
@@ -136,18 +137,18 @@ impl Signed {
     }
 }
 
-impl Book {
+impl GuestLedger {
     /// Whether the cluster has never had a guest.
     pub fn is_empty(&self) -> bool {
         self.statements.is_empty()
     }
 
-    /// Whether the commands add no further guest.
+    /// Whether a limit prevents adding another guest.
     pub(super) fn is_full(&self) -> bool {
         self.additions().count() >= MAX_GUESTS || self.statements.len() >= MAX_STATEMENTS
     }
 
-    /// The additions, void ones included.
+    /// The additions, invalid ones included.
     pub(super) fn additions(&self) -> impl Iterator<Item = (&Digest, &Guest)> {
         let all = self.statements.iter();
         all.filter_map(|(digest, one)| if let Change::Add(guest) = &one.change { Some((digest, guest)) } else { None })
@@ -160,9 +161,9 @@ impl Book {
         })
     }
 
-    /// The statements that other nodes get: those among `counted`.
-    pub(super) fn shared(&self, counted: &BTreeSet<Digest>) -> impl Iterator<Item = (&Digest, &Signed)> {
-        self.statements.iter().filter(move |(digest, _)| counted.contains(digest))
+    /// The statements that are sent to other nodes: those in `valid`.
+    pub(super) fn shared(&self, valid: &BTreeSet<Digest>) -> impl Iterator<Item = (&Digest, &Signed)> {
+        self.statements.iter().filter(move |(digest, _)| valid.contains(digest))
     }
 
     /// The author of each statement.
@@ -170,38 +171,38 @@ impl Book {
         self.statements.iter().map(|(digest, one)| (digest, one.change.author()))
     }
 
-    /// The author of a removal of this addition. If the addition is stored, that removal is void.
+    /// The author of a removal of this addition. If the addition is still stored, that removal is invalid.
     pub(super) fn remover(&self, addition: &Digest) -> Option<&NodeId> {
         self.statements.values().find(|one| one.change.removes() == Some(addition)).map(|one| one.change.author())
     }
 
-    /// Drops the statements that the ledger has made obsolete, and returns those that count.
+    /// Drops the statements that `ledger` has made obsolete, and returns the digests of the valid ones.
     pub(super) fn settle(&mut self, ledger: &Ledger) -> BTreeSet<Digest> {
-        // A void removal counts again if the expulsion of its author is voided.
+        // An invalid removal becomes valid again if the expulsion of its author is invalidated.
         let removed = self.removed(ledger);
-        // Void removals are dropped only when space is short: an expelled node can have made any number of them.
+        // Invalid removals are dropped when space is short: an expelled node can have signed any number.
         let has_room = self.statements.len() < MAX_STATEMENTS;
         self.statements.retain(|digest, one| match one.change {
             Change::Add(_) => !removed.contains(digest),
-            Change::Remove { .. } => has_room || one.change.counts(digest, ledger),
+            Change::Remove { .. } => has_room || one.change.is_valid(digest, ledger),
         });
         self.statements
             .iter()
-            .filter(|(digest, one)| one.change.counts(digest, ledger))
+            .filter(|(digest, one)| one.change.is_valid(digest, ledger))
             .map(|(digest, _)| *digest)
             .collect()
     }
 
-    /// Adds those `offered` statements that count, and returns what they say.
+    /// Adds the valid statements among `offered`, and returns their changes.
     pub(super) fn merge(&mut self, mut offered: BTreeMap<Digest, Signed>, ledger: &Ledger) -> Vec<Change> {
         offered.retain(|digest, one| {
-            !self.statements.contains_key(digest) && one.change.counts(digest, ledger) && one.is_authentic(digest)
+            !self.statements.contains_key(digest) && one.change.is_valid(digest, ledger) && one.is_authentic(digest)
         });
         let mut new = Vec::new();
         let is_removal = |_: &Digest, one: &mut Signed| matches!(one.change, Change::Remove { .. });
         for (digest, one) in offered.extract_if(.., is_removal) {
             let Change::Remove { addition, .. } = &one.change else { continue };
-            // A removal takes the place of its addition, so it fits into a full book. It never deletes a removal.
+            // A removal replaces its addition, so it fits into a full ledger. It never deletes a removal.
             let is_stored = self.additions().any(|(stored, _)| stored == addition);
             if is_stored {
                 self.statements.remove(addition);
@@ -225,12 +226,12 @@ impl Book {
         new
     }
 
-    /// The additions that are named by a removal which counts.
+    /// The digests of the additions that have a valid removal.
     fn removed(&self, ledger: &Ledger) -> BTreeSet<Digest> {
         let removals = self
             .statements
             .iter()
-            .filter_map(|(digest, one)| one.change.removes().filter(|_| one.change.counts(digest, ledger)));
+            .filter_map(|(digest, one)| one.change.removes().filter(|_| one.change.is_valid(digest, ledger)));
         removals.copied().collect()
     }
 }
@@ -257,18 +258,18 @@ pub fn is_guest_name(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Book, Change, Digest, Ledger, MAX_STATEMENTS, Signed};
+    use super::{Change, Digest, GuestLedger, Ledger, MAX_STATEMENTS, Signed};
     use crate::sample_members::identity;
 
     #[test]
-    fn void_removals_are_not_taken_and_do_not_fill_the_book() {
+    fn invalid_removals_are_not_merged_and_do_not_fill_the_ledger() {
         let (thief, ledger) = (identity(3), Ledger::default());
         let (author, key) = (thief.node_id().clone(), thief.wireguard_key());
         let (digest, removal) = Change::Remove { author, addition: Digest::of([]), key }.sign(&thief);
-        let mut book = Book::default();
-        assert_eq!(book.merge([(digest, removal.clone())].into(), &ledger), []);
+        let mut guests = GuestLedger::default();
+        assert_eq!(guests.merge([(digest, removal.clone())].into(), &ledger), []);
         let copy = |number: usize| -> (Digest, Signed) { (Digest::of([&number.to_be_bytes()[..]]), removal.clone()) };
-        book.statements = (0..MAX_STATEMENTS).map(copy).collect();
-        assert!(book.is_full() && book.settle(&ledger).is_empty() && !book.is_full());
+        guests.statements = (0..MAX_STATEMENTS).map(copy).collect();
+        assert!(guests.is_full() && guests.settle(&ledger).is_empty() && !guests.is_full());
     }
 }

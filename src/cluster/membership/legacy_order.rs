@@ -1,5 +1,5 @@
-//! The sealed orders with which `node-agent expel` of version 7fafa6c changes the key of one node. This node sends them
-//! to such nodes, and obeys theirs.
+//! The sealed orders with which `node-agent expel` of version 7fafa6c changes the key of one node. This node sends
+//! orders to such nodes, and executes theirs.
 
 use zeroize::Zeroizing;
 

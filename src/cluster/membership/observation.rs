@@ -1,0 +1,206 @@
+//! This node's view of the members of gossip, and the joins that it derives from their records.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::secret::Secret;
+use super::statement::{Statement, is_name};
+use super::{Action, Membership, TAG};
+use crate::member::claimed_id;
+use crate::{Member, Status};
+use mesh::keyring::Fingerprint;
+use mesh::record::{self, Tags};
+use mesh::{NodeId, Record};
+
+/// An excluded member is pruned from gossip only after the target has been stable for this long. A node that was
+/// offline may briefly apply an invalid expulsion, and gossip can lose a pruned live member permanently.
+const PRUNE_DELAY_MS: u64 = 5_000;
+
+/// A member as gossip lists it. Any holder of the gossip key can forge these values, so they only decide which nodes to
+/// wait for, never which nodes get a key.
+#[derive(Debug)]
+pub(super) struct Observation {
+    /// The id that it claims.
+    pub node: Option<NodeId>,
+    pub address: SocketAddr,
+    pub status: Status,
+    /// Whether it announces that it accepts direct requests.
+    pub direct: bool,
+    /// The keys that its record names, the primary first.
+    pub keys: Vec<Fingerprint>,
+    tags: Arc<Tags>,
+    /// Its record, if the signature verifies. The outer `None` means that it was not verified yet.
+    record: Option<Option<Record>>,
+    /// Whether it was compared with the ledger since the last change of either.
+    checked: bool,
+    /// Whether it was pruned from gossip.
+    pruned: bool,
+}
+
+impl Observation {
+    fn new(member: &Member) -> Observation {
+        Observation {
+            node: claimed_id(member),
+            address: SocketAddr::new(member.addr.to_canonical(), member.port),
+            status: Status::Unknown,
+            direct: member.tags.contains_key(TAG),
+            keys: member.tags.get("keys").and_then(|text| record::keys(text)).unwrap_or_default(),
+            tags: Arc::clone(&member.tags),
+            record: None,
+            checked: false,
+            pruned: false,
+        }
+    }
+
+    pub fn recheck(&mut self) {
+        self.checked = false;
+    }
+
+    pub fn is_alive(&self) -> bool {
+        self.status == Status::Alive
+    }
+
+    /// Whether its record names `key` as the primary key.
+    pub fn uses(&self, key: &Secret) -> bool {
+        self.keys.first() == Some(&key.fingerprint())
+    }
+
+    /// Whether its record names a key of `ring` as the primary key.
+    pub fn uses_any(&self, ring: &[Secret]) -> bool {
+        ring.iter().any(|key| self.uses(key))
+    }
+
+    /// Its record, if the signature verifies. `name` is its name in gossip.
+    pub fn signed_record(&self, name: &str) -> Option<Record> {
+        self.record.clone().unwrap_or_else(|| Record::decode_signed(name, &self.tags).ok())
+    }
+
+    /// Its record and the key of `ring` of which that record proves possession, if there is such a key.
+    fn proof<'a>(&mut self, name: &str, ring: &'a [Secret]) -> Option<(Record, &'a Secret)> {
+        let record = self.record.get_or_insert_with(|| Record::decode_signed(name, &self.tags).ok()).as_ref()?;
+        let key = ring.iter().find(|key| record.is_made_with(&self.tags, &key.keyring()))?;
+        Some((record.clone(), key))
+    }
+}
+
+impl Membership {
+    /// Replaces the observations. A member with unchanged tags keeps its cached results.
+    pub(super) fn observe(&mut self, members: &[Member]) {
+        let mut before = std::mem::take(&mut self.observed);
+        for member in members {
+            let old = before.remove(&member.name);
+            let was_alive = old.as_ref().is_some_and(Observation::is_alive);
+            let same = old.filter(|old| Arc::ptr_eq(&old.tags, &member.tags) || old.tags == member.tags);
+            let mut seen = same.unwrap_or_else(|| Observation::new(member));
+            (seen.address, seen.status) = (SocketAddr::new(member.addr.to_canonical(), member.port), member.status);
+            if seen.is_alive() && !was_alive && member.name != self.name {
+                self.contacts.met(self.now.boot_ms);
+                seen.pruned = false;
+            }
+            self.observed.insert(member.name.clone(), seen);
+        }
+    }
+
+    /// Signs a join for each new, renamed or expelled identity that proves possession of a key of this cluster. Updates
+    /// `barred` with the identities whose key is superseded.
+    pub(super) fn record_joins(&mut self) {
+        if self.observed.values().any(|seen| !seen.checked) {
+            let own_keys = self.own_keys();
+            // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too.
+            let mut ring = self.ring().to_vec();
+            ring.sort_by_key(|key| !own_keys.contains(key.id()));
+            let (mut joins, mut holders) = (Vec::new(), BTreeMap::new());
+            let is_original = |(name, seen): (&String, &Observation)| {
+                let join = self.ledger.join_of(seen.node.as_ref().filter(|_| seen.is_alive())?)?;
+                (join.name == *name && self.ledger.is_member(&join.node)).then(|| join.node.clone())
+            };
+            let present: BTreeSet<NodeId> = self.observed.iter().filter_map(is_original).collect();
+            for (name, seen) in &mut self.observed {
+                let Some(node) = seen.node.as_ref().filter(|_| is_name(name)) else {
+                    seen.checked = true;
+                    continue;
+                };
+                let known =
+                    self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
+                // A clone of a live member gets no join, which would replace the member's name and address.
+                if !known && present.contains(node) {
+                    continue;
+                }
+                if !known && let Some((record, key)) = seen.proof(name, &ring) {
+                    let is_new = !seen.checked && own_keys.contains(key.id());
+                    joins.extend(is_new.then(|| Statement::join(key, &record, &seen.tags)));
+                    holders.insert(record.node_id, record.key);
+                }
+                seen.checked = true;
+            }
+            if self.ledger.merge(joins, None, self.now.unix_ms).changed {
+                self.ledger_changed();
+            }
+            holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
+            // Without a barrier no key is superseded, and a join is missing only because the ledger is full.
+            holders.retain(|node, _| self.ledger.is_rekeyed() && self.ledger.join_of(node).is_none());
+            self.barred = holders;
+        }
+        for seen in self.observed.values().filter(|seen| seen.is_alive()) {
+            if let Some(node) = seen.node.as_ref().filter(|node| self.ledger.join_of(node).is_some())
+                && self.stored.addresses.get(node) != Some(&seen.address)
+                && self
+                    .ledger
+                    .join_of(node)
+                    .and_then(|join| self.observed.get(&join.name))
+                    .is_some_and(|named| std::ptr::eq(named, seen))
+            {
+                self.stored.addresses.insert(node.clone(), seen.address);
+                self.storage.outdated = true;
+            }
+        }
+    }
+
+    /// Prunes from gossip each failed member that is excluded. Gossip would otherwise list it for a day.
+    pub(super) fn prune_excluded(&mut self) {
+        if !self.is_member() || !self.reached(self.rollout.since_ms + PRUNE_DELAY_MS) {
+            return;
+        }
+        for (name, seen) in &mut self.observed {
+            let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
+            let is_named = || self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
+            if seen.status == Status::Failed && !seen.pruned && seen.node.as_ref().map_or_else(is_named, is_excluded) {
+                seen.pruned = true;
+                self.actions.push_back(Action::Forget(name.clone()));
+            }
+        }
+    }
+
+    /// The other members of the ledger that are alive in gossip, with their names in gossip.
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = (&String, &NodeId, &Observation)> {
+        let alive = self.observed.iter().filter(|(_, seen)| seen.is_alive());
+        let claimed = alive.filter_map(|(name, seen)| Some((name, seen.node.as_ref()?, seen)));
+        claimed.filter(|(_, node, _)| *node != self.own_id() && self.ledger.is_member(node))
+    }
+
+    /// The observation of each identity. A live member takes precedence over a failed one with the same identity.
+    pub(super) fn by_node(&self) -> BTreeMap<&NodeId, &Observation> {
+        let (alive, others): (Vec<_>, Vec<_>) = self.observed.values().partition(|seen| seen.is_alive());
+        others.into_iter().chain(alive).filter_map(|seen| Some((seen.node.as_ref()?, seen))).collect()
+    }
+
+    /// Whether no other node is alive in gossip.
+    pub(super) fn is_alone(&self) -> bool {
+        !self.observed.iter().any(|(name, seen)| *name != self.name && seen.is_alive())
+    }
+
+    /// Whether another live node proves possession of the primary key.
+    pub(super) fn shares_primary(&mut self) -> bool {
+        let primary = [self.primary().clone()];
+        let mut others = self.observed.iter_mut().filter(|(name, seen)| **name != self.name && seen.is_alive());
+        others.any(|(name, seen)| seen.proof(name, &primary).is_some())
+    }
+
+    /// The names of the live members of gossip whose identity is unknown.
+    pub(super) fn strangers(&self) -> impl Iterator<Item = &String> {
+        let is_known = |node: &NodeId| self.ledger.join_of(node).is_some() || self.barred.contains_key(node);
+        let unknown = move |seen: &Observation| seen.is_alive() && !seen.node.as_ref().is_some_and(is_known);
+        self.observed.iter().filter(move |(name, seen)| **name != self.name && unknown(seen)).map(|(name, _)| name)
+    }
+}
