@@ -128,7 +128,7 @@ impl Roster {
             .map(|record| Rival { node_id: record.node_id, settled: record.settled })
             .collect();
         for kept in self.kept(members, &candidates, &refused, now) {
-            // A peer that is shut out has no grace period.
+            // An excluded peer has no grace period.
             match self.local.shuts_out(kept.record()) {
                 Some(refusal) => drop(refused.insert(kept.record().name.clone(), refusal)),
                 None => candidates.push(kept),
@@ -260,7 +260,7 @@ impl Roster {
         self.inherited.contains_key(key)
     }
 
-    /// Whether `key` is that of an identity which is shut out. Its tunnel is closed in any case.
+    /// Whether `key` is that of an excluded identity. Its tunnel is closed in any case.
     pub fn shuts_out(&self, key: &WgKey) -> bool {
         self.local.expelled.iter().any(|one| one.key == *key) || self.local.barred.values().any(|barred| barred == key)
     }

@@ -114,7 +114,7 @@ impl Summary {
     }
 }
 
-/// The request that the socket `from` sends to the node at `to`. It is void between any other two.
+/// The request that the socket `from` sends to the node at `to`. It is invalid between any other two.
 pub fn request(keyring: &Keyring, from: SocketAddrV4, to: Ipv4Addr, nonce: Nonce) -> Vec<u8> {
     [&REQUEST[..], &nonce, &keyring.tag(&authenticated(from, to, nonce))].concat()
 }

@@ -20,7 +20,7 @@ pub enum Note {
     Direct(Vec<u8>),
 }
 
-/// The statements of a node, void ones included.
+/// The statements of a node, invalid ones included.
 #[derive(Default)]
 pub struct Held {
     pub barriers: Vec<Barrier>,

@@ -6,7 +6,7 @@
 //!
 //! An event only records a fact and asks for a turn. A turn always has the same steps, and compares whole states: it
 //! reads the keys and the host, updates the roster, updates this node's record, joins other nodes, reconciles the
-//! device, and reports. [`Membership`] runs before each step, and decides the keys and who is shut out.
+//! device, and reports. [`Membership`] runs before each step, and decides the keys and the excluded identities.
 
 mod device;
 mod discovery;
@@ -14,6 +14,7 @@ mod event;
 mod guests;
 mod history;
 mod joins;
+mod legacy_expelled;
 mod notice;
 mod own;
 mod paths;

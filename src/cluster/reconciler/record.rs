@@ -5,15 +5,11 @@ use std::collections::BTreeMap;
 use super::joins::is_alone;
 use super::roaming::AddressChange;
 use super::{Action, Notice, Reconciler, Step, endpoints};
-use crate::{LocalNode, Member, Status, membership};
-use mesh::{NodeId, WgKey, expelled};
-
-/// Interval at which an unchanged list of a legacy member is fetched again. The digests may differ for good, because
-/// this node may refuse some entries.
-const REFETCH_MS: u64 = 60_000;
+use crate::{LocalNode, Member, membership};
+use mesh::{NodeId, WgKey};
 
 impl Reconciler {
-    /// Applies the keys and the identities that are shut out to the record, the tags and the roster.
+    /// Applies the keys and the excluded identities to the record, the tags and the roster.
     pub(super) fn follow_membership(&mut self) {
         self.pending.membership = false;
         // A turn that is still reading its inputs will update the roster and report anyway.
@@ -164,21 +160,5 @@ impl Reconciler {
         self.own.generation = self.own.generation.max(generation);
         self.own.renew(self.now.unix_secs());
         self.publish_record();
-    }
-
-    /// Asks a living, verified member of an older version for the identities that it refuses and this node does not.
-    fn fetch_expelled(&mut self, members: &[Member]) {
-        let now_ms = self.now.boot_ms;
-        self.fetched.retain(|_, (_, at_ms)| now_ms < *at_ms + REFETCH_MS);
-        let is_older = |member: &&Member| member.status == Status::Alive && !member.tags.contains_key(membership::TAG);
-        let mut digests =
-            members.iter().filter(is_older).filter_map(|one| Some((&one.name, one.tags.get(expelled::TAG)?)));
-        let is_new = |digest: &String| {
-            self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest)
-        };
-        if let Some((name, digest)) = digests.find(|(name, digest)| is_new(digest) && self.roster.is_verified(name)) {
-            self.fetched.insert(name.clone(), (digest.clone(), now_ms));
-            self.actions.push_back(Action::FetchExpelled(name.clone()));
-        }
     }
 }

@@ -300,7 +300,7 @@ fn a_thief_cannot_have_an_absent_node_uphold_its_expulsions() {
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(fresh, 1)?);
         scenario.pass(5 * SECOND)?;
-        // The rotation voids the new identity's statement, and the absent node signs it again.
+        // The rotation invalidates the new identity's statement, and the absent node signs it again.
         scenario.approach(3, 2);
         scenario.pass(MINUTE)?;
         let is_upheld = |one: &Barrier| one.author == *scenario.id(2) && one.expels == [scenario.id(1).clone()];

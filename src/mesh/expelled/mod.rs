@@ -4,6 +4,8 @@
 //! time in seconds since 1970, the name of the node that expelled it, and its own name. Further fields are from a later
 //! version, and are ignored.
 
+mod legacy_sync;
+
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
@@ -129,28 +131,6 @@ impl Expelled {
         let part = hash.first_chunk().map_or(0, |part| u32::from_be_bytes(*part) >> 8);
         (!ids.is_empty()).then(|| format!("{:03x}{part:06x}", ids.len()))
     }
-
-    /// Whether this node has to fetch the list of a node with the digest `theirs`. If two sets differ, the node with
-    /// the smaller digest, and so with no more identities than the other, fetches.
-    pub fn should_fetch(&self, theirs: &str) -> bool {
-        let is_digest = theirs.len() == 9 && theirs.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_digest && self.digest().is_none_or(|own| *own < *theirs)
-    }
-
-    /// The lines with ids after `last`, sorted by id, as many as fit into `max_bytes` bytes. An empty `last` returns
-    /// the first ones.
-    pub fn page(&self, last: &str, max_bytes: usize) -> String {
-        let mut rest: Vec<&Expulsion> = self.0.iter().filter(|one| one.node_id.as_str() > last).collect();
-        rest.sort_unstable_by(|one, other| one.node_id.cmp(&other.node_id));
-        let mut text = String::new();
-        for line in rest.iter().map(|one| format!("{one}\n")) {
-            if text.len() + line.len() > max_bytes {
-                break;
-            }
-            text += &line;
-        }
-        text
-    }
 }
 
 #[cfg(test)]
@@ -158,7 +138,7 @@ mod tests {
     use super::{Expelled, Expulsion, MAX_ENTRIES};
     use crate::Identity;
 
-    fn one(seed: u16) -> Expulsion {
+    pub(super) fn one(seed: u16) -> Expulsion {
         let [high, low] = seed.to_be_bytes();
         let mut bytes = [high; 32];
         bytes[0] = low;
@@ -194,43 +174,5 @@ mod tests {
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }
         assert!(all.is_full() && !all.add(other));
-    }
-
-    #[test]
-    fn nodes_compare_their_lists_until_both_refuse_the_same_identities() {
-        let of = |seeds: &[u16]| {
-            let mut all = Expelled::default();
-            seeds.iter().for_each(|seed| assert!(all.add(one(*seed))));
-            all
-        };
-        let (mut few, mut many) = (of(&[9]), of(&[3, 4, 5, 6, 7, 8]));
-        assert_eq!(Expelled::default().digest(), None);
-        assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
-        let mut asked = 0;
-        for _ in 0..3 {
-            for turned in [false, true] {
-                let (asking, other) = if turned { (&mut many, &few) } else { (&mut few, &many) };
-                if !asking.should_fetch(&other.digest().expect("a mark")) {
-                    continue;
-                }
-                let mut last = String::new();
-                loop {
-                    let page = other.page(&last, 400);
-                    let (got, wrong) = Expelled::parse(&page);
-                    assert!(page.len() <= 400 && wrong.is_none());
-                    let Some(end) = got.0.last() else { break };
-                    last = end.node_id.to_string();
-                    asked += 1;
-                    for one in got.0 {
-                        asking.add(one);
-                    }
-                }
-            }
-        }
-        assert_eq!(few.digest(), many.digest());
-        assert!(asked > 3, "{asked} pages");
-        for nonsense in ["", "x", "0010000000", "00100000g"] {
-            assert!(!Expelled::default().should_fetch(nonsense), "{nonsense}");
-        }
     }
 }
