@@ -27,5 +27,7 @@ pub mod agent {
 /// The units, with the parts of them that are in the crate `base`.
 pub mod unit {
     pub use base::{duration, signal};
+    pub use units::unit::parser::{keys, size};
+    pub use units::unit::table::attributes;
     pub use units::unit::*;
 }

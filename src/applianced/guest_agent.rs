@@ -24,7 +24,7 @@ use base::logging::reason;
 use cluster::k3s::mounts;
 use node::Failure;
 use sys::Errno;
-use sys::device::{freeze_file_system, thaw_file_system};
+use sys::machine::device::{freeze_file_system, thaw_file_system};
 
 const PORT_NAME: &str = "org.qemu.guest_agent.0";
 /// The directory in which udev would link the ports by their names.

@@ -52,8 +52,8 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
         // Real-time signals queue, and a second request caps PID 1's timeouts.
         Urgency::Hurried => send().and_then(|()| send()),
         Urgency::Immediate => {
-            sys::power::sync_with_timeout(SYNC_TIMEOUT, &mut |_| {});
-            Err(sys::power::reboot_with(mode))
+            sys::machine::power::sync_with_timeout(SYNC_TIMEOUT, &mut |_| {});
+            Err(sys::machine::power::reboot_with(mode))
         }
     };
     result.map_err(|errno| {

@@ -8,7 +8,7 @@ use nix::net::if_::{InterfaceFlags, if_nametoindex};
 
 use base::logging::reason;
 use gossip::node::{self, Network};
-use sys::address::{addresses, source};
+use sys::socket::address::{addresses, source};
 
 /// Serf's default port.
 pub const DEFAULT_PORT: u16 = 7946;

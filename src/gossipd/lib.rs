@@ -53,7 +53,8 @@ use resolver::Resolver;
 use settings::Settings;
 use signals::Signals;
 use sockets::RpcListener;
-use sys::{clock, sd_notify, seccomp};
+use sys::socket::sd_notify;
+use sys::{clock, seccomp};
 
 /// A startup error and its exit status.
 struct Failure {

@@ -15,7 +15,7 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 
-use sys::fragmentation;
+use sys::socket::fragmentation;
 
 /// The size of the UDP receive buffer, if the kernel allows it; memberlist's value.
 const RECEIVE_BUFFER_BYTES: usize = 2 << 20;

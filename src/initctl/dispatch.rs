@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use crate::commands::{self, Command, LogsArgs, RequestArgs, StatusOptions, help_page};
+use crate::arguments::{self, Command, LogsArgs, RequestArgs, StatusOptions, help_page, without_duplicates};
+use crate::commands::logs::{self, LogOptions};
+use crate::commands::request::{self, UnitRequest};
+use crate::commands::{check, completions, draw, jobd, man, reexec, reload, status};
 use crate::display::key_help;
 use crate::exit_code::Error;
-use crate::logs::{self, LogOptions, TimeRange};
-use crate::request::{self, UnitRequest};
-use crate::{check, completions, draw, jobd, man, print_ok, reexec, reload, status, without_duplicates};
+use crate::output::print_ok;
+use crate::readers::log_reader::TimeRange;
 use cli::Invocation;
 use units::unit::Operation;
 use units::unit::table::SHIPPED_TABLE;
@@ -18,7 +20,7 @@ const DEFAULT_LOG_LINES: u64 = 100;
 
 /// Runs the command in `arguments`, which do not include the program's name. Returns the exit code.
 pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
-    let command = match commands::parse(arguments)? {
+    let command = match arguments::parse(arguments)? {
         Invocation::Help(name) => return print_ok(&help_page(&name)),
         Invocation::Version => return print_ok(&format!("initctl {} ({build})\n", env!("CARGO_PKG_VERSION"))),
         Invocation::Run(command) => command,

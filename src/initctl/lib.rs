@@ -1,32 +1,25 @@
-//! `initctl`, the command line tool that controls PID 1. It reads files and sends signals to PID 1; `control` and
-//! `unit` define the formats.
+//! `initctl`, the command line tool that controls PID 1. It reads files and sends signals to PID 1; [`units`] defines
+//! the formats. Under the names `systemctl` and `journalctl` it acts as these programs (`systemd_compat`).
+//!
+//! `arguments` parses the command line, and `dispatch` calls one of the `commands`. These read the node through
+//! `readers`, and print what the pure modules `display` and `picture` return.
+//!
+//! The parser, help, completions and man pages come from clap. It builds only the options of the command that was
+//! typed. `initctl status [UNIT...]` without options is a health check, and bypasses clap, which would add a sixth to
+//! its page faults.
 #![forbid(unsafe_code)]
 
-mod check;
+mod arguments;
 mod commands;
-mod completions;
-mod directory_watch;
 mod dispatch;
 pub mod display;
-mod draw;
-mod env_file_check;
 mod exit_code;
-mod jobd;
-mod log_reader;
-mod logs;
-mod man;
+mod output;
 mod picture;
-mod previous_logs;
-mod reexec;
-mod reload;
-mod request;
-mod runtime_directory;
-mod status;
-mod status_document;
+mod readers;
 mod systemd_compat;
 mod target;
 mod terminal;
-mod time_zone;
 mod unit_file_import;
 
 #[cfg(test)]
@@ -37,15 +30,11 @@ mod command_line;
 mod golden;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
-use std::os::fd::{AsRawFd, RawFd};
 
 use env_logger::Target;
 use log::LevelFilter;
-use nix::sys::stat::{SFlag, fstat};
 
-use base::logging::reason;
-use exit_code::{Error, FAILURE, OK, report};
+use exit_code::report;
 use sys::{descriptor, signal};
 
 /// Runs `initctl` with these arguments. If the first one, the name of the program, is `systemctl` or `journalctl`, acts
@@ -62,40 +51,4 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
 fn run_initctl(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
     sys::logger::init("initctl", Target::Stderr, LevelFilter::Info);
     report(dispatch::run(arguments.collect(), build))
-}
-
-/// The first occurrence of each of `names`, in order.
-fn without_duplicates(names: Vec<String>) -> Vec<String> {
-    let mut unique = Vec::new();
-    for name in names {
-        if !unique.contains(&name) {
-            unique.push(name);
-        }
-    }
-    unique
-}
-
-/// The descriptor of standard output, if it is a pipe. A command that waits for events also polls it, and exits when
-/// the pipe has no reader.
-fn stdout_pipe() -> Option<RawFd> {
-    let out = io::stdout();
-    let pipe = fstat(&out).is_ok_and(|stat| stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFIFO.bits());
-    pipe.then(|| out.as_raw_fd())
-}
-
-/// Prints `text`, and returns the exit code for success.
-fn print_ok(text: &str) -> Result<u8, Error> {
-    print(text).map(|()| OK)
-}
-
-/// Writes `text` to standard output. If the reader has closed the pipe, ends the command with exit code 0.
-fn print(text: impl AsRef<[u8]>) -> Result<(), Error> {
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(|cause| match cause.kind() {
-        io::ErrorKind::BrokenPipe => Error::new(OK, String::new()),
-        _ => Error::new(
-            FAILURE,
-            format!("unable to write to standard output: {}; the rest is not shown", reason(&cause)),
-        ),
-    })
 }

@@ -9,7 +9,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use sys::{process, safe_directory};
+use sys::file::safe_directory;
+use sys::process;
 use units::logs::start_index::{self, INDEX_FILE, LINE_BYTES, STARTS_PER_UNIT, Start};
 
 /// How long a check that the files are still ours is valid.

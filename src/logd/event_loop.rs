@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -16,11 +16,13 @@ use crate::claim::{Choice, Claim};
 use crate::file::{FileEvent, LogFile, Retention};
 use crate::layout::OWN_NAME;
 use crate::line::{Item, LineSplitter, MAX_LINE_BYTES};
+use crate::own_messages::{log_to_stderr, now};
 use crate::stage::{Slot, Stage, UnfinishedTurn, newline};
 use crate::stdout_writer::{FLUSH_TIMEOUT, HAND_OVER_FLUSH_TIMEOUT, InFile, StdoutWriter};
-use crate::{log_to_stderr, syslog};
+use crate::syslog;
 use base::logging::reason;
-use sys::{clock, descriptor, memory, safe_directory};
+use sys::file::safe_directory;
+use sys::{clock, descriptor, memory};
 use units::logs::line::{self, Line};
 use units::logs::output::INIT;
 use units::logs::process_notice::ProcessNotice;
@@ -541,12 +543,6 @@ impl Logd {
             }
         }
     }
-}
-
-/// The present time in milliseconds since the Unix epoch.
-pub(super) fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -106,16 +106,18 @@ impl LogFile {
         match (self.write(text, now, mark), self.write_failure.take()) {
             (Ok(()), None) => {
                 let cause = self.rotation_failure.as_mut()?.cause.take()?;
-                Some(FileEvent::Unrotatable(sys::safe_directory::display_path(&self.path), cause))
+                Some(FileEvent::Unrotatable(sys::file::safe_directory::display_path(&self.path), cause))
             }
             (Ok(()), Some(write_failure)) => {
-                Some(FileEvent::Recovered(sys::safe_directory::display_path(&self.path), write_failure.lost))
+                Some(FileEvent::Recovered(sys::file::safe_directory::display_path(&self.path), write_failure.lost))
             }
             (Err((error, kept)), before) => {
                 self.open = None;
                 let lost = before.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
                 self.write_failure = Some(WriteFailure { lost, retry_at: now + RETRY_DELAY });
-                before.is_none().then(|| FileEvent::Unwritable(sys::safe_directory::display_path(&self.path), error))
+                before
+                    .is_none()
+                    .then(|| FileEvent::Unwritable(sys::file::safe_directory::display_path(&self.path), error))
             }
         }
     }

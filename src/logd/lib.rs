@@ -13,6 +13,7 @@ mod event_loop;
 pub mod file;
 mod layout;
 pub mod line;
+mod own_messages;
 mod stage;
 mod stdout_writer;
 mod syslog;
@@ -31,12 +32,14 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use base::logging::reason;
 use event_loop::Logd;
 use file::Retention;
-use layout::{Layout, OWN_NAME};
+use layout::Layout;
+use own_messages::{log_to_stderr, output};
 use stage::Stage;
 use stdout_writer::StdoutWriter;
-use sys::{inherited, safe_directory, seccomp};
-use units::logs::line::Line;
-use units::logs::output::{self, Output};
+use sys::file::safe_directory;
+use sys::program::inherited;
+use sys::seccomp;
+use units::logs::output;
 use units::logs::usage::{USAGE, help};
 
 /// The parsed command line.
@@ -168,21 +171,6 @@ fn hand_over_socket() -> io::Result<UnixStream> {
     let (hand_over, notifier) = UnixStream::pair()?;
     signal_hook::low_level::pipe::register(HAND_OVER, notifier)?;
     Ok(hand_over)
-}
-
-/// The value of [`output::VARIABLE`], if it has a valid one.
-fn output() -> Option<Output> {
-    Output::named(&std::env::var_os(output::VARIABLE)?)
-}
-
-/// Writes a message of logd itself, for which there is no [`StdoutWriter`].
-fn log_to_stderr(text: &str) {
-    let line = if output() == Some(Output::Json) {
-        output::format_json(event_loop::now(), OWN_NAME, true, Line { text: text.as_bytes(), goes_on: false })
-    } else {
-        format!("{OWN_NAME}: {text}\n").into_bytes()
-    };
-    drop(io::stderr().write_all(&line));
 }
 
 /// Makes `pipe` non-blocking. Poll may report the same bytes to a logd that is being killed and to the next one. The

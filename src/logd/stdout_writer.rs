@@ -13,8 +13,8 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::event_loop::now;
 use crate::layout::{Layout, Stream};
+use crate::own_messages::now;
 use units::logs::line::Line;
 
 /// The capacity of the queue in bytes, with `LINE_OVERHEAD_BYTES` for each line. Further lines are dropped.

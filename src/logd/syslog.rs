@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 
-pub use sys::dev_log::is_socket;
-use sys::{dev_log, process};
+use sys::process;
+use sys::socket::dev_log;
+pub use sys::socket::dev_log::is_socket;
 pub use units::logs::syslog::NAME;
 use units::logs::syslog::format;
 

@@ -3,7 +3,7 @@
 use log::warn;
 
 use base::logging::reason;
-use sys::sd_notify;
+use sys::socket::sd_notify;
 
 /// Reports that this unit is ready, with a status text.
 pub fn ready(status: &str) {

@@ -7,7 +7,7 @@ use nix::net::if_::InterfaceFlags;
 
 use mesh::Subnet;
 use mesh::firewall::is_container_interface;
-pub use sys::address::{addresses, source};
+pub use sys::socket::address::{addresses, source};
 
 /// Addresses reserved for documentation (RFC 5737, RFC 3849). Only a default route leads to them.
 const DEFAULT_ROUTE_PROBE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));

@@ -4,29 +4,31 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use crate::cgroup::Cgroups;
-use crate::detect_container::Platform;
-use crate::fd_limit;
-use crate::log_pipes::LogPipes;
-use crate::log_throttle::LogThrottle;
-use crate::manager_notify::{Announced, Manager};
-use crate::notify_sockets::NotifySockets;
-use crate::process_table::{Process, Processes};
-use crate::reaping::{self, Reaping};
+use crate::children::cgroup::Cgroups;
+use crate::children::fd_limit;
+use crate::children::notify_sockets::NotifySockets;
+use crate::children::process_table::{Process, Processes};
+use crate::children::reaping::{self, Reaping};
+use crate::children::spawn::SpawnContext;
+use crate::children::sweep::{self, Sweep};
+use crate::children::unit_members::{self, Orphans};
+use crate::clock::time;
+use crate::control::manager_notify::Manager;
+use crate::control::runtime_directory::RuntimeDirectory;
+use crate::control::status::StatusWriter;
+use crate::logs::log_pipes::LogPipes;
+use crate::logs::log_throttle::LogThrottle;
 use crate::reexec::Reexec;
-use crate::runtime_directory::RuntimeDirectory;
-use crate::spawn::SpawnContext;
-use crate::status::StatusWriter;
-use crate::sweep::{self, Sweep};
-use crate::table_files::TableFiles;
-use crate::table_reader::Reader;
-use crate::unit_members::{self, Orphans};
+use crate::reexec::saved_state::Announced;
+use crate::startup::detect_container::Platform;
+use crate::table::table_files::TableFiles;
+use crate::table::table_reader::Reader;
 use base::signal::Signal;
-use base::{Time, text};
+use base::text;
 use sys::poll::Wait;
 use sys::signal::Signals;
 use sys::spawn::Spawned;
-use sys::{Errno, clock, memory};
+use sys::{Errno, memory};
 use units::control::{Mode, Reload, WrapOptions, status};
 use units::unit::{
     self, Action, Event, Goal, Level, Machine, Options, Pid, SignalScope, Table, Target, UnitId, Verdict,
@@ -130,7 +132,7 @@ impl Node {
         let manager = context.variable(MANAGER_SOCKET_VARIABLE).filter(|_| wrap.is_none());
         let manager = Manager::new(manager, Announced::default());
         let wrap = wrap.unwrap_or_default();
-        let early = sys::early_start::take();
+        let early = sys::program::early_start::take();
         let pids = early.iter().map(|early| early.pid);
         let reaping = Reaping::begin(wants_kernel_reaping(&context, &wrap), Vec::new(), pids);
         Ok(Node {
@@ -386,11 +388,6 @@ pub(super) fn mode(platform: Platform, wrap: Option<&WrapOptions>) -> Mode {
 pub(super) fn wants_kernel_reaping(context: &SpawnContext, wrap: &WrapOptions) -> bool {
     let logs_exits = wrap.reports_exits() || log::log_enabled!(log::Level::Debug);
     !logs_exits && context.variable(reaping::VARIABLE).is_none_or(|value| value != "loop")
-}
-
-/// The time since boot, suspend included.
-pub(super) fn time() -> Time {
-    Time::from_nanos(clock::boottime())
 }
 
 /// The seed for the jitter of backoffs, which differs between nodes.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::detect_container::{self, Platform};
-use sys::power::{self, RebootMode};
-use sys::{kernel_files, process};
+use crate::startup::detect_container::{self, Platform};
+use sys::file::kernel_files;
+use sys::machine::power::{self, RebootMode};
+use sys::process;
 use units::boot::facts::unescape;
 use units::unit::{Goal, Verdict};
 

@@ -4,11 +4,11 @@
 use nix::libc::{SIGSTOP, SIGTERM};
 
 use crate::event_loop::Node;
-use crate::logger;
+use crate::logs::logger;
 use base::signal::Signal;
-use sys::exec_attributes::Failure;
 use sys::signal::{self, SignalState};
-use sys::spawn::{Group, Program};
+use sys::spawn::failure::Failure;
+use sys::spawn::request::{Group, Program};
 use sys::{Errno, process, terminal};
 use units::control::init_compat::{CompatInit, LogEvent};
 use units::control::{Mode, Recipient};

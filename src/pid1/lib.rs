@@ -1,8 +1,63 @@
 //! PID 1: performs what the state machine of [`units::unit`] decides.
 //!
-//! This process waits in exactly one place, [`event_loop`]. It never waits for another process, a pipe, a console or a
+//! This process waits in exactly one place, `event_loop.rs`. It never waits for another process, a pipe, a console or a
 //! disk: a call that can block belongs in a unit. It has one thread. Decisions that need no system call belong in the
-//! pure modules `unit` and `control`.
+//! pure crate [`units`].
+//!
+//! # The event loop
+//!
+//! ```text
+//! poll -> Event -> machine.handle(now, event) -> drain machine.next(now) -> perform each Action
+//!      -> sleep until machine.deadline()
+//! ```
+//!
+//! PID 1 answers `Spawn` with `Spawned` at once, so it knows a pid before it can reap it. [`sys`] describes what a
+//! child does between clone and exec.
+//!
+//! A single command without options starts earlier, before libc is initialised ([`sys::program::early_start`]). The
+//! event loop then adopts it.
+//!
+//! A child also reads the unit table, and evaluates `when`. At a reload it is a new instance of the program
+//! (`table/table_reader.rs`), whose result PID 1 takes from memory after its exit. At boot it shares PID 1's memory
+//! (`table/table_loader.rs`, [`sys::spawn::worker_process`]), and is not needed if the files are in memory or on the
+//! root mount.
+//!
+//! # The exit of a process
+//!
+//! PID 1 first handles what the process sent (exec pipe, notify socket). It then reads the exit status without reaping
+//! (`WNOWAIT`), handles the event, performs the actions, and reaps last. Until then the zombie holds its pid and
+//! process group id, so PID 1 can kill the rest of the group, and never signals a reused pid.
+//!
+//! Leftover processes get the stop signal and a grace period (`src/units/unit/machine/leftover_processes.rs`). The
+//! kernel does not reuse a group id while the group has a member. PID 1 finds the unit's other processes by its cgroup,
+//! or by an inherited marker rlimit (`children/unit_members.rs`).
+//!
+//! Where the kernel reaps (`children/reaping.rs`), PID 1 tracks its children by pidfds. A pidfd is never reused, hangs
+//! up once the process is reaped, reports the exit status, and takes signals. An orphan's exit then costs PID 1
+//! nothing. The loop reaps during a shutdown, before Linux 6.16 (the appliance has 6.1), with `-w` or `-vv`, and where
+//! seccomp refuses clone3 (Docker before 20.10.10).
+//!
+//! If a process that `MAINPID` named has another parent, PID 1 misses its exit status in two cases: before Linux 6.15,
+//! if the parent reaps it at once; and if PID 1 lacks `CAP_SYS_PTRACE`, the unit has another `user`, and the parent
+//! does not reap it at once. That counts as a failure and is retried, regardless of `success-exit` and
+//! `permanent-exit`, without delay if the process ran for a second.
+//!
+//! When the main process of a unit with a `pid-file` exits, PID 1 reads that file itself, but only if it is in memory
+//! or on the root mount.
+//!
+//! # The snapshot
+//!
+//! A memfd ([`sys::program::snapshot_memfd`]) always holds PID 1's whole state: the state machine
+//! ([`units::unit::snapshot`]), processes and descriptors (`reexec/saved_state.rs`), and the table's text. An upgrade
+//! in place and crash recovery both re-execute the program with that descriptor (`reexec/resume.rs`).
+//!
+//! - PID 1 updates the snapshot after each event, and before each spawn, so its successor repeats and forgets nothing.
+//!   Simultaneous exits cause one update.
+//! - An update appends the units and processes that changed. When the appended part is three times the size of the last
+//!   full snapshot, PID 1 writes a full one.
+//! - The kernel itself writes a new child's pid into the file (`CLONE_PARENT_SETTID`).
+//! - A failed update invalidates the snapshot. Until the next one succeeds, a fault makes PID 1 a bare reaper.
+//! - PID 1 closes a descriptor only after writing a snapshot without it.
 #![forbid(unsafe_code)]
 
 use std::ffi::{CStr, CString, OsString};
@@ -13,55 +68,34 @@ use std::path::{Path, PathBuf};
 
 use log::LevelFilter;
 
-use detect_container::Platform;
+use children::spawn::{self, first_in_path};
+use children::sweep::{self, ForeignChild};
+use children::{cgroup, cgroup_delegation};
 use event_loop::Node;
-use options::{Options, Task};
-use reexec::{Invocation, RESUME_OPTION, Reexec};
-use sweep::ForeignChild;
+use logs::logger;
+use reexec::{Invocation, RESUME_OPTION, Reexec, rescue, resume};
+use startup::assembly::{assemble, wrapping};
+use startup::detect_container::{self, Platform};
+use startup::options::{self, Options, Task};
+use startup::{boot, nested_instance};
+use sys::machine::power;
 use sys::signal::{self, SignalState};
-use sys::{descriptor, power, process};
-use table_loader::{Failure, Host, Loaded};
+use sys::{descriptor, process};
+use table::table_loader::{Failure, Host, Loaded};
+use table::{table_files, table_reader};
 use units::control::{CompatInit, WrapOptions, usage};
-use units::unit::{Event, Table};
+use units::unit::Event;
 
-mod boot;
-mod cgroup;
-mod cgroup_delegation;
-mod child_exit;
-mod child_start;
-mod conditions;
-mod detect_container;
+mod children;
+mod clock;
+mod control;
 mod event_loop;
-mod fault_injection;
-mod fd_limit;
 mod halt;
 mod init_compat;
-mod log_pipes;
-mod log_throttle;
-mod logger;
-mod manager_notify;
-mod nested_instance;
-mod notify_sockets;
-mod options;
-mod process_table;
-mod ready_fd;
-mod reaping;
+mod logs;
 mod reexec;
-mod reload;
-mod request;
-mod rescue;
-mod resume;
-mod runtime_directory;
-mod saved_state;
-mod signals;
-mod snapshot_writer;
-mod spawn;
-mod status;
-mod sweep;
-mod table_files;
-mod table_loader;
-mod table_reader;
-mod unit_members;
+mod startup;
+mod table;
 
 #[cfg(test)]
 #[path = "../../tests/kit/skip.rs"]
@@ -94,7 +128,7 @@ pub fn run(version: &'static str) -> u8 {
     let mut arguments = std::env::args_os();
     let own = arguments.next();
     let own = own.and_then(|path| CString::new(path.into_vec()).ok());
-    if let Err(errno) = sys::reexec::open_own_program(own.as_deref()) {
+    if let Err(errno) = sys::program::reexec::open_own_program(own.as_deref()) {
         log::warn!("unable to keep our own program open: {}; a broken init reaps in place", errno.desc());
     }
     let argument_count = arguments.len();
@@ -197,7 +231,7 @@ fn restore_node(number: RawFd, options: Options, platform: Platform, call: Invoc
     match resume::restore(number, options, call) {
         Ok((node, wrap)) => Ok((Box::new(node), wrap)),
         Err(why) => {
-            sys::reexec::set_resume_argv(None);
+            sys::program::reexec::set_resume_argv(None);
             log::error!("unable to go on: {why}; keeping the children and reaping, no unit is started again");
             Err(rescue::reap(platform, foreign))
         }
@@ -239,7 +273,7 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     }
     // Only PID 1 reads the default table. Otherwise this program, started by a unit, a script or `docker exec`, would
     // start every unit again. A table that is there only since the command was started is not read either.
-    let reads_table = process::own_pid() == 1 && !sys::early_start::has_started() || options.units.is_some();
+    let reads_table = process::own_pid() == 1 && !sys::program::early_start::has_started() || options.units.is_some();
     let host = Host { signal_state, platform };
     let has_command = !command.is_empty() || options.wrap.pause;
     let read = match reads_table.then(|| host.table(options.units.as_deref(), has_command)) {
@@ -263,7 +297,7 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     if process::own_pid() == 1 && (platform == Platform::Appliance || has_table) {
         (_, mounts) = boot::run(platform == Platform::Appliance);
         logger::reopen();
-        sys::reexec::set_fault_output(logger::console());
+        sys::program::reexec::set_fault_output(logger::console());
     }
     if let Some(option) = &options.wrapping
         && (has_table || platform == Platform::Appliance)
@@ -376,47 +410,12 @@ fn start_node(mut options: Options, platform: Platform, call: Invocation, given:
     }
 }
 
-/// Returns the settings for running a command without a unit table; `None` if there is a unit table. Also sets the log
-/// level.
-fn wrapping(options: &mut Options, has_table: bool) -> Option<WrapOptions> {
-    if has_table {
-        if options.verbose > 0 {
-            log::set_max_level(LevelFilter::Debug);
-        }
-        return None;
-    }
-    options.apply_environment(|name| std::env::var_os(name));
-    // Our log lines go to the same output as those of the command.
-    log::set_max_level(options.level());
-    if options.wrap.peer == Some(CompatInit::DumbInit) {
-        sys::reexec::relay_fault_signals();
-    }
-    Some(std::mem::take(&mut options.wrap))
-}
-
-/// Adds the built-in units to the table: `logd`, and the command of the command line.
-fn assemble(table: Table, logd: Option<&str>, command: &[OsString], wrap: Option<&WrapOptions>) -> Table {
-    let table = match logd {
-        Some(path) => table.with_logd([path, "--dir", LOG_DIRECTORY, "--stdout"].map(str::to_owned).to_vec()),
-        None => table,
-    };
-    let argv = command.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let mut table = table.with_main(argv);
-    if let (Some(wrap), Some(main)) = (wrap, table.units.last_mut()) {
-        wrap.apply_to(main);
-    }
-    table
-}
-
 /// `--read-table`: reads the unit table for the reload of another process. Returns the exit status.
 fn read_table(options: &Options, platform: Platform, signal_state: SignalState) -> u8 {
     signal::restore(signal_state);
     let context = spawn::SpawnContext::new(signal_state, Vec::new(), Vec::new(), None, platform);
     if table_reader::run(&context, platform, options.units.as_deref()) { exit::OK } else { exit::INTERNAL }
 }
-
-/// The directory of the units' log files.
-const LOG_DIRECTORY: &str = "/var/log/cluster-os";
 
 /// `--check`: prints the number of units, or every error in the table. Returns the exit status.
 fn check(options: &Options) -> u8 {
@@ -450,13 +449,6 @@ fn logd() -> Option<String> {
         );
     }
     found.map(|path| path.display().to_string())
-}
-
-/// The first file called `name` in the directories of `PATH`.
-fn first_in_path(name: &str) -> Option<PathBuf> {
-    let candidates = spawn::candidates(name.as_ref(), std::env::var_os("PATH").as_deref()).unwrap_or_default();
-    let paths = candidates.iter().map(|path| Path::new(std::ffi::OsStr::from_bytes(path.as_bytes())));
-    paths.into_iter().find(|path| path.is_file()).map(Path::to_owned)
 }
 
 /// Warns if `PATH` leads to another `initctl` than `ours`. Base images of Ubuntu have one that only exits with 0.

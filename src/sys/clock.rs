@@ -33,7 +33,7 @@ pub fn deadline_after(span: Duration) -> u64 {
 /// Reads the time zone for [`local`]. Only for a process without a second thread.
 ///
 /// Replaces the name of a zone in `TZ` by the path of its file: libc makes that path with its printf, which
-/// [`crate::libc_stubs`] leaves out.
+/// [`crate::program::libc_stubs`] leaves out.
 pub fn load_time_zone() {
     let zone = std::env::var_os("TZ").and_then(|zone| zone.into_string().ok());
     if let Some(zone) = zone {

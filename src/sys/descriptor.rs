@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 
-use crate::{Errno, check, owned_fd};
+use crate::Errno;
+use crate::errno::{check, owned_fd};
 
 /// Opens `/dev/null` on each of 0 to 2 that is closed. Without `/dev/null`, opens a pipe whose other end is closed.
 /// Must run before any other descriptor is created, or a log pipe may become the stdout of a process.
@@ -116,12 +117,12 @@ pub fn move_high(fd: OwnedFd) -> OwnedFd {
 
 /// Creates a pipe whose ends are close-on-exec and blocking. Returns the read end first.
 pub fn pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
-    crate::retry(|| nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC))
+    crate::errno::retry(|| nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC))
 }
 
 /// Creates two connected stream sockets, which are close-on-exec.
 pub fn socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
-    crate::retry(|| socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC))
+    crate::errno::retry(|| socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC))
 }
 
 /// Makes reads from `socket` return out-of-band data inline (`SO_OOBINLINE`). Otherwise a read skips it, and discards
@@ -132,7 +133,7 @@ pub fn set_oob_inline(socket: &impl AsFd) -> Result<(), Errno> {
 
 /// Like [`pipe`], but both ends are non-blocking.
 pub fn nonblocking_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
-    crate::retry(|| nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC | nix::fcntl::OFlag::O_NONBLOCK))
+    crate::errno::retry(|| nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC | nix::fcntl::OFlag::O_NONBLOCK))
 }
 
 /// Duplicates the descriptor `fd` to a number above `number`. The copy is close-on-exec.
@@ -183,7 +184,7 @@ pub fn reopen_for_writing(fd: RawFd) -> Result<OwnedFd, Errno> {
 pub fn write_once(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
     // SAFETY: `bytes` is readable for its length.
     let written =
-        crate::retry(|| check(unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) } as libc::c_long))?;
+        crate::errno::retry(|| check(unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) } as libc::c_long))?;
     Ok(usize::try_from(written).unwrap_or(0))
 }
 
@@ -254,7 +255,7 @@ fn write_without_waiting(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
 fn write_if_writable(fd: RawFd, bytes: &[u8]) -> Result<usize, Errno> {
     let mut slot = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
     // SAFETY: one valid pollfd. A timeout of zero returns at once.
-    let ready = crate::retry(|| check(unsafe { libc::poll(&raw mut slot, 1, 0) }.into()))?;
+    let ready = crate::errno::retry(|| check(unsafe { libc::poll(&raw mut slot, 1, 0) }.into()))?;
     if ready == 0 || slot.revents & libc::POLLOUT == 0 {
         return Err(if slot.revents == 0 { Errno::EAGAIN } else { Errno::EPIPE });
     }

@@ -3,7 +3,8 @@
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use crate::{Errno, check, owned_fd};
+use crate::Errno;
+use crate::errno::{check, owned_fd};
 
 /// Creates an empty file in memory, which exists as long as a process has it open. It is close-on-exec. `/proc` shows
 /// it as `name`.

@@ -4,8 +4,9 @@
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
+use crate::errno::{check, owned_fd, retry};
 use crate::process::decode_wait_status;
-use crate::{Errno, check, descriptor, owned_fd, retry};
+use crate::{Errno, descriptor};
 use units::unit::ExitReason;
 
 /// The kernel's `struct pidfd_info` of Linux 6.15, the first version that reports how a process exited.

@@ -3,7 +3,8 @@
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-use crate::{Errno, check};
+use crate::Errno;
+use crate::errno::check;
 
 /// The descriptors to wait for, and the results of the last wait. The caller keeps this value, so that a wait
 /// allocates nothing.

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
-use crate::{Errno, check, kernel_files};
+use crate::Errno;
+use crate::errno::check;
+use crate::file::kernel_files;
 use base::signal::Signal;
 use units::boot::proc_stat::ProcStat;
 use units::unit::ExitReason;
@@ -61,7 +63,7 @@ pub fn has_children() -> bool {
 fn exists(of: libc::idtype_t, id: libc::id_t) -> bool {
     let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WALL;
     // SAFETY: all-zero is a valid siginfo_t for the kernel to write to.
-    let result = crate::retry(|| unsafe {
+    let result = crate::errno::retry(|| unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         check(libc::waitid(of, id, &raw mut info, flags).into())
     });
@@ -93,7 +95,7 @@ fn wait(of: libc::idtype_t, id: libc::id_t, flags: libc::c_int) -> Option<(i32, 
     // SAFETY: all-zero is a valid siginfo_t, and waitid writes a SIGCHLD one, whose pid and status are read.
     let (code, pid, status) = unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
-        crate::retry(|| check(libc::waitid(of, id, &raw mut info, flags).into())).ok()?;
+        crate::errno::retry(|| check(libc::waitid(of, id, &raw mut info, flags).into())).ok()?;
         (info.si_code, info.si_pid(), info.si_status())
     };
     let reason = match code {

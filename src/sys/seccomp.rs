@@ -1,6 +1,7 @@
 //! Makes the kernel refuse system calls of this process itself, by a seccomp filter.
 
-use crate::{Errno, check};
+use crate::Errno;
+use crate::errno::check;
 
 /// Lets libc create threads and processes where the rules of a container refuse clone3 with `EPERM`, as those of Docker
 /// before 20.10.10 do. libc uses the older call only if clone3 fails with `ENOSYS`, so a filter returns that error.

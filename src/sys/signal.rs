@@ -5,8 +5,9 @@
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+use crate::Errno;
+use crate::errno::{check, owned_fd};
 use crate::raw_syscall::call;
-use crate::{Errno, check, owned_fd};
 use units::unit::snapshot::codec::{Codec, Record};
 
 /// A set of signals in the kernel's format: bit N - 1 is signal N.
@@ -96,10 +97,10 @@ struct Disposition {
 /// faults. Returns the former state.
 pub fn block_all() -> SignalState {
     let blocked = set_mask(SignalSet(!FAULTS.0));
-    let mask = crate::entry_point::inherited_mask().unwrap_or(blocked);
+    let mask = crate::program::entry_point::inherited_mask().unwrap_or(blocked);
     let mut ignored = SignalSet::EMPTY;
     // The dispositions matter only for new processes, and the only one has started. SIGCHLD was checked before that.
-    if crate::early_start::has_started() {
+    if crate::program::early_start::has_started() {
         return SignalState { mask, ignored };
     }
     for signal in 1..=MAX_SIGNAL {
@@ -245,7 +246,7 @@ impl Signals {
         let flags = libc::SFD_CLOEXEC | libc::SFD_NONBLOCK;
         // SAFETY: `mask` is a kernel signal set of 8 bytes, and nothing else owns the new descriptor.
         let open = || unsafe { owned_fd(libc::syscall(libc::SYS_signalfd4, -1, &raw const mask, SIGSET_BYTES, flags)) };
-        crate::retry(open).map(Signals)
+        crate::errno::retry(open).map(Signals)
     }
 
     /// Reads the next pending signal, without blocking.
@@ -290,7 +291,7 @@ pub fn send(pid: i32, signal: i32) -> Result<(), Errno> {
 /// Calls kill(2) with the kernel's meaning of `target`.
 fn kill(target: i32, signal: i32) -> Result<(), Errno> {
     // SAFETY: kill touches no memory.
-    crate::retry(|| check(unsafe { libc::kill(target, signal) }.into())).map(drop)
+    crate::errno::retry(|| check(unsafe { libc::kill(target, signal) }.into())).map(drop)
 }
 
 /// Sends `signal` with `value` to the process `pid`. Returns `EINVAL` if `pid` is not positive, and `EAGAIN` if the

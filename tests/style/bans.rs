@@ -51,8 +51,12 @@ const BEFORE_PID_1: &[&str] = &[
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("src/logd/event_loop.rs", "std::thread::sleep(", "cannot panic, and runs in logd, which may block"),
     ("src/logd/stdout_writer.rs", "thread::Builder::new()", "returns an error instead of a panic, and runs in logd"),
-    ("src/pid1/fault_injection.rs", "std::panic::panic_any(", "must panic to test the recovery; debug builds only"),
-    ("src/sys/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
+    (
+        "src/pid1/reexec/fault_injection.rs",
+        "std::panic::panic_any(",
+        "must panic to test the recovery; debug builds only",
+    ),
+    ("src/sys/program/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
     ("src/sys/raw_syscall.rs", "const { assert!(N <= 6) }", "is evaluated at compile time"),
 ];
 

@@ -29,7 +29,7 @@ pub fn arm() {
     }
     let Ok(mut device) = File::options().write(true).open(DEVICE) else { return };
     // Hardware that refuses the timeout keeps its own.
-    sys::device::set_watchdog_timeout(device.as_fd(), TIMEOUT_SECS).unwrap_or_default();
+    sys::machine::device::set_watchdog_timeout(device.as_fd(), TIMEOUT_SECS).unwrap_or_default();
     drop(std::thread::Builder::new().spawn(move || {
         while device.write_all(b".").is_ok() {
             std::thread::sleep(FEED_INTERVAL);

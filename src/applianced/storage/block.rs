@@ -82,12 +82,12 @@ fn open_uncached(device: &Path) -> io::Result<File> {
 pub fn reread_partitions(disk: &Path) -> io::Result<()> {
     let disk = File::open(disk)?;
     for _ in 1..REREAD_ATTEMPTS {
-        match sys::device::reread_partitions(disk.as_fd()) {
+        match sys::machine::device::reread_partitions(disk.as_fd()) {
             Err(Errno::EBUSY) => std::thread::sleep(REREAD_INTERVAL),
             result => return Ok(result?),
         }
     }
-    Ok(sys::device::reread_partitions(disk.as_fd())?)
+    Ok(sys::machine::device::reread_partitions(disk.as_fd())?)
 }
 
 /// Copies ranges of one disk to another.

@@ -9,7 +9,7 @@ use log::warn;
 use k3s::binary;
 use node::Paths;
 use node::files::{self, Location};
-use sys::address::addresses;
+use sys::socket::address::addresses;
 use units::control::status::{Status, UnitStatus};
 use upgrade::Baseline;
 use upgrade::trial::Health;

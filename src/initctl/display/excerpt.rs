@@ -2,8 +2,8 @@
 
 use toml::de::{DeTable, DeValue};
 
-use units::unit::diagnostic::line_starts;
-use units::unit::value::Value;
+use units::unit::parser::diagnostic::line_starts;
+use units::unit::parser::value::Value;
 
 /// The lines of `text`, a file of a unit table, that belong to the unit `name`, with the comments above and between
 /// them; `None` if there are none.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use base::duration::short;
 use units::jobs::Schedule;
-use units::unit::diagnostic::RawDiagnostic;
-use units::unit::draft::Draft;
 use units::unit::literal;
+use units::unit::parser::diagnostic::RawDiagnostic;
+use units::unit::parser::draft::Draft;
 
 /// The number of runs over which the shortest time for a series of failures is searched.
 const COMPARED_RUNS: usize = 500;

@@ -1,7 +1,7 @@
 //! The help text for the keys of a unit.
 
 use base::duration;
-use units::unit::keys::{KEYS, Key};
+use units::unit::parser::keys::{KEYS, Key};
 
 /// Formats the help text.
 pub fn help() -> String {

@@ -1,10 +1,10 @@
 //! The warnings of `initctl check`: settings that are valid, but probably not intended.
 
 use super::job_lint;
-use units::unit::diagnostic::{RawDiagnostic, located};
-use units::unit::draft::Draft;
+use units::unit::parser::diagnostic::{RawDiagnostic, located};
+use units::unit::parser::draft::Draft;
+use units::unit::parser::value::shell_line_to_argv;
 use units::unit::parser::{Parser, parse_table};
-use units::unit::value::shell_line_to_argv;
 use units::unit::{Diagnostic, Unit, literal};
 
 /// Programs that expand variables themselves.

@@ -3,17 +3,20 @@
 use std::ffi::OsString;
 use std::time::SystemTime;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
-use super::systemctl::report_as_systemd;
-use super::{help, unsupported};
+use super::systemctl_commands::report_as_systemd;
+use super::unsupported::{self, missing};
+use crate::arguments::without_duplicates;
+use crate::commands::logs::{self, JournalOptions, LogOptions, parse_count};
 use crate::display::calendar::{self, TIME_FORMATS};
 use crate::display::systemd::strip_service_suffix;
 use crate::exit_code::Error;
-use crate::logs::{self, JournalOptions, LogOptions, TimeRange, parse_count};
-use crate::status_document::Document;
+use crate::output::print_ok;
+use crate::readers::log_reader::{self, TimeRange};
+use crate::readers::status_document::Document;
 use crate::target::Target;
-use crate::{log_reader, print_ok, without_duplicates};
+use cli::help::{page, section};
 use cli::lossy_text;
 
 const OK: u8 = 0;
@@ -30,7 +33,7 @@ pub(crate) const CODES: &[(u8, &str)] = &[
 
 // clap shows the doc comments of the options as their help.
 #[derive(Debug, Parser)]
-#[command(name = "journalctl", about = help::JOURNALCTL)]
+#[command(name = "journalctl", about = JOURNALCTL)]
 pub(crate) struct CommandLine {
     /// Matches of fields, which systemd's journalctl has. They are parsed for the advice in the error.
     #[arg(hide = true)]
@@ -75,7 +78,7 @@ pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
     report_as_systemd(match Invocation::parse(&arguments, now) {
-        Ok(Invocation::Help) => print_ok(&help::journalctl()),
+        Ok(Invocation::Help) => print_ok(&help()),
         Ok(Invocation::Version) => print_ok(concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (journalctl)\n")),
         Ok(Invocation::Logs { options, boot }) => show(options, boot),
         Err(mistake) => Err(Error::new(FAILURE, mistake)),
@@ -143,7 +146,7 @@ impl Invocation {
 /// Prints the lines that `options` selects, after its names are resolved; with `boot` only those since PID 1 started.
 fn show(options: LogOptions, boot: bool) -> Result<u8, Error> {
     let mut options = options;
-    let known = log_reader::names(&logs::files(&options.target)).unwrap_or_default();
+    let known = log_reader::names(&log_reader::files(&options.target)).unwrap_or_default();
     let status = || Document::open(&options.target).and_then(|document| document.read()).map(|parsed| parsed.status);
     let mut names = Vec::new();
     for typed in &options.names {
@@ -164,6 +167,17 @@ fn show(options: LogOptions, boot: bool) -> Result<u8, Error> {
 fn not_found(typed: &str, known: &[String]) -> Error {
     let next = logs::advice(strip_service_suffix(typed), known);
     Error::new(FAILURE, format!("unable to show the lines of {typed}: there is no such unit; {next}"))
+}
+
+/// The description of `journalctl`, for its help and its man page.
+pub(crate) const JOURNALCTL: &str = "\
+This is initctl of clusteros-init under the name journalctl. It shows the output of units, the oldest line first, with its time \
+(UTC), and with the name of the unit if there are several. -u init shows the lines of PID 1 itself.";
+
+/// The output of `journalctl --help`.
+fn help() -> String {
+    let sections = missing(&[unsupported::JOURNALCTL_OPTIONS]) + &section("Exit codes", CODES);
+    page(CommandLine::command(), "", &sections)
 }
 
 #[cfg(test)]

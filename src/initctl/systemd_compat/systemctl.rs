@@ -5,15 +5,15 @@ use std::ops::RangeInclusive;
 
 use clap::{CommandFactory, Parser, ValueEnum};
 
-use super::help::{self, SYSTEMCTL};
-use super::systemctl_commands::{self, CommandResult};
-use super::unsupported;
+use super::systemctl_commands::{self, CommandResult, SystemctlOptions};
+use super::unsupported::{self, missing};
+use crate::commands::logs::parse_count;
 use crate::display::systemd::property::PropertyFilter;
-use crate::display::systemd::{FAILURE, OK};
+use crate::display::systemd::{CODES, FAILURE};
 use crate::exit_code::{Error, report};
-use crate::logs::parse_count;
-use crate::print_ok;
+use crate::output::print_ok;
 use crate::target::Target;
+use cli::help::{page, section};
 use cli::{Invocation, contains_option, lossy_text};
 
 // The command is an operand and not a subcommand: as in systemd, every option may precede or follow any command.
@@ -165,30 +165,6 @@ pub(crate) fn commands() -> Vec<(String, String)> {
     Verb::value_variants().iter().filter_map(row).collect()
 }
 
-/// The options and operands that were typed.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct SystemctlOptions {
-    /// Names or patterns, as they were typed.
-    pub units: Vec<String>,
-    pub quiet: bool,
-    pub all: bool,
-    pub full: bool,
-    pub plain: bool,
-    pub legend: bool,
-    pub reverse: bool,
-    pub wait: bool,
-    /// `--wait`: wait until the node has finished starting.
-    pub wait_for_startup: bool,
-    /// `--now`: also start or stop the unit.
-    pub now: bool,
-    pub filter: PropertyFilter,
-    pub lines: u64,
-    /// The accepted states; empty for all.
-    pub states: Vec<String>,
-    pub kinds: Vec<String>,
-    pub target: Target,
-}
-
 impl CommandLine {
     /// The command and its options. Fails if the command does not take these operands or options.
     fn validated(self) -> Result<(Verb, SystemctlOptions), Error> {
@@ -245,7 +221,7 @@ const VERSION: &str = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"), " (s
 pub(super) fn run(arguments: &mut dyn Iterator<Item = OsString>) -> u8 {
     let arguments: Vec<OsString> = arguments.collect();
     report(parse(&arguments).and_then(|invocation| match invocation {
-        Invocation::Help(_) => print_ok(&help::systemctl()),
+        Invocation::Help(_) => print_ok(&help()),
         Invocation::Version => print_ok(VERSION),
         Invocation::Run((verb, options)) => dispatch(verb, &options),
     }))
@@ -262,11 +238,6 @@ fn parse(arguments: &[OsString]) -> Result<Invocation<(Verb, SystemctlOptions)>,
         Ok(Invocation::Version) => Ok(Invocation::Version),
         Err(mistake) => Err(unsupported_error(arguments).unwrap_or_else(|| usage_error(mistake))),
     }
-}
-
-/// Logs the error of `result`, if any. Returns the exit code of systemctl: any failure gives [`FAILURE`].
-pub(super) fn report_as_systemd(result: Result<u8, Error>) -> u8 {
-    if report(result) == OK { OK } else { FAILURE }
 }
 
 /// The error for a wrong command line.
@@ -316,6 +287,19 @@ fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
         Some(format!("unable to take {name}: it is not here; {instead}"))
     };
     verb.or_else(option).map(|text| Error::new(FAILURE, text))
+}
+
+/// The description of `systemctl`, for its help and its man page.
+pub(crate) const SYSTEMCTL: &str = "\
+This is initctl of clusteros-init under the name systemctl. It has the output and exit codes of systemd, and names an \
+alternative for everything that is missing. NAME and NAME.service are the same unit. In names, * and ? match any text and \
+any letter.";
+
+/// The output of `systemctl --help`.
+fn help() -> String {
+    let commands = section("Commands", &commands());
+    let sections = commands + &missing(&[unsupported::COMMANDS, unsupported::OPTIONS]) + &section("Exit codes", CODES);
+    page(CommandLine::command(), "", &sections)
 }
 
 #[cfg(test)]

@@ -6,21 +6,22 @@ use std::time::Duration;
 use log::{error, warn};
 
 use super::running_table::RunningTable;
-use super::systemctl::{SystemctlOptions, report_as_systemd};
+use crate::commands::request::{self, UnitRequest};
+use crate::commands::{reexec, reload};
 use crate::display::request_outcome::state_reason;
-use crate::display::systemd::page;
-use crate::display::systemd::page::Style;
-use crate::display::systemd::property::{NODE, UNIT, UnitContext, node_properties};
+use crate::display::systemd::page::{self, Style};
+use crate::display::systemd::property::{NODE, PropertyFilter, UNIT, UnitContext, node_properties};
 use crate::display::systemd::{
     self, FAILURE, INACTIVE, NO_SUCH_UNIT, NOT_INSTALLED, OK, matches_pattern, strip_service_suffix, systemd_state,
     tree, unit_id, unsupported_type,
 };
-use crate::exit_code::{Error, UNAVAILABLE};
-use crate::request::{self, UnitRequest};
-use crate::status_document::{Document, age, read_text};
+use crate::exit_code::{Error, UNAVAILABLE, report};
+use crate::output::{print, print_ok, stdout_pipe};
+use crate::readers::log_reader;
+use crate::readers::status_document::{Document, age};
+use crate::readers::untrusted_files::read_text;
 use crate::target::Target;
 use crate::terminal::Terminal;
-use crate::{log_reader, print, print_ok, reexec, reload, stdout_pipe};
 use base::suggest;
 use base::text::printable;
 use units::control::Status;
@@ -426,6 +427,35 @@ fn host(target: &Target) -> String {
 /// Prints `text`, unless `--quiet` is given.
 fn print_unless_quiet(options: &SystemctlOptions, text: &str) -> Result<(), Error> {
     if options.quiet { Ok(()) } else { print(text) }
+}
+
+/// The options and operands that were typed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SystemctlOptions {
+    /// Names or patterns, as they were typed.
+    pub units: Vec<String>,
+    pub quiet: bool,
+    pub all: bool,
+    pub full: bool,
+    pub plain: bool,
+    pub legend: bool,
+    pub reverse: bool,
+    pub wait: bool,
+    /// `--wait`: wait until the node has finished starting.
+    pub wait_for_startup: bool,
+    /// `--now`: also start or stop the unit.
+    pub now: bool,
+    pub filter: PropertyFilter,
+    pub lines: u64,
+    /// The accepted states; empty for all.
+    pub states: Vec<String>,
+    pub kinds: Vec<String>,
+    pub target: Target,
+}
+
+/// Logs the error of `result`, if any. Returns the exit code of systemctl: any failure gives [`FAILURE`].
+pub(super) fn report_as_systemd(result: Result<u8, Error>) -> u8 {
+    if report(result) == OK { OK } else { FAILURE }
 }
 
 #[cfg(test)]

@@ -141,3 +141,11 @@ pub(super) fn option(missing: Unsupported, arguments: &[OsString]) -> Option<(St
         [name, short].into_iter().find_map(|name| Some((name.to_owned(), instead(missing, name)?)))
     })
 }
+
+/// The section with the commands or options of systemd that are not implemented, each with its replacement.
+pub(super) fn missing(tables: &[Unsupported]) -> String {
+    let rows = tables.iter().copied().flatten();
+    rows.fold("\nMissing:\n".to_owned(), |text, (names, instead)| {
+        format!("{text}  {}\n      {instead}\n", names.join(", "))
+    })
+}

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::check::read_node_files;
+use crate::readers::table_files::read_node_files;
 use base::logging::reason;
 
 /// The directories in which systemd looks for unit files, the one that overrides the others first.

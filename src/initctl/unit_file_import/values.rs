@@ -3,7 +3,8 @@
 use super::draft::list;
 use crate::display::calendar;
 use base::signal;
-use units::unit::{literal, size};
+use units::unit::literal;
+use units::unit::parser::size;
 
 /// The names of the exit codes from 64 on, as in sysexits.h.
 const SYSEXITS: &str = "USAGE DATAERR NOINPUT NOUSER NOHOST UNAVAILABLE SOFTWARE OSERR OSFILE CANTCREAT IOERR TEMPFAIL PROTOCOL NOPERM CONFIG";

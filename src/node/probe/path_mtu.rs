@@ -21,7 +21,7 @@ use crate::wg::Links;
 use base::logging::reason;
 use cluster::path_mtu::{Outcome, Path, Schedule, Search, Step};
 use mesh::ula;
-use sys::fragmentation;
+use sys::socket::fragmentation;
 
 /// The number of peers that are measured at the same time.
 const MAX_CONCURRENT: usize = 8;

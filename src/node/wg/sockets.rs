@@ -50,7 +50,7 @@ impl UdpTransportFactory for Sockets {
             let _ = setsockopt(&socket.as_fd(), sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES);
         }
         // The kernel's WireGuard lets routers fragment its packets, too.
-        let _ = sys::fragmentation::allow(&socket.as_fd());
+        let _ = sys::socket::fragmentation::allow(&socket.as_fd());
         Ok((Sender { socket, has_gso: Arc::new(AtomicBool::new(true)) }, Receiver(receiver)))
     }
 }

@@ -3,7 +3,6 @@
 
 use std::fmt::{self, Write};
 
-use super::wrap_options::Recipient;
 use crate::unit::ExitReason;
 use base::signal::Signal;
 
@@ -273,6 +272,15 @@ fn described(signal: Signal) -> &'static str {
     known.copied().unwrap_or("Real-time signal")
 }
 
+/// The recipient of forwarded signals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recipient {
+    /// The process group that the command leads.
+    Group,
+    /// The command alone.
+    Child,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -301,7 +309,7 @@ mod tests {
 
     #[test]
     fn job_control_differs_between_the_inits() {
-        use crate::control::wrap_options::Recipient::{Child, Group};
+        use super::Recipient::{Child, Group};
         let passed =
             |peer: CompatInit, to| [20, 21, 22, 18, 15].map(|number| peer.forwarded(number, to).map_or(0, |to| to.0));
         assert_eq!(passed(CompatInit::Tini, Child), [20, 0, 0, 18, 15]);

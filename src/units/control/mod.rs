@@ -15,9 +15,10 @@ pub mod usage;
 pub mod wrap_options;
 
 pub use init_compat::CompatInit;
+pub use init_compat::Recipient;
 pub use reexec::{ReexecCounts, TrialRun};
 pub use reload_report::{Change, Reload};
 pub use resource_usage::Usage;
 pub use signal::{Mode, SignalAction, meaning};
 pub use status::{Node, Status, UnitStatus};
-pub use wrap_options::{Recipient, WrapOptions};
+pub use wrap_options::WrapOptions;

@@ -4,19 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::init_compat::CompatInit;
+use super::init_compat::{CompatInit, Recipient};
 use crate::unit::{Kill, Unit};
 use base::duration;
 use base::signal::{self, RTMAX, RTMIN, Signal};
-
-/// The recipient of forwarded signals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recipient {
-    /// The process group that the command leads.
-    Group,
-    /// The command alone.
-    Child,
-}
 
 /// The time for a shutdown: a second less than `docker stop` allows.
 const SHUTDOWN_BUDGET: Duration = Duration::from_secs(9);

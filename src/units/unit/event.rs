@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::attributes::Stage;
-use super::dependency_names::DependencyNames;
 use super::history::History;
+use super::machine::state::UnitState;
 use super::named_enum::named;
-use super::state::UnitState;
 use super::table::UnitId;
+use super::table::attributes::Stage;
+use super::table::dependency_names::DependencyNames;
 use base::Time;
 use base::signal::Signal;
 

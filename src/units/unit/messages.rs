@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use super::attributes::{DeniedAttribute, RESOURCES, Stage, UNLIMITED, UserOrGroup};
+use super::env_file;
 use super::event::{Errno, ExitReason, Goal, Operation, Pid, Role, SpawnError};
-use super::give_up::{GiveUpAction, IN_A_ROW};
-use super::machine::Machine;
-use super::notify_handling::Reloading;
-use super::readiness::Ready;
-use super::state::{DownReason, State, StopStep, UnitRuntime};
+use super::machine::notify_handling::Reloading;
+use super::machine::state::{DownReason, State, StopStep, UnitRuntime};
+use super::machine::transitions::SLOW_START_THRESHOLD;
+use super::machine::{Machine, daemon_detection};
+use super::table::attributes::{DeniedAttribute, RESOURCES, Stage, UNLIMITED, UserOrGroup};
+use super::table::give_up::{GiveUpAction, IN_A_ROW};
+use super::table::readiness::Ready;
 use super::table::{Kind, NotifyFrom, Unit, UnitId};
-use super::transitions::SLOW_START_THRESHOLD;
-use super::{daemon_detection, env_file};
 use base::Time;
 use base::duration::short;
 use base::signal::{self, Signal};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::machine::Machine;
-use super::restart_policy::Policy;
-use super::shutdown::NodePhase;
-use super::state::State;
+use super::machine::restart_policy::Policy;
+use super::machine::shutdown::NodePhase;
+use super::machine::state::State;
 use super::table::UnitId;
 use base::Time;
 pub use base::stop_env::Reason;

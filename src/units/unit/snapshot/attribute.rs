@@ -1,9 +1,9 @@
 //! The keys for the attributes of a process, in one table: how a snapshot stores each, and how two tables are compared.
 
 use super::codec::{Codec, Record, record};
-use crate::unit::attributes::{Attributes, Directory, EnvFile, Limit, UserOrGroup};
-use crate::unit::cgroup::Setting;
-use crate::unit::stop_settings::StopSettings;
+use crate::unit::machine::stop_settings::StopSettings;
+use crate::unit::table::attributes::{Attributes, Directory, EnvFile, Limit, UserOrGroup};
+use crate::unit::table::cgroup::Setting;
 
 /// One of these keys.
 pub struct Attribute {
@@ -87,9 +87,9 @@ impl Record for Vec<UserOrGroup> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::unit::machine::stop_settings::StopSettings;
     use crate::unit::parse_table;
     use crate::unit::snapshot::codec::{Codec, parse};
-    use crate::unit::stop_settings::StopSettings;
 
     #[test]
     fn every_key_comes_back() {

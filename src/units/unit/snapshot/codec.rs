@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use toml::de::{DeTable, DeValue};
 
-use crate::unit::attributes::Stage;
 use crate::unit::event::{Errno, ExitReason, Pid};
+use crate::unit::table::attributes::Stage;
 use crate::unit::table::{Table, UnitId};
 use base::Time;
 use base::signal::Signal;

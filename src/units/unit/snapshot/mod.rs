@@ -14,17 +14,18 @@ mod runtime;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::dependency_index::{DependencyIndex, numbered};
 use super::event::{Action, Role};
+use super::machine::pid_index::PidIndex;
+use super::machine::probing::Probing;
+use super::machine::shutdown::{NodePhase, ShutdownProgress};
+use super::machine::state::{State, Stop, StopStep, UnitRuntime};
 use super::machine::{Machine, Options};
-use super::pid_index::PidIndex;
-use super::probing::Probing;
-use super::shutdown::{NodePhase, ShutdownProgress};
-use super::state::{State, Stop, StopStep, UnitRuntime};
+use super::table::dependency_index::{DependencyIndex, numbered};
 use super::table::{Table, UnitId};
 pub(super) use attribute::ATTRIBUTES;
 use base::Time;
-use codec::{Codec, Record, choice, quote, record};
+use codec::Record;
+use codec::{Codec, choice, quote, record};
 
 /// The version of the format. It must increase if an older program could not continue correctly without the new
 /// entries. Other entries that a program does not know are ignored.

@@ -2,13 +2,13 @@
 
 use super::codec::{Codec, Record, choice, record};
 use crate::unit::event::{Pid, RequestCounts, SignalScope, SpawnError};
-use crate::unit::finish::ServiceResult;
-use crate::unit::give_up::Failures;
 use crate::unit::history::{History, Milestones, Transition};
-use crate::unit::notify_handling::Reloading;
-use crate::unit::probing::Probing;
-use crate::unit::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
-use crate::unit::watchdog::Watchdog;
+use crate::unit::machine::finish::ServiceResult;
+use crate::unit::machine::notify_handling::Reloading;
+use crate::unit::machine::probing::Probing;
+use crate::unit::machine::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
+use crate::unit::machine::watchdog::Watchdog;
+use crate::unit::table::give_up::Failures;
 
 record! {
     UnitRuntime {
@@ -175,8 +175,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::unit::machine::state::DownReason;
     use crate::unit::snapshot::codec::{Codec, parse};
-    use crate::unit::state::DownReason;
     use crate::unit::table::Table;
 
     #[test]

@@ -1,0 +1,367 @@
+//! The command line of `initctl`. clap shows the doc comments of the commands and options as their help.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser};
+use clap::{Args, CommandFactory, Parser, ValueHint};
+
+use crate::commands::logs::{parse_count, parse_since};
+use crate::commands::reexec;
+use crate::exit_code::{CODES, CONFIGURATION, FAILURE, OK, UNAVAILABLE, UNIT_DOWN, USAGE};
+use crate::target::{Recipient, Target};
+use cli::help::{self, ExitCodes, Shell};
+use cli::{Invocation, seconds_or};
+use units::unit::is_valid_name;
+
+/// The default of `--wait` for units.
+const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+
+/// Shows and controls the units of PID 1, and checks unit tables.
+// With `defer`, clap builds only the options of the command that was typed. The structs of arguments have no doc
+// comments, because clap would show those instead of the description of the command.
+#[derive(Debug, PartialEq, Eq, Parser)]
+#[command(name = "initctl", defer = true)]
+#[command(after_help = "`initctl COMMAND --help` says more, `initctl --version` the version.")]
+pub(crate) enum Command {
+    /// Show the units, their states and the reasons.
+    ///
+    /// Has PID 1 write a new status document (USR1), and shows a line for each unit, or the details of each UNIT: its
+    /// last transitions and the last lines of its log. Without the permission to signal PID 1 it shows the last
+    /// document, with a warning.
+    ///
+    /// Lines fit the terminal. In a pipe or a file they are whole. States are coloured on a terminal, unless NO_COLOR
+    /// is set.
+    Status(StatusOptions),
+    /// Start units.
+    ///
+    /// Requests this from PID 1 by a queued signal, and returns when PID 1 has accepted or refused the requests. A unit
+    /// does not wait for the end of its backoff. If a UNIT does not exist, nothing is requested.
+    Start(RequestArgs),
+    /// Stop units.
+    ///
+    /// The units stay stopped. The request is made as by `start`.
+    Stop(RequestArgs),
+    /// Restart units.
+    ///
+    /// The request is made as by `start`.
+    Restart(RequestArgs),
+    /// Read the unit table again, or reload units.
+    ///
+    /// Without UNIT: has PID 1 read the unit table again (HUP), waits for the result and shows what changed. An
+    /// unchanged unit keeps its process. A changed policy applies at once. If the process of a unit changed, the unit
+    /// restarts, with the units that are bound to it. A removed unit is stopped. A table with a mistake changes
+    /// nothing.
+    Reload {
+        /// A unit that gets its reload-signal.
+        #[arg(value_name = "UNIT", value_parser = unit_name())]
+        units: Vec<String>,
+        /// Only show what a reload of the table would change.
+        #[arg(long, conflicts_with_all = ["units", "wait"])]
+        plan: bool,
+        /// With UNIT: wait until the units are up; at most SECONDS (60).
+        #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+        #[arg(requires = "units", value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
+        wait: Option<Duration>,
+        #[command(flatten)]
+        to: Recipient,
+    },
+    /// Upgrade PID 1 in place.
+    ///
+    /// Has PID 1 (USR2) execute the program that is now at the path of its own, under the same pid. PID 1 first checks
+    /// that this program can continue. Processes, timers, sockets, log pipes and queued requests stay. If it cannot
+    /// continue, nothing changes. Returns when the upgrade is done or refused.
+    Reexec {
+        /// Wait for the result at most SECONDS (15).
+        #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+        #[arg(value_parser = |text: &str| seconds_or(text, reexec::DEFAULT_TIMEOUT))]
+        wait: Option<Duration>,
+        #[command(flatten)]
+        to: Recipient,
+    },
+    /// Shut the node down.
+    ///
+    /// Requests an orderly shutdown from PID 1 by RTMIN+4, and does not wait for it. A machine powers off, and a
+    /// container ends. After a second request no timeout is longer than a second. A third one kills all units.
+    Shutdown(Recipient),
+    /// The same as shutdown.
+    Poweroff(Recipient),
+    /// Shut the node down, and reboot a machine.
+    ///
+    /// As `shutdown`, but by RTMIN+5. A container ends.
+    Reboot(Recipient),
+    /// Shut the node down, and halt a machine.
+    ///
+    /// As `shutdown`, but by RTMIN+3. A container ends.
+    Halt(Recipient),
+    /// Show the output of units.
+    ///
+    /// Shows the last lines of each UNIT, in the order of time, also those from before a restart. With several units
+    /// each line begins with the name of its unit.
+    Logs(LogsArgs),
+    /// Draw the units and their dependencies.
+    ///
+    /// Draws the units of the node, coloured by state. An arrow leads from a unit to each one that it needs, wants or
+    /// is bound to.
+    Graph {
+        /// Draw the table that is read from each FILE in turn instead.
+        #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
+        #[arg(conflicts_with_all = ["pid", "root"])]
+        files: Vec<PathBuf>,
+        /// In the language of Graphviz; the default.
+        #[arg(long, conflicts_with = "svg")]
+        dot: bool,
+        /// As SVG, for a browser.
+        #[arg(long)]
+        svg: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Draw the start of the node.
+    ///
+    /// Draws a bar for each unit: the time during which it waited for other units, then started, then was up. Time
+    /// counts from the start of PID 1.
+    BootChart {
+        /// As text instead of SVG.
+        #[arg(long)]
+        text: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Print the status as metrics for Prometheus.
+    ///
+    /// Prints the metrics of PID 1 and of each unit in Prometheus's text format, for the textfile collector of
+    /// node_exporter or for a probe: `initctl metrics >node.new && mv node.new /var/lib/node_exporter/node.prom`
+    Metrics(Target),
+    /// Check a unit table.
+    ///
+    /// Reads the table of the node (/etc/cluster-os/units.toml, then /etc/cluster-os/units.d/*.toml), and its
+    /// env-files. Prints every mistake, and warns of probable ones.
+    Check {
+        /// Read each FILE in turn as one unit table instead.
+        #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
+        files: Vec<PathBuf>,
+        /// Use DIR as the root of the node.
+        #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, allow_hyphen_values = true)]
+        root: Option<PathBuf>,
+    },
+    /// Print the unit table of a node.
+    ///
+    /// Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its
+    /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first: without that file, those of
+    /// /etc/cluster-os/units.d are the whole table.
+    Table,
+    /// List the names of the units.
+    ///
+    /// Prints the names in the last status document, one a line, in the order of the table. This is for scripts and
+    /// completions.
+    List(Target),
+    /// Start the units with a schedule at their times.
+    ///
+    /// PID 1 runs this as the unit jobd if a unit of the table has a schedule. It sends the requests of `initctl
+    /// start`. Times are those of the time zone in TZ or /etc/localtime.
+    Jobd,
+    /// Print a completion script for a shell.
+    ///
+    /// For the running shell: `source <(initctl completions bash)`, or in fish: `initctl completions fish | source`. To
+    /// install it, write it to /usr/share/bash-completion/completions/initctl, to _initctl in a directory of zsh's
+    /// fpath, or to ~/.config/fish/completions/initctl.fish.
+    Completions {
+        /// The shell.
+        shell: Shell,
+    },
+    /// Print a man page.
+    ///
+    /// It is in roff. To read it: `initctl man units | man -l -`
+    Man {
+        /// A program, or `units` for the unit table.
+        #[arg(default_value = "initctl", value_parser = PossibleValuesParser::new(PAGES))]
+        page: String,
+    },
+    /// Show this page, that of a command, or the keys of the unit table.
+    Help {
+        /// A command, or `units` for the keys of the unit table.
+        #[arg(value_parser = help::topics(&Command::command(), &["units"]), hide_possible_values = true)]
+        topic: Option<String>,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[group(skip)]
+pub(crate) struct StatusOptions {
+    /// A unit to show in detail.
+    #[arg(value_name = "UNIT", value_parser = unit_name())]
+    pub units: Vec<String>,
+    /// Print the status document.
+    #[arg(long)]
+    pub json: bool,
+    /// Repeat at every change, until interrupted.
+    #[arg(long)]
+    pub watch: bool,
+    /// Do not shorten lines.
+    #[arg(long)]
+    pub wide: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+#[derive(Debug, PartialEq, Eq, Args)]
+pub(crate) struct RequestArgs {
+    /// The name of a unit.
+    #[arg(required = true, value_name = "UNIT", value_parser = unit_name())]
+    pub units: Vec<String>,
+    /// Wait until the units are up, done or off; at most SECONDS (60).
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
+    pub wait: Option<Duration>,
+    #[command(flatten)]
+    pub to: Recipient,
+}
+
+#[derive(Debug, PartialEq, Eq, Args)]
+pub(crate) struct LogsArgs {
+    /// The name of a unit; default: all units, and PID 1 itself (init).
+    #[arg(value_name = "UNIT", value_parser = unit_name())]
+    pub units: Vec<String>,
+    /// Also show new lines, until interrupted.
+    #[arg(short, long)]
+    pub follow: bool,
+    /// The number of lines, or "all"; default: 100, with --since all. Also --tail.
+    #[arg(short = 'n', long, alias = "tail", value_name = "N", value_parser = parse_count)]
+    #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
+    pub lines: Option<u64>,
+    /// Only lines since TIME: 10m, 1h, today, 12:30, "2026-01-31 12:30" (UTC).
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
+    pub since: Option<u64>,
+    /// Only lines of the previous process of each UNIT.
+    #[arg(long, requires = "units", conflicts_with_all = ["follow", "since"])]
+    pub previous: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// Parses the `arguments` after the program's name. The error says what is wrong with them.
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Invocation<Command>, String> {
+    health_check(&arguments).map_or_else(|| cli::parse(arguments), |command| Ok(Invocation::Run(command)))
+}
+
+/// Recognises `status [UNIT...]` without options. Container engines run it every few seconds, and clap would add a
+/// sixth to its page faults.
+fn health_check(arguments: &[OsString]) -> Option<Command> {
+    let (_, names) = arguments.split_first().filter(|(command, _)| *command == "status")?;
+    let unit =
+        |name: &OsString| name.to_str().filter(|name| !name.starts_with('-') && is_valid_name(name)).map(str::to_owned);
+    let units = names.iter().map(unit).collect::<Option<_>>()?;
+    Some(Command::Status(StatusOptions { units, ..StatusOptions::default() }))
+}
+
+/// The exit codes of the command `name`, without that of a wrong command line.
+pub(crate) fn exit_codes(name: &str) -> ExitCodes {
+    const NO_ANSWER: (u8, &str) = (UNAVAILABLE, "PID 1 does not answer, or is another program");
+    const NO_STATUS: (u8, &str) = (UNAVAILABLE, "there is no status");
+    const NO_UNIT: (u8, &str) = (USAGE, "there is no such unit");
+    const UNREADABLE: (u8, &str) = (FAILURE, "the status cannot be read");
+    match name {
+        "status" => &[
+            (OK, "every wanted unit is up, done or skipped; with UNIT: each of these"),
+            (FAILURE, "one is not, or the document cannot be read"),
+            (UNIT_DOWN, "with UNIT: one of them is not"),
+            NO_STATUS,
+        ],
+        "start" | "stop" | "restart" => &[
+            (OK, "done; without --wait: accepted"),
+            (FAILURE, "refused, failed, or not done in time"),
+            NO_UNIT,
+            NO_ANSWER,
+        ],
+        "reload" => &[
+            (OK, "done, or nothing to do; with --plan: the table is right; with UNIT: accepted"),
+            (FAILURE, "not permitted, or refused"),
+            NO_UNIT,
+            (CONFIGURATION, "there are mistakes in the table"),
+            NO_ANSWER,
+        ],
+        "reexec" => &[
+            (OK, "PID 1 is upgraded"),
+            (FAILURE, "PID 1 continues as before, or the request is not permitted"),
+            NO_ANSWER,
+        ],
+        "shutdown" | "poweroff" | "reboot" | "halt" => &[(OK, "requested"), (FAILURE, "not permitted"), NO_ANSWER],
+        "logs" => &[(OK, "shown"), (FAILURE, "nothing can be shown")],
+        "graph" => &[(OK, "drawn"), UNREADABLE, (CONFIGURATION, "the table is wrong"), NO_STATUS],
+        "boot-chart" => &[(OK, "drawn"), UNREADABLE, NO_STATUS],
+        "metrics" => &[(OK, "shown"), UNREADABLE, (UNAVAILABLE, "there is no status, or PID 1 does not answer")],
+        "check" => &[(OK, "there is no mistake"), (CONFIGURATION, "there is a mistake in the table or in an env-file")],
+        "list" => &[(OK, "shown"), UNREADABLE, NO_STATUS],
+        "jobd" => {
+            &[(FAILURE, "it cannot wait for the next time"), (UNAVAILABLE, "there is no status, or the node has ended")]
+        }
+        _ => &[],
+    }
+}
+
+/// The help of the command `name`, or else of the program.
+pub(crate) fn help_page(name: &str) -> String {
+    let program = Command::command();
+    let codes = if program.find_subcommand(name).is_some() { exit_codes(name) } else { CODES };
+    help::page(program, name, &help::section("Exit codes", codes))
+}
+
+/// A parser of the name of a unit. It rejects a path, because the name becomes part of a file name.
+fn unit_name() -> impl TypedValueParser<Value = String> {
+    OsStringValueParser::new().try_map(|name: OsString| match name.as_bytes() {
+        bytes if bytes.is_empty() || bytes.starts_with(b".") || bytes.contains(&b'/') => Err("it is not a unit name"),
+        _ => Ok(name.to_string_lossy().into_owned()),
+    })
+}
+
+/// A parser of a path. Unlike clap's own it accepts an empty one, which is then a file that cannot be read.
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
+/// The first occurrence of each of `names`, in order.
+pub(crate) fn without_duplicates(names: Vec<String>) -> Vec<String> {
+    let mut unique = Vec::new();
+    for name in names {
+        if !unique.contains(&name) {
+            unique.push(name);
+        }
+    }
+    unique
+}
+
+/// The names of the pages.
+pub(crate) const PAGES: &[&str] = &["initctl", "clusteros-init", "logd", "units", "systemctl", "journalctl"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command_line::{meanings, words};
+    use crate::golden::{assert_golden, golden};
+    use cli::Invocation;
+
+    #[test]
+    fn the_definition_is_consistent() {
+        crate::command_line::check(&Command::command());
+    }
+
+    #[test]
+    fn a_health_check_means_the_same_without_clap() {
+        for line in ["status", "status web db.1 web"] {
+            assert_eq!(health_check(&words(line)).map(Invocation::Run), cli::parse(words(line)).ok(), "{line}");
+        }
+        for line in ["", "stop web", "status --json", "status web -h", "status ../web", "status .web", "status ''"] {
+            assert_eq!(health_check(&words(line)), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn released_command_lines_keep_their_meaning() {
+        let table = meanings(&golden("command-lines/initctl.txt"), |line| parse(words(line)));
+        assert_golden("command-lines/initctl.txt", &table);
+    }
+}

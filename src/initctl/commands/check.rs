@@ -1,0 +1,107 @@
+//! `initctl check`: validates unit tables, as PID 1 would read them.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use log::warn;
+
+use super::env_file_check;
+use crate::display::lint::lint;
+use crate::exit_code::{CONFIGURATION, Error};
+use crate::output::{print, print_ok};
+use crate::readers::table_files::{node_table_paths, read_files, read_node_files};
+use crate::readers::time_zone::Zones;
+use crate::unit_file_import;
+use base::text::printable;
+use units::unit::parser::foreign_formats;
+use units::unit::{Diagnostic, Table, UnitId, parse_table};
+
+/// Checks `files` as one unit table, or without files the table of the node under `root`. If all `files` belong to the
+/// node's own table, the whole table is checked: one file may refer to units in the others.
+pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
+    let own = node_table_paths(root);
+    let real = |path: &PathBuf| fs::canonicalize(path).ok();
+    let known: Vec<PathBuf> = own.iter().flatten().filter_map(real).collect();
+    let all_own = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
+    let paths = if all_own { own } else { Ok(files.to_vec()) };
+    let unable = |text| Error::new(CONFIGURATION, text);
+    let texts = paths.and_then(|paths| read_files(&paths));
+    let texts = texts.map_err(|cause| unable(format!("unable to read {cause}; nothing was checked")))?;
+    match parse_table(&texts) {
+        Ok(table) => {
+            for warning in lint(&texts) {
+                warn!("{}", printable(&warning.to_string()));
+            }
+            if table.units.is_empty() {
+                warn!(
+                    "unable to find a unit in this table; write a [unit.NAME], \"initctl help units\" lists its keys"
+                );
+            }
+            warn_of_unknown_zones(root, &table);
+            let are_valid = env_file_check::check(root, &table);
+            let printed = print_ok(&summary(&table));
+            if are_valid { printed } else { Ok(CONFIGURATION) }
+        }
+        Err(mistakes) => {
+            let theirs = unit_files(texts);
+            let next = match theirs[..] {
+                [] => "PID 1 would refuse it whole",
+                _ => "standard output has it as a unit table: write that into a file that ends in .toml",
+            };
+            let refused = report_mistakes(&mistakes, next);
+            // The exit code says that the table is wrong, whether or not its translation is read.
+            drop(print(unit_file_import::translate(&theirs)));
+            Err(refused)
+        }
+    }
+}
+
+/// Warns of each job whose time zone is not installed under `root`. The zone of the node is taken from our own `TZ`.
+fn warn_of_unknown_zones(root: &Path, table: &Table) {
+    let mut zones = Zones::of_environment(root);
+    for unit in table.units.iter().filter(|unit| unit.enabled) {
+        let schedule = unit.schedule.as_deref().unwrap_or_default();
+        if let Some(warning) = zones.warning(&unit.name, schedule, unit.time_zone.as_deref()) {
+            warn!("{warning}");
+        }
+    }
+}
+
+/// The services and timers of systemd among `texts`, and the services that lie beside these timers.
+fn unit_files(mut texts: Vec<(String, String)>) -> Vec<(String, String)> {
+    texts.retain(|(_, text)| foreign_formats::is_service_or_timer(text));
+    let services: Vec<_> =
+        texts.iter().filter_map(|(name, text)| unit_file_import::service_of_timer(name, text)).collect();
+    for service in services {
+        if !texts.iter().any(|(name, _)| Path::new(name).file_name() == service.file_name()) {
+            texts.extend(read_node_files(&[service]).into_iter().flatten());
+        }
+    }
+    texts
+}
+
+/// Prints the `mistakes` of a table. Returns the error that the table cannot be used, with the consequence `next`.
+pub(crate) fn report_mistakes(mistakes: &[Diagnostic], next: &str) -> Error {
+    let lines: String = mistakes.iter().map(|mistake| format!("{mistake}\n")).collect();
+    let lines: String = lines.lines().map(|line| format!("{}\n", printable(line))).collect();
+    drop(io::stderr().write_all(lines.as_bytes()));
+    let count = mistake_count(mistakes.len() as u64);
+    Error::new(CONFIGURATION, format!("unable to use this table: {count}; {next}"))
+}
+
+/// The output for a valid table: the number of units, and their start order.
+fn summary(table: &Table) -> String {
+    let name = |id: UnitId| table.units.get(id.index()).map(|unit| unit.name.as_str());
+    let order: Vec<&str> = table.order().into_iter().filter_map(name).collect();
+    match order.len() {
+        0 => "0 units\n".to_owned(),
+        1 => format!("1 unit: {}\n", order.join(", ")),
+        count => format!("{count} units, order: {}\n", order.join(", ")),
+    }
+}
+
+/// Formats a number of mistakes for a message.
+pub(crate) fn mistake_count(count: u64) -> String {
+    if count == 1 { "1 mistake".to_owned() } else { format!("{count} mistakes") }
+}

@@ -1,0 +1,347 @@
+//! `initctl jobd`: starts the jobs of the unit table at their times. It reads them from the status document, and sends
+//! the requests that `initctl start` sends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use log::{error, info, warn};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::time::TimeSpec;
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+
+use super::request::{self, UnitRequest};
+use crate::exit_code::{Error, FAILURE, OK, UNAVAILABLE};
+use crate::readers::proc_status::{lists_signal, read_proc};
+use crate::readers::status_document::{Document, ParsedStatus, age};
+use crate::readers::time_zone::{Zones, now};
+use crate::target::Target;
+use base::logging::reason;
+use sys::clock;
+use units::control::{Status, UnitStatus};
+use units::jobs::{JobSpec, Jobs, Run};
+use units::logs::line::stamp;
+use units::unit::{JOBD, Operation, UnitState};
+
+/// The state file. It has a line for each job with `catch-up`: its name, and the Unix time up to which its runs have
+/// ended.
+const STATE_PATH: &str = "/var/lib/cluster-os/jobs";
+
+/// The interval at which the time zones are read again, since they may change at any time.
+const TIME_ZONE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The longest pause between two attempts to find the status document.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
+
+/// The time before its own SIGKILL at which `jobd` stops waiting for the last runs.
+const STOP_MARGIN: Duration = Duration::from_millis(500);
+
+/// An earlier time means that the clock is not set yet, as after the boot of a host without an RTC. No job is due until
+/// it is set.
+const MIN_UNIX_SECONDS: i64 = clock::MIN_UNIX_SECONDS.cast_signed();
+
+/// Starts the jobs at their times, until SIGTERM arrives.
+pub(crate) fn run() -> Result<u8, Error> {
+    let (document, mut parsed) = wait_for_document();
+    let unable =
+        |errno: nix::Error| Error::new(FAILURE, format!("unable to wait for the next job: {}", reason(&errno.into())));
+    let alarm = Alarm::new().map_err(unable)?;
+    let mut daemon = Daemon { stored: load_state(), ..Daemon::default() };
+    loop {
+        let next = daemon.handle(&parsed.status, Some(&document));
+        alarm.set(next).map_err(unable)?;
+        // A status change or the alarm ends the wait. The alarm takes the slot of the output pipe, so it is reported as
+        // `BrokenPipe`.
+        match document.wait_for_change_or_hangup(Some(TIME_ZONE_INTERVAL), Some(alarm.epoll.0.as_raw_fd())) {
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+            Err(error) => return Err(Error::new(UNAVAILABLE, format!("unable to start jobs: {}", reason(&error)))),
+        }
+        if alarm.is_terminated() {
+            return daemon.record_last_runs(&document).map(|()| OK);
+        }
+        parsed = document.read()?;
+    }
+}
+
+/// Waits until PID 1 has a status document. Without a writable directory it has none, and a restart would not help.
+fn wait_for_document() -> (Document, ParsedStatus) {
+    let mut delay = Duration::ZERO;
+    loop {
+        match Document::latest(&Target::default()) {
+            Ok(found) => return found,
+            Err(_) if delay.is_zero() => error!(
+                "unable to start any job: PID 1 has written no status; it needs free space in /run, /dev/shm or /tmp \
+                 (docker run --tmpfs /tmp)"
+            ),
+            Err(_) => {}
+        }
+        delay = (delay * 2).clamp(Duration::from_millis(250), MAX_RETRY_DELAY);
+        std::thread::sleep(delay);
+    }
+}
+
+/// What `jobd` remembers between two status documents.
+#[derive(Default)]
+struct Daemon {
+    jobs: Jobs,
+    /// The content of [`STATE_PATH`].
+    stored: BTreeMap<String, i64>,
+    /// A failure to write [`STATE_PATH`] was logged.
+    is_store_error_logged: bool,
+    /// The warnings about time zones that hold now.
+    zone_warnings: BTreeSet<String>,
+    /// The jobs that are failed now, each with its number of starts.
+    failed: BTreeSet<(String, u32)>,
+    /// The jobs whose process ignores the SIGTERM of the shutdown.
+    deaf: BTreeSet<String>,
+}
+
+impl Daemon {
+    /// Follows `status`, and starts the jobs that are due, unless `document` is `None`. Returns the time of the next job.
+    fn handle(&mut self, status: &Status, document: Option<&Document>) -> Option<i64> {
+        let now = now_by_every_clock();
+        if now < MIN_UNIX_SECONDS {
+            return Some(MIN_UNIX_SECONDS);
+        }
+        let mut zones = Zones::of_environment(Path::new("/"));
+        self.log_news(status, &mut zones, now);
+        self.jobs.follow(known_jobs(status, &self.deaf), now, now - uptime_secs(status), &self.stored);
+        let offset = |zone: Option<&str>, at| zones.offset(zone, at);
+        let document = document.filter(|_| status.goal.is_none());
+        if let Some(document) = document {
+            start(self.jobs.due(now, &offset), status, document);
+        }
+        self.store();
+        document.and_then(|_| self.jobs.next(&offset))
+    }
+
+    /// Follows the runs with `catch-up` that can still reach their end during a shutdown. They would be repeated after
+    /// the next start otherwise.
+    fn record_last_runs(&mut self, document: &Document) -> Result<(), Error> {
+        // A run that has just ended is not in the document yet.
+        if !self.jobs.awaits_an_end() || document.refresh().is_err() {
+            return Ok(());
+        }
+        loop {
+            let status = document.read()?.status;
+            let jobs = || status.units.iter().filter(|unit| unit.catch_up.is_some());
+            let ignores_term =
+                |pid| read_proc(pid, "status").is_ok_and(|text| lists_signal(&text, "SigIgn:", libc::SIGTERM));
+            self.deaf.extend(jobs().filter(|job| job.pid.is_some_and(ignores_term)).map(|job| job.name.clone()));
+            self.handle(&status, None);
+            let may_end = |job: &UnitStatus| {
+                job.state == UnitState::Starting || (job.state == UnitState::Stopping && self.deaf.contains(&job.name))
+            };
+            let killed = status.units.iter().find(|unit| unit.name == JOBD).and_then(|own| own.until);
+            let left = Duration::from_millis(killed.unwrap_or(0).saturating_sub(status.written));
+            let left = left.saturating_sub(age(&status) + STOP_MARGIN);
+            if status.goal.is_none()
+                || !jobs().any(may_end)
+                || left.is_zero()
+                || document.wait_for_change(Some(left)).is_err()
+            {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Loads the time zones. Logs those that are unknown, and the next time of each job that has failed.
+    fn log_news(&mut self, status: &Status, zones: &mut Zones, now: i64) {
+        let (mut zone_warnings, mut failed) = (BTreeSet::new(), BTreeSet::new());
+        for unit in &status.units {
+            let (Some(schedule), zone) = (unit.schedule.as_deref(), unit.time_zone.as_deref()) else { continue };
+            zone_warnings.extend(zones.warning(&unit.name, schedule, zone));
+            if unit.state == UnitState::Failed && unit.gave_up.is_none() && status.goal.is_none() {
+                let run = (unit.name.clone(), starts(unit));
+                if !self.failed.contains(&run)
+                    && let Some(next) = zones.next_start(schedule, zone, now)
+                {
+                    info!("{} runs next at {}", unit.name, stamp(next.unsigned_abs() * 1000));
+                }
+                failed.insert(run);
+            }
+        }
+        zone_warnings.difference(&self.zone_warnings).for_each(|warning| warn!("{warning}"));
+        (self.zone_warnings, self.failed) = (zone_warnings, failed);
+    }
+
+    /// Writes [`STATE_PATH`] if it has changed.
+    fn store(&mut self) {
+        let handled = self.jobs.kept();
+        if handled != self.stored
+            && let Err(error) = store_state(&handled)
+            && !std::mem::replace(&mut self.is_store_error_logged, true)
+        {
+            warn!(
+                "unable to write {STATE_PATH}: {}; catch-up does not work until /var/lib/cluster-os is a volume that \
+                 this user may write to",
+                reason(&error)
+            );
+        }
+        self.stored = handled;
+    }
+}
+
+/// Requests the start of the jobs `due` together, except those that still run.
+fn start(mut due: Vec<String>, status: &Status, document: &Document) {
+    use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
+    let find = |status: &Status, job: &str| status.units.iter().find(|unit| unit.name == job).cloned();
+    due.retain(|job| {
+        let Some(unit) = find(status, job) else { return false };
+        match unit.state {
+            Off | Done | Failed => return unit.gave_up.is_none(),
+            Starting => info!("{job} is not started: it still runs"),
+            state @ (Stopping | Backoff | Waiting | Stuck | Up) => info!("{job} is not started: it is still {state}"),
+            Skipped => {}
+        }
+        false
+    });
+    // The unit table may be replaced between reading its generation and sending the requests. PID 1 then refuses them,
+    // and those that it has not counted for their unit are sent once more.
+    for _ in 0..2 {
+        if due.is_empty() {
+            return;
+        }
+        let (units, target) = (due.clone(), Target::default());
+        match request::run(&UnitRequest { operation: Operation::Start, units, wait: None, quiet: true, target }) {
+            Ok(OK) => return,
+            Ok(_) => {}
+            Err(error) => warn!("{error}"),
+        }
+        let Ok(ParsedStatus { status: now, .. }) = document.read() else { return };
+        let is_uncounted = |job: &String| {
+            find(&now, job).zip(find(status, job)).is_some_and(|(new, old)| new.requests == old.requests)
+        };
+        due.retain(|job| now.generation != status.generation && is_uncounted(job));
+    }
+}
+
+/// The seconds since PID 1 started. They are measured with CLOCK_BOOTTIME, so setting the clock does not affect them.
+fn uptime_secs(status: &Status) -> i64 {
+    let started = status.booted_ms.unwrap_or(0);
+    seconds((clock::boottime() / 1_000_000).saturating_sub(started))
+}
+
+/// The number of times that `unit` has started.
+fn starts(unit: &UnitStatus) -> u32 {
+    unit.last_start.map_or(0, |_| unit.restarts.saturating_add(1))
+}
+
+/// The jobs in `status`. The jobs `deaf` ignore SIGTERM. Another one that exits with 0 after it may have given up its
+/// work.
+fn known_jobs(status: &Status, deaf: &BTreeSet<String>) -> Vec<JobSpec> {
+    let jobs = status.units.iter().filter_map(|unit| {
+        let history: Vec<UnitState> = unit.history.iter().map(|entry| entry.state).collect();
+        let has_succeeded = unit.state == UnitState::Off && unit.last_exit.as_deref() == Some("exit 0");
+        let run = match Run::of(unit.state, &history, unit.pending.is_some(), status.goal.is_some()) {
+            Run::CutOff if has_succeeded && deaf.contains(&unit.name) => Run::EndedBeforeShutdown,
+            run => run,
+        };
+        Some(JobSpec {
+            name: unit.name.clone(),
+            schedule: unit.schedule.clone()?,
+            zone: unit.time_zone.clone(),
+            run,
+            starts: starts(unit),
+            catch_up: unit.catch_up == Some(true),
+            started: unit.last_start.map(seconds),
+            since: seconds(unit.since),
+        })
+    });
+    jobs.collect()
+}
+
+/// One descriptor that becomes readable at the time of the next job, when the clock is set, and at SIGTERM.
+struct Alarm {
+    epoll: Epoll,
+    timer: TimerFd,
+    signals: SignalFd,
+}
+
+impl Alarm {
+    fn new() -> nix::Result<Alarm> {
+        let term = SigSet::from(Signal::SIGTERM);
+        let signals = SignalFd::with_flags(&term, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+        let timer = TimerFd::new(ClockId::CLOCK_REALTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+        epoll.add(&signals, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
+        epoll.add(&timer, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
+        term.thread_block()?;
+        Ok(Alarm { epoll, timer, signals })
+    }
+
+    /// Arms the timer for `next`. Without a job it stays disarmed; a reload may still add one.
+    fn set(&self, next: Option<i64>) -> nix::Result<()> {
+        let Some(next) = next else { return self.timer.unset() };
+        let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET;
+        match self.timer.set(Expiration::OneShot(TimeSpec::new(next, 0)), flags) {
+            // The clock was set since the last call, perhaps after `next` was computed. A time in the past fires at once.
+            Err(nix::Error::ECANCELED) => self.timer.set(Expiration::OneShot(TimeSpec::new(1, 0)), flags),
+            set => set,
+        }
+    }
+
+    fn is_terminated(&self) -> bool {
+        matches!(self.signals.read_signal(), Ok(Some(_)))
+    }
+}
+
+/// Like [`now`], but waits until time(2) shows that second, too. That call reads a clock that advances only at each tick
+/// of the kernel, so a job that starts at midnight could see the day before.
+fn now_by_every_clock() -> i64 {
+    loop {
+        let now = now();
+        let coarse = nix::time::clock_gettime(nix::time::ClockId::CLOCK_REALTIME_COARSE);
+        if !coarse.is_ok_and(|coarse| coarse.tv_sec() == now - 1) {
+            return now;
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Converts milliseconds of the status document to seconds.
+fn seconds(millis: u64) -> i64 {
+    i64::try_from(millis / 1000).unwrap_or(i64::MAX)
+}
+
+/// Reads [`STATE_PATH`]. Returns an empty map if the file cannot be read.
+fn load_state() -> BTreeMap<String, i64> {
+    let text = fs::read_to_string(STATE_PATH).unwrap_or_default();
+    let line = |line: &str| line.split_once(' ').and_then(|(name, time)| Some((name.to_owned(), time.parse().ok()?)));
+    text.lines().filter_map(line).collect()
+}
+
+/// Replaces [`STATE_PATH`] atomically.
+fn store_state(handled: &BTreeMap<String, i64>) -> io::Result<()> {
+    let path = Path::new(STATE_PATH);
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let new = path.with_extension("new");
+    // An earlier container may have left this file under another uid.
+    let _ = fs::remove_file(&new);
+    let mut file = File::create(&new)?;
+    file.write_all(handled.iter().map(|(name, time)| format!("{name} {time}\n")).collect::<String>().as_bytes())?;
+    // After a power cut the renamed file could be empty otherwise.
+    file.sync_all()?;
+    fs::rename(new, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_begins_when_the_coarse_clock_shows_it() {
+        let (second, since) = (now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+        // The loop below must run across the start of the next second.
+        std::thread::sleep(Duration::from_millis(990_u64.saturating_sub(since.subsec_millis().into())));
+        while now_by_every_clock() == second {}
+        let coarse = nix::time::clock_gettime(nix::time::ClockId::CLOCK_REALTIME_COARSE).unwrap();
+        assert!(coarse.tv_sec() > second);
+    }
+}

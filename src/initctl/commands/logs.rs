@@ -1,0 +1,385 @@
+//! `initctl logs`: prints the lines of units from their log files.
+
+use std::collections::VecDeque;
+use std::io::{self, IsTerminal};
+use std::os::fd::{AsFd, AsRawFd};
+use std::time::SystemTime;
+
+use log::warn;
+use nix::sys::inotify::AddWatchFlags;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+use super::previous_logs;
+use crate::display::calendar::{self, TIME_FORMATS};
+use crate::display::systemd::{self, strip_service_suffix};
+use crate::exit_code::{Error, FAILURE, OK};
+use crate::output::{print, stdout_pipe};
+use crate::readers::directory_watch::Watch;
+use crate::readers::log_reader::{Entry, LogFiles, LogReader, TimeRange, files, names};
+use crate::readers::status_document::{Document, hint};
+use crate::target::Target;
+use crate::terminal::Terminal;
+use base::logging::reason;
+use base::suggest;
+use base::text::printable;
+use sys::Errno;
+use sys::pidfd::Pidfd;
+use sys::poll::Wait;
+use units::logs::line::{escape, escape_keeping_colours, text_after_time};
+
+/// The size at which the output buffer is flushed.
+const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
+
+/// The options of `logs`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LogOptions {
+    /// The units; empty for all.
+    pub names: Vec<String>,
+    pub follow: bool,
+    /// Only the lines of the previous process of each unit.
+    pub previous: bool,
+    /// The number of last lines to print; `u64::MAX` for all.
+    pub count: u64,
+    pub range: TimeRange,
+    /// The options of `journalctl`, if it was called by that name.
+    pub journal: Option<JournalOptions>,
+    pub target: Target,
+}
+
+/// The options that only `journalctl` has. Under that name, a unit without lines is not an error.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct JournalOptions {
+    /// Prints only the text, without time and name.
+    pub cat: bool,
+    /// Does not print that there are no entries.
+    pub quiet: bool,
+}
+
+/// Parses the value of `--since`: a time, or a duration before now.
+pub(crate) fn parse_since(text: &str) -> Result<u64, String> {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    let moment = calendar::parse(text, now).or_else(|| calendar::parse(&format!("-{text}"), now));
+    moment.ok_or_else(|| format!("it is not a time (a time is \"10m\", {TIME_FORMATS})"))
+}
+
+/// Parses the value of `-n`.
+pub(crate) fn parse_count(text: &str) -> Result<u64, &'static str> {
+    let count = if text == "all" { Some(u64::MAX) } else { base::text::number(text) };
+    count.ok_or("it is neither a number of lines nor \"all\"")
+}
+
+/// Prints the lines that `options` selects. Returns the exit code.
+pub(crate) fn run(options: LogOptions) -> Result<u8, Error> {
+    // All log files of all units stay open at the same time: raise RLIMIT_NOFILE to the hard limit.
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+    let mut printer = Printer::open(options)?;
+    if printer.options.previous { printer.previous() } else { printer.run() }.map(|()| OK)
+}
+
+/// A running `logs` command: its options, its open files and its output buffer.
+struct Printer {
+    options: LogOptions,
+    files: LogFiles,
+    watch: Option<Watch>,
+    /// The log directory was removed and does not exist again yet.
+    directory_missing: bool,
+    /// With `--follow`: a pidfd of the process of `--pid`, until that process exits.
+    pidfd: Option<Pidfd>,
+    log_readers: Vec<LogReader>,
+    /// The output is a terminal, so control characters are escaped.
+    escape_controls: bool,
+    /// The colours of the lines are kept.
+    coloured: bool,
+    /// At least one line was printed.
+    has_printed: bool,
+    /// The output buffer.
+    buffer: Vec<u8>,
+}
+
+impl Printer {
+    /// Opens the log files of the selected units. Fails or warns if a unit has no lines.
+    fn open(options: LogOptions) -> Result<Printer, Error> {
+        let files = files(&options.target);
+        let (escape_controls, coloured) = (io::stdout().is_terminal(), Terminal::detect().colours);
+        let mut printer = Printer {
+            options,
+            files,
+            watch: None,
+            directory_missing: false,
+            pidfd: None,
+            log_readers: Vec::new(),
+            escape_controls,
+            coloured,
+            has_printed: false,
+            buffer: Vec::new(),
+        };
+        if printer.options.follow {
+            // Start the watch before any file is read, so that no later line is missed.
+            printer.watch = Some(printer.watch().map_err(|errno| printer.unable(&errno.into()))?);
+            printer.pidfd = printer.options.target.pid.and_then(|pid| Pidfd::of(pid).ok());
+        }
+        let known = names(&printer.files).map_err(|cause| printer.unable(&cause))?;
+        for name in &mut printer.options.names {
+            *name = resolve_name(name, &known, &printer.options.target).unwrap_or_else(|| name.clone());
+        }
+        let all = if printer.options.names.is_empty() { &known } else { &printer.options.names };
+        for name in all {
+            let mut log_reader = LogReader::open(&printer.files, name).map_err(|cause| printer.unable(&cause))?;
+            if log_reader.is_empty() && printer.options.names.is_empty() {
+                // The file in the directory is not a log.
+                continue;
+            }
+            if !printer.options.follow {
+                log_reader.stop_at_current_end().map_err(|cause| printer.unable(&cause))?;
+            }
+            if log_reader.is_empty() && printer.options.journal.is_none() {
+                let status = Document::open(&printer.options.target).and_then(|document| document.read());
+                let silent = status.is_ok_and(|read| read.status.units.iter().any(|unit| unit.name == *name));
+                let (directory, next) = (printer.files.directory.display(), advice(name, &known));
+                match (silent, printer.options.follow) {
+                    (true, true) => {}
+                    (true, false) => warn!("{name} has written nothing yet"),
+                    (false, true) => {
+                        warn!(
+                            "unable to show the lines of {name} yet: none are kept in {directory}; waiting for them; {next}"
+                        );
+                    }
+                    (false, false) => {
+                        let text = format!("unable to show the lines of {name}: none are kept in {directory}; {next}");
+                        return Err(Error::new(FAILURE, text));
+                    }
+                }
+            }
+            printer.log_readers.push(log_reader);
+        }
+        Ok(printer)
+    }
+
+    /// Watches the log directory for changes of its files, and for its own removal.
+    fn watch(&self) -> Result<Watch, Errno> {
+        let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
+        Watch::new(&self.files.directory, flags).map(|watch| watch.with_removal(&self.files.directory))
+    }
+
+    /// Prints the last lines; with `--follow` also new ones, until PID 1 exits or the output pipe is closed.
+    fn run(&mut self) -> Result<(), Error> {
+        let mut skip = 0;
+        if self.options.range == TimeRange::default() {
+            let mut left = 0;
+            for index in 0..self.log_readers.len() {
+                let count = self.options.count;
+                left += self.with_reader(index, |log_reader| log_reader.keep_last(count))?;
+            }
+            skip = left.saturating_sub(self.options.count);
+        } else {
+            self.print_range()?;
+        }
+        loop {
+            self.drain(&mut skip)?;
+            if !self.wait()? {
+                break;
+            }
+            self.refresh()?;
+        }
+        // An incomplete last line is printed as it is: this process exits before the rest is written.
+        let range = self.options.range;
+        let ends: Vec<(usize, Entry)> = self
+            .log_readers
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(index, log_reader)| Some((index, log_reader.take_partial()?)))
+            .collect();
+        for (index, entry) in ends.into_iter().filter(|(_, entry)| range.contains(&entry.time)) {
+            self.print_line(index, &entry)?;
+        }
+        if !self.has_printed && !self.options.follow && self.options.journal.is_some_and(|journal| !journal.quiet) {
+            self.buffer.extend_from_slice(b"-- No entries --\n");
+        }
+        self.flush()
+    }
+
+    /// Prints the last lines within the time range.
+    fn print_range(&mut self) -> Result<(), Error> {
+        let range = self.options.range;
+        let max_lines = usize::try_from(self.options.count).unwrap_or(usize::MAX);
+        let mut lines = VecDeque::new();
+        while let Some((index, entry)) = self.next()? {
+            if !range.contains(&entry.time) {
+                continue;
+            }
+            if max_lines == usize::MAX {
+                self.print_line(index, &entry)?;
+                continue;
+            }
+            lines.push_back((index, entry));
+            if lines.len() > max_lines {
+                lines.pop_front();
+            }
+        }
+        for (index, entry) in &lines {
+            self.print_line(*index, entry)?;
+        }
+        self.flush()
+    }
+
+    /// Prints the lines of the previous process of each unit.
+    fn previous(&mut self) -> Result<(), Error> {
+        let count = self.options.count;
+        let starts = previous_logs::starts(&self.options.target, &self.options.names)?;
+        let (path, watch) = (self.files.index(), self.watch().map_err(|errno| self.unable(&errno.into()))?);
+        let mut all = Vec::new();
+        for (index, last) in starts.iter().enumerate() {
+            let own =
+                self.with_reader(index, |log_reader| previous_logs::lines(log_reader, &path, last, &watch, count))?;
+            all.extend(own.into_iter().map(|entry| (index, entry)));
+        }
+        if starts.len() > 1 {
+            all.sort_by(|(_, left), (_, right)| left.time.cmp(&right.time));
+        }
+        let skip = all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX));
+        for (index, entry) in all.iter().skip(skip) {
+            self.print_line(*index, entry)?;
+        }
+        self.flush()
+    }
+
+    /// Prints all complete lines in order of time, without the first `skip`.
+    fn drain(&mut self, skip: &mut u64) -> Result<(), Error> {
+        while let Some((index, entry)) = self.next()? {
+            if *skip > 0 {
+                *skip -= 1;
+                continue;
+            }
+            self.print_line(index, &entry)?;
+        }
+        self.flush()
+    }
+
+    /// Takes the next complete line in order of time. Returns it with the index of its reader.
+    fn next(&mut self) -> Result<Option<(usize, Entry)>, Error> {
+        let mut first: Option<(Vec<u8>, usize)> = None;
+        for index in 0..self.log_readers.len() {
+            let time = self.with_reader(index, |log_reader| Ok(log_reader.peek()?.map(|entry| entry.time.clone())))?;
+            if let Some(time) = time
+                && first.as_ref().is_none_or(|(earliest, _)| time < *earliest)
+            {
+                first = Some((time, index));
+            }
+        }
+        Ok(first.and_then(|(_, index)| Some((index, self.log_readers.get_mut(index)?.take()?))))
+    }
+
+    /// Appends a line of the reader `index` to the output buffer, and writes the buffer if it is full.
+    fn print_line(&mut self, index: usize, entry: &Entry) -> Result<(), Error> {
+        self.has_printed = true;
+        let cat = self.options.journal.is_some_and(|journal| journal.cat);
+        if self.options.names.len() != 1 && !cat {
+            let width = self.log_readers.iter().map(|log_reader| log_reader.name.len()).max().unwrap_or(0);
+            let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
+            let name = if self.escape_controls { printable(name) } else { name.to_owned() };
+            self.buffer.extend_from_slice(format!("{name:width$} | ").as_bytes());
+        }
+        let text = entry.text.strip_suffix(b"\n").unwrap_or(&entry.text);
+        let text = if cat { text_after_time(text, &entry.time) } else { text };
+        if self.escape_controls {
+            let write = if self.coloured { escape_keeping_colours } else { escape };
+            write(text.strip_suffix(b"\r").unwrap_or(text), &mut self.buffer);
+        } else {
+            self.buffer.extend_from_slice(text);
+        }
+        self.buffer.push(b'\n');
+        if self.buffer.len() >= OUTPUT_BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        print(std::mem::take(&mut self.buffer))
+    }
+
+    /// Waits until a log file changes or PID 1 exits. Returns whether there may be more lines.
+    fn wait(&mut self) -> Result<bool, Error> {
+        let Some(watch) = &self.watch else { return Ok(false) };
+        let (mut wait, reader) = (Wait::default(), stdout_pipe());
+        watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
+        let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
+        pidfd.into_iter().chain(reader).for_each(|other| wait.add(other));
+        wait.sleep(watch.poll_interval()).map_err(|errno| self.unable(&errno.into()))?;
+        if reader.is_some_and(|out| wait.ready(out)) {
+            return Ok(false);
+        }
+        if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {
+            // Return true once more: the last lines are not printed yet.
+            (self.pidfd, self.watch) = (None, None);
+            return Ok(true);
+        }
+        watch.has_changed("").map_err(|errno| self.unable(&errno.into()))?;
+        if watch.is_removed() || self.directory_missing {
+            let watch = self.watch();
+            self.directory_missing = watch.as_ref().is_err_and(|errno| *errno == Errno::ENOENT);
+            let watch = if self.directory_missing { Ok(Watch::polling()) } else { watch };
+            self.watch = Some(watch.map_err(|errno| self.unable(&errno.into()))?);
+        }
+        Ok(true)
+    }
+
+    /// Opens new log files and, if no unit was named, those of new units.
+    fn refresh(&mut self) -> Result<(), Error> {
+        for index in 0..self.log_readers.len() {
+            if self.with_reader(index, LogReader::refresh)? {
+                let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
+                warn!(
+                    "unable to show some lines of {name}: their files were deleted before they were read; continuing \
+                     with the oldest one that is left"
+                );
+            }
+        }
+        if self.options.names.is_empty() {
+            let names = match names(&self.files) {
+                // The directory was removed. It is created again when there is a line to write.
+                Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
+                names => names.map_err(|cause| self.unable(&cause))?,
+            };
+            for name in names {
+                if self.log_readers.iter().all(|log_reader| log_reader.name != name) {
+                    let log_reader = LogReader::open(&self.files, &name).map_err(|cause| self.unable(&cause))?;
+                    self.log_readers.extend(Some(log_reader).filter(|log_reader| !log_reader.is_empty()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `act` with the reader `index`, and converts its error.
+    fn with_reader<T>(&mut self, index: usize, act: impl FnOnce(&mut LogReader) -> io::Result<T>) -> Result<T, Error> {
+        let Some(log_reader) = self.log_readers.get_mut(index) else { return Err(Error::new(FAILURE, String::new())) };
+        act(log_reader).map_err(|cause| self.unable(&cause))
+    }
+
+    /// The error that the log directory cannot be read.
+    fn unable(&self, cause: &io::Error) -> Error {
+        let next = hint(cause, &self.options.target);
+        Error::new(FAILURE, format!("unable to read {}: {}; {next}", self.files.directory.display(), reason(cause)))
+    }
+}
+
+/// Resolves `typed`, a unit name with or without `.service`. Searches `known`, the units with log files, and then the
+/// status document.
+pub(crate) fn resolve_name(typed: &str, known: &[String], target: &Target) -> Option<String> {
+    let name_only = if typed == "init.scope" { "init" } else { strip_service_suffix(typed) };
+    let kept = [typed, name_only].into_iter().find(|name| known.iter().any(|known| known == name));
+    kept.map(str::to_owned).or_else(|| {
+        let parsed = Document::open(target).and_then(|document| document.read()).ok()?;
+        systemd::find_unit(&parsed.status, typed).map(|unit| unit.name.clone())
+    })
+}
+
+/// The advice in the message that the unit `name` has no lines.
+pub(crate) fn advice(name: &str, known: &[String]) -> String {
+    match suggest::nearest(name, known.iter().map(String::as_str)) {
+        Some(near) => format!("did you mean \"{near}\"?"),
+        None if known.is_empty() => "nothing is kept of any unit".to_owned(),
+        None => format!("lines are kept of {}", known.join(", ")),
+    }
+}

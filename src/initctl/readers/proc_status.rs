@@ -1,0 +1,41 @@
+//! Reads the name and the signal masks of a process from `/proc`.
+
+use std::fs::File;
+use std::io::{self, Read};
+
+/// Reads the file `name` in `/proc/PID`. These files report no size, so the buffer is preallocated for a single read.
+pub(crate) fn read_proc(pid: i32, name: &str) -> io::Result<String> {
+    let mut text = String::with_capacity(4096);
+    File::open(format!("/proc/{pid}/{name}"))?.read_to_string(&mut text)?;
+    Ok(text)
+}
+
+/// Whether the process name of `pid` is `clusteros-init`.
+pub(crate) fn is_clusteros_init(pid: i32) -> io::Result<bool> {
+    Ok(has_init_name(&read_proc(pid, "status")?))
+}
+
+/// Whether `proc_status`, the text of `/proc/PID/status`, names the program `clusteros-init`.
+pub(crate) fn has_init_name(proc_status: &str) -> bool {
+    proc_status
+        .lines()
+        .next()
+        .and_then(|line| line.strip_prefix("Name:"))
+        .is_some_and(|name| name.trim() == "clusteros-init")
+}
+
+/// Whether `pid` blocks or catches `signal`, so that the signal does not kill it.
+pub(crate) fn pid_handles_signal(pid: i32, signal: i32) -> io::Result<bool> {
+    Ok(handles_signal(&read_proc(pid, "status")?, signal))
+}
+
+/// Whether `proc_status`, the text of `/proc/PID/status`, lists `signal` as blocked or caught.
+pub(crate) fn handles_signal(proc_status: &str, signal: i32) -> bool {
+    lists_signal(proc_status, "SigBlk:", signal) || lists_signal(proc_status, "SigCgt:", signal)
+}
+
+/// Whether the mask `name` in `proc_status` has `signal`.
+pub(crate) fn lists_signal(proc_status: &str, name: &str, signal: i32) -> bool {
+    let line = proc_status.lines().find_map(|line| line.strip_prefix(name));
+    line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0) & 1 << (signal - 1) != 0
+}

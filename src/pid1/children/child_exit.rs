@@ -1,0 +1,167 @@
+//! Handles children that have exited. The state machine gets the event, PID 1 performs its actions, and only then reaps
+//! the child.
+
+use std::os::fd::OwnedFd;
+
+use nix::libc;
+
+use super::process_table::Process;
+use super::unit_members::{self, Orphans};
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::reexec::fault_injection;
+use base::signal::Signal;
+use sys::{Errno, process, signal};
+use units::control::CompatInit;
+use units::control::init_compat::LogEvent;
+use units::unit::{Event, ExitReason, Pid, Role, UnitId};
+
+/// The maximum number of children reaped in one turn, before signals are read again.
+const MAX_EXITS_PER_TURN: usize = 512;
+
+/// A child whose exit was handled, and which is not removed from the tables yet.
+struct ExitedChild {
+    pid: i32,
+    how: ExitReason,
+    /// The results of its exit are not in a snapshot yet.
+    unsaved: bool,
+    /// Its exec pipe. It stays open as long as the last snapshot names it.
+    _exec_pipe: Option<OwnedFd>,
+}
+
+impl Node {
+    /// Handles and reaps the children that have exited, then searches for processes that they have left behind.
+    pub(crate) fn handle_exits(&mut self) {
+        self.state.more = false;
+        // Children that the kernel has reaped. Their pidfds report the exit.
+        let has_exits = self.reaping.descriptor().is_some_and(|ends| self.state.wait.ready(ends));
+        if has_exits || self.reaping.deadline().is_some_and(|until| until <= time()) {
+            let ended = self.reaping.take_reaped(time());
+            self.handle_reaped(ended);
+        }
+        let mut taken = 0;
+        while self.reaping.must_wait() {
+            let Some((pid, ended)) = process::peek_exited() else {
+                self.reaping.found_no_child();
+                break;
+            };
+            if taken == MAX_EXITS_PER_TURN {
+                self.state.more = true;
+                break;
+            }
+            taken += 1;
+            let child = self.handle_exit(pid, Some(ended));
+            self.save_after_exits(child.unsaved);
+            process::reap(pid);
+            self.forget_child(child);
+        }
+        let mut orphans = Orphans::default();
+        for (unit, group, ask) in std::mem::take(&mut self.state.pending_searches) {
+            let looked = self.search_leftovers(unit, group, ask, &mut orphans);
+            let new_main = unit_members::new_main(&looked);
+            self.dispatch(looked);
+            new_main.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
+        }
+        if self.cgroups.has_pending_removal() {
+            let busy = |name: &str| {
+                let named = |process: &Process| self.machine.unit(process.unit).is_some_and(|unit| unit.name == name);
+                self.processes.values().any(named)
+            };
+            self.cgroups.remove_empty(busy);
+        }
+        if let Some(signal) = self.sweep_again.take() {
+            let left = self.sweep(signal);
+            self.dispatch(Event::Swept { left });
+        }
+    }
+
+    /// Handles children that the kernel has reaped. Their pidfds report the exit until they are closed, so one snapshot
+    /// for all of them is enough. After a crash before that snapshot the exits are handled again, and processes that
+    /// were signalled because of one are signalled again.
+    fn handle_reaped(&mut self, ended: Vec<(i32, Option<ExitReason>)>) {
+        let mut children = Vec::with_capacity(ended.len());
+        for (pid, ended) in ended {
+            if ended.is_none() {
+                log::warn!("unable to learn how process {pid} ended: its descriptor does not tell; taken for lost");
+            }
+            children.push(self.handle_exit(pid, ended));
+        }
+        self.save_after_exits(children.iter().any(|child| child.unsaved));
+        children.into_iter().for_each(|child| self.forget_child(child));
+    }
+
+    /// Reports the exit of a child to the state machine. `ended` is `None` if the exit status is unknown.
+    fn handle_exit(&mut self, pid: i32, ended: Option<ExitReason>) -> ExitedChild {
+        self.state.dying = Some(pid);
+        self.sweep.forget(pid);
+        let (mut how, mut exec_pipe) = (ended.unwrap_or(ExitReason::Lost), None);
+        if let Some((unit, role)) = self.processes.get(&pid).map(|process| (process.unit, process.role)) {
+            if role == Role::Main && self.was_out_of_memory(unit, how) {
+                how = ExitReason::OutOfMemory;
+            }
+            // Such a `logd` has not started properly, and the next one may not either.
+            if matches!(how, ExitReason::Code(1..)) && self.machine.unit(unit).is_some_and(|unit| unit.last) {
+                self.logs.release_syslog();
+            }
+            // The reports of the process are handled before its exit.
+            self.processes.ended(pid);
+            exec_pipe = self.handle_exec_outcome(pid);
+            self.read_ready_fd(pid);
+            let messages = self.notify_sockets.receive(|of, _| of == unit, |of, sender| self.may_notify(of, sender));
+            self.handle_messages(messages);
+        }
+        self.log_exit(pid, how);
+        let unsaved = self.dispatch_unsaved(Event::Exited { pid: Pid(pid), how });
+        if self.machine.goal().is_none() && self.processes.starting().all(|(_, process)| process.exec.is_none()) {
+            self.status_writer.skip_debounce();
+        }
+        self.state.dying = None;
+        ExitedChild { pid, how, unsaved, _exec_pipe: exec_pipe }
+    }
+
+    /// Saves a snapshot if the results of an exit are in none yet.
+    fn save_after_exits(&mut self, unsaved: bool) {
+        if unsaved {
+            self.save_snapshot();
+        }
+        fault_injection::at(fault_injection::Point::BeforeReap);
+    }
+
+    /// Removes a reaped child from all tables, after the results of its exit are performed and saved.
+    fn forget_child(&mut self, ExitedChild { pid, how, .. }: ExitedChild) {
+        self.reaping.forget(pid);
+        match self.processes.remove(pid) {
+            Some(process) => {
+                if let Some(unit) = self.machine.unit(process.unit) {
+                    self.cgroups.mark_for_removal(&unit.name);
+                    // The background tasks of a job stay in its process group, and may be in the middle of a line.
+                    let has_tasks = || unit.keeps_tasks && signal::send_group(pid, 0) != Err(Errno::ESRCH);
+                    if process.role == Role::Main && self.machine.main_process(process.unit).is_none() && !has_tasks() {
+                        self.logs.announce(unit, false);
+                    }
+                }
+            }
+            None if self.handle_trial_exit(pid, how) || self.handle_reader_exit(pid, how) => {}
+            None => self.log_reaped(pid),
+        }
+    }
+
+    /// Logs that an orphan was reaped.
+    fn log_reaped(&self, pid: i32) {
+        if self.wrap.peer.is_some_and(CompatInit::has_messages) {
+            if self.wrap.warn_on_reap {
+                self.log_event(LogEvent::Reaped(pid));
+            }
+            return;
+        }
+        let level = if self.wrap.warn_on_reap { log::Level::Warn } else { log::Level::Debug };
+        log::log!(level, "an orphan, pid {pid}, has ended and is reaped");
+    }
+
+    /// Whether the OOM killer has killed the main process of `unit`, whose exit reason is `how`.
+    fn was_out_of_memory(&self, unit: UnitId, how: ExitReason) -> bool {
+        let killed = matches!(how, ExitReason::Signal { signal: Signal(libc::SIGKILL), .. });
+        let unit = self.machine.unit(unit);
+        killed && unit.is_some_and(|unit| self.cgroups.was_oom_killed(&unit.name))
+    }
+}

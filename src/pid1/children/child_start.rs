@@ -1,0 +1,181 @@
+//! Creates the processes of the units, and reads the results of exec from their exec pipes.
+
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::atomic::Ordering;
+
+use super::fd_limit;
+use super::process_table::Process;
+use super::ready_fd::ReadyFd;
+use super::spawn::StartSettings;
+use super::unit_members::mark;
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::logs::logger;
+use crate::reexec::fault_injection;
+use sys::Errno;
+use sys::program::own_limits;
+use sys::program::snapshot_memfd::SpawnRecord;
+use sys::socket::received_fds;
+use sys::spawn::failure::Failure;
+use sys::spawn::log_pipe::LogPipe;
+use sys::spawn::{Spawned, StartReports};
+use units::unit::machine::finish;
+use units::unit::table::attributes::DeniedAttribute;
+use units::unit::{self, Event, Pid, Ready, Role, SpawnError, UnitId, messages, stop_env};
+
+/// The maximum number of different warnings about limits that units were not granted. Each is logged once, further ones
+/// are not logged.
+const MAX_LIMIT_WARNINGS: usize = 1000;
+
+impl Node {
+    /// Creates the process of `unit` for `role`, and returns its pid. If the main command was started early
+    /// (`sys::early_start`), returns that process.
+    pub(crate) fn spawn(&mut self, id: UnitId, role: Role) -> Result<i32, Errno> {
+        let unit = self.machine.unit(id).ok_or(Errno::EINVAL)?;
+        if let Some(early) = self.state.early.take_if(|_| unit.main && role == Role::Main) {
+            if let Some((spawn_record, _)) = self.reexec.spawn_record(id, role) {
+                spawn_record.exec.store(early.exec.as_raw_fd(), Ordering::Relaxed);
+                spawn_record.pid.store(early.pid, Ordering::Relaxed);
+            }
+            let Spawned { pid, exec, pidfd: _, shared_with_child } = early;
+            self.register_process(pid, Process { unit: id, role, exec: Some(exec), ready_fd: None, shared_with_child });
+            return Ok(pid);
+        }
+        let started = match role {
+            Role::Stop | Role::Finish => self.machine.as_started(id),
+            Role::Probe => self.machine.as_probed(id),
+            Role::Main => None,
+        };
+        let unit = started.as_deref().unwrap_or(unit);
+        received_fds::close_pending();
+        let notify = if role == Role::Main { self.notify_sockets.path_for_start(id, unit) } else { None };
+        let writer = self.logs.writer(id, unit, role);
+        let mut settings = StartSettings {
+            notify: notify.as_deref(),
+            output: writer.map(|(output, _)| output),
+            log: writer.map_or(LogPipe::Unchanged, |(_, log)| log),
+            cgroup: self.cgroups.membership(unit, role),
+            watchdog: unit.watchdog.filter(|_| role == Role::Main),
+            folders: if role == Role::Main { &unit.attributes.folders } else { &[] },
+            ..StartSettings::default()
+        };
+        settings.environment = match role {
+            Role::Stop => self.machine.stopping(time(), id).map(|stop| stop_env::variables(stop).into()),
+            Role::Finish => {
+                self.machine.service_result(id).map(|(aftermath, how)| finish::variables(unit, aftermath, how).into())
+            }
+            Role::Main | Role::Probe => None,
+        }
+        .unwrap_or_default();
+        // PID 1's copy of the write end stays open until the child has its own.
+        let (ready_fd, write) = match &unit.ready {
+            Ready::Fd(number) if role == Role::Main => {
+                let (ready_fd, write) = ReadyFd::open()?;
+                settings.ready_fd = Some((write.as_raw_fd(), RawFd::from(*number)));
+                (Some(ready_fd), Some(write))
+            }
+            _ => (None, None),
+        };
+        if unit.last {
+            settings.keep = self.logs.logd_descriptors();
+            settings.more = self.logs.arguments().collect();
+        }
+        let mut program = self.context.program(unit, role, settings)?;
+        program.setup.limit = fd_limit::limit(unit);
+        if unit.starts_jobs()
+            && let Some(initctl) = self.reexec.initctl()
+        {
+            program.candidates.splice(..0, CString::new(initctl));
+        }
+        if unit.main && role == Role::Main {
+            self.prepare_command(&mut program);
+        }
+        let unsaved = SpawnRecord::default();
+        let (spawn_record, pidfd) = self
+            .reexec
+            .spawn_record(id, role)
+            .map_or((&unsaved, None), |(spawn_record, pidfd)| (spawn_record, Some(pidfd)));
+        let reaping = &mut self.reaping;
+        let mut create = || reaping.spawn(&program, spawn_record, pidfd);
+        let marks = !unit.main && !unit.last && !program.attributes.has_cgroup();
+        let spawned = if marks { own_limits::with_mark(mark(&unit.name), create) } else { create() };
+        let Spawned { pid, exec, pidfd: _, shared_with_child } = spawned?;
+        fault_injection::at(fault_injection::Point::AfterSpawn);
+        drop(write);
+        self.register_process(pid, Process { unit: id, role, exec: Some(exec), ready_fd, shared_with_child });
+        Ok(pid)
+    }
+
+    /// Records a new process of a unit.
+    pub(crate) fn register_process(&mut self, pid: i32, process: Process) {
+        let unit = self.machine.unit(process.unit);
+        let (main, last) = unit.map_or((false, false), |unit| (unit.main, unit.last));
+        if main {
+            self.context.hand_over();
+            self.log_command_spawned(pid);
+        }
+        if last {
+            self.logs.log_to_logd();
+        }
+        self.processes.insert(pid, process);
+    }
+
+    /// Handles the results of exec that have arrived.
+    pub(crate) fn handle_exec_outcomes(&mut self) {
+        let ready: Vec<i32> = self
+            .processes
+            .starting()
+            .filter(|(_, process)| process.exec.as_ref().is_some_and(|exec| self.state.wait.ready(exec.as_raw_fd())))
+            .map(|(pid, _)| pid)
+            .collect();
+        let pipes: Vec<OwnedFd> = ready.into_iter().filter_map(|pid| self.handle_exec_outcome(pid)).collect();
+        if !pipes.is_empty() {
+            self.save_snapshot();
+        }
+    }
+
+    /// Reads the result of the exec of `pid`, passes it to the state machine, and returns the exec pipe. The caller
+    /// keeps the pipe open until a snapshot is saved: after a crash before that, the next program reads the result from
+    /// the pipe again.
+    pub(crate) fn handle_exec_outcome(&mut self, pid: i32) -> Option<OwnedFd> {
+        let mut reports = StartReports::default();
+        let outcome = self.processes.exec_outcome(pid, &mut reports);
+        let StartReports { shortfalls, interpreter } = reports;
+        shortfalls.into_iter().for_each(|shortfall| self.warn_not_granted(pid, shortfall));
+        let outcome = outcome?;
+        let exec_pipe = self.processes.get_mut(pid).and_then(|process| process.exec.take());
+        let unit = self.processes.get(&pid).and_then(|process| self.machine.unit(process.unit));
+        if outcome.is_err() && unit.is_some_and(|unit| unit.last) {
+            // `logd` did not start, so nothing reads the log pipe. Our own log lines, including the reason, go to the
+            // console.
+            logger::to_console();
+            self.logs.release_syslog();
+        }
+        if outcome.is_ok() {
+            self.processes.execed(pid);
+        }
+        if unit.is_some_and(|unit| unit.main) {
+            self.command_execed(outcome.as_ref().err());
+        }
+        self.dispatch(match outcome {
+            Ok(()) => Event::Execed { pid: Pid(pid) },
+            Err(Failure { stage, errno, detail }) => {
+                let error = SpawnError { stage, errno: unit::Errno(errno), detail, runner: interpreter };
+                Event::ExecFailed { pid: Pid(pid), error }
+            }
+        });
+        exec_pipe
+    }
+
+    /// Logs once that the process `pid` was not granted a limit.
+    fn warn_not_granted(&mut self, pid: i32, shortfall: DeniedAttribute) {
+        // The other commands of a unit have the same limits as its main process: one warning is enough.
+        let Some(process) = self.processes.get(&pid).filter(|process| process.role == Role::Main) else { return };
+        let Some(unit) = self.machine.unit(process.unit) else { return };
+        let text = messages::not_granted(unit, shortfall);
+        if self.state.limit_warnings.len() < MAX_LIMIT_WARNINGS && self.state.limit_warnings.insert(text.clone()) {
+            log::warn!("{text}");
+        }
+    }
+}

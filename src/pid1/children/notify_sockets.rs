@@ -1,0 +1,399 @@
+//! The notify sockets, on which units report readiness and send watchdog messages. The kernel names the sender of each
+//! message; the state machine decides whether the message counts.
+
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::process_table::Process;
+use crate::event_loop::Node;
+use crate::logs::logger;
+use crate::reexec::saved_state::Socket;
+use sys::file::kernel_files;
+use sys::process;
+use sys::socket::notify_socket::NotifySocket;
+use sys::socket::received_fds::PeekedMessage;
+use units::unit::{Event, IdMap, Notice, NotifyFrom, Pid, Ready, Role, Table, Unit, UnitId, notify};
+
+/// The maximum number of datagrams read from one socket in a turn, so that a unit that floods its socket does not delay
+/// others.
+const MAX_DATAGRAMS_PER_TURN: usize = 32;
+
+/// The notify socket of one unit.
+struct UnitSocket {
+    unit: UnitId,
+    path: PathBuf,
+    socket: NotifySocket,
+    /// Set while another process reads a datagram with descriptors. It hangs up when that is done; then the next
+    /// datagram can be read.
+    receiver_done: Option<OwnedFd>,
+    /// Processes that have read such datagrams and still run: closing the received descriptors may take long.
+    receivers: Vec<i32>,
+    /// The next datagram has descriptors, and no process could be created to read it.
+    stuck: bool,
+}
+
+/// The maximum number of processes that read datagrams with descriptors for one unit.
+const MAX_RECEIVERS: usize = 8;
+
+impl UnitSocket {
+    fn new(unit: UnitId, path: PathBuf, socket: NotifySocket) -> UnitSocket {
+        UnitSocket { unit, path, socket, receiver_done: None, receivers: Vec::new(), stuck: false }
+    }
+
+    /// Removes the socket's file, and returns the socket, which is still open.
+    fn close(self) -> NotifySocket {
+        if self.path.is_absolute() {
+            let _ = fs::remove_file(&self.path);
+        }
+        self.socket
+    }
+}
+
+/// Whether a unit uses sd_notify. With a `pid-file` its main process is named by a message.
+fn uses_notify(unit: &Unit) -> bool {
+    unit.ready == Ready::Notify || unit.watchdog.is_some() || unit.attributes.pid_file.is_some()
+}
+
+/// Binds a socket at `path`. Without a path, or if no file can be created (no space, no inode, or a file system without
+/// sockets, such as vfat), the socket gets an abstract name chosen by the kernel.
+fn bind(path: Option<PathBuf>) -> io::Result<(NotifySocket, PathBuf)> {
+    let abstract_socket = || NotifySocket::bind_abstract().map(|(socket, name)| (socket, PathBuf::from(name)));
+    match path {
+        Some(path) => NotifySocket::bind(&path).map(|socket| (socket, path)).or_else(|_| abstract_socket()),
+        None => abstract_socket(),
+    }
+}
+
+/// The notify sockets of all units with `ready = "notify"`, a `watchdog` or a `pid-file`.
+#[derive(Default)]
+pub struct NotifySockets {
+    all: Vec<UnitSocket>,
+    /// Sockets that are not used any more. They stay open as long as the last snapshot names them.
+    retired: Vec<NotifySocket>,
+    changes: u32,
+}
+
+impl NotifySockets {
+    /// Binds `DIRECTORY/UNIT.sock` for each unit that needs a socket; without a directory, a socket with an abstract
+    /// name. If a socket cannot be created, that is logged, and the unit will not become ready.
+    pub fn open(table: &Table, directory: Option<&Path>) -> NotifySockets {
+        let mut notify_sockets = NotifySockets::default();
+        notify_sockets.create_missing(table, directory);
+        notify_sockets
+    }
+
+    /// Like [`NotifySockets::open`], for the units that have no socket yet.
+    pub fn create_missing(&mut self, table: &Table, directory: Option<&Path>) {
+        self.changes = self.changes.wrapping_add(1);
+        for (number, unit) in (0..).zip(&table.units) {
+            let id = UnitId(number);
+            if !uses_notify(unit) || unit.main || unit.last || self.path(id).is_some() {
+                continue;
+            }
+            match bind(directory.map(|directory| directory.join(format!("{}.sock", unit.name)))) {
+                Ok((socket, path)) => self.all.push(UnitSocket::new(id, path, socket)),
+                Err(error) => log::error!(
+                    "unable to make the notify socket of {}: {}; the unit cannot report that it is ready or alive",
+                    unit.name,
+                    logger::cause(&error)
+                ),
+            }
+        }
+    }
+
+    /// Binds the sockets again whose files were removed, or are not in `directory`. Returns their units. The caller
+    /// reads the messages on the old sockets first.
+    fn restore(&mut self, directory: &Path) -> Vec<UnitId> {
+        let units: Vec<UnitId> = self.all.iter().map(|unit_socket| unit_socket.unit).collect();
+        units.into_iter().filter(|unit| self.restore_one(*unit, Some(directory))).collect()
+    }
+
+    /// Binds the socket of `unit` again if its file was removed, or is not in `directory`. Returns whether it was bound
+    /// again.
+    fn restore_one(&mut self, unit: UnitId, directory: Option<&Path>) -> bool {
+        let Some(unit_socket) = self.all.iter_mut().find(|unit_socket| unit_socket.unit == unit) else { return false };
+        let name = unit_socket.path.file_name().filter(|_| unit_socket.path.is_absolute());
+        let Some(name) = name else { return false };
+        let path = directory.map_or_else(|| unit_socket.path.clone(), |directory| directory.join(name));
+        if unit_socket.path == path && path.exists() {
+            return false;
+        }
+        let Ok((socket, path)) = bind(Some(path)) else { return false };
+        let former = std::mem::replace(unit_socket, UnitSocket::new(unit, path, socket));
+        self.retired.push(former.socket);
+        self.changes = self.changes.wrapping_add(1);
+        true
+    }
+
+    /// Returns the `NOTIFY_SOCKET` for a new main process of `unit`, whose id is `id`. Binds the socket again if its
+    /// file was removed. Closes the socket if the unit does not use it any more: the table may have changed since the
+    /// last start.
+    pub fn path_for_start(&mut self, id: UnitId, unit: &Unit) -> Option<PathBuf> {
+        if uses_notify(unit) {
+            self.restore_one(id, None);
+        } else if self.path(id).is_some() {
+            self.forget(id);
+        }
+        self.path(id).map(Path::to_owned)
+    }
+
+    /// Applies the new unit ids after a reload. A running unit keeps its socket until it has stopped, even if the new
+    /// table does not need one.
+    pub fn renumber(&mut self, moves: &IdMap) {
+        self.changes = self.changes.wrapping_add(1);
+        for mut unit_socket in std::mem::take(&mut self.all) {
+            match moves.of(unit_socket.unit) {
+                Some(id) => {
+                    unit_socket.unit = id;
+                    self.all.push(unit_socket);
+                }
+                None => self.retired.push(unit_socket.close()),
+            }
+        }
+    }
+
+    /// Closes the socket of `unit`, which does not use it any more.
+    pub fn forget(&mut self, unit: UnitId) {
+        self.changes = self.changes.wrapping_add(1);
+        while let Some(at) = self.all.iter().position(|unit_socket| unit_socket.unit == unit) {
+            let socket = self.all.remove(at).close();
+            self.retired.push(socket);
+        }
+    }
+
+    /// Closes the sockets that are not used any more. To be called after a snapshot that does not name them.
+    pub fn close_retired(&mut self) {
+        self.retired.drain(..).for_each(NotifySocket::close);
+    }
+
+    /// Restores the sockets from a snapshot. `take` converts an inherited descriptor's number to an `OwnedFd`.
+    ///
+    /// # Errors
+    /// The error of `take`.
+    pub fn take_over(
+        sockets: Vec<Socket>,
+        take: impl Fn(RawFd) -> Result<OwnedFd, String>,
+    ) -> Result<NotifySockets, String> {
+        let unit_socket = |Socket { unit, path, number }: Socket| {
+            Ok(UnitSocket::new(unit, path.into(), NotifySocket::from(take(number)?)))
+        };
+        let all = sockets.into_iter().map(unit_socket).collect::<Result<_, String>>()?;
+        Ok(NotifySockets { all, ..NotifySockets::default() })
+    }
+
+    /// The sockets in the form for a snapshot.
+    pub fn saved_state(&self) -> Vec<Socket> {
+        let socket = |UnitSocket { unit, path, socket, .. }: &UnitSocket| Socket {
+            unit: *unit,
+            path: path.to_string_lossy().into_owned(),
+            number: socket.as_raw_fd(),
+        };
+        self.all.iter().map(socket).collect()
+    }
+
+    /// Whether all socket files exist in `directory`. Sockets with abstract names do not count.
+    fn all_exist(&self, directory: &Path) -> bool {
+        let files = self.all.iter().map(|unit_socket| &unit_socket.path).filter(|path| path.is_absolute());
+        files.into_iter().all(|path| path.starts_with(directory) && path.exists())
+    }
+
+    /// A counter that changes with the result of [`NotifySockets::saved_state`].
+    pub fn changes(&self) -> u32 {
+        self.changes
+    }
+
+    /// The unit's `NOTIFY_SOCKET`: a path, or `@` and an abstract name.
+    pub fn path(&self, unit: UnitId) -> Option<&Path> {
+        self.all.iter().find(|unit_socket| unit_socket.unit == unit).map(|unit_socket| unit_socket.path.as_path())
+    }
+
+    /// The descriptors to poll.
+    pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
+        let descriptor = |unit_socket: &UnitSocket| match &unit_socket.receiver_done {
+            Some(receiver_done) => Some(receiver_done.as_raw_fd()),
+            None => (!unit_socket.stuck).then(|| unit_socket.socket.as_raw_fd()),
+        };
+        self.all.iter().filter_map(descriptor)
+    }
+
+    /// Whether a datagram is left that no process could be created to read. The caller tries again later.
+    pub fn are_stuck(&self) -> bool {
+        self.all.iter().any(|unit_socket| unit_socket.stuck)
+    }
+
+    /// Creates a process that reads the next datagram of `unit`, which has descriptors. If that fails, the error is
+    /// true for the first failure in a row, so that the caller logs only that one.
+    fn discard_in_child(&mut self, unit: UnitId) -> Result<(), bool> {
+        let Some(unit_socket) = self.all.iter_mut().find(|unit_socket| unit_socket.unit == unit) else { return Ok(()) };
+        unit_socket.receivers.retain(|receiver| process::is_child(*receiver));
+        let receiver =
+            if unit_socket.receivers.len() < MAX_RECEIVERS { unit_socket.socket.discard_in_child().ok() } else { None };
+        if let Some((receiver, receiver_done)) = receiver {
+            unit_socket.receivers.push(receiver);
+            (unit_socket.receiver_done, unit_socket.stuck) = (Some(receiver_done), false);
+            return Ok(());
+        }
+        Err(!std::mem::replace(&mut unit_socket.stuck, true))
+    }
+
+    /// Allows reading again from the sockets whose datagram was read by another process. `ready` tells whether a
+    /// descriptor has hung up.
+    fn resume_reading(&mut self, ready: impl Fn(RawFd) -> bool) {
+        for unit_socket in &mut self.all {
+            unit_socket.receiver_done.take_if(|receiver_done| ready(receiver_done.as_raw_fd()));
+        }
+    }
+
+    /// Reads the units' messages, oldest first, from the sockets for which `chosen` returns true. `kin` tells whether
+    /// the sender may notify for the unit although it is not the main process. Also returns the units whose next
+    /// datagram has descriptors, which PID 1 never receives itself.
+    pub fn receive(
+        &self,
+        chosen: impl Fn(UnitId, RawFd) -> bool,
+        kin: impl Fn(UnitId, &PeekedMessage) -> bool,
+    ) -> (Vec<Event>, Vec<UnitId>) {
+        let (mut events, mut with_descriptors) = (Vec::new(), Vec::new());
+        let mut bytes = [0; 4096];
+        for unit_socket in self.all.iter().filter(|unit_socket| unit_socket.receiver_done.is_none()) {
+            if !unit_socket.stuck && !chosen(unit_socket.unit, unit_socket.socket.as_raw_fd()) {
+                continue;
+            }
+            for _ in 0..MAX_DATAGRAMS_PER_TURN {
+                let Ok(next) = unit_socket.socket.receive(&mut bytes) else { break };
+                let notices = notify::parse(bytes.get(..next.length).unwrap_or_default());
+                let is_repeated = next.has_descriptors && unit_socket.stuck;
+                if !notices.is_empty() && !is_repeated {
+                    let kin = kin(unit_socket.unit, &next);
+                    events.push(Event::Notify { unit: unit_socket.unit, pid: Pid(next.pid), kin, notices });
+                }
+                if next.has_descriptors {
+                    with_descriptors.push(unit_socket.unit);
+                    break;
+                }
+            }
+        }
+        (events, with_descriptors)
+    }
+}
+
+impl Node {
+    /// Reads and handles the messages on the sockets that are ready.
+    pub(crate) fn handle_notify_sockets(&mut self) {
+        self.notify_sockets.resume_reading(|fd| self.state.wait.ready(fd));
+        let messages = self
+            .notify_sockets
+            .receive(|_, fd| self.state.wait.ready(fd), |unit, sender| self.may_notify(unit, sender));
+        self.handle_messages(messages);
+    }
+
+    /// Binds the sockets again whose files were removed from our runtime directory. Messages sent in the meantime are
+    /// lost, so the watchdogs of these units restart.
+    pub(crate) fn restore_sockets(&mut self) {
+        let Some(directory) = self.runtime.notify() else { return };
+        if self.notify_sockets.all_exist(&directory) {
+            return;
+        }
+        let messages = self.notify_sockets.receive(|_, _| true, |unit, sender| self.may_notify(unit, sender));
+        self.handle_messages(messages);
+        let restored = self.notify_sockets.restore(&directory);
+        restored.into_iter().for_each(|unit| self.reset_watchdog(unit));
+    }
+
+    /// Handles the result of [`NotifySockets::receive`].
+    pub(crate) fn handle_messages(&mut self, (events, with_descriptors): (Vec<Event>, Vec<UnitId>)) {
+        events.into_iter().for_each(|event| self.handle_message(event));
+        for unit in with_descriptors {
+            if let Err(is_first_failure) = self.notify_sockets.discard_in_child(unit) {
+                self.handle_stuck_socket(unit, is_first_failure);
+            }
+        }
+    }
+
+    /// Passes a message of a unit to the state machine. If the message names a new main process, PID 1 starts to track
+    /// it first, so that its exit is not missed.
+    fn handle_message(&mut self, mut event: Event) {
+        let mut named = Vec::new();
+        if let Event::Notify { unit, notices, .. } = &mut event {
+            for notice in notices {
+                if let Notice::MainPid { pid, group } = notice {
+                    *group = self.track(*unit, pid.0).map(Pid);
+                    named.extend(group.map(|_| (*unit, *pid)));
+                }
+            }
+        }
+        self.dispatch(event);
+        named.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
+    }
+
+    /// Starts to track `pid` if it is a process of the unit, and returns its process group.
+    pub(crate) fn track(&mut self, unit: UnitId, pid: i32) -> Option<i32> {
+        let group = self.group_of_member(unit, pid)?;
+        self.reaping.adopt(pid).ok()?;
+        self.processes
+            .insert(pid, Process { unit, role: Role::Main, exec: None, ready_fd: None, shared_with_child: None });
+        Some(group)
+    }
+
+    /// Stops tracking `pid` if it did not become the main process. If it did, its newline is still to come on the
+    /// readiness descriptor that the former main process was given.
+    pub(crate) fn confirm_main_process(&mut self, unit: UnitId, pid: Pid) {
+        if self.machine.main_process(unit) != Some(pid) {
+            self.processes.remove(pid.0);
+            self.reaping.forget(pid.0);
+            return;
+        }
+        let listens = |(_, process): &(i32, &Process)| process.unit == unit && process.ready_fd.is_some();
+        let former = self.processes.starting().find(listens).map(|(former, _)| former);
+        let ready_fd = former.and_then(|former| self.processes.get_mut(former)?.ready_fd.take());
+        if ready_fd.is_some() {
+            self.processes
+                .insert(pid.0, Process { unit, role: Role::Main, exec: None, ready_fd, shared_with_child: None });
+        }
+    }
+
+    /// Restarts the watchdog of `unit`, whose messages PID 1 cannot read for now. `is_first_failure`: this is logged.
+    fn handle_stuck_socket(&mut self, unit: UnitId, is_first_failure: bool) {
+        let name = self.machine.unit(unit).map_or("", |unit| unit.name.as_str());
+        if is_first_failure {
+            log::warn!(
+                "unable to listen to {name}: descriptors were passed to its notify socket, and no process could be made to close them; trying again"
+            );
+        }
+        self.reset_watchdog(unit);
+    }
+
+    /// Restarts the watchdog of `unit`, whose last messages may be lost.
+    fn reset_watchdog(&mut self, unit: UnitId) {
+        if let Some(pid) = self.machine.main_process(unit) {
+            let notices = vec![Notice::Watchdog];
+            self.dispatch(Event::Notify { unit, pid, kin: false, notices });
+        }
+    }
+
+    /// Whether the sender of a message may notify for the unit although it is not the main process.
+    pub(crate) fn may_notify(&self, id: UnitId, sender: &PeekedMessage) -> bool {
+        let pid = sender.pid;
+        let unit = self.machine.unit(id);
+        let Some(unit) = unit.filter(|unit| unit.notify_from == NotifyFrom::Cgroup) else { return false };
+        let joined = |group| self.machine.main_group(id) == Some(Pid(group));
+        let group = process::group(pid);
+        // `systemd-notify` has often exited by now. Its message then counts if it ran as our user or as that of the
+        // main process, and if the socket is a file: an abstract socket can be reached from other containers, too.
+        let gone = || {
+            let named = self.notify_sockets.path(id).is_some_and(Path::is_absolute);
+            let main = || self.machine.main_process(id);
+            let ours = |user| user == process::own_user() || main().is_some_and(|main| runs_as(main.0, user));
+            pid > 0 && group.is_none() && named && sender.user.is_some_and(ours)
+        };
+        self.cgroups.has(&unit.name, pid).unwrap_or(false) || group.is_some_and(joined) || gone()
+    }
+}
+
+/// Whether `user` is the real, effective or saved user of `pid`. The owner of `/proc/PID` is not enough: it is root
+/// after the process has changed its user.
+fn runs_as(pid: i32, user: u32) -> bool {
+    let status = kernel_files::read_text(format!("/proc/{pid}/status")).unwrap_or_default();
+    let users = status.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap_or_default();
+    users.split_ascii_whitespace().any(|known| known.parse() == Ok(user))
+}

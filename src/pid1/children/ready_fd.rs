@@ -1,0 +1,191 @@
+//! Implements `ready = "fd:N"`: PID 1 reads the other end of the unit's descriptor N until a newline arrives.
+
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+
+use crate::event_loop::Node;
+use sys::socket::received_fds::{self, PeekedMessage};
+use sys::{Errno, descriptor};
+use units::unit::{Event, Pid};
+
+/// The number of bytes without a newline after which PID 1 stops reading. s6 programs write just a newline.
+const MAX_BYTES_WITHOUT_NEWLINE: usize = 4096;
+
+/// The read end of the readiness descriptor of one process.
+pub struct ReadyFd {
+    /// `None` after PID 1 has stopped reading.
+    read: Option<OwnedFd>,
+    /// The number of bytes read so far.
+    seen: usize,
+}
+
+impl Drop for ReadyFd {
+    fn drop(&mut self) {
+        self.read.take().into_iter().for_each(received_fds::close_socket);
+    }
+}
+
+/// The result of one read.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadOutcome {
+    /// Nothing new.
+    Nothing,
+    /// A newline.
+    Newline,
+    /// EOF without a newline.
+    End,
+    /// Too much data without a newline, or passed descriptors.
+    Noise,
+}
+
+impl From<OwnedFd> for ReadyFd {
+    /// Takes over the read end from the previous program.
+    fn from(read: OwnedFd) -> ReadyFd {
+        ReadyFd { read: Some(read), seen: 0 }
+    }
+}
+
+impl ReadyFd {
+    /// Creates both ends: the first for us to read, the second for the unit to write.
+    ///
+    /// # Errors
+    /// No socket can be created.
+    pub fn open() -> Result<(ReadyFd, OwnedFd), Errno> {
+        // A socket pair instead of a pipe. A process that splices a file into a pipe blocks all other users of the pipe
+        // until the file has data.
+        let (read, write) = descriptor::socket_pair()?;
+        descriptor::set_nonblocking(&read)?;
+        descriptor::set_oob_inline(&read)?;
+        Ok((ReadyFd::from(read), write))
+    }
+
+    /// The descriptor to poll.
+    pub fn descriptor(&self) -> RawFd {
+        self.read.as_ref().map_or(-1, AsRawFd::as_raw_fd)
+    }
+
+    /// Reads once, without blocking.
+    pub fn read_once(&mut self) -> ReadOutcome {
+        let mut bytes = [0; 512];
+        let Some(from) = &self.read else { return ReadOutcome::End };
+        // Data that comes with descriptors is not read: PID 1 expects no descriptors, and would have to close them.
+        let mut read = || match received_fds::peek(from, &mut bytes, false)? {
+            PeekedMessage { has_descriptors: true, .. } => Ok(None),
+            PeekedMessage { length, .. } => {
+                descriptor::read_once(from, bytes.get_mut(..length).unwrap_or_default()).map(Some)
+            }
+        };
+        // An error closes the descriptor, so a failed read is retried first.
+        let read = read().or_else(|errno| if would_block(errno) { Err(errno) } else { read() });
+        match read {
+            Ok(None) => ReadOutcome::Noise,
+            Ok(Some(0)) => ReadOutcome::End,
+            Ok(Some(length)) => {
+                self.seen = self.seen.saturating_add(length);
+                let newline = bytes.iter().take(length).any(|byte| *byte == b'\n');
+                match (newline, self.seen >= MAX_BYTES_WITHOUT_NEWLINE) {
+                    (true, _) => ReadOutcome::Newline,
+                    (false, true) => ReadOutcome::Noise,
+                    (false, false) => ReadOutcome::Nothing,
+                }
+            }
+            Err(errno) if would_block(errno) => ReadOutcome::Nothing,
+            Err(_) => ReadOutcome::End,
+        }
+    }
+}
+
+/// Whether the error only means that there is no data yet. `poll` reports when there is.
+fn would_block(errno: Errno) -> bool {
+    matches!(errno, Errno::EAGAIN | Errno::EINTR)
+}
+
+impl Node {
+    /// Reads the readiness descriptors that have data.
+    pub(crate) fn poll_ready_fds(&mut self) {
+        let ready = |ready_fd: &ReadyFd| self.state.wait.ready(ready_fd.descriptor());
+        let readable = self.processes.starting().filter(|(_, process)| process.ready_fd.as_ref().is_some_and(ready));
+        let readable: Vec<i32> = readable.map(|(pid, _)| pid).collect();
+        for pid in readable {
+            self.read_ready_fd(pid);
+        }
+    }
+
+    /// Stops reading from `pid`. A snapshot is saved before the descriptor is closed, because the last one names it.
+    fn close_ready_fd(&mut self, pid: i32) {
+        let ready_fd = self.processes.get_mut(pid).and_then(|process| process.ready_fd.take());
+        self.save_snapshot();
+        drop(ready_fd);
+    }
+
+    /// Reads what `pid` has written to its readiness descriptor. PID 1 stops reading after a newline, at EOF, or after
+    /// too much other data.
+    pub(crate) fn read_ready_fd(&mut self, pid: i32) {
+        if self.processes.get(&pid).is_none_or(|process| process.ready_fd.is_none()) {
+            return;
+        }
+        let Some(process) = self.processes.get_mut(pid) else { return };
+        let Some(ready_fd) = &mut process.ready_fd else { return };
+        match ready_fd.read_once() {
+            ReadOutcome::Nothing => {}
+            ReadOutcome::End => self.close_ready_fd(pid),
+            ReadOutcome::Newline => {
+                let closed_later = process.ready_fd.take();
+                self.dispatch(Event::Newline { pid: Pid(pid) });
+                drop(closed_later);
+            }
+            ReadOutcome::Noise => {
+                let unit = self.machine.unit(process.unit);
+                let name = unit.map_or("", |unit| unit.name.as_str());
+                log::warn!(
+                    "unable to learn whether {name} is ready: it wrote {MAX_BYTES_WITHOUT_NEWLINE} bytes without a newline, or passed descriptors; not listening any more"
+                );
+                self.close_ready_fd(pid);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+    use sys::Errno;
+
+    #[test]
+    fn a_newline_is_detected_and_other_data_is_limited() {
+        let (mut ready_fd, write) = ReadyFd::open().unwrap();
+        let mut write = std::fs::File::from(write);
+        assert_eq!(ready_fd.read_once(), ReadOutcome::Nothing);
+        write.write_all(b"not yet").unwrap();
+        assert_eq!(ready_fd.read_once(), ReadOutcome::Nothing);
+        write.write_all(b"now\n").unwrap();
+        assert_eq!(ready_fd.read_once(), ReadOutcome::Newline);
+
+        let (mut ready_fd, write) = ReadyFd::open().unwrap();
+        let mut write = std::fs::File::from(write);
+        write.write_all(&[b'x'; 5000]).unwrap();
+        let outcome: Vec<ReadOutcome> = (0..8).map(|_| ready_fd.read_once()).collect();
+        assert_eq!(outcome.iter().filter(|outcome| **outcome == ReadOutcome::Noise).count(), 1);
+        assert_eq!(outcome.last(), Some(&ReadOutcome::Noise));
+        drop(write);
+        let (mut ready_fd, write) = ReadyFd::open().unwrap();
+        drop(write);
+        assert_eq!(ready_fd.read_once(), ReadOutcome::End);
+    }
+
+    #[test]
+    fn passed_descriptors_are_detected_also_out_of_band() {
+        use nix::errno::Errno;
+        use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+        for flags in [MsgFlags::empty(), MsgFlags::MSG_OOB] {
+            let (mut ready_fd, write) = ReadyFd::open().unwrap();
+            let (passed, text) = ([write.as_raw_fd()], [std::io::IoSlice::new(b"x")]);
+            match sendmsg::<()>(write.as_raw_fd(), &text, &[ControlMessage::ScmRights(&passed)], flags, None) {
+                Ok(_) => assert_eq!(ready_fd.read_once(), ReadOutcome::Noise, "{flags:?}"),
+                // Kernels before 5.15 do not support it.
+                Err(errno) => assert_eq!((errno, flags), (Errno::EOPNOTSUPP, MsgFlags::MSG_OOB)),
+            }
+        }
+    }
+}

@@ -1,0 +1,570 @@
+//! Builds the program that PID 1 starts for a unit: its arguments, environment and descriptors.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{CStr, CString, OsStr, OsString};
+use std::fs::File;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use nix::libc::{O_DIRECTORY, O_PATH};
+
+use crate::startup::detect_container::Platform;
+use base::stop_env;
+use sys::signal::SignalState;
+use sys::spawn::cgroup::Membership;
+use sys::spawn::exec_attributes::{EnvironmentFile, ExecAttributes, Groups, UserOrGroup};
+use sys::spawn::log_pipe::LogPipe;
+use sys::spawn::pid_file::Daemon;
+use sys::spawn::request::{Group, OwnPid, Program, Setup};
+use sys::{Errno, descriptor, process, terminal};
+use units::unit::table::attributes::{AUTH_KEY_VARIABLE, Directory};
+use units::unit::{self, Log, Role, Unit};
+
+/// The search path if there is no `PATH`: a kernel starts PID 1 without one.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Variables that are only meant for PID 1 or for one of its units. They are not passed on to other units.
+const PRIVATE_VARIABLES: [&str; 10] = [
+    "NOTIFY_SOCKET",
+    "INVOCATION_ID",
+    LISTEN_PID,
+    "LISTEN_FDS",
+    "LISTEN_FDNAMES",
+    "LISTEN_PIDFDID",
+    WATCHDOG_USEC,
+    WATCHDOG_PID,
+    stop_env::REASON_VARIABLE,
+    stop_env::TIMEOUT_VARIABLE,
+];
+/// The pid of the process for which the sockets in `LISTEN_FDS` are meant.
+const LISTEN_PID: &str = "LISTEN_PID";
+/// The time within which a unit has to send a watchdog message, in microseconds.
+const WATCHDOG_USEC: &str = "WATCHDOG_USEC";
+/// The pid of the process that has to send watchdog messages.
+const WATCHDOG_PID: &str = "WATCHDOG_PID";
+
+/// The data from which every program that PID 1 starts is built.
+pub struct SpawnContext {
+    /// The environment with which PID 1 was started.
+    environment: Vec<Variable>,
+    /// The signal mask and the ignored signals with which PID 1 was started.
+    signal_state: SignalState,
+    /// The command of the command line, exactly as it was typed.
+    command: Vec<OsString>,
+    /// The descriptors from 3 up that PID 1 inherited. They belong to the command.
+    inherited: Vec<RawFd>,
+    /// `/dev/null`.
+    null: Option<RawFd>,
+    /// The working directory of the command, if PID 1 has left it.
+    directory: Option<File>,
+}
+
+/// An environment variable. Its text is allocated once and shared by all programs that get it.
+struct Variable {
+    /// `NAME=VALUE`.
+    text: Rc<CStr>,
+    /// The length of its name in bytes.
+    name: usize,
+    /// Whether units get it: it is not in [`PRIVATE_VARIABLES`], and it is the last one with its name.
+    common: bool,
+}
+
+impl Variable {
+    fn name(&self) -> &OsStr {
+        OsStr::from_bytes(self.text.to_bytes().get(..self.name).unwrap_or_default())
+    }
+
+    fn value(&self) -> &OsStr {
+        OsStr::from_bytes(self.text.to_bytes().get(self.name + 1..).unwrap_or_default())
+    }
+}
+
+/// Adds `/usr/local/sbin` and `/usr/local/bin` to the front of a `PATH` without `/usr/local/bin`: an initramfs sets a
+/// `PATH` only for itself. Other variables are returned unchanged.
+fn with_local_programs((name, value): (OsString, OsString)) -> (OsString, OsString) {
+    let [superuser, all] = ["/usr/local/sbin", "/usr/local/bin"].map(Path::new);
+    if name != "PATH" || std::env::split_paths(&value).any(|directory| directory == all) {
+        return (name, value);
+    }
+    let directories = [superuser.into(), all.into()].into_iter().chain(std::env::split_paths(&value));
+    let path = std::env::join_paths(directories.filter(|directory: &PathBuf| !directory.as_os_str().is_empty()));
+    (name, path.unwrap_or(value))
+}
+
+/// Converts the environment `given`. Variables with a zero byte are left out.
+fn variables(given: impl Iterator<Item = (OsString, OsString)>) -> Vec<Variable> {
+    let variable = |(name, value): (OsString, OsString)| {
+        let text = assignment(&name, &value).ok()?;
+        Some(Variable { text, name: name.len(), common: !PRIVATE_VARIABLES.iter().any(|private| name == *private) })
+    };
+    let mut all: Vec<Variable> = given.filter_map(variable).collect();
+    let mut known = BTreeSet::new();
+    let are_last: Vec<bool> = all.iter().rev().map(|variable| known.insert(variable.name())).collect();
+    for (variable, is_last) in all.iter_mut().rev().zip(are_last) {
+        variable.common &= is_last;
+    }
+    all
+}
+
+/// The settings of one start of a unit's process.
+#[derive(Default)]
+pub struct StartSettings<'a> {
+    /// The value of `NOTIFY_SOCKET`.
+    pub notify: Option<&'a Path>,
+    /// The watchdog time of the unit.
+    pub watchdog: Option<Duration>,
+    /// The readiness descriptor: its number in PID 1, and its number in the new process.
+    pub ready_fd: Option<(RawFd, RawFd)>,
+    /// Variables in addition to those of the unit.
+    pub environment: Vec<(&'static str, String)>,
+    /// The descriptor for stdout and stderr; `None` for those of PID 1.
+    pub output: Option<RawFd>,
+    /// How the new process prepares its log pipe.
+    pub log: LogPipe,
+    /// Descriptors that the process inherits under their numbers.
+    pub keep: Vec<RawFd>,
+    /// Arguments after those of the unit.
+    pub more: Vec<CString>,
+    /// Its cgroup.
+    pub cgroup: Option<Membership>,
+    /// The directories that it creates.
+    pub folders: &'a [Directory],
+}
+
+impl SpawnContext {
+    /// Stores the state with which PID 1 was started.
+    pub fn new(
+        signal_state: SignalState,
+        command: Vec<OsString>,
+        inherited: Vec<RawFd>,
+        null: Option<RawFd>,
+        platform: Platform,
+    ) -> SpawnContext {
+        let given = std::env::vars_os();
+        let environment = match platform {
+            Platform::Container => variables(given),
+            Platform::Appliance => variables(given.map(with_local_programs)),
+        };
+        SpawnContext { environment, signal_state, command, inherited, null, directory: None }
+    }
+
+    /// Changes PID 1's working directory to `/`: the file system of the present one could not be unmounted. The command
+    /// still starts in the present one.
+    pub fn leave_working_directory(&mut self) {
+        let directory = File::options().read(true).custom_flags(O_PATH | O_DIRECTORY).open(".");
+        // If the directory cannot be opened, PID 1 stays in it, so that the command starts there.
+        if let Ok(directory) = directory
+            && std::env::set_current_dir("/").is_ok()
+        {
+            self.directory = Some(directory);
+        }
+    }
+
+    /// Builds the program that `unit` runs in `role`.
+    ///
+    /// # Errors
+    /// `EINVAL` if an argument contains a zero byte, or if there are no arguments.
+    pub fn program(&self, unit: &Unit, role: Role, settings: StartSettings<'_>) -> Result<Program, Errno> {
+        match role {
+            Role::Main if unit.main => self.wrapped(settings.cgroup),
+            Role::Main => self.unit(unit, &unit.exec, settings),
+            Role::Stop => self.unit(unit, unit.stop.as_deref().unwrap_or_default(), settings),
+            Role::Probe => {
+                let argv = unit.ready.probe().map(|probe| probe.argv.as_slice());
+                self.unit(unit, argv.unwrap_or_default(), settings)
+            }
+            Role::Finish => self.unit(unit, unit.finish.as_deref().unwrap_or_default(), settings),
+        }
+    }
+
+    /// The signal state and the descriptors that the command inherits.
+    pub fn given(&self) -> (SignalState, &[RawFd]) {
+        (self.signal_state, &self.inherited)
+    }
+
+    /// A program with our environment that inherits only the descriptors `keep`. Its stdin, stdout and stderr are
+    /// `/dev/null`.
+    pub fn plain(&self, candidates: Vec<CString>, arguments: Vec<CString>, keep: Vec<RawFd>) -> Program {
+        Program {
+            candidates,
+            arguments,
+            environment: self.environment.iter().map(|variable| Rc::clone(&variable.text)).collect(),
+            own_pid: None,
+            keep,
+            setup: Setup { stdio: [self.null; 3], inherited_ignored: self.signal_state.ignored, ..Setup::default() },
+            attributes: ExecAttributes::default(),
+            shares_memory: false,
+        }
+    }
+
+    /// Closes PID 1's copies of the command's descriptors, once the command has inherited them.
+    pub fn hand_over(&mut self) {
+        descriptor::close_inherited(std::mem::take(&mut self.inherited));
+        self.directory = None;
+    }
+
+    /// Builds the command of the command line, which gets exactly the state with which PID 1 was started. If
+    /// `LISTEN_PID` names PID 1, the sockets are for the command, which gets its own pid in that variable.
+    /// `LISTEN_PIDFDID` identifies PID 1's process, and is then left out.
+    fn wrapped(&self, cgroup: Option<Membership>) -> Result<Program, Errno> {
+        let arguments = self.command.iter().map(|word| c_string(word)).collect::<Result<Vec<_>, _>>()?;
+        let name = self.command.first().ok_or(Errno::EINVAL)?;
+        let ours = process::own_pid().to_string();
+        let listens = self.variable(LISTEN_PID) == Some(OsStr::new(&ours));
+        let passed: Vec<_> =
+            self.environment.iter().filter(|given| !(listens && given.name() == "LISTEN_PIDFDID")).collect();
+        Ok(Program {
+            candidates: candidates(name, self.variable("PATH"))?,
+            arguments,
+            own_pid: (if listens { passed.iter().position(|given| given.name() == LISTEN_PID) } else { None })
+                .map(|at| OwnPid { at, name: LISTEN_PID }),
+            environment: passed.iter().map(|given| Rc::clone(&given.text)).collect(),
+            keep: self.inherited.clone(),
+            setup: Setup {
+                directory: self.directory.as_ref().map(AsRawFd::as_raw_fd),
+                signals: self.signal_state,
+                by_shell: true,
+                foreground: terminal::is_foreground(0),
+                ..Setup::default()
+            },
+            shares_memory: cgroup.as_ref().is_none_or(|cgroup| cgroup.settings.is_empty()),
+            attributes: ExecAttributes { cgroup, ..ExecAttributes::default() },
+        })
+    }
+
+    /// Our own program, at one of the paths `candidates`, with the arguments `argv` and our environment. Its stdout is
+    /// `output`.
+    ///
+    /// # Errors
+    /// `EINVAL` if an argument contains a zero byte.
+    pub fn own(&self, candidates: Vec<CString>, argv: &[OsString], output: RawFd) -> Result<Program, Errno> {
+        let arguments = argv.iter().map(|argument| c_string(argument)).collect::<Result<_, _>>()?;
+        let mut program = self.plain(candidates, arguments, Vec::new());
+        program.setup.stdio = [self.null, Some(output), None];
+        Ok(program)
+    }
+
+    /// Builds the program with the arguments `argv` for a process of `unit`.
+    fn unit(&self, unit: &Unit, argv: &[String], settings: StartSettings<'_>) -> Result<Program, Errno> {
+        let attributes = &unit.attributes;
+        let named = |name: &OsStr| attributes.pass_env.iter().any(|passed| name == passed.as_str());
+        let usual = |name: &OsStr| !attributes.clear_env && (attributes.is_root() || name != AUTH_KEY_VARIABLE);
+        let passed = |name: &OsStr| named(name) || usual(name);
+        let mut own: BTreeMap<&OsStr, &OsStr> =
+            unit.env.iter().map(|(name, value)| (OsStr::new(name), OsStr::new(value))).collect();
+        // A program that daemonizes is not the main process yet, so its messages would not count.
+        let pid_file = attributes.pid_file.as_ref();
+        if let Some(path) = settings.notify.filter(|_| pid_file.is_none()) {
+            own.insert(OsStr::new("NOTIFY_SOCKET"), path.as_os_str());
+        }
+        let span = settings.watchdog.map(|span| span.as_micros().to_string());
+        if let Some(span) = &span {
+            own.insert(OsStr::new(WATCHDOG_USEC), OsStr::new(span));
+            own.insert(OsStr::new(WATCHDOG_PID), OsStr::new(""));
+        }
+        // Without a command PID 1 has changed its working directory to `/`, so the `PWD` that it inherited is wrong.
+        let stale = self.command.is_empty() && self.variable("PWD").is_some() && passed(OsStr::new("PWD"));
+        if let Some(directory) = attributes.cwd.as_deref().or(stale.then_some("/")) {
+            own.entry(OsStr::new("PWD")).or_insert(OsStr::new(directory));
+        }
+        own.extend(settings.environment.iter().map(|(name, value)| (OsStr::new(*name), OsStr::new(value))));
+        let common = |given: &&Variable| given.common && passed(given.name()) && !own.contains_key(given.name());
+        let given: Vec<&Variable> = self.environment.iter().filter(common).collect();
+        let path = OsStr::new("PATH");
+        let given_path = given.iter().find(|given| given.name() == path).map(|given| given.value());
+        let path = given_path.unwrap_or_else(|| own.entry(path).or_insert(OsStr::new(DEFAULT_PATH)));
+        let name = argv.first().ok_or(Errno::EINVAL)?;
+        let mut arguments =
+            argv.iter().map(|argument| c_string(OsStr::new(argument))).collect::<Result<Vec<_>, _>>()?;
+        arguments.extend(settings.more);
+        let output = if unit.log == Log::Null { self.null } else { settings.output };
+        let mut attributes = ExecAttributes { cgroup: settings.cgroup, ..exec_attributes(unit)? };
+        let daemon = |(file, notify): (&String, &Path)| Daemon {
+            pid_file: file.into(),
+            notify: notify.to_owned(),
+            program: name.rsplit('/').next().unwrap_or(name).to_owned(),
+            kill: unit.kill,
+        };
+        attributes.daemon = pid_file.zip(settings.notify).map(daemon);
+        for Directory { path, mode } in settings.folders {
+            attributes.folders.push(Directory { path: c_string(OsStr::new(path))?, mode: *mode });
+        }
+        if !attributes.is_empty() {
+            let values = settings.environment.iter().map(|(name, _)| *name);
+            let fixed_variables = unit.env.keys().map(String::as_str).chain(PRIVATE_VARIABLES).chain(values);
+            attributes.fixed_variables =
+                fixed_variables.map(|name| c_string(OsStr::new(name))).collect::<Result<_, _>>()?;
+        }
+        let own_pid = settings.watchdog.and_then(|_| own.keys().position(|name| *name == WATCHDOG_PID));
+        let candidates = candidates(OsStr::new(name), Some(path))?;
+        let own = own.iter().map(|(name, value)| assignment(name, value));
+        let environment: Vec<_> =
+            own.chain(given.iter().map(|given| Ok(Rc::clone(&given.text)))).collect::<Result<_, _>>()?;
+        Ok(Program {
+            candidates,
+            arguments,
+            environment,
+            own_pid: own_pid.map(|at| OwnPid { at, name: WATCHDOG_PID }),
+            keep: settings.keep,
+            setup: Setup {
+                stdio: [self.null, output, output],
+                log: if settings.output.is_some() { settings.log } else { LogPipe::Unchanged },
+                ready_fd: settings.ready_fd,
+                inherited_ignored: self.signal_state.ignored,
+                group: Group::Session,
+                by_shell: !unit.last,
+                ..Setup::default()
+            },
+            shares_memory: attributes.is_empty(),
+            attributes,
+        })
+    }
+
+    /// The value of a variable in the environment with which PID 1 was started.
+    pub fn variable(&self, name: &str) -> Option<&OsStr> {
+        self.environment.iter().find(|given| given.name() == name).map(Variable::value)
+    }
+}
+
+/// The paths at which to look for the program `name`: `name` itself if it contains a slash, otherwise one in each
+/// directory of `path`.
+pub fn candidates(name: &OsStr, path: Option<&OsStr>) -> Result<Vec<CString>, Errno> {
+    if name.as_bytes().contains(&b'/') || name.is_empty() {
+        return Ok(vec![c_string(name)?]);
+    }
+    let path = path.unwrap_or(OsStr::new(DEFAULT_PATH));
+    std::env::split_paths(path).map(|directory| c_string(directory.join(name).as_os_str())).collect()
+}
+
+/// The attributes that the unit's processes set before their exec.
+fn exec_attributes(unit: &Unit) -> Result<ExecAttributes, Errno> {
+    let attributes = &unit.attributes;
+    let text = |text: &str| c_string(OsStr::new(text));
+    let id = |id: &unit::table::attributes::UserOrGroup| match id {
+        unit::table::attributes::UserOrGroup::Number(number) => Ok(UserOrGroup::Number(*number)),
+        unit::table::attributes::UserOrGroup::Name(name) => text(name).map(UserOrGroup::Name),
+    };
+    let groups = match &attributes.groups {
+        Some(listed) => Groups::Listed(listed.iter().map(id).collect::<Result<_, _>>()?),
+        None if attributes.user.is_some() => Groups::OfUser,
+        // PID 1's supplementary groups only go with PID 1's own group.
+        None if attributes.group.is_some() => Groups::Listed(Vec::new()),
+        None => Groups::Ours,
+    };
+    Ok(ExecAttributes {
+        user: attributes.user.as_ref().map(id).transpose()?,
+        group: attributes.group.as_ref().map(id).transpose()?,
+        groups,
+        umask: attributes.umask,
+        cwd: attributes.cwd.as_deref().map(text).transpose()?,
+        nice: attributes.nice,
+        oom_score_adj: attributes.oom_score_adj,
+        limits: attributes.rlimits.iter().map(|limit| (limit.resource.into(), limit.soft, limit.hard)).collect(),
+        capabilities: attributes.capabilities,
+        no_new_privileges: attributes.no_new_privileges,
+        environment_file: match &attributes.env_file {
+            Some(file) => Some(EnvironmentFile { path: text(&file.path)?, optional: file.optional }),
+            None => None,
+        },
+        daemon: None,
+        secrets: {
+            let each = attributes.secrets.iter().map(|(name, path)| Ok((text(&format!("{name}="))?, text(path)?)));
+            each.collect::<Result<_, _>>()?
+        },
+        folders: Vec::new(),
+        fixed_variables: Vec::new(),
+        cgroup: None,
+    })
+}
+
+/// Returns `NAME=VALUE` as a C string.
+fn assignment(name: &OsStr, value: &OsStr) -> Result<Rc<CStr>, Errno> {
+    // The capacity includes the zero at the end, so that `CString` does not copy the text.
+    let mut both = Vec::with_capacity(name.len() + value.len() + 2);
+    both.extend_from_slice(name.as_bytes());
+    both.push(b'=');
+    both.extend_from_slice(value.as_bytes());
+    CString::new(both).map(Rc::from).map_err(|_| Errno::EINVAL)
+}
+
+fn c_string(text: &OsStr) -> Result<CString, Errno> {
+    CString::new(text.as_bytes()).map_err(|_| Errno::EINVAL)
+}
+
+/// The first file called `name` in the directories of `PATH`.
+pub(crate) fn first_in_path(name: &str) -> Option<PathBuf> {
+    let candidates = candidates(name.as_ref(), std::env::var_os("PATH").as_deref()).unwrap_or_default();
+    let paths = candidates.iter().map(|path| Path::new(std::ffi::OsStr::from_bytes(path.as_bytes())));
+    paths.into_iter().find(|path| path.is_file()).map(Path::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sys::process;
+    use sys::signal::{SignalSet, SignalState};
+    use sys::spawn::exec_attributes::{ExecAttributes, Groups, UserOrGroup};
+    use units::unit::{self, Role, Unit};
+
+    fn context() -> SpawnContext {
+        let environment = [("PATH", "/a:/b"), ("EMPTY", ""), ("NOTIFY_SOCKET", "/theirs"), ("LISTEN_FDS", "3")];
+        SpawnContext {
+            environment: variables(environment.iter().map(|(name, value)| (name.into(), value.into()))),
+            signal_state: SignalState { mask: SignalSet(5), ignored: SignalSet(6) },
+            command: vec!["sh".into(), "-c".into(), "true".into()],
+            inherited: vec![7],
+            null: Some(9),
+            directory: None,
+        }
+    }
+
+    fn strings<T: AsRef<CStr>>(list: &[T]) -> Vec<&str> {
+        list.iter().map(|text| text.as_ref().to_str().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_unit_gets_a_clean_start_and_its_own_variables() {
+        let mut unit = Unit::new("web", vec!["httpd".to_owned(), "-f".to_owned()]);
+        unit.env.insert("PORT".to_owned(), "80".to_owned());
+        let settings =
+            StartSettings { notify: Some(Path::new("/n/web.sock")), output: Some(11), ..StartSettings::default() };
+        let program = context().program(&unit, Role::Main, settings).unwrap();
+        assert_eq!(strings(&program.candidates), ["/a/httpd", "/b/httpd"]);
+        assert_eq!(strings(&program.arguments), ["httpd", "-f"]);
+        assert_eq!(strings(&program.environment), ["NOTIFY_SOCKET=/n/web.sock", "PORT=80", "PATH=/a:/b", "EMPTY="]);
+        assert_eq!(program.setup.stdio, [Some(9), Some(11), Some(11)]);
+        assert_eq!(program.setup.signals, SignalState::default());
+        assert_eq!(program.setup.inherited_ignored, SignalSet(6));
+    }
+
+    #[test]
+    fn a_unit_with_a_watchdog_learns_of_it_and_a_finish_command_of_the_end() {
+        let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
+        unit.finish = Some(vec!["clean".to_owned()]);
+        let mut context = context();
+        context.environment.extend(variables([("WATCHDOG_USEC".into(), "7".into())].into_iter()));
+        let settings = StartSettings { watchdog: Some(Duration::from_millis(1500)), ..StartSettings::default() };
+        let program = context.program(&unit, Role::Main, settings).unwrap();
+        assert_eq!(strings(&program.environment), ["WATCHDOG_PID=", "WATCHDOG_USEC=1500000", "PATH=/a:/b", "EMPTY="]);
+        assert_eq!(program.own_pid, Some(OwnPid { at: 0, name: "WATCHDOG_PID" }));
+        unit.env.insert("UNIT".to_owned(), "mine".to_owned());
+        unit.attributes.user = Some(unit::table::attributes::UserOrGroup::Name("www".to_owned()));
+        let settings = StartSettings { environment: vec![("UNIT", "web".to_owned())], ..StartSettings::default() };
+        let program = context.program(&unit, Role::Finish, settings).unwrap();
+        assert_eq!(strings(&program.candidates), ["/a/clean", "/b/clean"]);
+        assert_eq!(strings(&program.environment), ["UNIT=web", "PATH=/a:/b", "EMPTY="]);
+        assert!(strings(&program.attributes.fixed_variables).contains(&"UNIT"));
+    }
+
+    #[test]
+    fn a_clear_environment_keeps_what_is_passed_and_a_path() {
+        let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
+        unit.attributes.clear_env = true;
+        unit.attributes.pass_env = vec!["EMPTY".to_owned(), "LISTEN_FDS".to_owned(), "ABSENT".to_owned()];
+        let program = context().program(&unit, Role::Main, StartSettings::default()).unwrap();
+        assert_eq!(strings(&program.environment), [&format!("PATH={DEFAULT_PATH}"), "EMPTY="]);
+    }
+
+    #[test]
+    fn the_variable_of_the_directory_follows_it() {
+        let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
+        let values = |context: &SpawnContext, unit: &Unit| {
+            let program = context.program(unit, Role::Main, StartSettings::default()).unwrap();
+            let values = strings(&program.environment).into_iter().filter_map(|text| text.strip_prefix("PWD="));
+            values.map(str::to_owned).collect::<Vec<_>>()
+        };
+        let mut context = context();
+        assert_eq!(values(&context, &unit), [""; 0]);
+        context.environment.extend(variables([("PWD".into(), "/app".into())].into_iter()));
+        assert_eq!(values(&context, &unit), ["/app"]);
+        context.command.clear();
+        assert_eq!(values(&context, &unit), ["/"]);
+        unit.attributes.cwd = Some("/srv".to_owned());
+        assert_eq!(values(&context, &unit), ["/srv"]);
+        unit.attributes.clear_env = true;
+        assert_eq!(values(&context, &unit), ["/srv"]);
+        unit.env.insert("PWD".to_owned(), "/mine".to_owned());
+        assert_eq!(values(&context, &unit), ["/mine"]);
+    }
+
+    #[test]
+    fn the_path_of_a_machine_has_its_own_programs() {
+        let path = |value: &str| with_local_programs(("PATH".into(), value.into())).1;
+        assert_eq!(
+            path("/sbin:/usr/sbin:/bin:/usr/bin"),
+            "/usr/local/sbin:/usr/local/bin:/sbin:/usr/sbin:/bin:/usr/bin"
+        );
+        assert_eq!(path("/opt/bin:/usr/local/bin/:/bin"), "/opt/bin:/usr/local/bin/:/bin");
+        assert_eq!(with_local_programs(("HOME".into(), "/".into())), ("HOME".into(), "/".into()));
+    }
+
+    #[test]
+    fn only_units_of_root_and_units_that_name_it_get_the_clusters_key() {
+        use units::unit::table::attributes::UserOrGroup::{Name, Number};
+        let mut context = context();
+        context.environment.extend(variables([(AUTH_KEY_VARIABLE.into(), "k".into())].into_iter()));
+        let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
+        let mut has = |user, passed: &[&str]| {
+            unit.attributes.user = user;
+            unit.attributes.pass_env = passed.iter().map(|&name| name.to_owned()).collect();
+            unit.attributes.clear_env = passed.contains(&"PATH");
+            let program = context.program(&unit, Role::Main, StartSettings::default()).unwrap();
+            strings(&program.environment).contains(&"CLUSTER_AUTH_KEY=k")
+        };
+        assert!(has(None, &[]) && has(Some(Number(0)), &[]) && has(Some(Name("root".to_owned())), &[]));
+        assert!(!has(Some(Number(33)), &[]) && !has(Some(Name("www".to_owned())), &[]) && !has(None, &["PATH"]));
+        assert!(has(Some(Number(33)), &["PATH", AUTH_KEY_VARIABLE]) && has(Some(Number(33)), &[AUTH_KEY_VARIABLE]));
+    }
+
+    #[test]
+    fn another_user_or_group_keeps_no_group_of_ours() {
+        let mut unit = Unit::new("web", vec!["httpd".to_owned()]);
+        let attributes =
+            |unit: &Unit| context().program(unit, Role::Main, StartSettings::default()).unwrap().attributes;
+        assert_eq!(attributes(&unit).groups, Groups::Ours);
+        unit.attributes.user = Some(unit::table::attributes::UserOrGroup::Name("www".to_owned()));
+        assert_eq!(attributes(&unit).groups, Groups::OfUser);
+        unit.attributes.groups = Some(vec![unit::table::attributes::UserOrGroup::Number(4)]);
+        assert_eq!(attributes(&unit).groups, Groups::Listed(vec![UserOrGroup::Number(4)]));
+        (unit.attributes.user, unit.attributes.groups) = (None, None);
+        unit.attributes.group = Some(unit::table::attributes::UserOrGroup::Number(4));
+        assert_eq!(attributes(&unit).groups, Groups::Listed(Vec::new()));
+        unit.main = true;
+        assert_eq!(attributes(&unit), ExecAttributes::default());
+    }
+
+    #[test]
+    fn the_command_gets_exactly_what_we_were_given() {
+        let mut unit = Unit::new("main", vec!["sh".to_owned()]);
+        unit.main = true;
+        let program = context().program(&unit, Role::Main, StartSettings::default()).unwrap();
+        assert_eq!(strings(&program.arguments), ["sh", "-c", "true"]);
+        assert_eq!(strings(&program.environment), ["PATH=/a:/b", "EMPTY=", "NOTIFY_SOCKET=/theirs", "LISTEN_FDS=3"]);
+        assert_eq!((program.setup.stdio, program.keep), ([None; 3], vec![7]));
+        assert_eq!(program.setup.signals, SignalState { mask: SignalSet(5), ignored: SignalSet(6) });
+    }
+
+    #[test]
+    fn sockets_that_are_ours_become_the_commands() {
+        let mut main = Unit::new("main", vec!["sh".to_owned()]);
+        main.main = true;
+        let ours = process::own_pid().to_string();
+        for (pid, own_pid, count) in [(ours.as_str(), Some(4), 5), ("1234567890", None, 6)] {
+            let mut context = context();
+            let sockets = [("LISTEN_PID".into(), pid.into()), ("LISTEN_PIDFDID".into(), "77".into())];
+            context.environment.extend(variables(sockets.into_iter()));
+            let program = context.program(&main, Role::Main, StartSettings::default()).unwrap();
+            assert_eq!((program.own_pid.map(|own| own.at), program.environment.len()), (own_pid, count));
+        }
+    }
+
+    #[test]
+    fn a_name_with_a_slash_is_not_looked_up() {
+        assert_eq!(strings(&candidates(OsStr::new("./x"), None).unwrap()), ["./x"]);
+        assert_eq!(candidates(OsStr::new("x"), None).unwrap().len(), 6);
+    }
+}

@@ -1,0 +1,204 @@
+//! Sends a signal to all remaining children, once to each.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::{fmt, fs};
+
+use sys::file::kernel_files;
+use sys::{process, signal};
+use units::boot::proc_stat::ProcStat;
+
+/// A child that this process had before it executed our program, such as a background job of a shell that called
+/// `exec`. It is never signalled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForeignChild {
+    /// Its pid.
+    pub pid: i32,
+    /// Its start time in clock ticks since boot, which distinguishes it from another process with the same pid.
+    pub started: u64,
+}
+
+impl ForeignChild {
+    /// Returns all children of this process. To be called before it starts any. PID 1 has no foreign children.
+    pub fn find() -> Vec<ForeignChild> {
+        let children = if process::own_pid() == 1 { None } else { children() };
+        let foreign = |pid| Some(ForeignChild { pid, started: start_time(pid)? });
+        children.into_iter().flatten().filter_map(foreign).collect()
+    }
+
+    /// Parses the output of [`ForeignChild::to_string`].
+    pub fn parse(text: &str) -> Option<ForeignChild> {
+        let (pid, started) = text.split_once(':')?;
+        Some(ForeignChild { pid: pid.parse().ok()?, started: started.parse().ok()? })
+    }
+}
+
+impl fmt::Display for ForeignChild {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{}", self.pid, self.started)
+    }
+}
+
+/// The start time of `pid` in clock ticks since boot; `None` if there is no such process.
+fn start_time(pid: i32) -> Option<u64> {
+    ProcStat::parse(&kernel_files::process_stat(pid)).map(|stat| stat.start_time)
+}
+
+/// The signals sent to each child, and the children that the last call has found.
+#[derive(Default)]
+pub struct Sweep {
+    signalled: BTreeSet<(i32, i32)>,
+    left: BTreeSet<i32>,
+    foreign: Vec<ForeignChild>,
+}
+
+impl Sweep {
+    /// Continues a sweep that has sent `signalled`, as (pid, signal). The children `foreign` are never signalled.
+    pub fn new(signalled: BTreeSet<(i32, i32)>, foreign: Vec<ForeignChild>) -> Sweep {
+        Sweep { signalled, left: BTreeSet::new(), foreign }
+    }
+
+    /// The children that got a signal, each with the signal.
+    pub fn signalled(&self) -> &BTreeSet<(i32, i32)> {
+        &self.signalled
+    }
+
+    /// Sends `wanted` to each child that has not got it yet, except those for which `spared` returns true. Returns how
+    /// many children are left, without the spared ones. Orphans become our children when their parents exit, so a later
+    /// call may find more.
+    ///
+    /// Returns `None` without `/proc`. If we are PID 1 of a PID namespace, all its processes were then signalled,
+    /// spared or not.
+    pub fn signal(&mut self, wanted: i32, spared: impl Fn(i32) -> bool) -> Option<usize> {
+        if !process::has_children() {
+            self.left.clear();
+            return Some(0);
+        }
+        let Some(children) = children() else {
+            if self.signalled.insert((0, wanted)) {
+                let _ = signal::send_all(wanted);
+            }
+            return None;
+        };
+        // A child that the kernel is reaping is still listed for a moment, but its exit is never reported.
+        let spares = |pid: i32| self.foreign.iter().any(|one| one.pid == pid && start_time(pid) == Some(one.started));
+        let ours = |pid: &i32| !spared(*pid) && !spares(*pid) && process::is_child(*pid);
+        self.left = children.into_iter().filter(ours).collect();
+        for pid in &self.left {
+            if self.signalled.insert((*pid, wanted)) {
+                // The child is not reaped yet, so its pid cannot be reused. It may be a zombie already, which is no
+                // error.
+                let _ = signal::send(*pid, wanted);
+            }
+        }
+        Some(self.left.len())
+    }
+
+    /// The number of children that the last call has found and that are not reaped yet. Does not list them again.
+    pub fn last_count(&self) -> usize {
+        self.left.len()
+    }
+
+    /// Forgets the reaped child `pid`: another process may get its pid.
+    pub fn forget(&mut self, pid: i32) {
+        self.left.remove(&pid);
+        let entries: Vec<(i32, i32)> = self.signalled.range((pid, i32::MIN)..=(pid, i32::MAX)).copied().collect();
+        for entry in entries {
+            self.signalled.remove(&entry);
+        }
+    }
+}
+
+/// Whether we are PID 1 of a PID namespace in which another process is left, zombies included.
+pub fn any_process_left() -> bool {
+    process::own_pid() == 1 && process::has_children()
+}
+
+/// Our children, zombies included. `None` if the kernel does not list them, or if `/proc` was mounted outside and lists
+/// the pids of another namespace.
+pub fn children() -> Option<Vec<i32>> {
+    let own = fs::read_link("/proc/self").ok()?;
+    if own.to_str()?.parse() != Ok(process::own_pid()) {
+        return None;
+    }
+    read_children("/proc/thread-self/children")
+}
+
+/// The maximum number of times that one list of children is read.
+const MAX_LIST_READS: usize = 16;
+
+/// The pids in `path`, the file `children` of a thread; `None` if there is no such file.
+///
+/// The kernel skips a living child if the one before it in the list is reaped during the read. So the file is read
+/// until a read finds all pids of the read before.
+pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
+    let (file, text) = kernel_files::open_and_read(path)?;
+    let (mut last, mut all) = (pids(&text).collect::<BTreeSet<i32>>(), BTreeSet::new());
+    for _ in 1..MAX_LIST_READS {
+        if last.is_empty() {
+            break;
+        }
+        let now = read_again(&file, &last);
+        let whole = last.is_subset(&now);
+        all.append(&mut std::mem::replace(&mut last, now));
+        if whole {
+            break;
+        }
+    }
+    all.append(&mut last);
+    Some(all.into_iter().collect())
+}
+
+/// Reads `file` from its start, until all of `wanted` are found or the file ends.
+fn read_again(file: &File, wanted: &BTreeSet<i32>) -> BTreeSet<i32> {
+    // One read returns at most a page, and no number is split between two reads.
+    let (mut page, mut at, mut found) = ([0; 4096], 0, BTreeSet::new());
+    while let Ok(length @ 1..) = file.read_at(&mut page, at) {
+        found.extend(pids(page.get(..length).unwrap_or_default()));
+        at = at.saturating_add(length as u64);
+        if wanted.is_subset(&found) {
+            break;
+        }
+    }
+    found
+}
+
+/// Parses a list of pids separated by spaces.
+fn pids(text: &[u8]) -> impl Iterator<Item = i32> {
+    text.split(u8::is_ascii_whitespace).filter_map(|word| std::str::from_utf8(word).ok()?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sys::process;
+
+    #[test]
+    fn a_list_of_many_pages_is_read_as_far_as_it_is_wanted() {
+        let path = std::env::temp_dir().join(format!("children-{}", process::own_pid()));
+        // Each entry has eight bytes, so a page ends between two entries, as in the kernel's files.
+        let all: BTreeSet<i32> = (1_000_000..1_002_000).collect();
+        fs::write(&path, all.iter().map(|pid| format!("{pid} ")).collect::<String>()).unwrap();
+        let file = File::open(&path).unwrap();
+        assert_eq!(read_again(&file, &all), all);
+        assert_eq!(read_again(&file, &BTreeSet::from([1_000_003])).len(), 512);
+        assert_eq!(read_again(&file, &BTreeSet::from([7])), all);
+        assert_eq!(read_children(&path), Some(all.into_iter().collect()));
+        fs::remove_file(&path).unwrap();
+        assert_eq!(read_children(&path), None);
+    }
+
+    #[test]
+    fn a_foreign_child_is_known_by_its_start_time_too() {
+        let own = process::own_pid();
+        let one = ForeignChild { pid: own, started: start_time(own).unwrap() };
+        assert!(one.started > 0);
+        assert_eq!(ForeignChild::parse(&one.to_string()), Some(one));
+        assert_eq!(start_time(i32::MAX), None);
+        for bad in ["", "7", "7:", ":7", "7:8:9", "a:1"] {
+            assert_eq!(ForeignChild::parse(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! Finds the processes of a unit that PID 1 has not created itself. They are in the unit's cgroup or, if units have no
+//! cgroups, have the unit's mark.
+//!
+//! The mark is the resource limit `RLIMIT_RTTIME`. Processes keep it across fork, exec, setsid and a change of the
+//! user. A unit's processes get some 146,000 years, which is never reached, plus a number derived from the unit's name.
+//! `/proc/PID/limits` shows the limit.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use nix::libc;
+use nix::sys::stat::SFlag;
+
+use super::sweep;
+use crate::event_loop::Node;
+use crate::table::table_loader;
+use base::text;
+use sys::file::kernel_files;
+use sys::pidfd::Pidfd;
+use sys::spawn::pid_file;
+use sys::{Errno, process, signal};
+use units::boot::proc_stat::ProcStat;
+use units::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
+
+/// The value of `RLIMIT_RTTIME` that marks the processes of the unit `name`.
+pub fn mark(name: &str) -> u64 {
+    1 << 62 | text::hash(name.bytes()) >> 8
+}
+
+fn has_mark(pid: i32, mark: u64) -> bool {
+    mark_of(pid) == Some(Some(mark))
+}
+
+/// The soft `RLIMIT_RTTIME` of `pid`; `Some(None)` if it is unlimited, `None` if the process has exited.
+fn mark_of(pid: i32) -> Option<Option<u64>> {
+    let limits = kernel_files::read_text(format!("/proc/{pid}/limits")).filter(|limits| !limits.is_empty())?;
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"));
+    Some(line.and_then(|line| line.split_ascii_whitespace().next()).and_then(|soft| soft.parse().ok()))
+}
+
+/// The maximum number of times that the processes are listed again because some have exited in the meantime. A daemon
+/// that forks twice can exit between two of our calls, and its child is missing from all earlier lists.
+const MAX_LIST_PASSES: usize = 16;
+
+/// A process as described in `/proc/PID/stat`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub pid: i32,
+    /// The first 15 bytes of its program's name, unless the process has changed its name.
+    pub name: String,
+    pub group: i32,
+    /// Whether it has executed a program since it was forked.
+    pub execed: bool,
+    /// Its start time in clock ticks since boot. Together with the pid it identifies the process, even if the pid is
+    /// reused.
+    pub started: u64,
+}
+
+impl Member {
+    /// Reads the process `pid`; `None` if it does not exist or is a zombie.
+    fn find(pid: i32) -> Option<Member> {
+        Member::parse(pid, &kernel_files::process_stat(pid))
+    }
+
+    /// Parses the content of `/proc/PID/stat`; `None` for a zombie.
+    fn parse(pid: i32, stat: &[u8]) -> Option<Member> {
+        let stat = ProcStat::parse(stat).filter(|stat| !stat.has_exited)?;
+        let name = String::from_utf8_lossy(stat.comm).into_owned();
+        Some(Member { pid, name, group: stat.group, execed: stat.has_execed(), started: stat.start_time })
+    }
+
+    /// Whether the process `pid` with the start time `started` still exists.
+    fn exists(pid: i32, started: u64) -> bool {
+        Member::find(pid).is_some_and(|now| now.started == started)
+    }
+
+    /// Sends the signal `wanted` to the process, unless its pid was reused.
+    fn signal(&self, wanted: i32) {
+        let still = || Member::exists(self.pid, self.started);
+        let _ = match Pidfd::of(self.pid) {
+            Ok(descriptor) if still() => descriptor.send(wanted),
+            // There are no pidfds before Linux 5.3, and some containers do not allow them.
+            Err(Errno::ENOSYS | Errno::EPERM) if still() => signal::send(self.pid, wanted),
+            Ok(_) | Err(_) => Ok(()),
+        };
+    }
+}
+
+/// Whether `group` still has a process. `None` if that is not known, because a process with the pid `group` exists.
+/// That is either the group's leader, or another process that reused the pid after the group was gone.
+fn group_has_process(group: Pid) -> Option<bool> {
+    let gone = |sent| sent == Err(Errno::ESRCH);
+    match gone(signal::send_group(group.0, 0)) {
+        true => Some(false),
+        false => gone(signal::send(group.0, 0)).then_some(true),
+    }
+}
+
+/// The children that PID 1 has not created itself. They are listed at the first use.
+#[derive(Default)]
+pub struct Orphans(Option<Vec<i32>>);
+
+impl Orphans {
+    fn get(&mut self, node: &Node) -> &[i32] {
+        self.0.get_or_insert_with(|| {
+            let children = sweep::children().unwrap_or_default();
+            children.into_iter().filter(|pid| !node.is_tracked(*pid)).collect()
+        })
+    }
+}
+
+/// The unit and the process that becomes its main process, if `looked` names one.
+pub fn new_main(looked: &Event) -> Option<(UnitId, Pid)> {
+    match looked {
+        Event::LeftoversFound { unit, new_main: Some(new_main), .. } => Some((*unit, new_main.pid)),
+        _ => None,
+    }
+}
+
+/// `roots`, and all processes that descend from them.
+fn descendants(roots: Vec<i32>) -> Vec<i32> {
+    let mut known: BTreeSet<i32> = roots.iter().copied().collect();
+    let mut all = roots;
+    let mut at = 0;
+    while let Some(pid) = all.get(at).copied() {
+        at += 1;
+        for task in kernel_files::subdirectories(format!("/proc/{pid}/task")) {
+            let children = sweep::read_children(format!("/proc/{pid}/task/{task}/children")).unwrap_or_default();
+            all.extend(children.into_iter().filter(|pid| known.insert(*pid)));
+        }
+    }
+    all
+}
+
+impl Node {
+    /// Whether the state machine tracks `pid` itself. It tracks all processes that PID 1 has created, except a main
+    /// process that has named another process as the main one.
+    fn is_tracked(&self, pid: i32) -> bool {
+        let main = |unit| self.machine.main_process(unit) == Some(Pid(pid));
+        self.processes.get(&pid).is_some_and(|process| process.role != Role::Main || main(process.unit))
+    }
+
+    /// Lists the living processes of `unit` that the state machine does not track itself. Repeats this until no process
+    /// has exited in the meantime.
+    fn members(&self, id: UnitId, orphans: &mut Orphans) -> Vec<Member> {
+        let Some(unit) = self.machine.unit(id) else { return Vec::new() };
+        let (own, mark) = (process::own_pid(), mark(&unit.name));
+        let main = self.machine.main_process(id).map(|pid| pid.0);
+        let (mut living, mut ended) = (Vec::new(), BTreeSet::new());
+        for _ in 0..MAX_LIST_PASSES {
+            let known = ended.len();
+            let pids = match self.cgroups.root_path() {
+                Some(_) => self.cgroups.members(&unit.name).unwrap_or_default(),
+                None => {
+                    let is_marked = |pid: &i32| match mark_of(*pid) {
+                        Some(found) => found == Some(mark),
+                        None => {
+                            ended.insert(*pid);
+                            false
+                        }
+                    };
+                    let marked: Vec<i32> = orphans.get(self).iter().copied().filter(is_marked).collect();
+                    descendants(marked.into_iter().chain(main).collect())
+                }
+            };
+            living.clear();
+            for pid in pids.into_iter().filter(|pid| *pid != own && !self.is_tracked(*pid)) {
+                match Member::find(pid) {
+                    Some(member) => living.push(member),
+                    None => drop(ended.insert(pid)),
+                }
+            }
+            if ended.len() == known {
+                break;
+            }
+            *orphans = Orphans::default();
+        }
+        living
+    }
+
+    /// Selects the process of `members` that becomes the unit's main process, and starts to track it; `None` if there
+    /// is none.
+    ///
+    /// # Errors
+    /// A process of `members` has exited in the meantime, and may have left a child that is the service.
+    fn select_main_process(
+        &mut self,
+        id: UnitId,
+        group: Pid,
+        members: &[Member],
+        orphans: &mut Orphans,
+    ) -> Result<Option<NewMainProcess>, ()> {
+        let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
+        let is_nonblocking = |file: &&Path| table_loader::nonblocking_file_type(file) == Some(SFlag::S_IFREG);
+        let named = file.filter(|_| !members.is_empty()).filter(is_nonblocking).and_then(pid_file::read);
+        let claim = |one: &Member| {
+            let (joined, in_pid_file) = (one.group == group.0, named == Some(one.pid));
+            let left = Leftover { name: &one.name, joined, execed: one.execed, in_pid_file };
+            self.machine.continues_as(id, left)
+        };
+        let claims = members.iter().filter_map(|one| Some((claim(one)?, one.started, one.pid)));
+        let first = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min().map(|(.., pid)| pid);
+        let new_main = first.and_then(|pid| Some(NewMainProcess { pid: Pid(pid), group: Pid(self.track(id, pid)?) }));
+        let all_exist = || members.iter().all(|one| Member::exists(one.pid, one.started));
+        if new_main.is_some() || all_exist() { Ok(new_main) } else { Err(()) }
+    }
+
+    /// Finds the processes that a main process has left behind, and sends them the stop signal if `scope` says so.
+    /// `group` is the process group that the main process led or was in.
+    pub(crate) fn search_leftovers(
+        &mut self,
+        id: UnitId,
+        group: Pid,
+        scope: SignalScope,
+        orphans: &mut Orphans,
+    ) -> Event {
+        let searched = self.machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
+        let mut members = if searched { self.members(id, orphans) } else { Vec::new() };
+        let mut new_main = None;
+        if scope == SignalScope::None {
+            for _ in 0..MAX_LIST_PASSES {
+                if let Ok(found) = self.select_main_process(id, group, &members, orphans) {
+                    new_main = found;
+                    break;
+                }
+                *orphans = Orphans::default();
+                members = self.members(id, orphans);
+            }
+        }
+        let Some(unit) = self.machine.unit(id) else {
+            return Event::LeftoversFound { unit: id, left: false, new_main: None };
+        };
+        let wanted = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
+        let in_group = self.group_is_alive(id, group) || members.iter().any(|one| one.group == group.0);
+        if scope == SignalScope::None {
+            // Any of them may still write the `pid-file`, whatever `kill` says.
+            let may_write = unit.attributes.pid_file.is_some() && !members.is_empty();
+            let left = may_write || unit.waits_for(in_group, !members.is_empty());
+            return Event::LeftoversFound { unit: id, left, new_main };
+        }
+        if scope == SignalScope::All && unit.waits_for(in_group, false) {
+            for wanted in wanted {
+                let _ = signal::send_group(group.0, wanted);
+            }
+        }
+        let others: Vec<Member> = members.into_iter().filter(|one| one.group != group.0).collect();
+        let left = unit.waits_for(in_group, !others.is_empty());
+        let known = std::mem::take(&mut self.stop_signalled);
+        self.stop_signalled = known.into_iter().filter(|(pid, started)| Member::exists(*pid, *started)).collect();
+        for one in &others {
+            if self.stop_signalled.insert((one.pid, one.started)) {
+                wanted.into_iter().for_each(|wanted| one.signal(wanted));
+            }
+        }
+        Event::LeftoversFound { unit: id, left, new_main: None }
+    }
+
+    /// Whether the process group `group` of the unit still has a process. If a process with the pid `group` exists, it
+    /// counts if it is a main process that has named another one, or a process of the unit that PID 1 has not created.
+    /// Any other process reused the pid after the group was gone.
+    fn group_is_alive(&self, id: UnitId, group: Pid) -> bool {
+        group_has_process(group).unwrap_or_else(|| match self.processes.contains_key(&group.0) {
+            true => !self.is_tracked(group.0),
+            false => process::group(group.0) == Some(group.0) && self.is_marked(id, group.0),
+        })
+    }
+
+    /// Whether `pid` is in the unit's cgroup or, if the unit has none, has the unit's mark.
+    fn is_marked(&self, id: UnitId, pid: i32) -> bool {
+        let unit = self.machine.unit(id);
+        unit.is_some_and(|unit| self.cgroups.has(&unit.name, pid).unwrap_or_else(|| has_mark(pid, mark(&unit.name))))
+    }
+
+    /// Sends `signal` to the process group `group`, in which the main process `pid` was when the unit named it. If
+    /// `pid` has left the group, sends it to `pid`, too.
+    pub(crate) fn signal_joined(&self, pid: Pid, group: Pid, signal: i32) {
+        let is_in_it = self.reaping.signal(pid.0, 0).is_ok() && process::group(pid.0) == Some(group.0);
+        // As long as `pid` is in the group, the group id is not reused.
+        let unit = self.processes.get(&pid.0).map(|process| process.unit);
+        if is_in_it || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group)) {
+            let _ = signal::send_group(group.0, signal);
+        }
+        if !is_in_it {
+            let _ = self.reaping.signal(pid.0, signal);
+        }
+    }
+
+    /// Sends SIGKILL to the process group `group`, if it still has a process of the unit.
+    pub(crate) fn kill_leftover_group(&self, id: UnitId, group: Pid) {
+        if self.group_is_alive(id, group) {
+            let _ = signal::send_group(group.0, libc::SIGKILL);
+        }
+    }
+
+    /// Kills all processes in the unit's cgroup. If units have no cgroups, kills the processes that PID 1 has not
+    /// created, if the unit has `kill = "cgroup"`.
+    pub(crate) fn kill_all(&mut self, id: UnitId) {
+        let Some(unit) = self.machine.unit(id) else { return };
+        if self.cgroups.root_path().is_some() {
+            self.cgroups.kill(&unit.name);
+        } else if unit.kill == Kill::Cgroup {
+            self.members(id, &mut Orphans::default()).iter().for_each(|one| one.signal(libc::SIGKILL));
+        }
+    }
+
+    /// The process group of `pid`, if `pid` is a process of the unit that PID 1 has not created.
+    pub(crate) fn group_of_member(&self, id: UnitId, pid: i32) -> Option<i32> {
+        let unit = self.machine.unit(id)?;
+        let group = process::group(pid).filter(|_| !self.processes.contains_key(&pid))?;
+        let joined = self.machine.main_group(id) == Some(Pid(group));
+        let belongs = self.cgroups.has(&unit.name, pid).unwrap_or_else(|| joined || self.is_marked(id, pid));
+        (belongs && process::group(process::own_pid()) != Some(group)).then_some(group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use sys::process;
+
+    #[test]
+    fn a_process_is_read_whatever_it_calls_itself() {
+        let stat = "7 (a) S (b) S 1 5 7 0 -1 4194368 1 0 0 0 0 0 0 0 20 0 1 0 4242 1000 100";
+        let expected = Member { pid: 7, name: "a) S (b".to_owned(), group: 5, execed: false, started: 4242 };
+        assert_eq!(Member::parse(7, stat.as_bytes()), Some(expected));
+        assert_eq!(Member::parse(7, stat.replace("b) S", "b) Z").as_bytes()), None);
+        assert_eq!(Member::parse(7, b"7 (a"), None);
+        assert!(Member::parse(7, stat.replace("4194368", "4194304").as_bytes()).is_some_and(|member| member.execed));
+        let own = Member::find(process::own_pid()).expect("we are there");
+        assert_eq!(Some(own.group), process::group(own.pid));
+        assert!(Member::exists(own.pid, own.started) && !Member::exists(own.pid, own.started + 1));
+    }
+
+    #[test]
+    fn marks_differ_and_are_inherited() {
+        let marks: BTreeSet<u64> = ["a", "b", "web", "web.1", "x".repeat(200).as_str()].map(mark).into();
+        assert_eq!(marks.len(), 5);
+        assert!(marks.iter().all(|mark| *mark >= 1 << 62 && *mark < 1 << 63));
+        let sleep = || std::process::Command::new("sleep").arg("1000").spawn();
+        let mut child = sys::program::own_limits::with_mark(mark("web"), sleep).expect("a child");
+        let pid = child.id().cast_signed();
+        assert!(has_mark(pid, mark("web")) && !has_mark(pid, mark("a")) && !has_mark(process::own_pid(), mark("web")));
+        child.kill().and_then(|()| child.wait()).expect("it ends");
+    }
+}

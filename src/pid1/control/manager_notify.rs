@@ -1,0 +1,86 @@
+//! Readiness messages from PID 1 to the manager that started it: podman (`--sdnotify=container`) and systemd-nspawn
+//! (`--notify-ready=yes`) wait for them. `READY=1` is sent once all wanted units are up, `STOPPING=1` when the node
+//! shuts down. A command without a unit table sends them itself.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::SocketAddr;
+use std::time::Duration;
+
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::logs::logger;
+use crate::reexec::saved_state::Announced;
+use base::Time;
+use sys::socket::sd_notify;
+
+/// The pause before a message is sent again, if the manager's socket was full.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The manager's socket.
+#[derive(Default)]
+pub struct Manager {
+    address: Option<SocketAddr>,
+    announced: Announced,
+    /// The state machine's stamp at the last check: while it is the same, no unit has changed.
+    stamp: Option<u64>,
+    /// When to send again, if the socket was full.
+    retry_at: Option<Time>,
+}
+
+impl Manager {
+    /// Prepares messages to `socket`, the value of `NOTIFY_SOCKET`. `announced` are the messages already sent.
+    pub fn new(socket: Option<&OsStr>, announced: Announced) -> Manager {
+        // Only paths and abstract names are supported. For another address, such as `vsock:2:1234`, PID 1 sends
+        // nothing: the machine's own programs write there.
+        let is_supported = |path: &&OsStr| path.as_bytes().starts_with(b"@") || path.as_bytes().starts_with(b"/");
+        let address = socket.filter(is_supported).and_then(|path| sd_notify::address(path).ok());
+        Manager { address, announced, ..Manager::default() }
+    }
+
+    /// The messages already sent to the manager.
+    pub fn announced(&self) -> Announced {
+        self.announced
+    }
+
+    /// When to call [`Node::announce`] at the latest.
+    pub fn deadline(&self) -> Option<Time> {
+        self.retry_at
+    }
+}
+
+impl Node {
+    /// Sends `READY=1` when all wanted units are up, and `STOPPING=1` when the node shuts down, once each.
+    pub(crate) fn announce(&mut self) {
+        let Announced { ready, stopping } = self.manager.announced;
+        let Some(address) = &self.manager.address else { return };
+        if stopping || self.manager.retry_at.is_some_and(|retry_at| time() < retry_at) {
+            return;
+        }
+        let is_stopping = self.machine.goal().is_some();
+        let text = if is_stopping {
+            "STOPPING=1"
+        } else if ready || self.manager.stamp.replace(self.machine.stamp()) == Some(self.machine.stamp()) {
+            return;
+        } else if self.machine.is_up() {
+            "READY=1"
+        } else {
+            return;
+        };
+        self.manager.retry_at = None;
+        match sd_notify::send(address, text) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                (self.manager.retry_at, self.manager.stamp) = (Some(time() + RETRY_DELAY), None);
+                return;
+            }
+            Err(error) => log::warn!(
+                "unable to send {text} to the manager that started this node, at its NOTIFY_SOCKET: {}; going on",
+                logger::cause(&error)
+            ),
+            Ok(()) => {}
+        }
+        self.manager.announced = Announced { ready: ready || !is_stopping, stopping: is_stopping };
+        self.save_snapshot();
+    }
+}

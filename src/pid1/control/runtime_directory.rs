@@ -1,0 +1,410 @@
+//! The directory of this PID 1 under `/run`: its status document, its notify sockets, and a copy of the running unit
+//! table.
+//!
+//! Several PID 1s may share `/run`, on a volume or without a mount namespace of their own. Each holds the lock of its
+//! directory as long as it runs. The first uses `/run/cluster-os` itself, each further one a subdirectory whose name is
+//! a number. If `/run/cluster-os` belongs to another user, the PID 1s of one user share `/run/cluster-os-UID` in the
+//! same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`. Files that are removed there are created again.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::libc;
+
+use super::status;
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::logs::logger;
+use crate::table::table_files::PUBLISHED_DIRECTORY;
+use base::Time;
+use sys::file::lock::{self, Holder};
+use sys::file::{dnotify, safe_directory};
+use sys::{Errno, descriptor, process};
+use units::control::status::{
+    FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, NOTIFY_DIR, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX, number_of,
+};
+
+/// The maximum number of PID 1s that share a directory: far more than a machine has containers.
+const MAX_INSTANCES: u32 = 1000;
+/// The maximum number of attempts to lock a directory, if its lock file is removed in the meantime.
+const MAX_LOCK_ATTEMPTS: usize = 100;
+/// The delay before removed files are created again. By then the program that removes them has finished.
+const REPAIR_DELAY: Duration = Duration::from_millis(50);
+/// The minimum and maximum delay between two attempts to create the directory, if there is no space for it.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The files and directories that PID 1 itself creates in its directory.
+const OWN_FILES: [&str; 4] = [status::NAME, "status.new", NOTIFY_DIR, PUBLISHED_DIRECTORY];
+
+/// The runtime directory, if there is one.
+#[derive(Default)]
+pub struct RuntimeDirectory {
+    held: Option<LockedDirectory>,
+    /// When to check the directory.
+    due: Option<Time>,
+    /// The last pause between two failed attempts.
+    pause: Duration,
+}
+
+/// A runtime directory of which we hold the lock.
+struct LockedDirectory {
+    /// Its number; 1 is the first.
+    number: u32,
+    /// A path that leads to the directory even if another process renames it (`sys/file/safe_directory.rs`).
+    directory: PathBuf,
+    /// Its lock; `None` if the file system does not support locks.
+    lock: Option<File>,
+    /// The directory of the sockets. It stays open so that the kernel reports removals in it.
+    _watch: Option<File>,
+}
+
+impl RuntimeDirectory {
+    /// Takes a directory that no other PID 1 holds, and removes the files of an earlier run from it. If that fails, a
+    /// warning is logged, and the status is only printed to the log.
+    pub fn begin(now: Time) -> RuntimeDirectory {
+        let mut runtime = RuntimeDirectory::default();
+        match claim(1) {
+            Ok(held) => {
+                if let Err(error) = clear(&held.directory) {
+                    log::warn!("unable to clear {}: {}; going on", held.name(), logger::cause(&error));
+                }
+                if !held.name().starts_with(RUNTIME_DIR) {
+                    log::info!("unable to write to /run; the status is in {}", held.name());
+                } else if held.name() != RUNTIME_DIR {
+                    log::info!("another PID 1 has {RUNTIME_DIR}; the status is in {}", held.name());
+                }
+                runtime.held = Some(held);
+            }
+            Err(error) => {
+                let (base, cause) = (base(), logger::cause(&error));
+                let remedy = if is_shortage(&error) {
+                    ""
+                } else {
+                    "; initctl and jobs need a writable /run, /dev/shm or /tmp: docker run --tmpfs /tmp"
+                };
+                log::warn!(
+                    "unable to make {} anew: {cause}; status is in the log alone (SIGUSR1){remedy}",
+                    base.display()
+                );
+                runtime.try_later(now, &error);
+            }
+        }
+        runtime
+    }
+
+    /// Takes over the directory `number` and its lock from the previous program.
+    pub fn resume(now: Time, number: u32, lock: Option<OwnedFd>) -> RuntimeDirectory {
+        let (number, lock) = (number.max(1), lock.map(File::from));
+        // Another user may have created or removed `/run/cluster-os` since.
+        let has_lock = |base: &PathBuf| {
+            lock.as_ref().is_some_and(|lock| is_same_file(lock, &numbered_path(base, number).join(LOCK_FILE)))
+        };
+        let base = [own_base()].into_iter().chain(fallback_bases()).find(has_lock).unwrap_or_else(base);
+        let directory = create(&base).and_then(|first| create_numbered(&first, number));
+        let held = directory.and_then(|directory| match lock {
+            Some(lock) => Ok(Some(LockedDirectory { number, _watch: watch(&directory), directory, lock: Some(lock) })),
+            // Earlier versions held no lock.
+            None => try_lock(number, directory),
+        });
+        // If the directory is not usable now, for example because it was removed, it is created again.
+        RuntimeDirectory { held: held.ok().flatten(), due: Some(now), pause: Duration::ZERO }
+    }
+
+    /// Removes the directory at shutdown. The first one stays, because people look for the last status there.
+    pub fn end(&mut self) {
+        if let Some(held) = self.held.take_if(|held| held.number > 1) {
+            // The next PID 1 that takes the directory removes what is left.
+            let _ = fs::remove_dir_all(&held.directory);
+        }
+    }
+
+    /// The path of the directory, if there is one.
+    pub fn directory(&self) -> Option<&Path> {
+        self.held.as_ref().map(|held| held.directory.as_path())
+    }
+
+    /// The number of the directory, which a snapshot saves; 0 if there is none.
+    pub fn number(&self) -> u32 {
+        self.held.as_ref().map_or(0, |held| held.number)
+    }
+
+    /// The directory of the notify sockets. `None` without a runtime directory, or if other processes could replace the
+    /// sockets.
+    pub fn notify(&self) -> Option<PathBuf> {
+        let directory = self.directory().filter(|directory| {
+            !safe_directory::is_descriptor_path(directory) && !safe_directory::is_writable_by_others(directory)
+        })?;
+        Some(directory.join(NOTIFY_DIR))
+    }
+
+    /// The descriptor of the lock, which a snapshot saves.
+    pub fn lock(&self) -> Option<RawFd> {
+        self.held.as_ref()?.lock.as_ref().map(AsRawFd::as_raw_fd)
+    }
+
+    /// Plans a check of the directory, after a file was removed in it.
+    pub fn schedule_check(&mut self, now: Time) {
+        self.due.get_or_insert(now + REPAIR_DELAY);
+    }
+
+    /// When to call [`Node::repair_runtime_directory`] at the latest.
+    pub fn deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    /// Plans another attempt after a failed one, if `error` is a shortage that may end.
+    fn try_later(&mut self, now: Time, error: &io::Error) {
+        if is_shortage(error) {
+            self.pause = (self.pause * 2).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+            self.due = Some(now + self.pause);
+        }
+    }
+}
+
+impl LockedDirectory {
+    /// The path of the directory for log messages.
+    fn name(&self) -> String {
+        safe_directory::display_path(&self.directory).display().to_string()
+    }
+
+    /// Whether the directory still exists and belongs to us.
+    fn is_ours(&self) -> bool {
+        let Some(lock) = &self.lock else { return self.directory.join(NOTIFY_DIR).is_dir() };
+        is_same_file(lock, &self.directory.join(LOCK_FILE))
+            && (self.owns_lock() || lock::holder(lock) == Ok(Holder::Process(process::own_pid())))
+    }
+
+    /// Whether the lock belongs to our descriptor table. After an exec it can still belong to the table of the previous
+    /// program. A new process of a unit shared that table at that moment, and the lock is released when that process
+    /// exits.
+    fn owns_lock(&self) -> bool {
+        self.lock.as_ref().is_none_or(|lock| lock::take(lock) == Ok(true))
+    }
+}
+
+impl Node {
+    /// If a check is due, creates the missing files of our directory again. If the directory is lost, takes another
+    /// one.
+    pub(crate) fn repair_runtime_directory(&mut self) {
+        let now = time();
+        let in_doubt = self.status_writer.is_retried(now);
+        if !in_doubt && self.runtime.due.is_none_or(|due| due > now) {
+            return;
+        }
+        self.runtime.due = None;
+        let mut former = None;
+        if !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
+            match claim(self.runtime.number()) {
+                Ok(held) => {
+                    self.status_writer.write_to(&held.directory);
+                    former = self.runtime.held.replace(held);
+                    self.runtime.pause = Duration::ZERO;
+                }
+                // Not logged here: the failed write of the status document is logged.
+                Err(error) => return self.runtime.try_later(now, &error),
+            }
+        }
+        let Some(held) = &self.runtime.held else { return };
+        if !held.owns_lock() {
+            self.runtime.due = Some(now + MIN_RETRY_DELAY);
+        }
+        let directory = held.directory.as_path();
+        if !directory.join(PUBLISHED_DIRECTORY).join(self.status_writer.node.table.generation.to_string()).exists() {
+            self.publish();
+        }
+        if !directory.join(status::NAME).exists() {
+            self.status_writer.write_again(now);
+        }
+        self.restore_sockets();
+        // The last snapshot names the lock of the former directory. So that lock is closed after the next snapshot.
+        self.save_snapshot();
+        drop(former);
+    }
+}
+
+/// The directory of the first PID 1 of our user.
+fn base() -> PathBuf {
+    let first = PathBuf::from(RUNTIME_DIR);
+    let other = fs::symlink_metadata(&first).is_ok_and(|found| found.uid() != process::own_user());
+    if other { own_base() } else { first }
+}
+
+/// The directory of the first PID 1 of our user, if another user owns [`RUNTIME_DIR`].
+fn own_base() -> PathBuf {
+    PathBuf::from(format!("{USER_RUNTIME_DIR_PREFIX}{}", process::own_user()))
+}
+
+/// The directories of the first PID 1 of our user, if it may not write to `/run`.
+fn fallback_bases() -> [PathBuf; 2] {
+    FALLBACK_RUNTIME_DIR_PREFIXES.map(|prefix| PathBuf::from(format!("{prefix}{}", process::own_user())))
+}
+
+/// Whether `error` is a shortage that may end.
+fn is_shortage(error: &io::Error) -> bool {
+    let scarce = [Errno::ENOSPC, Errno::EDQUOT, Errno::ENOMEM, Errno::EMFILE, Errno::ENFILE, Errno::EAGAIN];
+    error.raw_os_error().is_some_and(|number| scarce.contains(&Errno::from_raw(number)))
+}
+
+/// Takes a directory that no other PID 1 holds: the one with the number `wanted`, if that is free. Removes nothing. The
+/// error is that of `/run`.
+fn claim(wanted: u32) -> io::Result<LockedDirectory> {
+    claim_below(&base(), wanted).or_else(|error| {
+        let is_forbidden = matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem);
+        // A missing `/dev/shm` or `/tmp` is not created: it would have the wrong mode.
+        let usable = |base: &PathBuf| is_forbidden && base.parent().is_some_and(Path::is_dir);
+        fallback_bases().into_iter().filter(usable).find_map(|base| claim_below(&base, wanted).ok()).ok_or(error)
+    })
+}
+
+/// Like [`claim`], among `base` and its numbered subdirectories.
+fn claim_below(base: &Path, wanted: u32) -> io::Result<LockedDirectory> {
+    let first = create(base)?;
+    for number in [wanted.max(1)].into_iter().chain(1..=MAX_INSTANCES) {
+        if let Some(held) = try_lock(number, create_numbered(&first, number)?)? {
+            return Ok(held);
+        }
+    }
+    Err(io::Error::other(format!("{MAX_INSTANCES} other PID 1s use it")))
+}
+
+/// The path of the directory `number`, if `first` is the first one. Creates the directory if it does not exist.
+fn create_numbered(first: &Path, number: u32) -> io::Result<PathBuf> {
+    if number > 1 { create(&numbered_path(first, number)) } else { Ok(first.to_owned()) }
+}
+
+/// The name of the directory `number`, if `first` is the first one.
+fn numbered_path(first: &Path, number: u32) -> PathBuf {
+    if number > 1 { first.join(number.to_string()) } else { first.to_owned() }
+}
+
+/// Creates the directory `path` if it does not exist, and returns a path that leads to it. Fails if `path` is not a
+/// directory of our user, or is a link.
+fn create(path: &Path) -> io::Result<PathBuf> {
+    let ours = || match fs::symlink_metadata(path) {
+        Ok(found) if !found.is_dir() => Err(io::Error::other("it is not a directory")),
+        Ok(found) if found.uid() != process::own_user() => Err(io::Error::other("it belongs to another user")),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    };
+    ours()?;
+    let directory = safe_directory::pin(path)?;
+    if !safe_directory::is_descriptor_path(&directory) {
+        // The directory may have been replaced before its name was protected.
+        ours()?;
+    }
+    // The mode is set explicitly, whatever the umask and the former mode are: a process that may write here can replace
+    // our files by links or FIFOs. A file system without such modes refuses this; see
+    // `safe_directory::is_writable_by_others`.
+    let _ = fs::set_permissions(&directory, Permissions::from_mode(0o755));
+    Ok(directory)
+}
+
+/// Takes the lock of `directory`, whose number is `number`; `None` if another PID 1 holds it.
+fn try_lock(number: u32, directory: PathBuf) -> io::Result<Option<LockedDirectory>> {
+    let notify = directory.join(NOTIFY_DIR);
+    let found = fs::symlink_metadata(&notify);
+    if !found.as_ref().is_ok_and(|known| known.is_dir() && known.uid() == process::own_user()) {
+        if found.is_ok() {
+            // The entry may be a symlink from an earlier run in which other users could write here.
+            let _ = fs::remove_file(&notify).or_else(|_| fs::remove_dir_all(&notify));
+        }
+        match fs::create_dir(&notify) {
+            // Another PID 1 that starts at this moment may have created it.
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    // Daemons of other users can reach their sockets by name, but cannot list or replace them.
+    let _ = fs::set_permissions(&notify, Permissions::from_mode(0o711));
+    let path = directory.join(LOCK_FILE);
+    for _ in 0..MAX_LOCK_ATTEMPTS {
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let lock = File::options().read(true).write(true).create(true).mode(0o644).custom_flags(flags).open(&path)?;
+        // The descriptor is moved before the file is locked: closing any descriptor of the file releases the lock.
+        let lock = File::from(descriptor::move_high(lock.into()));
+        let lock = match lock::take(&lock) {
+            // Another PID 1 that starts at this moment may have removed the file.
+            Ok(true) if !is_same_file(&lock, &path) => continue,
+            Ok(true) => Some(lock),
+            Ok(false) => match lock::holder(&lock) {
+                // The lock is held for reading, which no PID 1 does.
+                Ok(Holder::Free) => {
+                    fs::remove_file(&path)?;
+                    continue;
+                }
+                _ => return Ok(None),
+            },
+            Err(errno) => {
+                log::debug!("unable to lock {}: {}; going on without", path.display(), errno.desc());
+                fs::remove_file(&path)?;
+                None
+            }
+        };
+        return Ok(Some(LockedDirectory { number, _watch: watch(&directory), directory, lock }));
+    }
+    Err(io::Error::other("its lock is removed again and again"))
+}
+
+/// Makes the kernel send SIGIO when a file is removed from the directory of the sockets, which also contains the lock.
+fn watch(directory: &Path) -> Option<File> {
+    let notify =
+        File::open(directory.join(NOTIFY_DIR)).map(|notify| File::from(descriptor::move_high(notify.into()))).ok()?;
+    dnotify::watch_removals(&notify).ok().map(|()| notify)
+}
+
+/// Whether `path` leads to the open `file`.
+fn is_same_file(file: &File, path: &Path) -> bool {
+    let id = |known: fs::Metadata| (known.dev(), known.ino());
+    file.metadata().map(id).ok().zip(fs::symlink_metadata(path).map(id).ok()).is_some_and(|(file, at)| file == at)
+}
+
+/// Removes the files of an earlier run from `directory`, which belongs to us. If another running PID 1 has its
+/// directory in `directory`, only files that a PID 1 writes are removed: its units may have written the others.
+fn clear(directory: &Path) -> io::Result<()> {
+    let mut entries = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let other = entry.file_name().to_str().and_then(number_of).is_some() && is_locked(&entry.path());
+        entries.push((entry, other));
+    }
+    let shared = entries.iter().any(|(_, other)| *other);
+    for (entry, other) in entries {
+        let name = entry.file_name();
+        if name == NOTIFY_DIR {
+            remove_all(&entry.path(), |name| Path::new(NOTIFY_DIR).join(name) != Path::new(LOCK_FILE))?;
+        } else if !other
+            && (!shared || OWN_FILES.iter().any(|own| name == *own) || name.to_str().and_then(number_of).is_some())
+        {
+            remove(&entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a running PID 1 holds the lock of `directory`.
+fn is_locked(directory: &Path) -> bool {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE));
+    lock.is_ok_and(|lock| lock::holder(&lock).is_ok_and(|holder| holder != Holder::Free))
+}
+
+/// Removes the entries of `directory` for whose names `selects` returns true.
+fn remove_all(directory: &Path, selects: impl Fn(&Path) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if selects(Path::new(&entry.file_name())) {
+            remove(&entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the entry. Links are not followed.
+fn remove(entry: &fs::DirEntry) -> io::Result<()> {
+    if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) }
+}

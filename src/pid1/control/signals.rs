@@ -1,0 +1,151 @@
+//! Reads the signals sent to PID 1, and acts on them.
+
+use std::os::fd::AsRawFd;
+
+use nix::libc::{SIGCONT, SIGIO, SIGPIPE, SIGXFSZ};
+
+use super::request;
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::reexec::fault_injection;
+use base::signal::{self, Signal};
+use sys::process;
+use sys::signal::{FIRST_QUEUED, Received};
+use units::control::init_compat::LogEvent;
+use units::control::signal::{FORCE_RELOAD, QUIET_STATUS};
+use units::control::{Mode, Recipient, SignalAction, meaning, wrap_options};
+use units::unit::{Event, Goal, Role};
+
+/// Signals that the kernel sends to a process that writes to a broken pipe, or beyond the file size limit.
+const SELF_INFLICTED: [i32; 2] = [SIGPIPE, SIGXFSZ];
+/// The maximum number of signals read in one turn. Real-time signals are queued, and a flood of them must not delay the
+/// reaping of children.
+const MAX_SIGNALS_PER_TURN: usize = 256;
+
+impl Node {
+    /// Reads and handles the pending signals. With `injects_faults`, certain signals crash PID 1 to test its recovery.
+    pub(crate) fn handle_signals(&mut self, injects_faults: bool) {
+        if !self.state.wait.ready(self.signals.as_raw_fd()) {
+            return;
+        }
+        for _ in 0..MAX_SIGNALS_PER_TURN {
+            let Some(received) = self.signals.next() else { return };
+            if injects_faults {
+                fault_injection::inject_for_signal(received.signal);
+            }
+            if received.signal == SIGIO && received.kernel {
+                self.runtime.schedule_check(time());
+                continue;
+            }
+            // The write of ours that caused the signal has already returned an error.
+            if !SELF_INFLICTED.contains(&received.signal) || received.pid != process::own_pid() {
+                self.handle_signal(received);
+            }
+            // Below `FIRST_QUEUED`, another signal rarely follows. If there is one, the next wait returns at once.
+            if received.signal < FIRST_QUEUED {
+                return;
+            }
+        }
+    }
+
+    /// Does what the signal means in the current mode.
+    fn handle_signal(&mut self, received: Received) {
+        // A closure, because most signals are not logged and need no name.
+        let name = || signal::name(Signal(received.signal));
+        match meaning(received.signal, self.mode) {
+            SignalAction::Child => {}
+            SignalAction::Shutdown(goal) => {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
+                    log::info!("pid {} user {} asks to shut down ({})", received.pid, received.user, name());
+                }
+                self.dispatch(Event::Shutdown(goal));
+            }
+            SignalAction::Status => self.status_writer.ask(received.value == Some(QUIET_STATUS)),
+            SignalAction::Reload => self.handle_hangup(received),
+            SignalAction::Renew => {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
+                    log::info!("pid {} user {} asks for a re-exec ({})", received.pid, received.user, name());
+                }
+                self.request_reexec();
+            }
+            SignalAction::Request => self.handle_request(received),
+            SignalAction::Forward if self.wrap.shuts_down(received.signal) => {
+                self.dispatch(Event::Shutdown(Goal::Exit))
+            }
+            SignalAction::Forward => self.forward(received.signal),
+            SignalAction::Ignore(_) if self.log_throttle.is_throttled(time(), received.signal) => {}
+            SignalAction::Ignore(reason) => {
+                log::info!("{} from pid {} user {} is ignored: {reason}", name(), received.pid, received.user);
+            }
+        }
+    }
+
+    /// Forwards SIGHUP to the units that have it in their `forward`. If there is none, or if the signal has the value
+    /// [`FORCE_RELOAD`], reloads the unit table.
+    fn handle_hangup(&mut self, received: Received) {
+        let signal = Signal(received.signal);
+        let passed = if received.value == Some(FORCE_RELOAD) { None } else { self.machine.forwards(signal) };
+        if !self.log_throttle.is_throttled(time(), received.signal) {
+            let (from, name) = (format!("pid {} user {}", received.pid, received.user), signal::name(signal));
+            match &passed {
+                Some(what) => log::info!("{from} sends {name}: {what}; `initctl reload` reads the unit table again"),
+                None => log::info!("{from} asks to reload the unit table ({name})"),
+            }
+        }
+        match passed {
+            Some(_) => self.dispatch(Event::Forwarded(signal)),
+            None => self.request_reload(),
+        }
+    }
+
+    /// Passes the request that came with a signal to the state machine. An invalid one is logged and refused.
+    fn handle_request(&mut self, received: Received) {
+        match request::read(received, self.status_writer.node.table.generation, self.machine.table()) {
+            Ok(request) => self.dispatch(Event::Request(request)),
+            Err(text) => {
+                if !self.log_throttle.is_throttled(time(), received.signal) {
+                    log::warn!("{text}");
+                }
+                self.machine.refuse(text);
+            }
+        }
+    }
+
+    /// Passes a signal to the command, and to the units that have it in their `forward`.
+    fn forward(&mut self, number: i32) {
+        // The command comes first: the sender waits for its reaction.
+        self.pass_on(number);
+        self.dispatch(Event::Forwarded(Signal(number)));
+    }
+
+    /// Passes a signal to the command, and logs that as the replaced init does.
+    fn pass_on(&mut self, number: i32) {
+        self.log_event(LogEvent::Received(Signal(number)));
+        self.pass_to_command(number);
+        self.log_event(LogEvent::Forwarded(Signal(number), self.wrap.passes(number)));
+        self.stop_at(number);
+    }
+
+    /// Sends the signal to the command, or the one that replaces it according to `--rewrite`.
+    fn pass_to_command(&mut self, number: i32) {
+        let Some(passed) = self.wrap.passes(number) else {
+            log::debug!("{} is dropped, as asked", signal::name(Signal(number)));
+            return;
+        };
+        let main = self.processes.iter().find(|(_, process)| {
+            process.role == Role::Main && self.machine.unit(process.unit).is_some_and(|unit| unit.main)
+        });
+        if let Some((pid, _)) = main {
+            log::debug!("passing {} on to pid {pid}", signal::name(passed));
+            // ESRCH is not an error: the command is gone.
+            let _ = match self.wrap.recipient() {
+                // The terminal has stopped the whole group, so SIGCONT goes to the whole group.
+                Recipient::Child if passed.0 != SIGCONT => self.reaping.signal(*pid, passed.0),
+                Recipient::Child | Recipient::Group => self.reaping.signal_group(*pid, passed.0, false),
+            };
+        } else if self.mode == Mode::Command && wrap_options::ends(passed) {
+            // The command has not started yet, or it has exited and its orphans still run.
+            self.dispatch(Event::Shutdown(Goal::Exit));
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! Writes the status document `/run/cluster-os/status.json` after each change, and prints the status table on SIGUSR1.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use crate::children::cgroup::Cgroups;
+use crate::clock;
+use crate::logs::logger;
+use crate::reexec::PROGRAM;
+use base::Time;
+use sys::file::safe_directory;
+use sys::process;
+use units::control::{Change, Node, Status, Usage};
+use units::unit::Machine;
+
+/// The file name of the status document.
+pub const NAME: &str = "status.json";
+/// The minimum time between two writes. Changes within that time are written together.
+const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay before a change that no request caused is written: a unit that is restarted passes several states within a
+/// few milliseconds. There is no delay after an exit that starts no process.
+const DEBOUNCE: Duration = Duration::from_millis(10);
+/// The pause after a first failed write. It doubles with each further failure. A change is written without this pause.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The maximum pause between two attempts.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// The status document, and when to write it.
+#[derive(Default)]
+pub struct StatusWriter {
+    /// Its path; `None` without a runtime directory.
+    file: Option<PathBuf>,
+    /// Set after a failed write, which was logged: when to try again at the latest.
+    retry: Option<Time>,
+    /// The pause between two attempts.
+    pause: Duration,
+    /// The node's part of the document.
+    pub node: Node,
+    /// The hash of the state that was last written.
+    written: u64,
+    /// The hash of the state machine's stamp and of the node at the last check.
+    stamp: u64,
+    /// The number of requests at the last check.
+    requests: u64,
+    /// When the first change came that is not written yet.
+    first_change: Option<Time>,
+    /// No other change is expected soon.
+    skips_debounce: bool,
+    /// When the document was last written.
+    last: Option<Time>,
+    /// When to write the document next.
+    due: Option<Time>,
+    /// Set if a request for the status is not answered yet; true if the table is also to be printed.
+    pub asked: Option<bool>,
+    /// When a request for the status was last answered.
+    pub answered: Option<Time>,
+}
+
+impl StatusWriter {
+    /// Creates the report for `DIRECTORY/status.json`. `node` is the node's part of the document.
+    pub fn new(directory: Option<&Path>, node: Node) -> StatusWriter {
+        let [time_zone, time_zone_directory] = ["TZ", "TZDIR"].map(|name| std::env::var(name).ok());
+        let node =
+            Node { program: PROGRAM.to_owned(), pid: process::own_pid(), time_zone, time_zone_directory, ..node };
+        StatusWriter {
+            file: directory.map(|directory| directory.join(NAME)),
+            pause: MIN_RETRY_DELAY,
+            node,
+            ..StatusWriter::default()
+        }
+    }
+
+    /// Records a successful reload of the unit table. Returns the new generation.
+    pub fn reloaded(&mut self, changes: Vec<Change>) -> u64 {
+        let table = &mut self.node.table;
+        table.generation = table.generation.saturating_add(1);
+        table.ended = table.ended.saturating_add(1);
+        (table.mistakes, table.error, table.changes) = (0, None, changes);
+        table.generation
+    }
+
+    /// Records a failed reload: its reason, and the number of errors in the files.
+    pub fn not_reloaded(&mut self, error: String, mistakes: usize) {
+        let table = &mut self.node.table;
+        table.ended = table.ended.saturating_add(1);
+        table.mistakes = u64::try_from(mistakes).unwrap_or(u64::MAX);
+        table.error = Some(error);
+    }
+
+    /// Changes the directory of the document.
+    pub fn write_to(&mut self, directory: &Path) {
+        self.file = Some(directory.join(NAME));
+    }
+
+    /// Plans a write of the document, because its file is missing.
+    pub fn write_again(&mut self, now: Time) {
+        (self.retry, self.pause) = (Some(now), MIN_RETRY_DELAY);
+    }
+
+    /// Whether the last write failed and is to be repeated now.
+    pub fn is_retried(&self, now: Time) -> bool {
+        self.retry.is_some_and(|retry| retry <= now)
+    }
+
+    /// When to call [`StatusWriter::refresh`] at the latest.
+    pub fn deadline(&self) -> Option<Time> {
+        let answer = self.asked.map(|_| self.answer_due());
+        answer.into_iter().chain(self.due).min()
+    }
+
+    /// Answers a request for the status, and writes the document if something has changed. If either was done within
+    /// the last 100 ms, it is delayed.
+    pub fn refresh(&mut self, now: Time, machine: &Machine, cgroups: &Cgroups) {
+        if let Some(print) = self.asked
+            && self.answer_due() <= now
+        {
+            self.asked = None;
+            self.answered = Some(now);
+            // The resource usage of units is read for a request, not at every change.
+            let usage = |name: &str| cgroups.usage(name);
+            (self.stamp, self.requests, self.first_change) =
+                (self.hashed(machine.stamp()), machine.request_counts().count(), None);
+            self.skips_debounce = false;
+            self.write(now, machine, &usage, self.hashed(machine.digest()), print);
+        }
+        if self.file.is_none() {
+            return;
+        }
+        let (stamp, requests) = (self.hashed(machine.stamp()), machine.request_counts().count());
+        let due = match self.retry {
+            _ if stamp != self.stamp => {
+                let first_change = *self.first_change.get_or_insert(now);
+                let due = match machine.goal() {
+                    // During a shutdown there is no hurry: the node is gone before its document is read, or a process
+                    // waits for the node to exit.
+                    Some(_) => first_change + MIN_WRITE_INTERVAL,
+                    None if requests == self.requests && !self.skips_debounce => first_change + DEBOUNCE,
+                    None => first_change,
+                };
+                self.last.map_or(due, |last| due.max(last + MIN_WRITE_INTERVAL))
+            }
+            Some(due) => due,
+            None => {
+                self.due = None;
+                return;
+            }
+        };
+        if due > now {
+            self.due = Some(due);
+            return;
+        }
+        (self.stamp, self.requests, self.first_change, self.skips_debounce) = (stamp, requests, None, false);
+        let seen = self.hashed(machine.digest());
+        if seen != self.written || self.retry.is_some() {
+            self.write(now, machine, &|_| None, seen, false);
+        } else {
+            self.due = None;
+        }
+    }
+
+    /// Removes the delay for the last change, because no other change is expected soon.
+    pub fn skip_debounce(&mut self) {
+        self.skips_debounce = true;
+    }
+
+    /// Requests the status: the next [`StatusWriter::refresh`] writes the document even without a change, and prints
+    /// the table unless `quiet`. Repeated requests are answered together, so they do not fill the log.
+    pub fn ask(&mut self, quiet: bool) {
+        self.asked = Some(!quiet || self.asked.unwrap_or(false));
+    }
+
+    /// When the next request may be answered.
+    fn answer_due(&self) -> Time {
+        self.answered.map_or(Time::ZERO, |answered| answered + MIN_WRITE_INTERVAL)
+    }
+
+    /// A hash of everything that counts as a change. Texts that only change with time are not included.
+    fn hashed(&self, machine: u64) -> u64 {
+        let mut hash = DefaultHasher::new();
+        (machine, &self.node.table, &self.node.renewals).hash(&mut hash);
+        hash.finish()
+    }
+
+    /// Writes the document, with the resource usage of the units, and prints the table if `print` is set.
+    fn write(&mut self, now: Time, machine: &Machine, usage: &dyn Fn(&str) -> Option<Usage>, seen: u64, print: bool) {
+        let node = Node { requests: machine.request_counts().clone(), ..self.node.clone() };
+        let (views, goal, wall_clock_millis) = (machine.views(now), machine.goal(), wall_clock_millis(now));
+        if print {
+            logger::text(&Status::new(&views, goal, now, wall_clock_millis, &node).table());
+        }
+        self.due = None;
+        self.last = Some(now);
+        self.written = seen;
+        let Some(file) = &self.file else { return };
+        let written = replace(file, &Status::text(&views, goal, now, wall_clock_millis, &node, usage));
+        if let Err(error) = &written
+            && self.retry.is_none()
+        {
+            log::warn!(
+                "unable to write {}: {}; trying again",
+                safe_directory::display_path(file).display(),
+                logger::cause(error)
+            );
+        }
+        self.pause = if written.is_ok() { MIN_RETRY_DELAY } else { MAX_RETRY_DELAY.min(self.pause.saturating_mul(2)) };
+        self.retry = written.is_err().then(|| now + self.pause);
+        self.due = self.retry;
+    }
+}
+
+/// The Unix time at `now`, the beginning of the turn, in milliseconds. The turn may have taken long since.
+fn wall_clock_millis(now: Time) -> u64 {
+    let today = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let then = today.saturating_sub(clock::time().since(now));
+    u64::try_from(then.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Replaces `file` by a new one with `text`, by a rename.
+fn replace(file: &Path, text: &str) -> io::Result<()> {
+    let new = file.with_extension("new");
+    let create = || fs::File::options().write(true).create_new(true).mode(0o644).open(&new);
+    let mut temporary = create().or_else(|error| match error.kind() {
+        // The temporary file is left from a write that failed for lack of space, or belongs to another process.
+        io::ErrorKind::AlreadyExists => fs::remove_file(&new).and_then(|()| create()),
+        _ => Err(error),
+    })?;
+    if process::umask() & 0o444 != 0 {
+        // A file system without modes refuses this.
+        let _ = temporary.set_permissions(fs::Permissions::from_mode(0o644));
+    }
+    temporary.write_all(text.as_bytes())?;
+    drop(temporary);
+    fs::rename(&new, file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock;
+    use base::Time;
+
+    #[test]
+    fn the_wall_clock_time_is_that_of_the_start_of_the_turn() {
+        let now = clock::time();
+        let earlier = wall_clock_millis(Time::from_nanos(now.nanos() - 5_000_000_000));
+        // A second of tolerance: the thread may be held up between the two clocks.
+        assert!((4_000..6_000).contains(&(wall_clock_millis(now) - earlier)));
+    }
+}

@@ -1,0 +1,321 @@
+//! The log pipes between the units and `logd`. PID 1 keeps both ends of each open, so that no line is lost when a unit
+//! or `logd` is restarted. It holds the socket `/dev/log` in the same way, and binds it before any unit starts.
+
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+
+use super::logger;
+use crate::children::fd_limit;
+use crate::reexec::saved_state;
+use sys::program::own_limits;
+use sys::socket::dev_log;
+use sys::spawn::log_pipe::LogPipe;
+use sys::{Errno, descriptor, memory, process};
+use units::logs::line::PROCESS_MARKER;
+use units::logs::output::INIT as OWN_LOG_NAME;
+use units::logs::process_notice::ProcessNotice;
+use units::logs::syslog;
+use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
+
+/// The log pipe of a unit or of PID 1.
+struct Pipe {
+    owner: Owner,
+    name: String,
+    log: Log,
+    read: OwnedFd,
+    /// None: no new process gets the write end. Processes that have it may still write.
+    write: Option<OwnedFd>,
+    /// Whether a process has had the write end.
+    used: bool,
+}
+
+/// The writer of a pipe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    /// PID 1.
+    Own,
+    Unit(UnitId),
+    /// Every process: this is the socket `/dev/log`, which has no write end.
+    Syslog,
+    /// A unit that was removed from the table, or that writes elsewhere now.
+    Gone,
+}
+
+/// All log pipes; empty if there is no `logd` to read them.
+#[derive(Default)]
+pub struct LogPipes {
+    pipes: Vec<Pipe>,
+    /// The memory file with the bytes that `logd` has read and not yet written. It outlives `logd`.
+    stage: Option<OwnedFd>,
+    /// Descriptors that are not used any more. They stay open as long as the last snapshot names them.
+    retired: Vec<OwnedFd>,
+    /// Increased by each change of what the next program takes over.
+    changes: u32,
+}
+
+impl LogPipes {
+    /// Creates a pipe for each unit whose lines are kept, and one for PID 1.
+    pub fn open(table: &Table) -> Result<LogPipes, Errno> {
+        let (read, write) = descriptor::pipe()?;
+        // Only for PID 1: O_NONBLOCK belongs to the open file description, and a unit must not have it on its stdout.
+        descriptor::set_nonblocking(&write)?;
+        let (log, write) = (Log::default(), Some(write));
+        let own = Pipe { owner: Owner::Own, name: OWN_LOG_NAME.to_owned(), log, read, write, used: true };
+        let stage = memory::file(c"logd")
+            .inspect_err(|errno| {
+                log::warn!("unable to create a memfd for logd: {}; lines are lost if it is killed", errno.desc());
+            })
+            .ok();
+        let mut logs = LogPipes { pipes: vec![own], stage, ..LogPipes::default() };
+        if let Err(errno) = logs.create_missing(table) {
+            warn(errno, table);
+        }
+        // If this process is not PID 1, it may run beside the log service of a host.
+        if process::own_pid() == 1
+            && !has_syslog_unit(table)
+            && let Some(read) = dev_log::bind()
+        {
+            let name = syslog::NAME.to_owned();
+            logs.pipes.push(Pipe { owner: Owner::Syslog, name, log, read, write: None, used: true });
+        }
+        Ok(logs)
+    }
+
+    /// Takes over the pipes and the stage memfd of `logd` from the program that ran before a re-exec. `take` takes
+    /// ownership of an inherited descriptor.
+    ///
+    /// # Errors
+    /// The error of `take`.
+    pub fn take_over(
+        pipes: Vec<saved_state::Pipe>,
+        stage: Option<RawFd>,
+        take: impl Fn(RawFd) -> Result<OwnedFd, String>,
+    ) -> Result<LogPipes, String> {
+        let pipe = |saved_state::Pipe { unit, name, size, keep, bare, read, write }: saved_state::Pipe| {
+            let read = take(read)?;
+            let owner = match unit {
+                Some(unit) => Owner::Unit(unit),
+                None if name == OWN_LOG_NAME => Owner::Own,
+                None if name == syslog::NAME && dev_log::is_socket(&read) => Owner::Syslog,
+                None => Owner::Gone,
+            };
+            let write = write.map(&take).transpose()?;
+            Ok(Pipe { owner, name, log: Log::File { size, keep, bare }, read, write, used: true })
+        };
+        let pipes = pipes.into_iter().map(pipe).collect::<Result<_, String>>()?;
+        Ok(LogPipes { pipes, stage: stage.map(take).transpose()?, ..LogPipes::default() })
+    }
+
+    /// Describes the pipes for the program that runs after a re-exec.
+    pub fn saved_state(&self) -> Vec<saved_state::Pipe> {
+        let pipe = |Pipe { owner, name, log, read, write, used: _ }: &Pipe| {
+            let Log::File { size, keep, bare } = *log else { return None };
+            let unit = match owner {
+                Owner::Unit(unit) => Some(*unit),
+                Owner::Own | Owner::Syslog | Owner::Gone => None,
+            };
+            let (read, write) = (read.as_raw_fd(), write.as_ref().map(AsRawFd::as_raw_fd));
+            Some(saved_state::Pipe { unit, name: name.clone(), size, keep, bare, read, write })
+        };
+        self.pipes.iter().filter_map(pipe).collect()
+    }
+
+    /// A counter that increases whenever the state for the snapshot changes.
+    pub fn changes(&self) -> u32 {
+        self.changes
+    }
+
+    /// The descriptor of the memory of `logd`.
+    pub fn stage(&self) -> Option<RawFd> {
+        self.stage.as_ref().map(AsRawFd::as_raw_fd)
+    }
+
+    /// Creates a pipe for each unit that needs one and has none. Returns whether `logd` needs new arguments.
+    fn create_missing(&mut self, table: &Table) -> Result<bool, Errno> {
+        let mut changed = false;
+        self.changes = self.changes.wrapping_add(1);
+        let left = self.pipes.iter().any(|pipe| pipe.owner == Owner::Gone);
+        let mut has_one = vec![false; table.units.len()];
+        for pipe in &self.pipes {
+            if let Owner::Unit(unit) = pipe.owner
+                && let Some(has_one) = has_one.get_mut(unit.index())
+            {
+                *has_one = true;
+            }
+        }
+        for ((number, unit), has_one) in (0..).zip(&table.units).zip(has_one) {
+            let owner = Owner::Unit(UnitId(number));
+            if !needs_pipe(unit) || has_one {
+                continue;
+            }
+            // The unit was removed and is back. Its pipe may still contain lines.
+            let former = |pipe: &&mut Pipe| pipe.owner == Owner::Gone && pipe.name == unit.name && pipe.write.is_some();
+            if left && let Some(pipe) = self.pipes.iter_mut().find(former) {
+                changed |= pipe.log != unit.log;
+                (pipe.owner, pipe.log) = (owner, unit.log);
+                continue;
+            }
+            let (read, write) = descriptor::pipe()?;
+            if own_limits::is_scarce(&write) {
+                return Err(Errno::EMFILE);
+            }
+            let (read, write) = (descriptor::move_high(read), descriptor::move_high(write));
+            let (name, log, write) = (unit.name.clone(), unit.log, Some(write));
+            self.pipes.push(Pipe { owner, name, log, read, write, used: false });
+            changed = true;
+        }
+        Ok(changed)
+    }
+
+    /// Applies the new unit ids after a reload. `table` says which units need a pipe. Returns whether `logd` must be
+    /// restarted, because it needs new arguments. If no pipe can be created, the unit writes to our output, and this is
+    /// logged.
+    pub fn renumber(&mut self, moves: &IdMap, table: &Table) -> bool {
+        if self.pipes.is_empty() {
+            return false;
+        }
+        let mut changed = false;
+        self.changes = self.changes.wrapping_add(1);
+        let read = |pipe: &Pipe| pipe.write.is_none() && descriptor::is_at_eof(&pipe.read);
+        while let Some(at) = self.pipes.iter().position(read) {
+            self.retired.push(self.pipes.remove(at).read);
+        }
+        changed |= has_syslog_unit(table) && self.release_syslog();
+        let was_gone: Vec<bool> = self.pipes.iter().map(|pipe| pipe.owner == Owner::Gone).collect();
+        for pipe in &mut self.pipes {
+            let Owner::Unit(before) = pipe.owner else { continue };
+            let now = moves.of(before).and_then(|id| Some((id, table.units.get(id.index())?)));
+            pipe.owner = match now {
+                Some((id, unit)) if needs_pipe(unit) => {
+                    changed |= pipe.log != unit.log;
+                    pipe.log = unit.log;
+                    Owner::Unit(id)
+                }
+                Some(_) | None => Owner::Gone,
+            };
+        }
+        match self.create_missing(table) {
+            Ok(more) => changed |= more,
+            Err(errno) => {
+                warn(errno, table);
+                changed = true;
+            }
+        }
+        for (pipe, was_gone) in self.pipes.iter_mut().zip(was_gone) {
+            // The unit is still missing after another reload. Without our write end, `logd` reads to the end of the
+            // pipe, and the next reload removes it.
+            if was_gone && pipe.owner == Owner::Gone {
+                self.retired.extend(pipe.write.take());
+            }
+        }
+        changed
+    }
+
+    /// Gives up `/dev/log`, and returns whether we had it. A socket that no `logd` reads would block every caller of
+    /// `syslog(3)`. A later `logd` binds a new one.
+    pub fn release_syslog(&mut self) -> bool {
+        let Some(at) = self.pipes.iter().position(|pipe| pipe.owner == Owner::Syslog) else { return false };
+        self.retired.push(self.pipes.remove(at).read);
+        self.changes = self.changes.wrapping_add(1);
+        true
+    }
+
+    /// Closes the descriptors in `retired`, after a snapshot was saved that does not name them.
+    pub fn close_retired(&mut self) {
+        self.retired.clear();
+    }
+
+    /// Records that the unit was removed. `logd` still reads the lines that are in its pipe.
+    pub fn forget(&mut self, unit: UnitId) {
+        self.changes = self.changes.wrapping_add(1);
+        for pipe in &mut self.pipes {
+            if pipe.owner == Owner::Unit(unit) {
+                pipe.owner = Owner::Gone;
+            }
+        }
+    }
+
+    /// The write end for a process of the unit `id`, and how the process prepares it. `None` if it writes to our
+    /// output. The main process gets the pipe with its original flags, and writes a separator first. Any other command
+    /// opens the pipe again.
+    pub fn writer(&mut self, id: UnitId, unit: &Unit, role: Role) -> Option<(RawFd, LogPipe)> {
+        let pipe = self.pipes.iter_mut().find(|pipe| pipe.owner == Owner::Unit(id))?;
+        let write = pipe.write.as_ref()?.as_raw_fd();
+        if unit.attributes.changes_identity() {
+            let _ = descriptor::make_world_writable(write);
+        }
+        if std::mem::replace(&mut pipe.used, true) {
+            let _ = descriptor::clear_status_flags(write);
+        }
+        if role == Role::Main {
+            self.announce(unit, true);
+        }
+        Some((write, if role == Role::Main { LogPipe::WriteSeparator(PROCESS_MARKER) } else { LogPipe::Reopen }))
+    }
+
+    /// Tells `logd` whether `unit` has a main process, if its lines have no prefix.
+    pub fn announce(&self, unit: &Unit, is_running: bool) {
+        if matches!(unit.log, Log::File { bare: true, .. })
+            && let Some(pipe) = self.own_writer()
+        {
+            // If the pipe is full, `logd` ends a partial line of this process too early or too late.
+            let _ = descriptor::write_once(pipe, ProcessNotice { unit: &unit.name, is_running }.line().as_bytes());
+        }
+    }
+
+    /// The write end of PID 1's own pipe.
+    fn own_writer(&self) -> Option<RawFd> {
+        self.pipes.iter().find(|pipe| pipe.owner == Owner::Own)?.write.as_ref().map(AsRawFd::as_raw_fd)
+    }
+
+    /// The read ends of all pipes, which `logd` gets under the same numbers.
+    fn readers(&self) -> Vec<RawFd> {
+        self.pipes.iter().map(|pipe| pipe.read.as_raw_fd()).collect()
+    }
+
+    /// The descriptors that `logd` inherits, under the same numbers.
+    pub fn logd_descriptors(&self) -> Vec<RawFd> {
+        self.readers().into_iter().chain(self.stage.as_ref().map(AsRawFd::as_raw_fd)).collect()
+    }
+
+    /// The arguments of `logd`: its stage memfd, and for each pipe the name of the unit and the retention, as
+    /// `FD=NAME:SIZE:KEEP`, and `:bare` if the lines have no prefix.
+    pub fn arguments(&self) -> impl Iterator<Item = CString> {
+        let stage = self.stage.as_ref().and_then(|stage| CString::new(format!("--stage={}", stage.as_raw_fd())).ok());
+        stage.into_iter().chain(self.pipes.iter().filter_map(|pipe| {
+            let Log::File { size, keep, bare } = pipe.log else { return None };
+            let bare = if bare { ":bare" } else { "" };
+            CString::new(format!("{}={}:{size}:{keep}{bare}", pipe.read.as_raw_fd(), pipe.name)).ok()
+        }))
+    }
+
+    /// Sends the lines of PID 1 to `logd`, which runs now.
+    pub fn log_to_logd(&self) {
+        if let Some(pipe) = self.own_writer() {
+            logger::to_pipe(pipe);
+        }
+    }
+
+    /// Closes our ends of all pipes. `logd` exits when the units have closed theirs, too, and it has read every line.
+    pub fn close(&mut self) {
+        logger::to_console();
+        self.changes = self.changes.wrapping_add(1);
+        self.pipes.clear();
+    }
+}
+
+/// Warns that not every unit of `table` has a pipe.
+fn warn(errno: Errno, table: &Table) {
+    let cause = fd_limit::cause(errno, table.units.len());
+    log::warn!("unable to make a log pipe: {cause}; some units write to our output, and their lines are not kept");
+}
+
+/// Whether `table` has a log service of its own, which binds `/dev/log` itself.
+fn has_syslog_unit(table: &Table) -> bool {
+    table.units.iter().any(|unit| unit.name == syslog::NAME)
+}
+
+/// Whether `unit` needs a log pipe.
+fn needs_pipe(unit: &Unit) -> bool {
+    !unit.main && !unit.last && matches!(unit.log, Log::File { .. })
+}

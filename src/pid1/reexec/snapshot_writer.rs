@@ -1,0 +1,242 @@
+//! Keeps the snapshot of the node up to date. Changes are appended to it; from time to time it is written whole again.
+
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use super::saved_state::{
+    self, FILES_SECTION, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes,
+};
+use super::{RESUME_OPTION, Reexec, fault_injection};
+use crate::children::ready_fd::ReadyFd;
+use crate::clock::time;
+use crate::event_loop::Node;
+use crate::logs::logger;
+use crate::table::table_files::TableFiles;
+use base::Time;
+use sys::Errno;
+use sys::program::snapshot_memfd::SnapshotFile;
+use sys::program::{own_limits, reexec};
+use units::unit::{Pid, Role, Table};
+
+/// The content of the last snapshot, for finding what has changed since.
+pub struct LastSnapshot {
+    /// The state machine's count of changes to the order of its units. If it changes, a full snapshot is written.
+    order: u64,
+    /// The change counters of the notify sockets and of the log pipes.
+    sockets_and_pipes: (u32, u32),
+    /// The state of the node without the state machine, processes, sockets and pipes.
+    node: SavedNode,
+    /// The size of the last full snapshot, and of the changes appended since, in bytes.
+    whole: usize,
+    added: usize,
+}
+
+/// A full snapshot is written when the changes appended to the last one exceed three times its size by this many bytes.
+/// A larger limit makes the recovery after a crash slower; a smaller one makes PID 1 write more for each event.
+const SNAPSHOT_SLACK_BYTES: usize = 16 << 10;
+/// The size of the text buffer that is kept for the next snapshot, in bytes. Most writes are small changes.
+const TEXT_BUFFER_BYTES: usize = 2 << 10;
+
+/// Why the last snapshot could not be saved, and when to try again.
+pub struct SnapshotError {
+    pub errno: Errno,
+    pub retry_at: Time,
+}
+
+/// The pause before a failed snapshot is tried again: memory may be free by then.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Saves a snapshot of the whole state, from which the next program continues. If this fails, it is tried again
+    /// later. After a crash before that, the next program only reaps.
+    pub(crate) fn save_snapshot(&mut self) {
+        let snapshot_error =
+            self.write_snapshot().err().map(|errno| SnapshotError { errno, retry_at: time() + RETRY_DELAY });
+        reexec::set_snapshot_current(snapshot_error.is_none());
+        match (&snapshot_error, &self.reexec.snapshot_error) {
+            (Some(snapshot_error), None) => log::warn!(
+                "unable to keep a snapshot: {}; trying again, until then a crashed init only reaps, and cannot be \
+                 upgraded in place",
+                snapshot_error.errno.desc()
+            ),
+            (None, Some(_)) => log::info!("a snapshot could be kept again"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        self.reexec.snapshot_error = snapshot_error;
+    }
+
+    /// Appends the changes to the snapshot. Writes a full one if there is none, if the appended changes are too large,
+    /// or if the table has changed.
+    fn write_snapshot(&mut self) -> Result<(), Errno> {
+        fault_injection::at(fault_injection::Point::BeforeSnapshot);
+        if self.reexec.store.is_none() {
+            self.reexec.store = Some(SnapshotFile::new()?);
+        }
+        let (order, sockets_and_pipes) = (self.machine.order(), (self.notify_sockets.changes(), self.logs.changes()));
+        let (generation, node) = (self.status_writer.node.table.generation, self.saved_state());
+        let new_files = self.reexec.files != Some(generation);
+        let mut text = std::mem::take(&mut self.reexec.text);
+        text.clear();
+        let last = self.reexec.last_snapshot.take();
+        let adds = |last: &LastSnapshot| {
+            !new_files && last.order == order && last.added <= 3 * last.whole + SNAPSHOT_SLACK_BYTES
+        };
+        let last = last.filter(|last| adds(last) && self.processes.unsaved().is_some());
+        match &last {
+            Some(last) => self.write_delta(&mut text, last, sockets_and_pipes, &node),
+            None => self.write_whole(&mut text),
+        }
+        let Reexec { store: Some(store), files, call, armed, last_snapshot, .. } = &mut self.reexec else {
+            return Err(Errno::ENODATA);
+        };
+        let (whole, added) = if let Some(LastSnapshot { whole, added, .. }) = last {
+            store.append(text.as_bytes())?;
+            (whole, added + text.len())
+        } else {
+            let stable = new_files.then(|| stable(&self.source));
+            store.save(text.as_bytes(), stable.as_ref().map(String::as_bytes))?;
+            (text.len(), 0)
+        };
+        (*files, *last_snapshot) =
+            (Some(generation), Some(LastSnapshot { order, sockets_and_pipes, node, whole, added }));
+        if !*armed {
+            store.arm();
+            reexec::set_resume_argv(Some(call.with(RESUME_OPTION, store.as_raw_fd())));
+            *armed = true;
+        }
+        self.machine.snapshot_saved();
+        self.processes.mark_saved();
+        self.notify_sockets.close_retired();
+        self.logs.close_retired();
+        text.shrink_to(TEXT_BUFFER_BYTES);
+        self.reexec.text = text;
+        Ok(())
+    }
+
+    /// Writes a full snapshot, without the files of the table.
+    pub(crate) fn write_whole(&mut self, out: &mut String) {
+        self.machine.write(out);
+        let table = self.machine.table();
+        saved_state::write_section(NODE_SECTION, &mut self.saved_state(), table, out);
+        self.write_sockets_and_pipes(out);
+        self.processes.keys().for_each(|pid| SavedProcess::write(*pid, self.saved_process(*pid), table, out));
+    }
+
+    /// Writes the parts that have changed since the last snapshot.
+    fn write_delta(&mut self, out: &mut String, last: &LastSnapshot, sockets_and_pipes: (u32, u32), node: &SavedNode) {
+        self.machine.write_delta(out);
+        let table = self.machine.table();
+        if last.node != *node {
+            saved_state::write_section(NODE_SECTION, &mut node.clone(), table, out);
+        }
+        if last.sockets_and_pipes != sockets_and_pipes {
+            self.write_sockets_and_pipes(out);
+        }
+        let pids = self.processes.unsaved().unwrap_or_default();
+        for (at, pid) in pids.iter().enumerate() {
+            // A process that is listed twice gets one section.
+            if !pids.iter().skip(at + 1).any(|later| later == pid) {
+                SavedProcess::write(*pid, self.saved_process(*pid), table, out);
+            }
+        }
+    }
+
+    /// Writes the section of the notify sockets and the log pipes.
+    fn write_sockets_and_pipes(&self, out: &mut String) {
+        saved_state::write_section(SOCKETS_AND_PIPES_SECTION, &mut self.sockets_and_pipes(), self.machine.table(), out);
+    }
+
+    /// The notify sockets and log pipes, in the form for a snapshot.
+    pub(crate) fn sockets_and_pipes(&self) -> SocketsAndPipes {
+        SocketsAndPipes { sockets: self.notify_sockets.saved_state(), pipes: self.logs.saved_state() }
+    }
+
+    /// The process `pid` of a unit, in the form for a snapshot; `None` if it is gone.
+    pub(crate) fn saved_process(&self, pid: i32) -> Option<SavedProcess> {
+        let process = self.processes.get(&pid).filter(|_| self.processes.is_in_snapshot(pid))?;
+        let unit = self.machine.unit(process.unit);
+        let main = unit.filter(|_| process.role == Role::Main);
+        Some(SavedProcess {
+            pid: Pid(pid),
+            unit: process.unit,
+            role: process.role,
+            exec: process.exec.as_ref().map(AsRawFd::as_raw_fd),
+            ready_fd: process.ready_fd.as_ref().map(ReadyFd::descriptor),
+            pidfd: self.reaping.pidfd_number(pid),
+            kills: main.and_then(|unit| self.cgroups.oom_kills_at_start(&unit.name)),
+        })
+    }
+
+    /// The state of the node for a snapshot, without the state machine, processes, sockets and pipes.
+    pub(crate) fn saved_state(&self) -> SavedNode {
+        let Node {
+            machine,
+            source: _,
+            platform,
+            mode: _,
+            wrap: _,
+            context,
+            cgroups,
+            signals: _,
+            notify_sockets: _,
+            manager,
+            logs,
+            status_writer,
+            runtime,
+            sweep,
+            sweep_again,
+            processes: _,
+            reaping: _,
+            stop_signalled,
+            log_throttle,
+            reexec:
+                Reexec {
+                    call,
+                    logd,
+                    store: _,
+                    last_snapshot: _,
+                    text: _,
+                    files: _,
+                    trial: _,
+                    trial_passed: _,
+                    armed: _,
+                    snapshot_error: _,
+                },
+            state: _,
+        } = self;
+        let (signal_state, inherited) = context.given();
+        SavedNode {
+            path: call.path.to_string_lossy().into_owned(),
+            platform: *platform,
+            logd: logd.clone(),
+            runtime: runtime.directory().is_some(),
+            directory: runtime.number(),
+            lock: runtime.lock(),
+            report: status_writer.node.clone(),
+            asked: status_writer.asked,
+            answered: status_writer.answered,
+            announced: manager.announced(),
+            behind: machine.removed_units(),
+            signal_state,
+            limit: own_limits::inherited(),
+            inherited: inherited.to_vec(),
+            processes: Vec::new(),
+            sockets_and_pipes: SocketsAndPipes::default(),
+            stage: logs.stage(),
+            cgroups: cgroups.root_path(),
+            to_logd: logger::to_logd(),
+            lost: logger::lost(),
+            swept: sweep.signalled().clone(),
+            stop_signalled: stop_signalled.clone(),
+            sweep_again: *sweep_again,
+            ignored: log_throttle.clone(),
+        }
+    }
+}
+
+/// The section with the files of the unit table.
+pub fn stable(source: &TableFiles) -> String {
+    let mut out = String::new();
+    saved_state::write_section(FILES_SECTION, &mut source.clone(), &Table::default(), &mut out);
+    out
+}

@@ -1,0 +1,33 @@
+//! Finds out whether PID 1 runs in a container or as the first process of a machine.
+
+use std::env;
+
+use sys::machine::power;
+use sys::process;
+use sys::program::early_start;
+use units::unit::named_enum::named;
+
+named! {
+    /// The environment in which PID 1 runs. It decides how the node shuts down, and what some signals mean.
+    #[derive(Default)]
+    pub enum Platform {
+        /// A container: a process outside waits for our exit status.
+        #[default]
+        Container = "container",
+        /// A machine: the kernel started PID 1, which must never exit.
+        Appliance = "appliance",
+    }
+}
+
+/// Returns `Appliance` for PID 1 of the initial pid namespace, unless the variable `container` is set: container
+/// managers set it.
+pub fn detect() -> Platform {
+    // A command starts early only in a container, which saves a second walk through `/proc`.
+    if early_start::has_started() || process::own_pid() != 1 || env::var_os("container").is_some() {
+        return Platform::Container;
+    }
+    // `/proc` may not be mounted yet. Then Ctrl-Alt-Del decides: only a process in the initial namespace may change its
+    // setting.
+    let initial = process::is_in_initial_namespace("self").unwrap_or_else(|_| power::catch_ctrl_alt_del().is_ok());
+    if initial { Platform::Appliance } else { Platform::Container }
+}

@@ -1,0 +1,61 @@
+//! Evaluates the `when` of each unit on this host.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::path::Path;
+
+use crate::children::spawn::{self, SpawnContext};
+use crate::startup::detect_container::Platform;
+use units::unit::{Table, When};
+
+/// The units to skip, each with the reason why its `when` does not hold. May block on a disk.
+pub fn skips(table: &Table, context: &SpawnContext, platform: Platform) -> BTreeMap<String, String> {
+    table.units.iter().filter_map(|unit| Some((unit.name.clone(), skip(&unit.when, context, platform)?))).collect()
+}
+
+/// Why `when` does not hold; `None` if it does.
+fn skip(when: &When, context: &SpawnContext, platform: Platform) -> Option<String> {
+    if let Some(name) = &when.env {
+        let value = context.variable(name).unwrap_or_default();
+        if is_off(value) {
+            return Some(format!("the variable {name} is not set, or says no"));
+        }
+    }
+    if let Some(name) = &when.program
+        && !program_exists(name, context)
+    {
+        return Some(format!("there is no program {name}"));
+    }
+    if let Some(path) = &when.path
+        && !Path::new(path).exists()
+    {
+        return Some(format!("there is no {path}"));
+    }
+    match (when.container, platform) {
+        (Some(true), Platform::Appliance) => Some("this is not a container".to_owned()),
+        (Some(false), Platform::Container) => Some("this is a container".to_owned()),
+        _ => None,
+    }
+}
+
+/// Whether `value` means no. node-agent accepts the same words.
+fn is_off(value: &OsStr) -> bool {
+    ["", "0", "false", "no", "off"].iter().any(|off| value.eq_ignore_ascii_case(off))
+}
+
+/// Whether there is a program `name`, in one of the directories of `PATH` unless it is a path.
+fn program_exists(name: &str, context: &SpawnContext) -> bool {
+    let candidates = spawn::candidates(OsStr::new(name), context.variable("PATH")).unwrap_or_default();
+    candidates.iter().any(|path| path.to_str().is_ok_and(|path| Path::new(path).is_file()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_off;
+
+    #[test]
+    fn off_is_off_in_every_word_that_node_agent_takes() {
+        assert!(["", "0", "false", "False", "no", "OFF"].into_iter().all(|word| is_off(word.as_ref())));
+        assert!(!["1", "true", "yes", "on", "offline"].into_iter().any(|word| is_off(word.as_ref())));
+    }
+}

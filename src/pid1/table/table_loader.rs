@@ -1,0 +1,214 @@
+//! Loads the unit table when PID 1 starts. If the table of a machine is missing or damaged, loads another one instead.
+//!
+//! A file may be on a server that does not answer, or it may be a pipe without a writer. Such a file is read in a
+//! worker process, which PID 1 can abort on a shutdown signal.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sys::stat::{SFlag, fstat};
+use nix::unistd::{AccessFlags, access};
+
+use super::conditions;
+use super::table_files::{self, FileTexts};
+use crate::children::spawn::{self, SpawnContext};
+use crate::logs::logger;
+use crate::startup::detect_container::Platform;
+use sys::Errno;
+use sys::file::mount;
+use sys::signal::{MAX_SIGNAL, SignalSet, SignalState};
+use sys::spawn::worker_process::{self, Aborted};
+use units::control::{Mode, SignalAction, meaning};
+use units::unit::table::SHIPPED_TABLE;
+use units::unit::{Table, When};
+
+/// The timeout for reading the files of the table, at startup and at a reload.
+pub const READ_TIMEOUT_SECONDS: u32 = 30;
+
+/// A program that the built-in table needs.
+const REQUIRED_PROGRAM: &str = "node-agent";
+
+/// A unit table with its files, and the units that are skipped on this host.
+#[derive(Default)]
+pub struct Loaded {
+    pub table: Table,
+    /// Its files; empty if it did not come from files.
+    pub texts: FileTexts,
+    /// The skipped units, each with the reason why its `when` does not hold.
+    pub skips: BTreeMap<String, String>,
+}
+
+/// Why no table was loaded.
+pub enum Failure {
+    /// The messages for the log.
+    Mistakes(Vec<String>),
+    /// PID 1 has received a shutdown signal.
+    Interrupted,
+}
+
+impl From<Aborted> for Failure {
+    fn from(why: Aborted) -> Failure {
+        let cause = match why {
+            Aborted::Interrupted => return Failure::Interrupted,
+            Aborted::TimedOut => format!("its files could not be read within {READ_TIMEOUT_SECONDS} s"),
+            Aborted::Crashed => "its reader crashed".to_owned(),
+        };
+        Failure::Mistakes(vec![format!("unable to read the unit table: {cause}; nothing was started")])
+    }
+}
+
+/// The host on which the table runs. The `when` of the units depends on it.
+#[derive(Clone, Copy)]
+pub struct Host {
+    pub signal_state: SignalState,
+    pub platform: Platform,
+}
+
+impl Host {
+    /// Loads the table `chosen` by `--units`, or the usual files. `None` if there are no files. `has_command`: PID 1
+    /// has a command to run without a table.
+    pub fn table(self, chosen: Option<&Path>, has_command: bool) -> Result<Option<Loaded>, Failure> {
+        // Most containers have a command and no table. Their startup must not wait for a worker process.
+        if has_command
+            && chosen.is_none()
+            && access(table_files::TABLE_DIRECTORY, AccessFlags::F_OK) == Err(Errno::ENOENT)
+        {
+            return Ok(None);
+        }
+        let is_nonblocking = are_nonblocking(chosen);
+        let chosen: Option<PathBuf> = chosen.map(Path::to_owned);
+        let read = move || {
+            let texts =
+                table_files::texts(chosen.as_deref()).map_err(|text| vec![format!("{text}; nothing was started")])?;
+            if texts.is_empty() { Ok(None) } else { table_files::table(&texts).map(|table| Some((table, texts))) }
+        };
+        let read = if is_nonblocking { Ok(read()) } else { self.in_worker(read) };
+        let Some((table, texts)) = read.map_err(Failure::from)?.map_err(Failure::Mistakes)? else { return Ok(None) };
+        warn_if_empty(&table, &texts);
+        let needs_disk = table.units.iter().any(|unit| unit.when.program.is_some() || unit.when.path.is_some());
+        let evaluate_conditions = move || self.evaluate_conditions(table, texts);
+        let loaded = if needs_disk { self.in_worker(evaluate_conditions) } else { Ok(evaluate_conditions()) };
+        loaded.map(Some).map_err(Failure::from)
+    }
+
+    /// Parses `texts`, and evaluates the `when` of the units.
+    fn load(self, texts: FileTexts) -> Result<Loaded, Vec<String>> {
+        table_files::table(&texts).map(|table| self.evaluate_conditions(table, texts))
+    }
+
+    /// Evaluates the `when` of the units. May block on a disk.
+    fn evaluate_conditions(self, table: Table, texts: FileTexts) -> Loaded {
+        let skips = if table.units.iter().all(|unit| unit.when == When::default()) {
+            BTreeMap::new()
+        } else {
+            conditions::skips(
+                &table,
+                &SpawnContext::new(self.signal_state, Vec::new(), Vec::new(), None, self.platform),
+                self.platform,
+            )
+        };
+        Loaded { table, texts, skips }
+    }
+
+    /// Does `work`, which may block on a disk, in a worker process. Aborts it after [`READ_TIMEOUT_SECONDS`] seconds,
+    /// or when a container receives a shutdown signal.
+    fn in_worker<T: 'static>(self, work: impl FnOnce() -> T + 'static) -> Result<T, Aborted> {
+        let ends = |signal: &i32| matches!(meaning(*signal, Mode::Container), SignalAction::Shutdown(_));
+        let until = match self.platform {
+            Platform::Container => (1..=MAX_SIGNAL).filter(ends).collect(),
+            // A machine completes its boot first, and handles the signal then.
+            Platform::Appliance => SignalSet::EMPTY,
+        };
+        worker_process::run(Duration::from_secs(READ_TIMEOUT_SECONDS.into()), until, work)
+    }
+
+    /// Saves `texts` as the last good table, in case the table gets damaged.
+    pub fn save_last_good(self, texts: &FileTexts) {
+        let texts = texts.clone();
+        let kept = self.in_worker(move || table_files::save_last_good(&texts).map_err(|error| logger::cause(&error)));
+        if let Err(cause) = kept.unwrap_or_else(|_| Err("the disk does not answer".to_owned())) {
+            log::warn!("unable to save a copy of the unit table, for the case that it gets damaged: {cause}; going on");
+        }
+    }
+
+    /// Loads the table that a machine starts instead of its own, which is `missing` or damaged. This is the last good
+    /// table. Without one it is the built-in table if its programs are installed, and otherwise a shell on the console.
+    pub fn fallback(self, missing: bool) -> Loaded {
+        let what = if missing { "missing" } else { "damaged" };
+        let last_good = move || {
+            let texts = table_files::read_last_good();
+            if texts.is_empty() { None } else { self.load(texts).ok() }
+        };
+        if let Ok(Some(last_good)) = self.in_worker(last_good) {
+            log::warn!("the unit table is {what}; starting the last good one");
+            return last_good;
+        }
+        if let Ok(Some(built_in)) = self.built_in() {
+            log::warn!(
+                "unable to find a last good unit table; starting the one that is shipped for a node of a cluster"
+            );
+            return built_in;
+        }
+        log::error!("unable to find a last good unit table; starting a shell on the console alone");
+        self.load(table_files::console()).unwrap_or_default()
+    }
+
+    /// Loads the built-in table of a node of a cluster; `None` if its programs are not installed.
+    pub fn built_in(self) -> Result<Option<Loaded>, Failure> {
+        let load = move || {
+            let path = std::env::var_os("PATH");
+            let programs = spawn::candidates(REQUIRED_PROGRAM.as_ref(), path.as_deref()).unwrap_or_default();
+            let is_here = programs.iter().any(|program| access(program.as_c_str(), AccessFlags::X_OK).is_ok());
+            let texts = vec![("the built-in table".to_owned(), SHIPPED_TABLE.to_owned())];
+            if is_here { self.load(texts).ok() } else { None }
+        };
+        self.in_worker(load).map_err(Failure::from)
+    }
+}
+
+/// Warns if the table has no unit.
+pub fn warn_if_empty(table: &Table, texts: &FileTexts) {
+    if table.units.is_empty() {
+        let files: Vec<&str> = texts.iter().map(|(name, _)| name.as_str()).collect();
+        log::warn!(
+            "unable to find a unit in {}: nothing is started of it; write a [unit.NAME], \"initctl help units\" lists its keys",
+            files.join(" and ")
+        );
+    }
+}
+
+/// Whether all files of the table are regular files in memory, or on the root mount. Reading such a file cannot block
+/// on a server or a pipe, so it needs no worker process, which would take a tenth of the startup time.
+fn are_nonblocking(chosen: Option<&Path>) -> bool {
+    let accepted = [SFlag::S_IFREG, SFlag::S_IFDIR, SFlag::empty()];
+    let is_file = |path: &Path| nonblocking_file_type(path).is_some_and(|found| accepted.contains(&found));
+    if let Some(path) = chosen {
+        return std::path::absolute(path).is_ok_and(|path| is_file(&path));
+    }
+    let more = Path::new(table_files::DROP_IN_DIRECTORY);
+    let parts = || std::fs::read_dir(more).is_ok_and(|parts| parts.flatten().all(|part| is_file(&part.path())));
+    is_file(Path::new(table_files::TABLE_FILE))
+        && nonblocking_file_type(more).is_some_and(|found| found == SFlag::empty() || parts())
+}
+
+/// The type of the file `path`, found without blocking; no bits if it does not exist. `None` if it is neither on the
+/// mount of the root directory nor on a file system in memory, or if the kernel cannot tell (before Linux 5.6).
+pub fn nonblocking_file_type(path: &Path) -> Option<SFlag> {
+    /// `RESOLVE_CACHED`: fails instead of asking a file system for a name.
+    const CACHED: ResolveFlag = ResolveFlag::from_bits_retain(0x20);
+    let how = |resolve| OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(resolve);
+    let opened = match openat2(AT_FDCWD, path, how(ResolveFlag::RESOLVE_NO_XDEV)) {
+        Err(Errno::EXDEV) => {
+            let directory = openat2(AT_FDCWD, path.parent()?, how(CACHED)).ok().filter(mount::is_in_memory)?;
+            openat2(&directory, path.file_name()?, how(ResolveFlag::RESOLVE_NO_XDEV))
+        }
+        opened => opened,
+    };
+    match opened {
+        Ok(file) => fstat(&file).ok().map(|known| SFlag::from_bits_truncate(known.st_mode & SFlag::S_IFMT.bits())),
+        Err(Errno::ENOENT) => Some(SFlag::empty()),
+        Err(_) => None,
+    }
+}

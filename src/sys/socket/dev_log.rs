@@ -1,0 +1,61 @@
+//! Binds `/dev/log`, the socket to which `syslog(3)` sends.
+
+use std::fs::{self, Permissions};
+use std::io::ErrorKind;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::UnixDatagram;
+
+use nix::sys::stat::{SFlag, fstat};
+
+use crate::file::kernel_files;
+use crate::process;
+
+const PATH: &str = "/dev/log";
+/// The name of the socket until it has its mode.
+const NEW_PATH: &str = "/dev/log.new";
+
+/// Creates the socket, to which every user can send. `None` if another program has it or may want it, or if `/dev`
+/// cannot be written.
+pub fn bind() -> Option<OwnedFd> {
+    if has_host_dev() || !is_free() {
+        return None;
+    }
+    let _ = fs::remove_file(NEW_PATH);
+    let socket = UnixDatagram::bind(NEW_PATH).ok()?;
+    let installed =
+        fs::set_permissions(NEW_PATH, Permissions::from_mode(0o666)).and_then(|()| fs::rename(NEW_PATH, PATH));
+    if installed.is_err() {
+        let _ = fs::remove_file(NEW_PATH);
+    }
+    installed.ok().map(|()| socket.into())
+}
+
+/// Whether `source` is the socket, and not the pipe of a unit with its name.
+pub fn is_socket(source: &OwnedFd) -> bool {
+    fstat(source).is_ok_and(|known| known.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFSOCK.bits())
+}
+
+/// Whether no program has the socket open. One that a killed program has left is free.
+fn is_free() -> bool {
+    match fs::symlink_metadata(PATH) {
+        Err(error) => error.kind() == ErrorKind::NotFound,
+        Ok(known) if known.file_type().is_socket() => {
+            let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(PATH));
+            connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        }
+        // A symlink was created by another log service, which may start later.
+        Ok(_) => false,
+    }
+}
+
+/// Whether this is a container with the `/dev` of its host, or may be one, since its mounts cannot be read.
+fn has_host_dev() -> bool {
+    let is_devtmpfs = |mounts: String| {
+        let last = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/dev"));
+        last.is_some_and(|line| line.split(' ').skip_while(|word| *word != "-").nth(1) == Some("devtmpfs"))
+    };
+    let has_no_proc = || fs::symlink_metadata("/proc/self").is_err();
+    kernel_files::read_text("/proc/self/mountinfo").map_or_else(|| !has_no_proc(), is_devtmpfs)
+        && !process::is_in_initial_namespace("self").unwrap_or(false)
+}

@@ -1,0 +1,9 @@
+//! Sockets, and the addresses and interfaces of this host.
+
+pub mod address;
+pub mod dev_log;
+pub mod fragmentation;
+pub mod loopback;
+pub mod notify_socket;
+pub mod received_fds;
+pub mod sd_notify;

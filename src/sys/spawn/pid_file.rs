@@ -1,0 +1,191 @@
+//! Follows a program that daemonizes and writes its pid to a file (`pid-file`).
+//!
+//! The new process of the unit forks before its exec. The child executes the program. The parent stays the main process
+//! until the program has exited, and then names the process in the file to PID 1, as a service does by `MAINPID=`. If
+//! the unit is stopped before that, PID 1 passes the stop signal on to the process that the parent names.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::fd::RawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::errno::check;
+use crate::file::kernel_files;
+use crate::file::lock::{self, Holder};
+use crate::signal::{self, SignalSet, set_default, set_mask};
+use crate::socket::sd_notify;
+use crate::{Errno, clock, process};
+use units::boot::proc_stat::ProcStat;
+use units::unit::{ExitReason, Kill};
+
+/// The number of times that the file is read until it names a process. Some programs write it after their parent has
+/// exited.
+const MAX_READ_ATTEMPTS: u32 = 1000;
+/// The maximum number of reads after a stop signal. The program may have exited without leaving a daemon.
+const MAX_READ_ATTEMPTS_AFTER_STOP: u32 = 50;
+/// The pause between two attempts.
+const READ_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pid in the file `path`: its first word.
+pub fn read(path: &Path) -> Option<i32> {
+    let mut start = [0; 64];
+    let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
+    let length = File::options().read(true).custom_flags(flags).open(path).ok()?.read(&mut start).ok()?;
+    let word = start.get(..length)?.split(u8::is_ascii_whitespace).find(|word| !word.is_empty())?;
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+/// Whether `pid` is another process of the caller's unit, which a stop with `kill = "main"` has left. Such a process
+/// has the caller's cgroup and its mark (`pid1/children/unit_members.rs`).
+fn is_of_own_unit(pid: i32) -> bool {
+    let unit = |process: &str| {
+        let limits = kernel_files::read_text(format!("/proc/{process}/limits"))?;
+        let mark = limits.lines().find(|line| line.starts_with("Max realtime timeout")).map(str::to_owned);
+        Some((mark, kernel_files::read_text(format!("/proc/{process}/cgroup"))))
+    };
+    // PID 1 has the mark itself while it creates a process.
+    ![process::own_pid(), process::parent()].contains(&pid)
+        && unit(&pid.to_string()).is_some_and(|theirs| Some(theirs) == unit("self"))
+}
+
+/// Whether a process holds a lock on `file`: the daemon runs, perhaps in another container that shares the volume.
+fn is_locked(file: &File) -> bool {
+    matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
+        || lock::holder(file).is_ok_and(|holder| holder != Holder::Free)
+}
+
+/// A program that daemonizes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Daemon {
+    /// The file to which it writes its pid.
+    pub pid_file: PathBuf,
+    /// The notify socket of its unit.
+    pub notify: PathBuf,
+    /// The file name of the program.
+    pub program: String,
+    /// The processes that a stop of its unit exits.
+    pub kill: Kill,
+}
+
+impl Daemon {
+    /// Forks. Returns in the child, which executes the program. The parent never returns. `report` is the exec pipe,
+    /// which only the child keeps. Blocks all signals.
+    ///
+    /// # Errors
+    /// No process can be created.
+    pub(crate) fn fork(&self, report: RawFd) -> Result<(), Errno> {
+        self.remove_stale_file();
+        let (former, parent) = (self.file_version(), process::own_pid());
+        // PID 1 may let the kernel reap its children.
+        signal::disable_kernel_reaping();
+        // SAFETY: this process has one thread and a copy of PID 1's memory. It uses no descriptor of PID 1 above 2, and
+        // exits without running any other code.
+        unsafe {
+            let program = check(libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0))?;
+            if program == 0 {
+                if self.kill == Kill::Main {
+                    // PID 1 can kill only the parent.
+                    let _ = process::set_parent_death_signal(parent, libc::SIGKILL);
+                }
+                return Ok(());
+            }
+            libc::close(report);
+            libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
+            (1..32).for_each(set_default);
+            if self.kill == Kill::Cgroup {
+                // A stop signal terminates the parent: PID 1 finds the other processes itself.
+                set_mask(SignalSet::of(&[libc::SIGCHLD]));
+            }
+            libc::_exit(self.wait(i32::try_from(program).unwrap_or_default(), former))
+        }
+    }
+
+    /// Removes the file of an earlier run. Its pid may belong to another process by now, and many daemons then refuse
+    /// to start. A file with anything but a pid is not touched: PostgreSQL's guards its data, or the path is a mistake.
+    fn remove_stale_file(&self) {
+        let path = &self.pid_file;
+        let Some(found) = fs::symlink_metadata(path).ok().filter(|found| found.is_file() && found.len() < 64) else {
+            return;
+        };
+        let pid = fs::read_to_string(path).ok().and_then(|text| text.trim().parse().ok());
+        let is_stale = pid.is_some_and(|pid| !is_of_own_unit(pid) && !self.has_written(pid, &found))
+            && File::open(path).is_ok_and(|file| !is_locked(&file));
+        if is_stale && fs::remove_file(path).is_err() {
+            // The unit's user may own the file, but not its directory.
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+            let _ = File::options().write(true).truncate(true).custom_flags(flags).open(path);
+        }
+    }
+
+    /// Whether `pid` runs the unit's program, and is old enough to have written `file`. The daemon was then started by
+    /// hand, and must not get a second instance.
+    fn has_written(&self, pid: i32, file: &fs::Metadata) -> bool {
+        let stat = kernel_files::process_stat(pid);
+        let Some(stat) = ProcStat::parse(&stat).filter(|stat| !stat.has_exited) else { return false };
+        // The start time is in units of `USER_HZ`, which is 100. The time of a file lags by up to a tick.
+        let started = Duration::from_millis(stat.start_time.saturating_mul(10));
+        let age = Duration::from_nanos(clock::boottime()).saturating_sub(started) + Duration::from_millis(20);
+        // The kernel keeps 15 bytes of a program's name.
+        self.program.bytes().take(15).eq(stat.comm.iter().copied())
+            && file.modified().is_ok_and(|written| written.elapsed().unwrap_or_default() <= age)
+    }
+
+    /// Waits for the exit of `program`, and then until the file names a process. Returns the exit status for the
+    /// parent.
+    fn wait(&self, program: i32, former: Option<[i64; 4]>) -> i32 {
+        let (mut code, mut attempts, mut stop_requested) = (None, MAX_READ_ATTEMPTS, false);
+        while attempts > 0 {
+            let mut status = 0;
+            // SAFETY: the kernel writes the status only.
+            if code.is_none() && unsafe { libc::waitpid(program, &raw mut status, libc::WNOHANG) } == program {
+                code = Some(match process::decode_wait_status(status) {
+                    ExitReason::Code(code) => code.into(),
+                    ExitReason::Signal { signal, .. } => 128 + signal.0,
+                    ExitReason::OutOfMemory | ExitReason::Lost => 1,
+                });
+            }
+            match code {
+                None => {}
+                Some(code) if (code != 0 && !stop_requested) || self.report_main_pid(former) => return code,
+                Some(_) => attempts -= 1,
+            }
+            match signal::next(code.map(|_| READ_INTERVAL)) {
+                None | Some(libc::SIGCHLD) => {}
+                Some(signal) => {
+                    (stop_requested, attempts) = (true, attempts.min(MAX_READ_ATTEMPTS_AFTER_STOP));
+                    if self.kill == Kill::Main && code.is_none() {
+                        // SAFETY: kill touches no memory. The program is not reaped yet.
+                        unsafe { libc::kill(program, signal) };
+                    }
+                }
+            }
+        }
+        if !stop_requested {
+            let file = self.pid_file.display();
+            let _ = writeln!(
+                std::io::stderr(),
+                "clusteros-init: warning: unable to read the pid-file {file}: the program has ended, and has not \
+                 written its pid there; looking for its process without it"
+            );
+        }
+        code.unwrap_or_default()
+    }
+
+    /// Sends the pid in the file to PID 1 as `MAINPID=`, which checks whether it belongs to the unit. Returns whether
+    /// there is one. `former` is the version of the file before the start, with the pid of an earlier process.
+    fn report_main_pid(&self, former: Option<[i64; 4]>) -> bool {
+        let is_new_process = |pid: &i32| process::group(*pid).is_some() && self.file_version() != former;
+        let Some(pid) = read(&self.pid_file).filter(is_new_process) else { return false };
+        sd_notify::address(self.notify.as_os_str())
+            .and_then(|address| sd_notify::send(&address, &format!("MAINPID={pid}")))
+            .is_ok()
+    }
+
+    /// Identifies the present content of the file.
+    fn file_version(&self) -> Option<[i64; 4]> {
+        let metadata = fs::metadata(&self.pid_file).ok()?;
+        Some([metadata.ino().cast_signed(), metadata.mtime(), metadata.mtime_nsec(), metadata.size().cast_signed()])
+    }
+}

@@ -1,0 +1,136 @@
+//! Handles start, stop, restart and reload requests, and forwards signals to units.
+
+use super::shutdown::NodePhase;
+use super::state::{State, Stop, UnitRuntime};
+use super::{Machine, SIGHUP};
+use crate::unit::event::{Action, Level, Operation, Request, Target};
+use crate::unit::messages;
+use crate::unit::table::{Unit, UnitId};
+use base::Time;
+use base::signal::Signal;
+
+/// `when` is only evaluated when the table is read, because PID 1 itself reads no files.
+const SKIPPED: &str = "its `when` did not hold when the table was read; `initctl reload` evaluates it again";
+
+impl Machine {
+    /// Forwards `signal` to the units that are up. A process that is still starting may not handle the signal yet, and
+    /// would be killed by it.
+    pub(crate) fn forwarded(&mut self, signal: Signal) {
+        for (unit, runtime) in self.table.units.iter().zip(&*self.runtimes) {
+            if let State::Up { pid } = runtime.state
+                && let Some(passed) = unit.passes(signal)
+            {
+                // SIGHUP makes a service read its files again. It could kill the other processes of the group.
+                let target = if signal == SIGHUP { Target::Process(pid) } else { runtime.target(unit, pid) };
+                self.queue.push_back(Action::Signal { target, signal: passed });
+            }
+        }
+    }
+
+    /// Which units get `signal`, as the end of a sentence; `None` if no unit has it in `forward`.
+    pub fn forwards(&self, signal: Signal) -> Option<String> {
+        let lists = |(unit, runtime): &(&Unit, &UnitRuntime)| unit.forward.contains(&signal) && !runtime.removed;
+        let listed: Vec<(&Unit, &UnitRuntime)> = self.table.units.iter().zip(&*self.runtimes).filter(lists).collect();
+        let names = |up: bool| -> Vec<&str> {
+            let is_up = |runtime: &UnitRuntime| matches!(runtime.state, State::Up { .. });
+            listed.iter().filter(|(_, runtime)| is_up(runtime) == up).map(|(unit, _)| unit.name.as_str()).collect()
+        };
+        (!listed.is_empty()).then(|| messages::forwards(&names(true), &names(false)))
+    }
+
+    /// Whether a start request runs a unit again that is `done`: it is a job, or nothing has to be undone before, and
+    /// no unit that is bound to it would stop.
+    fn runs_again(&self, id: UnitId) -> bool {
+        let (Some(unit), Some(runtime)) = (self.unit(id), self.runtime(id)) else { return false };
+        let unbound =
+            || self.dependency_index.bound(id).iter().all(|bound| self.runtime(*bound).is_none_or(UnitRuntime::down));
+        runtime.state == State::Done && (unit.schedule.is_some() || !runtime.stops_when_done(unit) && unbound())
+    }
+
+    /// Performs a request, or refuses it with a reason.
+    pub(crate) fn requested(&mut self, now: Time, request: Request) {
+        let running = matches!(self.phase, NodePhase::Running);
+        let runs_again = request.wish == Operation::Start && self.runs_again(request.unit);
+        let Some((unit, runtime)) = self.unit_mut(request.unit) else { return };
+        let refusal = match &runtime.state {
+            _ if !running => Some("the node is shutting down"),
+            _ if unit.main => Some("its end would end the node; send the node a SIGTERM for that"),
+            _ if unit.last && request.wish != Operation::Restart => Some("it belongs to PID 1 itself"),
+            _ if runtime.removed => Some("it was removed from the unit table"),
+            _ if runtime.skip.is_some() => Some(SKIPPED),
+            State::Skipped(_) => Some(SKIPPED),
+            _ if request.wish != Operation::Reload => None,
+            _ if unit.reload_signal.is_none() => Some("the unit table gives it no reload-signal, such as \"HUP\""),
+            State::Up { .. } => None,
+            State::Off
+            | State::Waiting
+            | State::Backoff { .. }
+            | State::Starting { .. }
+            | State::Done
+            | State::Stopping(_)
+            | State::Stuck { .. }
+            | State::Failed(_) => Some("it is not up"),
+        };
+        if let Some(cause) = refusal {
+            let text = messages::refused(unit, request.wish, cause);
+            runtime.requests.refuse(cause.to_owned());
+            self.request_counts.refuse(text.clone());
+            self.log(Level::Warning, text);
+            return;
+        }
+        runtime.requests.take();
+        runtime.requests.refusal = None;
+        match request.wish {
+            Operation::Stop => {
+                if !runtime.start_has_effects() {
+                    runtime.stop_failed = None;
+                }
+                runtime.wanted = false;
+                runtime.restart_pending = false;
+                runtime.switched_off = false;
+                if let State::Failed(_) = runtime.state {
+                    runtime.enter_because(State::Off, now, messages::asked(request.wish));
+                }
+            }
+            Operation::Start | Operation::Restart => {
+                // Stop then start means restart, also while the stop still has to wait for others.
+                let stops =
+                    !runtime.wanted && !matches!(&runtime.state, State::Stopping(Stop { after_stop: None, .. }));
+                if !runtime.wanted {
+                    runtime.wanted = true;
+                    runtime.wanted_since = now;
+                    runtime.wants_over = false;
+                }
+                runtime.failures = 0;
+                // Each run of a job begins with a request.
+                if !unit.counts_failed_runs() {
+                    runtime.failed.forget();
+                }
+                match &runtime.state {
+                    State::Backoff { .. } | State::Failed(_) => {
+                        runtime.enter_because(State::Waiting, now, messages::asked(request.wish));
+                    }
+                    State::Starting { .. }
+                    | State::Up { .. }
+                    | State::Done
+                    | State::Stopping(_)
+                    | State::Stuck { .. } => {
+                        runtime.restart_pending |=
+                            stops || runs_again || request.wish == Operation::Restart || runtime.needs_new_process();
+                    }
+                    State::Off | State::Skipped(_) | State::Waiting => {}
+                }
+            }
+            Operation::Reload => {
+                if let (Some(signal), State::Up { pid }) = (unit.reload_signal, &runtime.state) {
+                    let target = Target::Process(*pid);
+                    let text = messages::reloading(unit, signal);
+                    runtime.reload_asked(unit, now);
+                    self.queue.push_back(Action::Signal { target, signal });
+                    self.log(Level::Info, text);
+                }
+            }
+        }
+        self.request_counts.take();
+    }
+}

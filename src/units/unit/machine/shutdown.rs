@@ -1,0 +1,394 @@
+//! The shutdown: stops the units in reverse order, then the orphans, then the built-in units, and halts.
+
+use std::time::Duration;
+
+use super::state::{State, Stop, StopStep, UnitRuntime};
+use super::{Machine, SIGKILL, SIGTERM};
+use crate::unit::event::{Action, Goal, Level, Target, Verdict};
+use crate::unit::messages;
+use crate::unit::table::dependency_index::{edges, numbered};
+use crate::unit::table::{DEFAULT_STOP_TIMEOUT, Kind, Unit, UnitId};
+use base::Time;
+use base::signal::Signal;
+
+/// The limit of every timeout after a second shutdown request.
+const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
+const ORPHAN_GRACE: Duration = Duration::from_secs(5);
+/// How long to wait after SIGKILL to everything. A process that is still left by then is in uninterruptible sleep.
+const FINAL_KILL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The phase of the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum NodePhase {
+    #[default]
+    Running,
+    /// Units stop, dependents first.
+    Stopping(ShutdownProgress),
+    /// All units are down; orphans get `signal`. `due`: PID 1 may have inherited children since the last sweep.
+    Sweeping {
+        progress: ShutdownProgress,
+        signal: Signal,
+        due: bool,
+        until: Time,
+    },
+    /// Only the built-in units are left. `killed`: they got SIGKILL.
+    Logs {
+        progress: ShutdownProgress,
+        killed: bool,
+        until: Time,
+    },
+    Halted(Goal),
+}
+
+/// The data of a shutdown that all its phases share.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct ShutdownProgress {
+    pub goal: Goal,
+    pub started: Time,
+    /// The time at which the budget is used up.
+    pub until: Time,
+    /// A second request came: no timeout is longer than [`HURRIED_TIMEOUT`].
+    pub hurried: bool,
+    /// Everything is killed without waiting.
+    pub forced: bool,
+}
+
+/// The role of a unit in a shutdown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShutdownRole {
+    /// It has to stop.
+    Stops,
+    /// It has nothing to stop, but units that it depends on may have to.
+    Idle,
+    /// It is down or not wanted, so the shutdown ignores it.
+    Absent,
+}
+
+impl NodePhase {
+    /// The data of the shutdown, if one is in progress.
+    fn progress(&mut self) -> Option<&mut ShutdownProgress> {
+        match self {
+            NodePhase::Stopping(progress) | NodePhase::Sweeping { progress, .. } | NodePhase::Logs { progress, .. } => {
+                Some(progress)
+            }
+            NodePhase::Running | NodePhase::Halted(_) => None,
+        }
+    }
+
+    pub fn goal(&self) -> Option<Goal> {
+        match self {
+            NodePhase::Running => None,
+            NodePhase::Stopping(progress) | NodePhase::Sweeping { progress, .. } | NodePhase::Logs { progress, .. } => {
+                Some(progress.goal)
+            }
+            NodePhase::Halted(goal) => Some(*goal),
+        }
+    }
+
+    /// Whether units are being stopped, and are waited for.
+    pub fn stops_units(&self) -> bool {
+        matches!(self, NodePhase::Stopping(progress) if !progress.forced)
+    }
+
+    /// The part of the phase that the next transitions of units depend on.
+    pub fn rank(&self) -> (u8, bool, bool) {
+        match self {
+            NodePhase::Running => (0, false, false),
+            NodePhase::Stopping(progress) => (1, progress.forced, progress.hurried),
+            NodePhase::Sweeping { progress, .. } => (2, progress.forced, false),
+            NodePhase::Logs { progress, .. } => (3, progress.forced, false),
+            NodePhase::Halted(_) => (4, false, false),
+        }
+    }
+
+    pub fn forced(&self) -> bool {
+        match self {
+            NodePhase::Stopping(progress) | NodePhase::Sweeping { progress, .. } | NodePhase::Logs { progress, .. } => {
+                progress.forced
+            }
+            NodePhase::Running | NodePhase::Halted(_) => false,
+        }
+    }
+
+    /// The time at which the current phase ends at the latest.
+    pub fn deadline(&self) -> Option<Time> {
+        match self {
+            NodePhase::Running | NodePhase::Halted(_) => None,
+            NodePhase::Stopping(progress) => (!progress.forced).then_some(progress.until),
+            NodePhase::Sweeping { until, .. } | NodePhase::Logs { until, .. } => Some(*until),
+        }
+    }
+
+    /// Requests another sweep, because the children of a child that exits are reparented to PID 1.
+    pub fn child_ended(&mut self) {
+        if let NodePhase::Sweeping { due, .. } = self {
+            *due = true;
+        }
+    }
+}
+
+impl Machine {
+    /// Handles a shutdown request. The first one begins the shutdown: from here on no unit starts, except `logd`. A
+    /// second one shortens all timeouts, and a third one kills.
+    pub(crate) fn shut_down(&mut self, now: Time, goal: Goal) {
+        if let Some(progress) = self.phase.progress() {
+            let text = if progress.hurried { messages::FORCED } else { messages::HURRIED };
+            progress.forced |= progress.hurried;
+            progress.hurried = true;
+            let hurry = now + HURRIED_TIMEOUT;
+            if let NodePhase::Sweeping { until, .. } = &mut self.phase {
+                *until = (*until).min(hurry);
+            }
+            for runtime in self.runtimes.touch_all() {
+                if let State::Stopping(Stop { step, deadline, .. }) = &mut runtime.state
+                    && !matches!(step, StopStep::Killed(_) | StopStep::FinishKilled(_))
+                {
+                    *deadline = (*deadline).min(hurry);
+                }
+            }
+            self.log(Level::Warning, text.to_owned());
+        } else if self.phase == NodePhase::Running {
+            let until = now + self.options.budget;
+            self.phase =
+                NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
+            self.clear_wanted();
+            self.limit_running_stops(now);
+            self.log(Level::Info, messages::shutting_down(goal));
+        }
+    }
+
+    /// How long a step of this unit's stop may take, if it begins now: `timeout`, but in a shutdown at most half of the
+    /// remaining time if other units stop after it. So a unit that hangs leaves time for them.
+    pub(crate) fn time_limit(&self, now: Time, id: UnitId, timeout: Duration) -> Duration {
+        self.limit_to_budget(now, timeout, || self.is_waited_for(id))
+    }
+
+    /// How long the `stop` command of a unit may take, if it begins now. The unit's main process always stops after it.
+    pub(crate) fn stop_command_timeout(&self, now: Time, id: UnitId) -> Duration {
+        self.limit_to_budget(now, self.unit(id).map_or(Duration::ZERO, |unit| unit.stop_timeout), || true)
+    }
+
+    /// Limits `timeout` in a shutdown: to [`HURRIED_TIMEOUT`] after a second request, or to half of the remaining time
+    /// if `others` stop afterwards.
+    fn limit_to_budget(&self, now: Time, timeout: Duration, others: impl Fn() -> bool) -> Duration {
+        match self.phase {
+            NodePhase::Stopping(progress) if progress.hurried => timeout.min(HURRIED_TIMEOUT),
+            NodePhase::Stopping(progress) if !progress.forced && others() => timeout.min(progress.until.since(now) / 2),
+            _ => timeout,
+        }
+    }
+
+    /// Whether another unit stops after this one. A unit that is done may have nothing to stop, but others may stop
+    /// after it.
+    fn is_waited_for(&self, id: UnitId) -> bool {
+        self.has_later_stop(id, |unit, runtime| match runtime.state {
+            State::Done if !runtime.stops_when_done(unit) => ShutdownRole::Idle,
+            _ if runtime.down() => ShutdownRole::Absent,
+            _ => ShutdownRole::Stops,
+        })
+    }
+
+    /// Whether a unit that this one depends on has to stop in a shutdown, directly or through idle units.
+    fn has_later_stop(&self, id: UnitId, role: impl Fn(&Unit, &UnitRuntime) -> ShutdownRole) -> bool {
+        let (mut seen, mut next) = (vec![false; self.runtimes.len()], vec![id]);
+        while let Some(unit) = next.pop().and_then(|id| self.unit(id)) {
+            for other in edges(unit) {
+                let (Some(unit), Some(runtime), Some(seen)) =
+                    (self.unit(other), self.runtime(other), seen.get_mut(other.index()))
+                else {
+                    continue;
+                };
+                match role(unit, runtime) {
+                    ShutdownRole::Stops => return true,
+                    ShutdownRole::Idle if !std::mem::replace(seen, true) => next.push(other),
+                    ShutdownRole::Idle | ShutdownRole::Absent => {}
+                }
+            }
+        }
+        false
+    }
+
+    /// A warning if the budget of a shutdown is too short for the `stop-timeout` of some units. Call it before units
+    /// run: otherwise the first sign is a unit that is killed too early.
+    pub fn budget_warning(&self) -> Option<String> {
+        let budget = self.options.budget;
+        let takes_part = |runtime: &UnitRuntime| runtime.wanted && !matches!(runtime.state, State::Skipped(_));
+        let role = |unit: &Unit, runtime: &UnitRuntime| match unit.kind {
+            _ if !takes_part(runtime) => ShutdownRole::Absent,
+            Kind::Oneshot if unit.stop.is_none() => ShutdownRole::Idle,
+            Kind::Oneshot | Kind::Service => ShutdownRole::Stops,
+        };
+        let mut short: Vec<(&str, Duration)> = Vec::new();
+        let mut needed = Duration::ZERO;
+        for ((id, unit), runtime) in numbered(&self.table).zip(&*self.runtimes) {
+            // A default `stop-timeout` may be cut to the budget: the table does not ask for it.
+            if !takes_part(runtime) || unit.stop_timeout <= DEFAULT_STOP_TIMEOUT || unit.stop_timeout <= budget / 2 {
+                continue;
+            }
+            // [`Machine::time_limit`] grants only half of the time if other units stop afterwards.
+            let parts = if self.has_later_stop(id, role) { 2 } else { 1 };
+            if unit.stop_timeout > budget / parts {
+                short.push((&unit.name, unit.stop_timeout));
+                needed = needed.max(unit.stop_timeout.saturating_mul(parts));
+            }
+        }
+        (!short.is_empty()).then(|| messages::budget_warning(&short, budget, needed, self.options.goal))
+    }
+
+    /// How long a step of this unit's stop may take within its `stop-timeout`, if it begins now.
+    pub(crate) fn stop_step_timeout(&self, now: Time, id: UnitId) -> Duration {
+        self.time_limit(now, id, self.unit(id).map_or(Duration::ZERO, |unit| unit.stop_timeout))
+    }
+
+    /// Limits the deadlines of units that were already stopping when the shutdown began, as if they began to stop now.
+    fn limit_running_stops(&mut self, now: Time) {
+        let stops = |(id, runtime): (UnitId, &UnitRuntime)| matches!(runtime.state, State::Stopping(_)).then_some(id);
+        let stopping: Vec<UnitId> = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes).filter_map(stops).collect();
+        for id in stopping {
+            let own = |runtime: &UnitRuntime| {
+                matches!(&runtime.state, State::Stopping(Stop { step: StopStep::Command(_), main: Some(_), .. }))
+            };
+            let before = self.runtime(id).is_some_and(own);
+            let until = now + self.limit_to_budget(now, self.options.budget, || before || self.is_waited_for(id));
+            if let Some((_, runtime)) = self.unit_mut(id)
+                && let State::Stopping(stop) = &mut runtime.state
+            {
+                stop.deadline = stop.deadline.min(until);
+            }
+        }
+    }
+
+    /// Makes all units unwanted in a shutdown, except the built-in ones. Does nothing if there is no shutdown.
+    pub(crate) fn clear_wanted(&mut self) {
+        if self.phase == NodePhase::Running {
+            return;
+        }
+        for (unit, runtime) in self.table.units.iter().zip(self.runtimes.touch_all_transient()) {
+            // The built-in units exit when their pipes are closed, after all others.
+            runtime.wanted &= unit.last;
+            runtime.restart_pending = false;
+        }
+    }
+
+    /// Advances the shutdown by one step, if that is possible now. Returns whether anything changed.
+    pub(crate) fn advance_shutdown(&mut self, now: Time) -> bool {
+        match self.phase {
+            NodePhase::Running | NodePhase::Halted(_) => false,
+            NodePhase::Stopping(progress) if !progress.forced && now >= progress.until => {
+                self.phase = NodePhase::Stopping(ShutdownProgress { forced: true, ..progress });
+                self.log(Level::Warning, messages::over_budget(self.options.budget));
+                true
+            }
+            NodePhase::Stopping(progress) => {
+                let back = |runtime: &UnitRuntime| !matches!(runtime.state, State::Waiting | State::Stopping(_));
+                let down = self.others_are_down() && (progress.forced || self.own().all(back));
+                if down {
+                    let signal = if progress.forced { SIGKILL } else { SIGTERM };
+                    if progress.forced {
+                        self.kill_cgroups();
+                    }
+                    let until = match (progress.forced, progress.hurried) {
+                        (true, _) => now + FINAL_KILL_TIMEOUT,
+                        (false, true) => now + HURRIED_TIMEOUT,
+                        (false, false) => (now + ORPHAN_GRACE).min(progress.until.max(now)),
+                    };
+                    self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
+                }
+                down
+            }
+            NodePhase::Sweeping { due: true, progress, signal, until } => {
+                self.phase = NodePhase::Sweeping { due: false, progress, signal, until };
+                self.queue.push_back(Action::Sweep { signal });
+                true
+            }
+            NodePhase::Sweeping { progress, signal, due: false, until }
+                if now >= until || (progress.forced && signal != SIGKILL) =>
+            {
+                if signal == SIGKILL {
+                    self.close_logs(now);
+                } else {
+                    self.killed = true;
+                    self.log(Level::Warning, messages::KILLING_ORPHANS.to_owned());
+                    self.phase =
+                        NodePhase::Sweeping { progress, signal: SIGKILL, due: true, until: now + FINAL_KILL_TIMEOUT };
+                    self.kill_cgroups();
+                }
+                true
+            }
+            NodePhase::Sweeping { .. } => false,
+            NodePhase::Logs { progress, .. } if self.last_units().next().is_none() => {
+                self.halt(progress.goal);
+                true
+            }
+            NodePhase::Logs { progress, killed: false, until } if now >= until => {
+                self.phase = NodePhase::Logs { progress, killed: true, until: now + FINAL_KILL_TIMEOUT };
+                let pids: Vec<_> = self.last_units().collect();
+                for pid in pids {
+                    self.queue.push_back(Action::Signal { target: Target::Process(pid), signal: SIGKILL });
+                }
+                true
+            }
+            NodePhase::Logs { progress, killed: true, until } if now >= until => {
+                self.halt(progress.goal);
+                true
+            }
+            NodePhase::Logs { .. } => false,
+        }
+    }
+
+    /// Handles the result of a sweep: if no child is left, the logs are closed.
+    pub(crate) fn swept(&mut self, now: Time, left: usize) {
+        if left == 0 && matches!(self.phase, NodePhase::Sweeping { .. }) {
+            self.close_logs(now);
+        }
+    }
+
+    /// Kills all processes in the cgroups of units. A sweep only reaches the children of PID 1.
+    fn kill_cgroups(&mut self) {
+        for ((id, unit), runtime) in numbered(&self.table).zip(&*self.runtimes) {
+            if !unit.last && runtime.starts > 0 {
+                self.queue.push_back(Action::KillCgroup { unit: id });
+            }
+        }
+    }
+
+    /// Closes the log pipes, so that the built-in units exit.
+    fn close_logs(&mut self, now: Time) {
+        let NodePhase::Sweeping { progress, .. } = self.phase else { return };
+        self.log(Level::Info, messages::down(progress.goal, now.since(progress.started)));
+        self.phase = NodePhase::Logs { progress, killed: false, until: now + FINAL_KILL_TIMEOUT };
+        self.queue.push_back(Action::CloseLogs);
+    }
+
+    /// Ends the shutdown, and queues the last action.
+    fn halt(&mut self, goal: Goal) {
+        self.phase = NodePhase::Halted(goal);
+        self.queue.extend(self.verdict().map(Action::Halt));
+    }
+
+    /// The goal and the exit status of the shutdown; `None` until it is complete.
+    pub fn verdict(&self) -> Option<Verdict> {
+        let NodePhase::Halted(goal) = self.phase else { return None };
+        let status = self.cause_status.or(self.main_status).unwrap_or(u8::from(self.killed));
+        Some(Verdict { goal, status })
+    }
+
+    /// The states of the built-in units.
+    fn own(&self) -> impl Iterator<Item = &UnitRuntime> {
+        self.table.units.iter().zip(&*self.runtimes).filter(|(unit, _)| unit.last).map(|(_, runtime)| runtime)
+    }
+
+    /// Whether all units except the built-in ones are down. No unit comes up again in a shutdown, so the search begins
+    /// at the unit that was last found to be up.
+    fn others_are_down(&mut self) -> bool {
+        let count = self.runtimes.len();
+        let waits = |unit: usize| {
+            let (other, runtime) = (self.table.units.get(unit), self.runtimes.get(unit));
+            other.is_some_and(|other| !other.last) && runtime.is_some_and(|runtime| !runtime.down())
+        };
+        let awaited = (self.agenda.awaited..count).chain(0..self.agenda.awaited).find(|unit| waits(*unit));
+        self.agenda.awaited = awaited.unwrap_or(0);
+        awaited.is_none()
+    }
+}
