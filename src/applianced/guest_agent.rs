@@ -21,7 +21,7 @@ use crate::power;
 use appliance::guest_agent::{Action, Agent, FREEZE_TIMEOUT_SECONDS, Interface};
 use appliance::power::Urgency;
 use base::logging::reason;
-use cluster::k3s::mounts;
+use base::mounts;
 use node::Failure;
 use sys::Errno;
 use sys::machine::device::{freeze_file_system, thaw_file_system};

@@ -1,9 +1,10 @@
-//! What all programs share: text from outside, time, the names of signals, and output for people. Pure.
+//! What all programs share: text from outside, time, the names of signals, mounts, and output for people. Pure.
 #![forbid(unsafe_code)]
 
 pub mod drop_in;
 pub mod duration;
 pub mod logging;
+pub mod mounts;
 pub mod render;
 pub mod rng;
 pub mod signal;

@@ -9,7 +9,7 @@ use crate::startup::detect_container::{self, Platform};
 use sys::file::kernel_files;
 use sys::machine::power::{self, RebootMode};
 use sys::process;
-use units::boot::facts::unescape;
+use base::mounts::{self, unescape};
 use units::unit::{Goal, Verdict};
 
 /// If the sync makes no progress for this long, the shutdown continues without it. An unmount gets a quarter of this
@@ -47,11 +47,9 @@ pub fn halt(verdict: Verdict) -> u8 {
 
 /// Unmounts every file system on a disk, the last one first. Makes it read-only if it cannot be unmounted.
 fn unmount_disks() {
-    let Some(table) = kernel_files::read_text("/proc/self/mounts") else { return };
-    let mut mounts: Vec<String> = table.lines().filter_map(disk_mount_point).collect();
-    mounts.reverse();
+    let Some(table) = kernel_files::read_text("/proc/self/mountinfo") else { return };
     let mut timeout = SYNC_TIMEOUT / 4;
-    for mount_point in mounts {
+    for mount_point in disk_mount_points(&table) {
         if mount_point == "/" {
             timeout = SYNC_TIMEOUT / 4;
         }
@@ -78,21 +76,20 @@ fn unmount_or_remount_read_only(mount_point: &str) {
     }
 }
 
-/// The mount point in this line of the mount table, if the source is a device.
-fn disk_mount_point(line: &str) -> Option<String> {
-    let mut fields = line.split(' ');
-    let (source, mount_point) = (fields.next()?, fields.next()?);
-    source.starts_with("/dev/").then(|| unescape(mount_point))
+/// The mount points in `mountinfo` whose source is a device, the last one first.
+fn disk_mount_points(mountinfo: &str) -> impl Iterator<Item = String> {
+    let disks = mounts::lines(mountinfo).filter(|line| line.source().is_some_and(|source| source.starts_with("/dev/")));
+    disks.rev().map(|line| unescape(line.point))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::disk_mount_point;
+    use super::disk_mount_points;
 
     #[test]
     fn disks_are_found_where_they_are() {
-        let on = |line: &str| disk_mount_point(line).unwrap_or_default();
-        assert_eq!(on("/dev/sda1 /mnt/my\\040disk ext4 rw 0 0"), "/mnt/my disk");
-        assert_eq!(on("tmpfs /run tmpfs rw 0 0") + &on("nonsense"), "");
+        let text = "1 0 8:2 / / rw - ext4 /dev/sda2 rw\n2 1 0:3 / /run rw - tmpfs tmpfs rw\nnonsense\n\
+                    3 1 8:1 / /mnt/my\\040disk rw shared:1 - ext4 /dev/sda1 rw\n";
+        assert_eq!(disk_mount_points(text).collect::<Vec<_>>(), ["/mnt/my disk", "/"]);
     }
 }

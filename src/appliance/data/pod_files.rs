@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use base::text::printable;
-use cluster::k3s::mounts::{self, Mount};
+use base::mounts::{self, Mount};
 
 /// The machine, k3s or a CNI plugin writes these anew at each boot.
 const REWRITTEN: [&str; 9] = [
@@ -47,7 +47,7 @@ pub fn warning(pod: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::{is_lost, volumes_in_memory};
-    use cluster::k3s::mounts::read;
+    use base::mounts::read;
 
     #[test]
     fn only_writable_volumes_in_memory_count() {

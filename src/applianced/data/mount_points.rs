@@ -12,7 +12,7 @@ use nix::mount::{MsFlags, mount};
 
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
-use cluster::k3s::mounts::{self, Mount};
+use base::mounts::{self, Mount};
 use config::disks::{KEPT_DIRECTORIES, mount_point};
 
 /// The path of the kept directories on the data partition.

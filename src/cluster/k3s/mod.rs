@@ -25,7 +25,6 @@ mod host;
 mod kernel;
 pub mod kubeconfig;
 pub mod leftovers;
-pub mod mounts;
 mod network;
 pub mod plan;
 pub mod ranges;
@@ -38,6 +37,8 @@ mod storage;
 pub mod table;
 pub mod token;
 pub mod version;
+
+pub use base::mounts;
 
 /// The gossip tag with the node's role in k3s. It is not signed, but only a holder of the cluster key can set it, and
 /// by default the token is derived from that key anyway. The node's address is signed.

@@ -8,6 +8,7 @@ use nix::sys::statvfs::statvfs;
 use super::appliance_status;
 use crate::Paths;
 use appliance::disk_health::DataPartition;
+use base::mounts;
 
 /// See [`DataPartition::trouble`]. A node that is no disk appliance has none.
 pub fn trouble(paths: &Paths) -> Option<String> {
@@ -23,8 +24,9 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let in_memory = appliance_status::read(paths)?.in_memory;
     let path = |path: &str| paths.resolve(Path::new(path));
     let text = |name: &str| fs::read_to_string(path(name)).unwrap_or_default();
-    let mounts = text("/proc/mounts");
-    let device = mounts.lines().find_map(|line| Some(line.strip_prefix("/dev/")?.split_once(" /var ext4 ")?.0));
+    let mountinfo = text("/proc/self/mountinfo");
+    let mut data = mounts::lines(&mountinfo).filter(|line| line.point == "/var" && line.fstype() == Some("ext4"));
+    let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
     let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
     let stats = statvfs(&path("/var")).ok();
     Some(DataPartition {
@@ -59,7 +61,7 @@ mod tests {
         };
         let fails = || trouble(&Paths::new(root.clone())).is_some_and(|text| text.contains("cannot be written"));
         write("run/appliance/status.json", "{}");
-        write("proc/mounts", "/dev/sdb1 /var/more ext4 rw 0 0\n/dev/sda3 /var ext4 rw 0 0\n");
+        write("proc/self/mountinfo", "2 1 8:17 / /var/more rw - ext4 /dev/sdb1 rw\n3 1 8:3 / /var rw - ext4 /dev/sda3 rw\n");
         write("sys/fs/ext4/sda3/errors_count", "0\n");
         assert!(fails());
         write("sys/class/block/sda3/size", "4096\n");

@@ -10,6 +10,7 @@ use nix::sys::stat::{SFlag, fstat};
 
 use crate::file::kernel_files;
 use crate::process;
+use base::mounts;
 
 const PATH: &str = "/dev/log";
 /// The name of the socket until it has its mode.
@@ -51,9 +52,8 @@ fn is_free() -> bool {
 
 /// Whether this is a container with the `/dev` of its host, or may be one, since its mounts cannot be read.
 fn has_host_dev() -> bool {
-    let is_devtmpfs = |mounts: String| {
-        let last = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/dev"));
-        last.is_some_and(|line| line.split(' ').skip_while(|word| *word != "-").nth(1) == Some("devtmpfs"))
+    let is_devtmpfs = |text: String| {
+        mounts::lines(&text).rfind(|line| line.point == "/dev").is_some_and(|line| line.fstype() == Some("devtmpfs"))
     };
     let has_no_proc = || fs::symlink_metadata("/proc/self").is_err();
     kernel_files::read_text("/proc/self/mountinfo").map_or_else(|| !has_no_proc(), is_devtmpfs)

@@ -5,6 +5,7 @@
 
 use crate::unit::Errno;
 use crate::unit::messages::errno_text;
+use base::mounts;
 
 /// The mount point of the cgroup hierarchy.
 pub const MOUNT_POINT: &str = "/sys/fs/cgroup";
@@ -104,19 +105,9 @@ impl Reason {
     }
 }
 
-/// The topmost mount at [`MOUNT_POINT`].
-struct Mount<'a> {
-    /// The cgroup at the root of this mount, relative to our cgroup namespace.
-    root: &'a str,
-    read_only: bool,
-}
-
-/// Parses the last line of mountinfo about [`MOUNT_POINT`]: the last mount is on top.
-fn mount(mountinfo: &str) -> Option<Mount<'_>> {
-    let line = mountinfo.lines().rfind(|line| line.split(' ').nth(4) == Some(MOUNT_POINT))?;
-    let mut fields = line.split(' ').skip(3);
-    let (root, _, options) = (fields.next()?, fields.next()?, fields.next()?);
-    Some(Mount { root, read_only: options.split(',').any(|option| option == "ro") })
+/// The topmost mount at [`MOUNT_POINT`]. Its root is a cgroup, relative to our cgroup namespace.
+fn mount(mountinfo: &str) -> Option<mounts::Line<'_>> {
+    mounts::lines(mountinfo).rfind(|line| line.point == MOUNT_POINT)
 }
 
 /// Decides whether the units of this node get cgroups.
@@ -127,15 +118,16 @@ pub fn verdict(facts: &Facts) -> Verdict {
     }
     let (Some(mountinfo), Some(own)) = (&facts.mountinfo, &facts.own) else { return without(Reason::Unknown) };
     let Some(mount) = mount(mountinfo) else { return without(Reason::NotMounted) };
+    let read_only = mount.options.split(',').any(|option| option == "ro");
     let own = own.lines().find_map(|line| line.strip_prefix("0::"));
     match own {
         _ if mount.root != "/" => without(Reason::HostTree),
-        Some("/") if facts.appliance || !facts.true_root => Verdict::Ours { read_only: mount.read_only },
+        Some("/") if facts.appliance || !facts.true_root => Verdict::Ours { read_only },
         // This process moved itself into `init.scope` before it re-executed itself.
         Some(path)
             if path.strip_prefix('/') == Some(INIT_SCOPE) && !facts.shared && (facts.appliance || !facts.true_root) =>
         {
-            Verdict::Ours { read_only: mount.read_only }
+            Verdict::Ours { read_only }
         }
         _ => without(Reason::NoNamespace),
     }

@@ -1,8 +1,9 @@
-//! The facts about a node that its boot plan depends on, and the parser of mountinfo.
+//! The facts about a node that its boot plan depends on.
 
 use std::collections::BTreeSet;
 
 use super::kernel_modules::ModuleSpec;
+use base::mounts;
 
 /// Directories that are tested for write access.
 pub const WRITABLE_CHECKS: &[&str] = &["/run", "/tmp"];
@@ -29,43 +30,8 @@ pub struct Facts {
     pub node_name: Option<String>,
 }
 
-/// Parses the mount points from /proc/self/mountinfo: the fifth field of each line.
+/// The mount points in the text of /proc/self/mountinfo.
 pub fn mount_points(mountinfo: &str) -> BTreeSet<String> {
-    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape).collect()
+    mounts::lines(mountinfo).map(|line| mounts::unescape(line.point)).collect()
 }
 
-/// Decodes octal escapes such as `\040`, by which the kernel writes space, tab, newline and backslash.
-pub fn unescape(field: &str) -> String {
-    let mut pieces = field.split('\\');
-    let mut out = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let code = piece.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match (code, piece.get(3..)) {
-            (Some(code), Some(rest)) => {
-                out.push(char::from(code));
-                out.push_str(rest);
-            }
-            _ => {
-                out.push('\\');
-                out.push_str(piece);
-            }
-        }
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::mount_points;
-
-    #[test]
-    fn mountinfo() {
-        let text = "22 1 0:20 / /proc rw,nosuid - proc proc rw\n\
-                    23 1 0:21 / /sys ro shared:2 master:1 - sysfs sysfs ro\n\
-                    24 1 8:1 / /mnt/my\\040disk\\134x rw - ext4 /dev/sda rw\n\
-                    nonsense\n\
-                    25 1 8:1 / /odd\\9 rw - ext4 /dev/sda rw\n";
-        let points: Vec<_> = mount_points(text).into_iter().collect();
-        assert_eq!(points, ["/mnt/my disk\\x", "/odd\\9", "/proc", "/sys"]);
-    }
-}
