@@ -14,6 +14,7 @@ use appliance::layout::SECTOR_BYTES;
 use appliance::status::{Disks, Problem, Subsystem};
 use base::logging::reason;
 use node::machine::appliance_status;
+use node::supervisor;
 use node::{Failure, Paths, print_text};
 
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
@@ -77,10 +78,9 @@ fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), String> {
         .run(next)
         .map_err(|refusal| refusal.to_string())?;
     Display::Command.announce(&format!("the machine reboots now, and moves this node to {}", target.display()));
-    match Command::new("initctl").arg("reboot").stdin(Stdio::null()).status() {
-        Ok(status) if status.success() => Ok(()),
-        _ => Err(format!("{} is prepared, but PID 1 does not reboot; power-cycle the machine", target.display())),
-    }
+    supervisor::reboot().map_err(|cause| {
+        format!("{} is prepared, but PID 1 does not reboot: {cause}; power-cycle the machine", target.display())
+    })
 }
 
 fn device(name: &str) -> PathBuf {

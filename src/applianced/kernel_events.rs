@@ -11,11 +11,12 @@ use std::thread;
 use log::warn;
 use nix::sys::socket::{self, AddressFamily, NetlinkAddr, SockFlag, SockProtocol, SockType, sockopt};
 
+use crate::drivers;
 use crate::power::Buttons;
-use crate::{drivers, supervisor};
 use appliance::kernel_log::{Filter, Record};
 use base::logging::reason;
 use node::Failure;
+use node::supervisor;
 use sys::Errno;
 use sys::poll::Wait;
 

@@ -16,7 +16,6 @@ mod guest_agent;
 mod new_identity;
 mod power;
 mod ssh;
-mod supervisor;
 mod watchdog;
 
 mod network;

@@ -5,7 +5,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use zeroize::Zeroizing;
 
@@ -16,6 +15,7 @@ use mesh::Identity;
 use node::files::{self, Location};
 use node::machine::{appliance_status, disk_facts};
 use node::state::{config_file, local_node};
+use node::supervisor::{self, Request};
 use node::{Failure, Paths, print_text, random};
 use units::unit::Goal;
 
@@ -43,11 +43,10 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     random(&mut seed)?;
     let new = Identity::from_seed(&seed);
     // A running k3s would write its files again. PID 1 stops k3s before its pods.
-    if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
-        let stopped = Command::new("initctl").args(["stop", "k3s", "k3s-pods", "--wait"]).status();
-        if !stopped.is_ok_and(|status| status.success()) {
-            return Err(refused("k3s does not stop; see 'initctl status k3s-pods', and repeat the command".to_owned()));
-        }
+    if appliance_status::read(paths).is_some_and(|status| status.runs_k3s)
+        && supervisor::request(Request::StopAndWait(60), &["k3s", "k3s-pods"]).is_err()
+    {
+        return Err(refused("k3s does not stop; see 'initctl status k3s-pods', and repeat the command".to_owned()));
     }
     let backup = replace(paths, &path, &old, &new)
         .map_err(|error| refused(format!("{}; this node keeps its identity: repeat the command", reason(&error))))?;

@@ -4,18 +4,15 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::SignalFd;
 
-use crate::supervisor;
 use base::logging::reason;
 use node::Failure;
+use node::supervisor::{self, Ping};
 use sys::poll::Wait;
-use sys::signal;
-use units::control::signal::QUIET_STATUS;
 
 const DEVICE: &str = "/dev/watchdog";
 
@@ -46,19 +43,17 @@ fn feed() -> io::Result<()> {
     terminate.thread_block()?;
     let signals = SignalFd::new(&terminate)?;
     drop(fs::remove_file(DISARM_FILE));
-    let (mut device, status) = (open()?, supervisor::status_path());
+    let mut device = open()?;
     loop {
-        // PID 1 answers the signal by replacing its status document. It has the whole interval for that, so a busy
-        // machine is not reset.
-        let before = supervisor::stamp(&status);
-        let is_asked = signal::queue(1, libc::SIGUSR1, QUIET_STATUS).is_ok();
+        // PID 1 has the whole interval to answer, so a busy machine is not reset.
+        let ping = Ping::send();
         let mut wait = Wait::default();
         wait.add(signals.as_raw_fd());
         wait.sleep(Some(FEED_INTERVAL))?;
         if wait.ready(signals.as_raw_fd()) {
             return if fs::exists(DISARM_FILE)? { device.write_all(MAGIC_CLOSE) } else { Ok(()) };
         }
-        if is_asked && supervisor::stamp(&status) != before {
+        if ping.is_some_and(|ping| ping.is_answered()) {
             device.write_all(b".")?;
         }
     }
@@ -79,13 +74,12 @@ pub fn stop() -> Result<(), Failure> {
 pub fn disarm_if_disabled() -> Result<(), Failure> {
     loop {
         std::thread::sleep(TABLE_POLL_INTERVAL);
-        let answer = Command::new("/usr/bin/systemctl").args(["is-enabled", "watchdog"]).stderr(Stdio::null()).output();
-        match answer.map(|answer| answer.stdout).unwrap_or_default().trim_ascii() {
-            b"" => {}
-            b"disabled" => {
+        match supervisor::is_disabled("watchdog") {
+            None => {}
+            Some(true) => {
                 return open().and_then(|mut device| device.write_all(MAGIC_CLOSE)).map_err(|error| failure(&error));
             }
-            _ => return Ok(()),
+            Some(false) => return Ok(()),
         }
     }
 }

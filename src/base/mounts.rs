@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_source_may_be_empty_or_look_like_another_field() {
-        let mounts = read("1 0 0:1 / /a rw - tmpfs  rw\n2 0 0:2 / /b rw - tmpfs shared:1 ro\n3 0 0:3 / /c rw - tmpfs - ro\n");
+        let mounts =
+            read("1 0 0:1 / /a rw - tmpfs  rw\n2 0 0:2 / /b rw - tmpfs shared:1 ro\n3 0 0:3 / /c rw - tmpfs - ro\n");
         let fields: Vec<_> = mounts.iter().map(|mount| (&*mount.source, mount.shared, mount.read_only())).collect();
         assert_eq!(fields, [("", false, false), ("shared:1", false, true), ("-", false, true)]);
     }

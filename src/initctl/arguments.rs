@@ -146,6 +146,9 @@ pub(crate) enum Command {
         /// Use DIR as the root of the node.
         #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, allow_hyphen_values = true)]
         root: Option<PathBuf>,
+        /// Print the findings as JSON, for applianced.
+        #[arg(long, hide = true, conflicts_with = "files")]
+        json: bool,
     },
     /// Print the unit table of a node.
     ///

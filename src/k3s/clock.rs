@@ -7,6 +7,7 @@ use cluster::clocks::Comparison;
 use cluster::k3s::Role;
 use node::probe::peer_clocks;
 use node::report::{Document, Peer};
+use node::supervisor::ActiveState;
 use node::{Paths, runtime, supervisor};
 
 /// Timeout for the answers of the peers. Those of older versions never answer.
@@ -19,7 +20,7 @@ pub(super) fn is_confirmed(paths: &Paths) -> bool {
 
 /// The error if k3s is still starting here, and this node's clock is too far from those of the servers.
 pub fn clock_obstacle(paths: &Paths) -> Option<String> {
-    enabled_role(paths).filter(|_| supervisor::active_state("k3s").as_deref() == Some("activating"))?;
+    enabled_role(paths).filter(|_| supervisor::state("k3s") == Some(ActiveState::Activating))?;
     compare(paths, |peer| peer.k3s.as_deref() == Some(Role::Server.word()))?.join_obstacle()
 }
 

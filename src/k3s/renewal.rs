@@ -97,7 +97,7 @@ impl Performer<'_> {
         let text = serde_json::to_string(&attempt).map_err(io::Error::from);
         let stored = text.and_then(|text| files::replace(&path, &text, false, Location::State));
         stored.map_err(|error| format!("{}: {error}", path.display()))?;
-        supervisor::try_restart("k3s")
+        supervisor::try_restart("k3s").map_err(|cause| cause.to_string())
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{clock, renewal, role_of};
 use cluster::k3s::Role;
 use cluster::k3s::renewal::Renewal;
 use node::state::config_file;
+use node::supervisor::ActiveState;
 use node::{Paths, supervisor};
 
 /// The interval between looks while k3s starts, or a server restarts. It also precedes the first look.
@@ -49,9 +50,9 @@ pub async fn watch(paths: Paths) {
 
 /// Returns the time until the next look, and a warning.
 fn look(paths: &Paths, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
-    match supervisor::active_state("k3s").as_deref() {
-        Some("active") => renewal::advance(paths, role, renewal),
-        Some("activating" | "deactivating") => (SHORT_INTERVAL, clock::clock_obstacle(paths)),
+    match supervisor::state("k3s") {
+        Some(ActiveState::Active) => renewal::advance(paths, role, renewal),
+        Some(ActiveState::Activating | ActiveState::Deactivating) => (SHORT_INTERVAL, clock::clock_obstacle(paths)),
         _ => (STOPPED_INTERVAL, None),
     }
 }

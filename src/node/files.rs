@@ -267,6 +267,14 @@ pub fn restrict_secret_file(path: &Path, secret: &str) {
     }
 }
 
+/// The inode and the ctime of a file, which change when it is replaced.
+pub type FileStamp = (u64, i64, i64);
+
+/// The stamp of a file; `None` if it is missing.
+pub fn stamp(path: &Path) -> Option<FileStamp> {
+    fs::metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{

@@ -1,84 +1,219 @@
-//! Requests of `node-agent` to PID 1.
+//! The client of PID 1 for `node-agent` and `applianced`. Requests go through `initctl`, which finds PID 1 and checks
+//! that it is clusteros-init. Under another init, such as systemd, a request fails and a query returns `None`.
 
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::{fmt, fs, io};
 
-/// Makes PID 1 restart a unit if it is active, without waiting for the restart. The error says why it cannot: PID 1 is
-/// another program, or has no such unit.
-pub fn try_restart(unit: &str) -> Result<(), String> {
-    request("initctl", "try-restart", unit)
+use crate::files::{FileStamp, stamp};
+use units::control::signal::QUIET_STATUS;
+use units::control::status::RUNTIME_DIR;
+use units::control::{CheckReport, Status};
+
+const INITCTL: &str = "initctl";
+/// The path on a machine, for the callers that `/init` starts: they cannot rely on `PATH`.
+const MACHINE_INITCTL: &str = "/usr/bin/initctl";
+
+/// Why PID 1 has not accepted a request.
+#[derive(Debug)]
+pub enum Error {
+    /// `initctl` could not be executed.
+    NotExecuted(io::Error),
+    /// `initctl` has failed, for example because PID 1 is another program, or has no such unit. The text is its last
+    /// message, or else its exit status.
+    Refused(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::NotExecuted(error) => write!(out, "{INITCTL}: {error}"),
+            Error::Refused(message) => out.write_str(message),
+        }
+    }
+}
+
+/// The state of a unit, in systemd's terms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActiveState {
+    /// Up or done.
+    Active,
+    /// Waiting, starting or in backoff.
+    Activating,
+    /// Stopping.
+    Deactivating,
+    /// Off or skipped: PID 1 will not start it, for example because an operator has stopped it.
+    Inactive,
+    /// Failed or stuck: PID 1 does not start it again.
+    Failed,
+    /// The table has no such unit.
+    NotFound,
+}
+
+/// The state of a unit; `None` if PID 1 does not answer.
+pub fn state(unit: &str) -> Option<ActiveState> {
+    parse_state(&systemctl(INITCTL, &["is-active"], unit).output().ok()?)
+}
+
+fn parse_state(is_active: &Output) -> Option<ActiveState> {
+    Some(match is_active.stdout.trim_ascii() {
+        b"active" => ActiveState::Active,
+        b"activating" => ActiveState::Activating,
+        b"deactivating" => ActiveState::Deactivating,
+        b"failed" => ActiveState::Failed,
+        b"inactive" if is_active.status.code() == Some(3) => ActiveState::Inactive,
+        b"inactive" => ActiveState::NotFound,
+        _ => return None,
+    })
+}
+
+/// Whether a unit is [`ActiveState::Inactive`].
+pub fn is_inactive(unit: &str) -> bool {
+    state(unit) == Some(ActiveState::Inactive)
+}
+
+/// Whether the table of a machine disables a unit; `None` until PID 1 has read the table.
+pub fn is_disabled(unit: &str) -> Option<bool> {
+    let answer = systemctl(MACHINE_INITCTL, &["is-enabled"], unit).output().ok()?.stdout;
+    (!answer.is_empty()).then(|| answer == b"disabled\n")
+}
+
+/// The status that the PID 1 of a machine has last written. It writes each change within 100 ms.
+pub fn status() -> Option<Status> {
+    serde_json::from_slice(&fs::read(status_path()).ok()?).ok()
+}
+
+/// The status that PID 1 writes on request.
+pub fn fresh_status() -> Option<Status> {
+    serde_json::from_slice(&initctl(INITCTL, &["status", "--json"]).output().ok()?.stdout).ok()
+}
+
+fn status_path() -> PathBuf {
+    Path::new(RUNTIME_DIR).join("status.json")
+}
+
+/// A signal that the PID 1 of a machine answers by replacing its status document.
+pub struct Ping(Option<FileStamp>);
+
+impl Ping {
+    /// Sends the signal; `None` if the kernel refuses it.
+    pub fn send() -> Option<Ping> {
+        let before = stamp(&status_path());
+        sys::signal::queue(1, libc::SIGUSR1, QUIET_STATUS).ok().map(|()| Ping(before))
+    }
+
+    /// Whether PID 1 has answered by now.
+    pub fn is_answered(&self) -> bool {
+        stamp(&status_path()) != self.0
+    }
+}
+
+/// Checks the unit table of a machine, as PID 1 would read it.
+pub fn check_table() -> Result<CheckReport, Error> {
+    let output = initctl(MACHINE_INITCTL, &["check", "--json"]).output().map_err(Error::NotExecuted)?;
+    serde_json::from_slice(&output.stdout).map_err(|_| refusal(&output))
+}
+
+/// Makes PID 1 restart a unit if it is active, without waiting for the restart.
+pub fn try_restart(unit: &str) -> Result<(), Error> {
+    run(&mut systemctl(INITCTL, &["try-restart", "--no-block"], unit))
 }
 
 /// Makes PID 1 restart a unit, or start it if it is inactive, without waiting for that.
-pub fn restart(unit: &str) -> Result<(), String> {
-    request("initctl", "restart", unit)
-}
-
-/// Whether a unit has failed, and PID 1 does not start it again.
-pub fn has_failed(unit: &str) -> bool {
-    systemctl("initctl", &["is-failed"], unit).is_ok_and(|output| output.status.success())
+pub fn restart(unit: &str) -> Result<(), Error> {
+    run(&mut systemctl(INITCTL, &["restart", "--no-block"], unit))
 }
 
 /// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.
 pub fn start_unless_up(unit: &str) {
-    let status = Command::new("initctl").args(["status", unit]).stdin(Stdio::null()).output();
-    if status.is_ok_and(|output| !output.status.success()) {
-        drop(systemctl("initctl", &["start", "--no-block"], unit));
+    if let Err(Error::Refused(_)) = run(&mut initctl(INITCTL, &["status", unit])) {
+        drop(run(&mut systemctl(INITCTL, &["start", "--no-block"], unit)));
     }
 }
 
-/// Whether a unit is inactive and PID 1 will not start it, for example because an operator has stopped it.
-pub fn is_inactive(unit: &str) -> bool {
-    // For an unknown unit the output is the same, but the exit status is 4.
-    let answer = systemctl("initctl", &["is-active"], unit);
-    answer.is_ok_and(|output| output.stdout == b"inactive\n" && output.status.code() == Some(3))
+/// Asks PID 1 to reboot the machine.
+pub fn reboot() -> Result<(), Error> {
+    run(&mut initctl(INITCTL, &["reboot"]))
 }
 
-/// The state of a unit as `systemctl is-active` prints it; `None` if initctl cannot be run.
-pub fn active_state(unit: &str) -> Option<String> {
-    let output = systemctl("initctl", &["is-active"], unit).ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+/// What [`request`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Starts the units.
+    Start,
+    /// Restarts the units.
+    Restart,
+    /// Stops the units.
+    Stop,
+    /// Stops the units, and waits at most this many seconds until they are down.
+    StopAndWait(u32),
 }
 
-/// Calls `program`, which is initctl, as `systemctl`: only systemctl's syntax has `try-restart`.
-fn systemctl(program: &str, arguments: &[&str], unit: &str) -> Result<Output, String> {
+/// Sends a request for `units`, if there is any. The messages of `initctl` go to our own output.
+pub fn request(request: Request, units: &[&str]) -> Result<(), Error> {
+    let arguments: &[&str] = match request {
+        _ if units.is_empty() => return Ok(()),
+        Request::Start => &["start"],
+        Request::Restart => &["restart"],
+        Request::Stop => &["stop"],
+        Request::StopAndWait(seconds) => &["stop", &format!("--wait={seconds}")],
+    };
+    run(initctl(INITCTL, arguments).args(units).stdout(Stdio::inherit()).stderr(Stdio::inherit()))
+}
+
+/// Makes PID 1 reload its table, which evaluates each `when` again. The messages of `initctl` go to our own output.
+pub fn reload_table() -> Result<(), Error> {
+    // With --pid, initctl leaves units.d of the partition `config` alone.
+    run(initctl(INITCTL, &["reload", "--pid=1"]).stdout(Stdio::inherit()).stderr(Stdio::inherit()))
+}
+
+/// In the `stop` command of a unit: whether the whole machine shuts down.
+pub fn is_shutdown() -> bool {
+    std::env::var_os("CLUSTEROS_STOP").is_some_and(|cause| cause == "shutdown")
+}
+
+fn initctl(program: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
-    command.arg0("systemctl").args(arguments).arg(format!("{unit}.service")).stdin(Stdio::null());
-    command.output().map_err(|error| format!("{program}: {error}"))
+    command.args(arguments).stdin(Stdio::null());
+    command
 }
 
-fn request(program: &str, verb: &str, unit: &str) -> Result<(), String> {
-    let output = systemctl(program, &[verb, "--no-block"], unit)?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    let line = text.lines().last().map_or_else(|| output.status.to_string(), str::to_owned);
-    Err(line)
+/// Calls `program`, which is initctl, as `systemctl`: only systemctl's syntax has `try-restart` and the queries.
+fn systemctl(program: &str, arguments: &[&str], unit: &str) -> Command {
+    let mut command = initctl(program, arguments);
+    command.arg0("systemctl").arg(format!("{unit}.service"));
+    command
 }
 
-/// Asks PID 1 to reboot the machine. The error is the cause.
-pub fn reboot() -> Result<(), String> {
-    let output = Command::new("initctl").arg("reboot").stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("unable to reboot: initctl: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    Err(format!("unable to reboot: {}", text.lines().last().unwrap_or("initctl failed")))
+fn run(command: &mut Command) -> Result<(), Error> {
+    let output = command.output().map_err(Error::NotExecuted)?;
+    if output.status.success() { Ok(()) } else { Err(refusal(&output)) }
+}
+
+fn refusal(output: &Output) -> Error {
+    let messages = String::from_utf8_lossy(&output.stderr);
+    Error::Refused(messages.lines().last().map_or_else(|| output.status.to_string(), str::to_owned))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::request;
+    use super::{ActiveState, initctl, parse_state, run};
 
     #[test]
-    fn what_keeps_it_from_starting_again_is_reported() {
-        assert_eq!(request("true", "restart", "k3s"), Ok(()));
-        assert_eq!(request("false", "restart", "k3s"), Err("exit status: 1".to_owned()));
-        assert_eq!(
-            request("no-such", "restart", "k3s"),
-            Err("no-such: No such file or directory (os error 2)".to_owned())
-        );
+    fn an_error_has_the_last_message_or_the_exit_status() {
+        let result = |program, script| run(&mut initctl(program, &["-c", script])).map_err(|error| error.to_string());
+        assert_eq!(result("sh", "true"), Ok(()));
+        assert_eq!(result("sh", "false"), Err("exit status: 1".to_owned()));
+        assert_eq!(result("sh", "echo first >&2; echo last >&2; exit 5"), Err("last".to_owned()));
+        assert_eq!(result("no-such", ""), Err("initctl: No such file or directory (os error 2)".to_owned()));
+    }
+
+    #[test]
+    fn only_the_exit_status_tells_a_missing_unit_from_an_inactive_one() {
+        let state = |script| parse_state(&initctl("sh", &["-c", script]).output().unwrap());
+        assert_eq!(state("echo inactive; exit 3"), Some(ActiveState::Inactive));
+        assert_eq!(state("echo inactive; exit 4"), Some(ActiveState::NotFound));
+        assert_eq!(state("exit 1"), None);
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::startup::detect_container::{self, Platform};
+use base::mounts::{self, unescape};
 use sys::file::kernel_files;
 use sys::machine::power::{self, RebootMode};
 use sys::process;
-use base::mounts::{self, unescape};
 use units::unit::{Goal, Verdict};
 
 /// If the sync makes no progress for this long, the shutdown continues without it. An unmount gets a quarter of this

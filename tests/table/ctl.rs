@@ -80,6 +80,7 @@ fn document(state: &'static str, age: Duration) -> Status {
         description: "",
         state: UnitState::named(state).expect("a state"),
         why: None,
+        reason: None,
         pid: None,
         since: Time::ZERO,
         until: None,

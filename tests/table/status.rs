@@ -6,7 +6,8 @@ use std::time::Duration;
 use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
 use clusteros_init::ctl::display::status_table;
 use clusteros_init::unit::{
-    DependencyNames, ExitReason, Goal, History, Operation, Pid, RequestCounts, Signal, Time, UnitState, UnitView,
+    DependencyNames, ExitReason, Goal, History, Operation, Pid, Reason, RequestCounts, Signal, Time, UnitState,
+    UnitView,
 };
 
 use crate::golden::assert_golden;
@@ -27,6 +28,7 @@ fn view<'a>(name: &'a str, state: &'static str, seconds_ago: u64) -> UnitView<'a
         description: "",
         state: UnitState::named(state).expect("a state"),
         why: None,
+        reason: None,
         pid: None,
         since: ago(Duration::from_secs(seconds_ago)),
         until: None,
@@ -117,6 +119,19 @@ fn the_history_is_in_the_document() {
     history.explain("it was killed by SIGSEGV");
     let status = status(&[UnitView { history: &history, ..view("gossip", "backoff", 2) }], None);
     assert_golden("status-history.json", &status.to_json());
+}
+
+#[test]
+fn a_reason_is_read_from_older_and_newer_versions() {
+    let why = Some("it was not ready within 3 s; again in 1 s".to_owned());
+    let text = status(&[UnitView { why, reason: Some(Reason::Watchdog), ..view("a", "backoff", 1) }], None).to_json();
+    let reason = |member: &str| {
+        let text = text.replace(r#""reason":"watchdog","#, member);
+        serde_json::from_str::<Status>(&text).expect("a document").units[0].reason()
+    };
+    assert_eq!(reason(r#""reason":"gave-up","#), Some(Reason::GaveUp));
+    assert_eq!(reason(""), Some(Reason::StartTimeout));
+    assert_eq!(reason(r#""reason":"of-tomorrow","#), Some(Reason::StartTimeout));
 }
 
 fn node() -> Node {

@@ -168,7 +168,7 @@ fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>) -> Result<(), String> {
             thread::sleep(Duration::from_millis(500));
         }
     }
-    reboot()
+    reboot().map_err(|cause| format!("unable to reboot: {cause}"))
 }
 
 /// Truncates a text so that it fits into a response.

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use base::text::printable;
 use base::mounts::{self, Mount};
+use base::text::printable;
 
 /// The machine, k3s or a CNI plugin writes these anew at each boot.
 const REWRITTEN: [&str; 9] = [

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use log::warn;
 use zeroize::Zeroizing;
 
 use super::way_back;
-use crate::supervisor::{self, FileStamp};
 use appliance::config::difference::Effect;
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
 use node::files::{self, Location};
+use node::files::{FileStamp, stamp};
 use node::machine::appliance_status;
-use units::unit::messages::SWITCHED_OFF;
+use node::supervisor::{self, Request};
+use units::unit::Reason;
 
 /// How long an activation waits for restarted units to apply the file.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,7 +59,7 @@ pub struct Awaited(Vec<(Option<FileStamp>, PathBuf)>);
 impl Awaited {
     /// Whether every unit has replaced or touched its file.
     pub fn is_done(&self) -> bool {
-        self.0.iter().all(|(stamp, path)| supervisor::stamp(path) != *stamp)
+        self.0.iter().all(|(before, path)| stamp(path) != *before)
     }
 }
 
@@ -70,7 +70,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     // A request would also start a unit that the owner's table disables.
     let table = supervisor::status().map(|status| status.units).unwrap_or_default();
     let is_disabled =
-        |name: &str| table.iter().any(|unit| unit.name == name && unit.why.as_deref() == Some(SWITCHED_OFF));
+        |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
     let units = |chosen: &[Effect]| -> Vec<&str> {
         let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
         // Without the unit `dhcp`, the unit `network` sets the static addresses.
@@ -79,7 +79,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     };
     // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
     let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
-    initctl(&["stop", "--wait=30"], &mesh);
+    request(Request::StopAndWait(30), &mesh);
     let written = write_files(paths, content, &file);
     if effects.contains(&Effect::Gossip)
         && let Some(name) = file.config.discovery.node_name.clone().or_else(|| generated_name(paths))
@@ -91,18 +91,18 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let is_fixed = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
     let is_awaited = |effect: Effect| !(units(&[effect]).is_empty() || is_fixed && effect == Effect::Network);
     let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
-    awaited.0.extend(results.map(|(_, path)| (supervisor::stamp(&path), path)));
-    initctl(&["restart"], &units(&[Effect::Network, Effect::Disks]));
-    initctl(&["start"], &mesh);
+    awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));
+    request(Request::Restart, &units(&[Effect::Network, Effect::Disks]));
+    request(Request::Start, &mesh);
     if appliance_status::read(paths).is_some_and(|status| status.runs_k3s) {
-        initctl(&["restart"], &units(&[Effect::K3s, Effect::K3sBinary]));
+        request(Request::Restart, &units(&[Effect::K3s, Effect::K3sBinary]));
     }
     if file.login.keys.is_empty() {
-        initctl(&["stop"], &units(&[Effect::Ssh]));
+        request(Request::Stop, &units(&[Effect::Ssh]));
     } else if effects.contains(&Effect::Ssh) {
-        // A reload evaluates `when` of the skipped unit. With --pid it leaves units.d of the partition alone.
-        initctl(&["reload"], &["--pid=1"]);
-        initctl(&["start"], &units(&[Effect::Ssh]));
+        // A reload evaluates `when` of the skipped unit.
+        drop(supervisor::reload_table());
+        request(Request::Start, &units(&[Effect::Ssh]));
     }
     let began = Instant::now();
     while !awaited.is_done() && began.elapsed() < EFFECT_TIMEOUT {
@@ -111,11 +111,9 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     written
 }
 
-/// Runs initctl, unless there is no operand. It logs its own errors, and the status shows a unit that is down.
-fn initctl(command: &[&str], operands: &[&str]) {
-    if !operands.is_empty()
-        && let Err(error) = Command::new("initctl").args(command).args(operands).stdin(Stdio::null()).status()
-    {
+/// Sends a request to PID 1. initctl logs its own errors, and the status shows a unit that is down.
+fn request(request: Request, units: &[&str]) {
+    if let Err(supervisor::Error::NotExecuted(error)) = supervisor::request(request, units) {
         warn!("unable to execute initctl: {}; reboot for the change to take effect", reason(&error));
     }
 }

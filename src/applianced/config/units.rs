@@ -8,14 +8,15 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use super::partition::Partition;
 use super::state::Lock;
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
+use base::text::printable;
 use node::Paths;
 use node::files::{Location, replace_bytes};
+use node::supervisor;
 
 /// The contents of the files of a directory, by name.
 type Files = BTreeMap<OsString, Vec<u8>>;
@@ -77,16 +78,13 @@ pub fn left_out(cause: &str) -> Problem {
     Problem::error(Subsystem::Config, format!("units.d of the partition config is left out: {cause}"))
 }
 
-/// Runs `initctl check`, and passes its messages on.
+/// Checks the table. Returns its warnings, or the first line of its first mistake.
 fn check() -> Result<Vec<Problem>, String> {
-    let output = Command::new("/usr/bin/initctl").arg("check").stdin(Stdio::null()).output();
-    let output = output.map_err(|error| format!("unable to execute initctl: {}", reason(&error)))?;
-    let messages = String::from_utf8_lossy(&output.stderr);
-    let warning = |line: &str| Some(Problem::warning(Subsystem::Config, line.strip_prefix("initctl: warning: ")?));
-    if output.status.success() {
-        return Ok(messages.lines().filter_map(warning).collect());
+    let report = supervisor::check_table().map_err(|error| format!("unable to check the table: {error}"))?;
+    if let Some(mistake) = report.mistakes.first() {
+        return Err(printable(mistake.lines().next().unwrap_or_default()));
     }
-    Err(messages.lines().find(|line| warning(line).is_none()).unwrap_or("initctl check has failed").to_owned())
+    Ok(report.warnings.iter().map(|warning| Problem::warning(Subsystem::Config, &printable(warning))).collect())
 }
 
 /// Reads the files of a directory that are not hidden; none if it does not exist.

@@ -9,14 +9,15 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
 use super::has_login;
-use crate::supervisor::{self, FileStamp};
 use appliance::console::{Address, Facts, Peer, Unit};
 use config::Platform;
 use k3s::readiness;
+use node::files::{FileStamp, stamp};
 use node::machine::problems::Problems;
 use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
 use node::report::{self, Document};
+use node::supervisor;
 use node::{Paths, clock, health};
 use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
@@ -49,8 +50,7 @@ impl Inputs {
             units: units.collect(),
             problems: Problems::read(paths),
             has_login: has_login(),
-            documents: [paths.appliance_json(), paths.peers_json(), paths.firewall_json()]
-                .map(|path| supervisor::stamp(&path)),
+            documents: [paths.appliance_json(), paths.peers_json(), paths.firewall_json()].map(|path| stamp(&path)),
         }
     }
 

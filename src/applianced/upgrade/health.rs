@@ -2,15 +2,14 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::process::{Command, Stdio};
 
 use log::warn;
 
 use k3s::binary;
 use node::Paths;
 use node::files::{self, Location};
+use node::supervisor;
 use sys::socket::address::addresses;
-use units::control::status::{Status, UnitStatus};
 use upgrade::Baseline;
 use upgrade::trial::Health;
 
@@ -26,12 +25,7 @@ pub(super) fn current(paths: &Paths) -> Health {
         !is_local && name != "lo"
     });
     let k3s_shortfall = binary::supply(paths).shortfall(binary::demand(paths));
-    Health { units: units().unwrap_or_default(), cards, has_address, k3s_shortfall }
-}
-
-fn units() -> Option<Vec<UnitStatus>> {
-    let output = Command::new("initctl").args(["status", "--json"]).stdin(Stdio::null()).output().ok()?;
-    serde_json::from_slice::<Status>(&output.stdout).ok().map(|status| status.units)
+    Health { units: supervisor::fresh_status().unwrap_or_default().units, cards, has_address, k3s_shortfall }
 }
 
 /// The baseline that an earlier boot has stored.

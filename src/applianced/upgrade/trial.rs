@@ -101,7 +101,10 @@ fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(
                     return Ok(());
                 }
                 TrialAction::Reboot(problem) => {
-                    let next = reboot().err().unwrap_or_else(|| "the machine reboots".to_owned());
+                    let next = reboot().map_or_else(
+                        |cause| format!("unable to reboot: {cause}"),
+                        |()| "the machine reboots".to_owned(),
+                    );
                     return Err(format!("after {} s {problem}; {next}", timeout.as_secs()));
                 }
             }

@@ -4,23 +4,24 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use log::warn;
+use log::{Level, log, warn};
 
 use super::env_file_check;
 use crate::display::lint::lint;
-use crate::exit_code::{CONFIGURATION, Error};
+use crate::exit_code::{CONFIGURATION, Error, OK};
 use crate::output::{print, print_ok};
 use crate::readers::table_files::{node_table_paths, read_files, read_node_files};
 use crate::readers::time_zone::Zones;
 use crate::unit_file_import;
 use base::text::printable;
+use units::control::CheckReport;
 use units::unit::parser::foreign_formats;
 use units::unit::{Diagnostic, Table, UnitId, parse_table};
 
 /// Checks `files` as one unit table, or without files the table of the node under `root`. If all `files` belong to the
 /// node's own table, the whole table is checked: one file may refer to units in the others.
 pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
-    let own = node_table_paths(root);
+    let own = node_table_paths(root, &mut |text| warn!("{text}"));
     let real = |path: &PathBuf| fs::canonicalize(path).ok();
     let known: Vec<PathBuf> = own.iter().flatten().filter_map(real).collect();
     let all_own = files.iter().all(|file| real(file).is_some_and(|file| known.contains(&file)));
@@ -30,16 +31,7 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
     let texts = texts.map_err(|cause| unable(format!("unable to read {cause}; nothing was checked")))?;
     match parse_table(&texts) {
         Ok(table) => {
-            for warning in lint(&texts) {
-                warn!("{}", printable(&warning.to_string()));
-            }
-            if table.units.is_empty() {
-                warn!(
-                    "unable to find a unit in this table; write a [unit.NAME], \"initctl help units\" lists its keys"
-                );
-            }
-            warn_of_unknown_zones(root, &table);
-            let are_valid = env_file_check::check(root, &table);
+            let are_valid = inspect(root, &texts, &table, &mut |level, text| log!(level, "{text}"));
             let printed = print_ok(&summary(&table));
             if are_valid { printed } else { Ok(CONFIGURATION) }
         }
@@ -57,15 +49,40 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
     }
 }
 
-/// Warns of each job whose time zone is not installed under `root`. The zone of the node is taken from our own `TZ`.
-fn warn_of_unknown_zones(root: &Path, table: &Table) {
+/// Checks the table of the node under `root`, and prints a [`CheckReport`].
+pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
+    let (mut mistakes, mut warnings) = (Vec::new(), Vec::new());
+    match node_table_paths(root, &mut |text| warnings.push(text)).and_then(|paths| read_files(&paths)) {
+        Err(cause) => mistakes.push(format!("unable to read {cause}")),
+        Ok(texts) => match parse_table(&texts) {
+            Err(all) => mistakes.extend(all.iter().map(Diagnostic::to_string)),
+            Ok(table) => {
+                inspect(root, &texts, &table, &mut |level, text| {
+                    if level == Level::Error { mistakes.push(text) } else { warnings.push(text) }
+                });
+            }
+        },
+    }
+    let code = if mistakes.is_empty() { OK } else { CONFIGURATION };
+    print(CheckReport { mistakes, warnings }.to_json()).map(|()| code)
+}
+
+/// Passes to `report` what is wrong or doubtful in a table that has been parsed. Returns whether its env-files are
+/// valid. The time zone of the node is taken from our own `TZ`.
+fn inspect(root: &Path, texts: &[(String, String)], table: &Table, report: &mut dyn FnMut(Level, String)) -> bool {
+    lint(texts).iter().for_each(|warning| report(Level::Warn, printable(&warning.to_string())));
+    if table.units.is_empty() {
+        let text = "unable to find a unit in this table; write a [unit.NAME], \"initctl help units\" lists its keys";
+        report(Level::Warn, text.to_owned());
+    }
     let mut zones = Zones::of_environment(root);
     for unit in table.units.iter().filter(|unit| unit.enabled) {
         let schedule = unit.schedule.as_deref().unwrap_or_default();
         if let Some(warning) = zones.warning(&unit.name, schedule, unit.time_zone.as_deref()) {
-            warn!("{warning}");
+            report(Level::Warn, warning);
         }
     }
+    env_file_check::check(root, table, report)
 }
 
 /// The services and timers of systemd among `texts`, and the services that lie beside these timers.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use log::{error, warn};
+use log::Level;
 
 use crate::readers::untrusted_files;
 use base::text::{self, printable};
@@ -17,17 +17,15 @@ const MAX_REPORTED_LINES: usize = 20;
 
 /// Reports what is wrong with the env-files of the units of `table`, whose paths are relative to `root`. Returns
 /// whether every readable file is valid. A missing file gives only a warning: it may be created before the unit starts.
-pub(crate) fn check(root: &Path, table: &Table) -> bool {
+pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, String)) -> bool {
     let mut are_valid = true;
     for unit in &table.units {
         for (name, path) in &unit.attributes.secrets {
             let path = root.join(path.trim_start_matches('/'));
             if let Err(cause) = File::open(&path) {
                 let (subject, cause) = (printable(&path.display().to_string()), unreadable(&path, &cause));
-                warn!(
-                    "unable to read {subject}, the secret {name} of unit {}: {cause}; without it the unit does not start",
-                    unit.name
-                );
+                let what = format!("{subject}, the secret {name} of unit {}", unit.name);
+                report(Level::Warn, format!("unable to read {what}: {cause}; without it the unit does not start"));
             }
         }
         let Some(file) = &unit.attributes.env_file else { continue };
@@ -36,17 +34,24 @@ pub(crate) fn check(root: &Path, table: &Table) -> bool {
         let bytes = match untrusted_files::read_bytes(&path, 0) {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound && file.optional => continue,
             Err(cause) => {
-                warn!("unable to read {subject}: {}; without it the unit does not start", unreadable(&path, &cause));
+                let cause = unreadable(&path, &cause);
+                report(Level::Warn, format!("unable to read {subject}: {cause}; without it the unit does not start"));
                 continue;
             }
             Ok(bytes) => bytes,
         };
         let Findings { mistakes, warnings } = validate(bytes);
         are_valid &= mistakes.is_empty();
-        warnings.iter().take(MAX_REPORTED_LINES).for_each(|warning| warn!("{subject}: {warning}"));
-        mistakes.iter().take(MAX_REPORTED_LINES).for_each(|mistake| error!("unable to read {subject}: {mistake}"));
+        warnings
+            .iter()
+            .take(MAX_REPORTED_LINES)
+            .for_each(|warning| report(Level::Warn, format!("{subject}: {warning}")));
+        mistakes
+            .iter()
+            .take(MAX_REPORTED_LINES)
+            .for_each(|mistake| report(Level::Error, format!("unable to read {subject}: {mistake}")));
         if let Some(more @ 1..) = mistakes.len().checked_sub(MAX_REPORTED_LINES) {
-            error!("unable to read {subject}: {more} more lines are wrong");
+            report(Level::Error, format!("unable to read {subject}: {more} more lines are wrong"));
         }
     }
     are_valid

@@ -26,6 +26,7 @@ use sys::clock;
 use units::control::{Status, UnitStatus};
 use units::jobs::{JobSpec, Jobs, Run};
 use units::logs::line::stamp;
+use units::unit::ExitReason;
 use units::unit::{JOBD, Operation, UnitState};
 
 /// The state file. It has a line for each job with `catch-up`: its name, and the Unix time up to which its runs have
@@ -238,7 +239,7 @@ fn starts(unit: &UnitStatus) -> u32 {
 fn known_jobs(status: &Status, deaf: &BTreeSet<String>) -> Vec<JobSpec> {
     let jobs = status.units.iter().filter_map(|unit| {
         let history: Vec<UnitState> = unit.history.iter().map(|entry| entry.state).collect();
-        let has_succeeded = unit.state == UnitState::Off && unit.last_exit.as_deref() == Some("exit 0");
+        let has_succeeded = unit.state == UnitState::Off && unit.last_exit == Some(ExitReason::Code(0));
         let run = match Run::of(unit.state, &history, unit.pending.is_some(), status.goal.is_some()) {
             Run::CutOff if has_succeeded && deaf.contains(&unit.name) => Run::EndedBeforeShutdown,
             run => run,

@@ -16,7 +16,7 @@ pub fn cells(status: &Status, unit: &UnitStatus) -> [String; 6] {
     let span = |from: u64, to: u64| short(Duration::from_secs(to.saturating_sub(from) / 1000));
     let runs = matches!(unit.state, UnitState::Starting | UnitState::Stopping);
     let last = unit.last_start.filter(|_| !runs).map(|start| {
-        let ended = unit.last_exit.as_deref().map_or_else(String::new, |exit| format!(": {}", printable(exit)));
+        let ended = unit.last_exit.map_or_else(String::new, |exit| format!(": {}", exit.notation()));
         format!("ran {} ago{ended}", span(start, status.written))
     });
     let next = unit.next_start.map(|next| format!("next in {}", span(status.written, next)));
@@ -31,7 +31,7 @@ pub fn cells(status: &Status, unit: &UnitStatus) -> [String; 6] {
 mod tests {
     use super::*;
     use units::control::{Status, UnitStatus};
-    use units::unit::UnitState;
+    use units::unit::{ExitReason, UnitState};
 
     #[test]
     fn a_job_shows_its_runs() {
@@ -44,7 +44,7 @@ mod tests {
                 schedule: Some("@daily".into()),
                 last_start,
                 next_start: Some(103 * hour),
-                last_exit: Some(last_exit.to_owned()).filter(|exit| !exit.is_empty()),
+                last_exit: (!last_exit.is_empty()).then(|| ExitReason::from_notation(last_exit)),
                 why: why.map(str::to_owned),
                 restarts: 3,
                 ..UnitStatus::default()

@@ -1,8 +1,7 @@
 //! Formats the status as metrics in Prometheus's text format.
 
-use base::signal;
 use units::control::{Status, UnitStatus, Usage};
-use units::unit::UnitState;
+use units::unit::{ExitReason, UnitState, shell_status};
 
 /// A metric with a sample for each unit that has a value.
 struct Metric {
@@ -42,7 +41,7 @@ const METRICS: &[Metric] = &[
         name: "last_exit_code",
         kind: "gauge",
         help: "Exit code of the last process that ended, 128 + N after signal N.",
-        value: |unit| unit.last_exit.as_deref().and_then(exit_code).map(|code| code.to_string()),
+        value: |unit| unit.last_exit.and_then(exit_code).map(|code| code.to_string()),
     },
     Metric {
         name: "memory_bytes",
@@ -107,14 +106,9 @@ fn started(unit: &UnitStatus) -> Option<u64> {
     unit.last_start.or_else(|| unit.pid.and_then(|_| last()))
 }
 
-/// Converts `last_exit` of the status document to an exit code, with 128 + N for signal N; `None` if it is not known.
-fn exit_code(last_exit: &str) -> Option<i32> {
-    let first = last_exit.split(',').next().unwrap_or_default();
-    match first.split_once(' ')? {
-        ("exit", code) => code.parse().ok(),
-        ("signal", name) => signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok()).map(|it| 128 + it),
-        _ => None,
-    }
+/// The exit code as in a shell, with 128 + N for signal N; `None` if it is not known.
+fn exit_code(last_exit: ExitReason) -> Option<u8> {
+    (last_exit != ExitReason::Lost).then(|| shell_status(last_exit))
 }
 
 /// Formats milliseconds as seconds.
@@ -142,7 +136,7 @@ mod tests {
             ("signal RTMIN+3", Some(128 + 37)),
             ("not known", None),
         ] {
-            assert_eq!(exit_code(last_exit), expected, "{last_exit}");
+            assert_eq!(exit_code(ExitReason::from_notation(last_exit)), expected, "{last_exit}");
         }
     }
 

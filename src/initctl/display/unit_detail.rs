@@ -10,6 +10,7 @@ use base::text::printable;
 use units::control::Usage;
 use units::control::status::{HistoryEntry, Status, UnitStatus};
 use units::logs::line::stamp;
+use units::unit::ExitReason;
 
 /// The width of the labels.
 const LABEL_COLUMNS: usize = 11;
@@ -43,7 +44,7 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
     if unit.schedule.is_none() {
         page.line("restarts", &unit.restarts.to_string());
     }
-    page.optional_line("last exit", unit.last_exit.as_deref());
+    page.optional_line("last exit", unit.last_exit.map(ExitReason::notation).as_deref());
     let ready = unit.ready_ms.map(|millis| format!("{} after its start", short(Duration::from_millis(millis))));
     page.optional_line("ready", ready.as_deref());
     for (label, names) in [("needs", &unit.needs), ("binds", &unit.binds), ("wants", &unit.wants)] {

@@ -19,11 +19,13 @@ use units::unit::parser::{MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
 use units::unit::{Table, parse_table};
 
 /// The paths of the node's own unit table, in the order in which PID 1 reads them.
-pub(crate) fn node_table_paths(root: &Path) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn node_table_paths(root: &Path, warn: &mut dyn FnMut(String)) -> Result<Vec<PathBuf>, String> {
     let directory = root.join("etc/cluster-os");
     let parts = directory.join("units.d");
     let mut more: Vec<PathBuf> = match fs::read_dir(&parts) {
-        Ok(entries) => entries.flatten().map(|entry| entry.path()).filter(|path| is_table_file(&parts, path)).collect(),
+        Ok(entries) => {
+            entries.flatten().map(|entry| entry.path()).filter(|path| is_table_file(&parts, path, warn)).collect()
+        }
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(cause) => return Err(format!("{}: {}", parts.display(), reason(&cause))),
     };
@@ -37,11 +39,11 @@ pub(crate) fn node_table_paths(root: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 /// Whether this file in `directory` is a drop-in of the table. Warns if the file is probably a misnamed drop-in.
-fn is_table_file(directory: &Path, path: &Path) -> bool {
+fn is_table_file(directory: &Path, path: &Path, warn: &mut dyn FnMut(String)) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let part = DropIn::of_table(&name);
     if let DropIn::Misnamed(right) = &part {
-        warn!("{}", drop_in::misnamed(&directory.display().to_string(), &name, right));
+        warn(drop_in::misnamed(&directory.display().to_string(), &name, right));
     }
     part == DropIn::Read
 }
@@ -92,7 +94,7 @@ fn decode(path: &Path, bytes: io::Result<Vec<u8>>) -> Result<(String, String), S
 pub(crate) fn paths(root: &Path, status: &Status) -> Result<Vec<PathBuf>, String> {
     match &status.table.file {
         Some(file) => Ok(vec![root.join(file.strip_prefix('/').unwrap_or(file))]),
-        None => node_table_paths(root),
+        None => node_table_paths(root, &mut |text| warn!("{text}")),
     }
 }
 

@@ -26,6 +26,7 @@ use node::machine::appliance_status;
 use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
+use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
 use store::Store;
 
@@ -133,9 +134,9 @@ impl Host<'_> {
             has_program: self.store.has_program(),
             has_tools: self.path(TOOL).exists(),
             has_run: self.paths.k3s_address().exists(),
-            service: match supervisor::active_state("k3s").as_deref() {
-                Some("active") => Service::Up,
-                Some("inactive" | "failed") => Service::Down,
+            service: match supervisor::state("k3s") {
+                Some(ActiveState::Active) => Service::Up,
+                Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
                 _ => Service::Starting,
             },
             is_confirmed: confirmed.is_none_or(|confirmed| confirmed == checksum(self.wanted.as_ref())),
@@ -213,18 +214,14 @@ impl Host<'_> {
 
 /// Restarts k3s unless the owner has stopped it. A reload starts the units that were skipped for lack of the program.
 fn restart() -> Result<(), String> {
-    if supervisor::has_failed("k3s") {
-        return supervisor::restart("k3s");
-    }
-    if !supervisor::is_inactive("k3s") {
-        return supervisor::try_restart("k3s");
-    }
-    // With --pid it leaves units.d of the partition alone.
-    match Command::new("initctl").args(["reload", "--pid=1"]).stdin(Stdio::null()).status() {
-        Ok(status) if status.success() => Ok(()),
-        Ok(_) => Err("the unit table cannot be reloaded".to_owned()),
-        Err(error) => Err(format!("initctl: {}", reason(&error))),
-    }
+    let restarted = match supervisor::state("k3s") {
+        Some(ActiveState::Failed) => supervisor::restart("k3s"),
+        Some(ActiveState::Inactive) => {
+            return supervisor::reload_table().map_err(|cause| format!("the unit table cannot be reloaded: {cause}"));
+        }
+        _ => supervisor::try_restart("k3s"),
+    };
+    restarted.map_err(|cause| cause.to_string())
 }
 
 fn unreadable(cause: &str) -> String {

@@ -15,6 +15,7 @@ use base::logging::reason;
 use cluster::k3s::restore::{Epoch, Intent, Mark, Server, Source, View};
 use cluster::k3s::token::Token;
 use node::files::{self, Location};
+use node::supervisor::ActiveState;
 use node::{Failure, Node, Paths, clock, print_text, supervisor};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -122,7 +123,7 @@ fn await_reset(paths: &Paths, epoch: Epoch) -> Result<(), Failure> {
         if history.current.is_some_and(|mark| mark.epoch >= epoch) {
             return Ok(());
         }
-        if supervisor::has_failed("k3s") {
+        if supervisor::state("k3s") == Some(ActiveState::Failed) {
             return Err(refused(
                 "the unit k3s has failed; see 'initctl logs k3s', and resume with 'initctl start k3s'",
             ));

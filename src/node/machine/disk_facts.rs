@@ -61,7 +61,10 @@ mod tests {
         };
         let fails = || trouble(&Paths::new(root.clone())).is_some_and(|text| text.contains("cannot be written"));
         write("run/appliance/status.json", "{}");
-        write("proc/self/mountinfo", "2 1 8:17 / /var/more rw - ext4 /dev/sdb1 rw\n3 1 8:3 / /var rw - ext4 /dev/sda3 rw\n");
+        write(
+            "proc/self/mountinfo",
+            "2 1 8:17 / /var/more rw - ext4 /dev/sdb1 rw\n3 1 8:3 / /var rw - ext4 /dev/sda3 rw\n",
+        );
         write("sys/fs/ext4/sda3/errors_count", "0\n");
         assert!(fails());
         write("sys/class/block/sda3/size", "4096\n");

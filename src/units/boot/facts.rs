@@ -34,4 +34,3 @@ pub struct Facts {
 pub fn mount_points(mountinfo: &str) -> BTreeSet<String> {
     mounts::lines(mountinfo).map(|line| mounts::unescape(line.point)).collect()
 }
-

@@ -1,7 +1,7 @@
 //! Writes JSON. PID 1 only writes JSON, it never parses any, so it needs no library for it.
 
 use crate::unit::snapshot::codec::{Scalar, quote};
-use crate::unit::{Operation, ReloadEffect, UnitState};
+use crate::unit::{Operation, Reason, ReloadEffect, UnitState};
 
 /// A value that can be written as JSON.
 pub trait Json {
@@ -20,7 +20,7 @@ macro_rules! values {
     )*};
 }
 
-values! { bool i32 u32 u64 String ReloadEffect UnitState Operation }
+values! { bool i32 u32 u64 String ReloadEffect UnitState Operation Reason }
 
 impl<T: Json> Json for Option<T> {
     fn write(&self, out: &mut String) {

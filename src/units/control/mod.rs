@@ -1,8 +1,11 @@
 //! The interface of PID 1 to its users: signals and requests in, a status document out. Pure: no clock, file, socket,
 //! thread, randomness or `unsafe`.
 
+mod check_report;
 pub mod init_compat;
 mod json;
+mod last_exit;
+mod legacy_reason;
 pub mod reexec;
 mod reload_report;
 pub mod request;
@@ -14,6 +17,7 @@ pub mod status_table;
 pub mod usage;
 pub mod wrap_options;
 
+pub use check_report::CheckReport;
 pub use init_compat::CompatInit;
 pub use init_compat::Recipient;
 pub use reexec::{ReexecCounts, TrialRun};

@@ -3,14 +3,15 @@
 //! Its times are milliseconds of Unix time, computed back from the time of writing. They stay consistent if the clock
 //! was set in the meantime.
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::json::{Json, list, name, objects};
+use super::legacy_reason;
 use super::reexec::ReexecCounts;
 use super::reload_report::Reload;
 use super::resource_usage::Usage;
-use crate::unit::{ExitReason, Goal, Operation, RequestCounts, Transition, UnitState, UnitView};
-use base::{Time, signal};
+use crate::unit::{ExitReason, Goal, Operation, Reason, RequestCounts, Transition, UnitState, UnitView};
+use base::Time;
 
 /// The version of the document. It is incremented when a member changes its meaning or is removed, not when one is
 /// added.
@@ -106,8 +107,11 @@ pub struct UnitStatus {
     pub description: String,
     /// Its state.
     pub state: UnitState,
-    /// The reason for the state, if there is one to report.
+    /// The reason for the state as a text for people, if there is one to report.
     pub why: Option<String>,
+    /// The reason as a value. Programs call [`UnitStatus::reason`], because an older PID 1 does not write it.
+    #[serde(default, deserialize_with = "known_reason")]
+    pub reason: Option<Reason>,
     /// The pid of its main process.
     pub pid: Option<i32>,
     /// When it entered the state.
@@ -130,8 +134,8 @@ pub struct UnitStatus {
     pub next_start: Option<u64>,
     /// The number of starts after the first.
     pub restarts: u32,
-    /// How its main process last exited: `exit 1`, `signal KILL`.
-    pub last_exit: Option<String>,
+    /// How its main process last exited.
+    pub last_exit: Option<ExitReason>,
     /// Milliseconds from the last start to ready.
     pub ready_ms: Option<u64>,
     /// The number of probes of its `health` that have failed in a row, if it has `health` and is up.
@@ -266,6 +270,7 @@ objects! {
         description,
         state,
         why,
+        reason if is_some,
         pid,
         since,
         until,
@@ -308,6 +313,7 @@ impl UnitStatus {
             description: view.description.to_owned(),
             state: view.state,
             why: view.why.clone(),
+            reason: view.reason,
             pid: view.pid.map(|pid| pid.0),
             since: at(view.since, now, wall),
             until: view.until.map(|until| at(until, now, wall)),
@@ -319,7 +325,7 @@ impl UnitStatus {
             last_start: view.schedule.and(view.started).map(|started| at(started, now, wall)),
             next_start: None,
             restarts: view.restarts,
-            last_exit: view.last_exit.map(exit_notation),
+            last_exit: view.last_exit,
             ready_ms: view.ready_after.map(millis),
             failed_probes: view.failed_probes,
             status: view.status.map(str::to_owned),
@@ -336,6 +342,11 @@ impl UnitStatus {
             usage: None,
             history: view.history.transitions().map(|one| HistoryEntry::new(one, now, wall)).collect(),
         }
+    }
+
+    /// Why the unit is off, stopping, in backoff or failed.
+    pub fn reason(&self) -> Option<Reason> {
+        self.reason.or_else(|| legacy_reason::parse(self.why.as_deref()?))
     }
 
     /// Whether the unit is in its intended state: up, done or skipped; for a job also off, or while it runs or is
@@ -372,18 +383,9 @@ impl HistoryEntry {
     }
 }
 
-/// How a process exited, in the notation of the document: `exit 1`, `signal KILL`, `signal SEGV, core dumped`.
-pub fn exit_notation(how: ExitReason) -> String {
-    match how {
-        ExitReason::Code(code) => format!("exit {code}"),
-        ExitReason::Lost => "not known".to_owned(),
-        ExitReason::Signal { signal, core } => {
-            let name = signal::name(signal);
-            let name = name.strip_prefix("signal ").unwrap_or(&name);
-            format!("signal {name}{}", if core { ", core dumped" } else { "" })
-        }
-        ExitReason::OutOfMemory => "signal KILL, out of memory".to_owned(),
-    }
+/// Reads a reason. One that a newer PID 1 has added is `None`, so that the rest of the document stays readable.
+fn known_reason<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Reason>, D::Error> {
+    Ok(Option::<String>::deserialize(from)?.and_then(|word| Reason::named(&word)))
 }
 
 /// Converts `then` to Unix time in milliseconds, given that `now` is `wall`.

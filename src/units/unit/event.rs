@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::history::History;
 use super::machine::state::UnitState;
 use super::named_enum::named;
+use super::reason::Reason;
 use super::table::UnitId;
 use super::table::attributes::Stage;
 use super::table::dependency_names::DependencyNames;
@@ -387,6 +388,8 @@ pub struct UnitView<'a> {
     pub state: UnitState,
     /// The reason for the state, if there is one: what it waits for, how it exited.
     pub why: Option<String>,
+    /// That reason as a value, if it is off, stopping, in backoff or failed.
+    pub reason: Option<Reason>,
     /// Its main process.
     pub pid: Option<Pid>,
     /// The time at which it entered the state.

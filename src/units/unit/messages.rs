@@ -1,5 +1,5 @@
 //! The messages of the state machine, and the reasons in the status. Each function returns the text for one event or
-//! cause. Tests check every text.
+//! cause. Tests check every text. Older versions of `initctl` parse some reasons: `control/legacy_reason.rs` lists them.
 
 use std::time::Duration;
 
@@ -25,32 +25,9 @@ pub(super) const KILLING_ORPHANS: &str =
 /// The reasons for a change of state after a reload.
 pub(super) const CHANGED: &str = "its unit was changed";
 pub(super) const SWITCHED_ON: &str = "switched on in the table";
-/// The reason of a unit that the table disables.
-pub const SWITCHED_OFF: &str = "switched off in the table";
+pub(super) const SWITCHED_OFF: &str = "switched off in the table";
 pub(super) const NOT_SKIPPED: &str = "its `when` holds now";
 pub(super) const REMOVED: &str = "removed from the table";
-
-/// The reason while the `stop` command runs.
-pub const STOP_RUNS: &str = "its stop command runs";
-/// The reason after SIGKILL.
-pub const KILLED: &str = "it was killed";
-/// The reason while the `finish` command runs.
-pub const FINISH_RUNS: &str = "its finish command runs";
-/// The reason after the `finish` command took too long.
-pub const FINISH_KILLED: &str = "its finish command was killed";
-
-/// The prefix of the cause if no process could be forked.
-pub const NO_PROCESS: &str = "no process could be made";
-/// The prefix of the cause if a unit was not ready in time.
-pub const NOT_READY: &str = "it was not ready within";
-/// The prefix of the cause if a job did not end in time.
-pub const NOT_DONE: &str = "it was not done within";
-/// The prefix of the cause if a unit missed its watchdog.
-pub const NO_WATCHDOG: &str = "it sent no WATCHDOG=1 for";
-/// The cause if a unit sent `WATCHDOG=trigger`.
-pub const TRIGGERED: &str = "it asked for its end (WATCHDOG=trigger)";
-/// The prefix of the cause if a unit is not restarted because of its `give-up`.
-pub const GAVE_UP: &str = "gave up after";
 
 pub(super) fn up(unit: &Unit, pid: Pid, after: Duration) -> String {
     format!("{} is up after {} (pid {})", unit.name, format_duration(after), pid.0)
@@ -362,12 +339,14 @@ pub(super) fn cause(unit: &Unit, why: &DownReason) -> String {
         DownReason::Ended(how) => format!("it {}", describe_exit(*how)),
         DownReason::EarlyEnd(how) if unit.schedule.is_some() => format!("it {}", describe_exit(*how)),
         DownReason::EarlyEnd(how) => format!("it {} before it was ready", describe_exit(*how)),
-        DownReason::Fork(errno) => format!("{NO_PROCESS}: {}", errno_text(*errno)),
+        DownReason::Fork(errno) => format!("no process could be made: {}", errno_text(*errno)),
         DownReason::Exec(error) => not_run(unit, Role::Main, error),
-        DownReason::StartTimeout(limit) if unit.schedule.is_some() => format!("{NOT_DONE} {}", format_duration(*limit)),
-        DownReason::StartTimeout(limit) => format!("{NOT_READY} {}", format_duration(*limit)),
-        DownReason::Watchdog(Some(limit)) => format!("{NO_WATCHDOG} {}", format_duration(*limit)),
-        DownReason::Watchdog(None) => TRIGGERED.to_owned(),
+        DownReason::StartTimeout(limit) if unit.schedule.is_some() => {
+            format!("it was not done within {}", format_duration(*limit))
+        }
+        DownReason::StartTimeout(limit) => format!("it was not ready within {}", format_duration(*limit)),
+        DownReason::Watchdog(Some(limit)) => format!("it sent no WATCHDOG=1 for {}", format_duration(*limit)),
+        DownReason::Watchdog(None) => "it asked for its end (WATCHDOG=trigger)".to_owned(),
         DownReason::Lingered(limit) => {
             format!("it said STOPPING=1 and had not ended {} later", format_duration(*limit))
         }
@@ -376,7 +355,7 @@ pub(super) fn cause(unit: &Unit, why: &DownReason) -> String {
         DownReason::GaveUp { after, within, last } => {
             let failures = if *after == 1 { "failure" } else { "failures" };
             let span = if *within == IN_A_ROW { "a row".to_owned() } else { short(*within) };
-            format!("{GAVE_UP} {after} {failures} in {span}: {}", cause(unit, last))
+            format!("gave up after {after} {failures} in {span}: {}", cause(unit, last))
         }
     }
 }
@@ -636,12 +615,12 @@ impl Machine {
             }
             State::Stopping(stop) => Some(
                 match stop.step {
-                    StopStep::Command(_) => STOP_RUNS,
+                    StopStep::Command(_) => "its stop command runs",
                     StopStep::Signalled(_) => "the stop signal was sent",
                     StopStep::GroupLeftovers { .. } => "its main process has ended, others of its processes have not",
-                    StopStep::Killed(_) => KILLED,
-                    StopStep::Finish(_) => FINISH_RUNS,
-                    StopStep::FinishKilled(_) => FINISH_KILLED,
+                    StopStep::Killed(_) => "it was killed",
+                    StopStep::Finish(_) => "its finish command runs",
+                    StopStep::FinishKilled(_) => "its finish command was killed",
                 }
                 .to_owned(),
             ),

@@ -289,7 +289,7 @@ impl Rollout<'_> {
             "{name}: {version} is installed; this machine restarts now, which ends this command. All other nodes are done. To see \
              the result, type here in some minutes: node-agent status"
         ))?;
-        reboot().map_err(|cause| failed(&format!("{name}: {cause}; type: initctl reboot")))?;
+        reboot().map_err(|cause| failed(&format!("{name}: unable to reboot: {cause}; type: initctl reboot")))?;
         // Hold the rollout lock until the reboot, so that no second rollout begins.
         sleep(REBOOT_TIMEOUT);
         Err(failed(&format!(

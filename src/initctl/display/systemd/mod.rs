@@ -7,12 +7,8 @@ pub(crate) mod tree;
 use std::collections::BTreeSet;
 
 use super::health::Health;
-use base::signal;
 use units::control::{Status, UnitStatus};
-use units::unit::UnitState;
-use units::unit::messages::{
-    FINISH_KILLED, FINISH_RUNS, GAVE_UP, KILLED, NO_PROCESS, NO_WATCHDOG, NOT_DONE, NOT_READY, STOP_RUNS, TRIGGERED,
-};
+use units::unit::{ExitReason, Reason, UnitState};
 
 /// The state of a unit in systemd's terms: `active (running)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +44,6 @@ pub const CODES: &[(u8, &str)] = &[
 
 /// The state of `unit` in systemd's terms.
 pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
-    let why = unit.why.as_deref().unwrap_or_default();
     let (active, sub) = match unit.state {
         UnitState::Up => ("active", "running"),
         // The service of a timer has no `RemainAfterExit`.
@@ -56,7 +51,7 @@ pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
         UnitState::Done => ("active", "exited"),
         UnitState::Waiting | UnitState::Starting => ("activating", "start"),
         UnitState::Backoff => ("activating", "auto-restart"),
-        UnitState::Stopping => ("deactivating", stopping_sub_state(why)),
+        UnitState::Stopping => ("deactivating", stopping_sub_state(unit)),
         UnitState::Stuck | UnitState::Failed => ("failed", "failed"),
         UnitState::Off | UnitState::Skipped => return INACTIVE,
     };
@@ -64,12 +59,12 @@ pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
 }
 
 /// The `SubState` of a stopping unit, derived from the reason for its state.
-fn stopping_sub_state(why: &str) -> &'static str {
-    match why {
-        STOP_RUNS => "stop",
-        KILLED => "stop-sigkill",
-        FINISH_RUNS => "stop-post",
-        FINISH_KILLED => "final-sigkill",
+fn stopping_sub_state(unit: &UnitStatus) -> &'static str {
+    match unit.reason() {
+        Some(Reason::StopCommand) => "stop",
+        Some(Reason::Killed) => "stop-sigkill",
+        Some(Reason::FinishCommand) => "stop-post",
+        Some(Reason::FinishKilled) => "final-sigkill",
         _ => "stop-sigterm",
     }
 }
@@ -164,26 +159,17 @@ pub struct MainExit {
     pub code: u8,
     /// The exit status, or the number of the signal.
     pub status: i32,
-    /// The OOM killer killed it.
-    pub oom_killed: bool,
 }
 
 impl MainExit {
-    /// Parses `last_exit` of the status document; `None` if systemd has no term for it.
-    pub fn parse(last_exit: &str) -> Option<MainExit> {
-        if let Some(status) = last_exit.strip_prefix("exit ") {
-            return Some(MainExit { code: 1, status: status.parse().ok()?, oom_killed: false });
+    /// The last exit of `unit`; `None` if it has none, or systemd has no term for it.
+    pub fn of(unit: &UnitStatus) -> Option<MainExit> {
+        match unit.last_exit? {
+            ExitReason::Code(code) => Some(MainExit { code: 1, status: code.into() }),
+            ExitReason::Signal { signal, core } => Some(MainExit { code: if core { 3 } else { 2 }, status: signal.0 }),
+            ExitReason::OutOfMemory => Some(MainExit { code: 2, status: libc::SIGKILL }),
+            ExitReason::Lost => None,
         }
-        let (name, more) = match last_exit.strip_prefix("signal ")?.split_once(", ") {
-            Some((name, more)) => (name, more),
-            None => (last_exit.strip_prefix("signal ")?, ""),
-        };
-        let number = signal::parse(name).map(|signal| signal.0).or_else(|| name.parse().ok())?;
-        Some(MainExit {
-            code: if more == "core dumped" { 3 } else { 2 },
-            status: number,
-            oom_killed: more == "out of memory",
-        })
     }
 
     /// `exited`, `killed` or `dumped`.
@@ -201,19 +187,16 @@ pub fn result(unit: &UnitStatus) -> &'static str {
     if !matches!(unit.state, UnitState::Backoff | UnitState::Failed | UnitState::Stuck) {
         return "success";
     }
-    let why = unit.why.as_deref().unwrap_or_default();
-    let end = unit.last_exit.as_deref().and_then(MainExit::parse);
-    match () {
-        () if unit.state == UnitState::Stuck || why.starts_with(NOT_READY) || why.starts_with(NOT_DONE) => "timeout",
-        () if why.starts_with(GAVE_UP) => "start-limit-hit",
-        () if why.starts_with(NO_WATCHDOG) || why.starts_with(TRIGGERED) => "watchdog",
-        () if why.starts_with(NO_PROCESS) => "resources",
-        () => match end {
-            Some(MainExit { oom_killed: true, .. }) => "oom-kill",
-            Some(MainExit { code: 2, .. }) => "signal",
-            Some(MainExit { code: 3, .. }) => "core-dump",
-            _ => "exit-code",
-        },
+    match (unit.reason(), unit.last_exit) {
+        _ if unit.state == UnitState::Stuck => "timeout",
+        (Some(Reason::StartTimeout), _) => "timeout",
+        (Some(Reason::GaveUp), _) => "start-limit-hit",
+        (Some(Reason::Watchdog), _) => "watchdog",
+        (Some(Reason::ForkFailed), _) => "resources",
+        (_, Some(ExitReason::OutOfMemory)) => "oom-kill",
+        (_, Some(ExitReason::Signal { core: false, .. })) => "signal",
+        (_, Some(ExitReason::Signal { core: true, .. })) => "core-dump",
+        _ => "exit-code",
     }
 }
 
@@ -379,20 +362,20 @@ mod tests {
 
     #[test]
     fn last_exit_maps_to_a_result() {
-        let end = |code, status, oom_killed| Some(MainExit { code, status, oom_killed });
+        let end = |code, status| Some(MainExit { code, status });
         for (text, expected, word) in [
-            ("exit 0", end(1, 0, false), "success"),
-            ("exit 78", end(1, 78, false), "exit-code"),
-            ("signal TERM", end(2, 15, false), "signal"),
-            ("signal 33", end(2, 33, false), "signal"),
-            ("signal RTMIN+3", end(2, 37, false), "signal"),
-            ("signal SEGV, core dumped", end(3, 11, false), "core-dump"),
-            ("signal KILL, out of memory", end(2, 9, true), "oom-kill"),
+            ("exit 0", end(1, 0), "success"),
+            ("exit 78", end(1, 78), "exit-code"),
+            ("signal TERM", end(2, 15), "signal"),
+            ("signal 33", end(2, 33), "signal"),
+            ("signal RTMIN+3", end(2, 37), "signal"),
+            ("signal SEGV, core dumped", end(3, 11), "core-dump"),
+            ("signal KILL, out of memory", end(2, 9), "oom-kill"),
             ("not known", None, "exit-code"),
         ] {
-            assert_eq!(MainExit::parse(text), expected, "{text}");
             let state = if text == "exit 0" { "done" } else { "failed" };
-            let unit = UnitStatus { last_exit: Some(text.into()), ..unit(state, None) };
+            let unit = UnitStatus { last_exit: Some(ExitReason::from_notation(text)), ..unit(state, None) };
+            assert_eq!(MainExit::of(&unit), expected, "{text}");
             assert_eq!(result(&unit), word, "{text}");
         }
         for (why, word) in [
@@ -406,6 +389,15 @@ mod tests {
             assert_eq!(result(&unit("backoff", Some(why))), word, "{why}");
         }
         assert_eq!(result(&unit("stuck", None)), "timeout");
+    }
+
+    #[test]
+    fn the_reason_decides_whatever_its_text_says() {
+        let with =
+            |state, reason| UnitStatus { reason: Some(reason), ..unit(state, Some("gave up after a rewording")) };
+        assert_eq!(result(&with("backoff", Reason::Watchdog)), "watchdog");
+        assert_eq!(result(&with("failed", Reason::Exited)), "exit-code");
+        assert_eq!(systemd_state(&with("stopping", Reason::FinishKilled)).sub, "final-sigkill");
     }
 
     #[test]

@@ -186,7 +186,7 @@ fn main_pid(unit: &UnitStatus) -> Option<String> {
     if let Some(pid) = unit.pid {
         return Some(pid.to_string());
     }
-    let end = MainExit::parse(unit.last_exit.as_deref()?)?;
+    let end = MainExit::of(unit)?;
     let pid = last_pid(unit).map_or_else(String::new, |pid| format!("{pid} "));
     let how = match end.code {
         1 => format!("status={}", end.status),

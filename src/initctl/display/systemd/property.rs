@@ -190,7 +190,7 @@ impl UnitContext<'_> {
     fn end(&self) -> Option<MainExit> {
         let unit = self.unit?;
         let runs = unit.pid.is_some() && matches!(unit.state, UnitState::Up | UnitState::Starting);
-        if runs { None } else { MainExit::parse(unit.last_exit.as_deref()?) }
+        if runs { None } else { MainExit::of(unit) }
     }
 
     /// The systemd names of the units that `of` returns for this one.

@@ -228,6 +228,7 @@ impl Machine {
                 description: &unit.description,
                 state: runtime.state(),
                 why: self.why(now, id, unit, runtime),
+                reason: state::reason(unit, runtime),
                 pid: runtime.main_pid(),
                 since: runtime.since,
                 until: runtime.until(),

@@ -12,6 +12,7 @@ use super::watchdog::Watchdog;
 use crate::unit::event::{Errno, ExitReason, Operation, Pid, RequestCounts, Role, SignalScope, SpawnError};
 use crate::unit::history::History;
 use crate::unit::named_enum::named;
+use crate::unit::reason::Reason;
 use crate::unit::table::give_up::Failures;
 use crate::unit::table::readiness::Ready;
 use crate::unit::table::{CLEAN_EXIT_SIGNALS, Kind, Unit};
@@ -453,9 +454,35 @@ impl crate::unit::table::ExitRule {
     }
 }
 
+/// The reason for the state of `unit`, if that state has one.
+pub(super) fn reason(unit: &Unit, runtime: &UnitRuntime) -> Option<Reason> {
+    Some(match &runtime.state {
+        State::Off if unit.enabled || runtime.wanted => Reason::Idle,
+        State::Off => Reason::Disabled,
+        State::Stopping(stop) => match stop.step {
+            StopStep::Command(_) => Reason::StopCommand,
+            StopStep::Signalled(_) | StopStep::GroupLeftovers { .. } => Reason::StopSignal,
+            StopStep::Killed(_) => Reason::Killed,
+            StopStep::Finish(_) => Reason::FinishCommand,
+            StopStep::FinishKilled(_) => Reason::FinishKilled,
+        },
+        State::Backoff { why, .. } | State::Failed(why) => match why {
+            DownReason::Ended(_) | DownReason::EarlyEnd(_) => Reason::Exited,
+            DownReason::Fork(_) => Reason::ForkFailed,
+            DownReason::Exec(_) => Reason::ExecFailed,
+            DownReason::StartTimeout(_) => Reason::StartTimeout,
+            DownReason::Watchdog(_) => Reason::Watchdog,
+            DownReason::Lingered(_) => Reason::StopTimeout,
+            DownReason::Unhealthy(_) => Reason::Unhealthy,
+            DownReason::GaveUp { .. } => Reason::GaveUp,
+        },
+        _ => return None,
+    })
+}
+
 /// The exit status as in a shell: the code, or 128 + N after signal N. 70 if it is unknown because of an internal error
 /// of PID 1.
-pub(crate) fn status(how: ExitReason) -> u8 {
+pub fn status(how: ExitReason) -> u8 {
     match how {
         ExitReason::Code(code) => code,
         ExitReason::Signal { signal: Signal(number), .. } => {
