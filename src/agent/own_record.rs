@@ -9,9 +9,8 @@ use cluster::reconciler::{Discovery, OwnRecord};
 use config::{Advertise, Config};
 use node::failure::unwritable;
 use node::files::{self, Location};
-use node::state::config_file;
 use node::state::host_address::{has_fixed_address, reachable};
-use node::state::{seeds, serf_config};
+use node::state::{config_file, seeds, serf_config};
 use node::{Failure, Node, Paths, underlay};
 
 /// Loads the node for `node-agent start`. Gives its record a higher generation than any announced before, even if its

@@ -14,8 +14,7 @@ use appliance::layout::SECTOR_BYTES;
 use appliance::status::{Disks, Problem, Subsystem};
 use base::logging::reason;
 use node::machine::appliance_status;
-use node::supervisor;
-use node::{Failure, Paths, print_text};
+use node::{Failure, Paths, print_text, supervisor};
 
 /// Performs the command. `arguments` are the disk and `--erase`, both optional.
 pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {

@@ -15,8 +15,7 @@ use crate::drivers;
 use crate::power::Buttons;
 use appliance::kernel_log::{Filter, Record};
 use base::logging::reason;
-use node::Failure;
-use node::supervisor;
+use node::{Failure, supervisor};
 use sys::Errno;
 use sys::poll::Wait;
 

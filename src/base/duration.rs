@@ -46,6 +46,11 @@ pub fn short(span: Duration) -> String {
     }
 }
 
+/// Formats a duration in seconds.
+pub fn format_secs(seconds: u64) -> String {
+    if seconds == 0 { "0s".to_owned() } else { short(Duration::from_secs(seconds)) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 //!
 //! A message about a failure reads `unable to VERB OBJECT: CAUSE; WHAT NEXT`.
 
-use std::io::{self};
+use std::io;
 
 use log::Level;
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use serde_saphyr::{Error, NonFiniteFloatPolicy, Spanned};
 use zeroize::Zeroizing;
 
-use crate::{Invalid, Mistake, SECTIONS, login};
+use crate::{Invalid, Mistake, ssh_keys};
 use base::text::{self, Encoding};
 
 /// Maximum number of top-level keys of a file with a syntax error. The file is parsed once for each.
@@ -64,7 +64,7 @@ impl Node {
             Kind::Scalar(text, _) => is_undecoded(text).then_some(self.line),
             Kind::List(items) => items.iter().find_map(Node::undecoded_line),
             // The comment of an SSH key is a comment, too.
-            Kind::Map(entries) => (entries.iter().filter(|entry| entry.key != login::KEYS))
+            Kind::Map(entries) => (entries.iter().filter(|entry| entry.key != ssh_keys::KEYS))
                 .find_map(|entry| is_undecoded(&entry.key).then_some(entry.line).or(entry.value.undecoded_line())),
         }
     }
@@ -81,7 +81,7 @@ pub(super) struct Document {
 impl Document {
     pub fn parse(bytes: &[u8]) -> Document {
         let (decoded, is_lossy) = decode(bytes);
-        let text = login::escape_backslashes(&decoded);
+        let text = ssh_keys::escape_backslashes(&decoded);
         let mut document = match tree(&text) {
             Ok(root) => Document { root, unreadable: Vec::new(), mistakes: Vec::new() },
             Err(error) => Document::recover(&text, &error),
@@ -316,3 +316,18 @@ impl<'de> Visitor<'de> for RawVisitor {
         std::iter::from_fn(|| all.next_entry().transpose()).collect::<Result<_, _>>().map(Raw::Map)
     }
 }
+
+/// The top-level keys.
+pub(crate) const SECTIONS: [&str; 11] = [
+    "identity",
+    "discovery",
+    "networking",
+    "network",
+    "login",
+    "firewall",
+    "roles",
+    "logging",
+    "cluster",
+    "k3s",
+    "disks",
+];

@@ -6,12 +6,10 @@
 use std::fmt::{self, Display, Formatter};
 
 use crate::Invalid;
+pub use crate::mistake::K3S_BINARY_KEY as KEY;
 use crate::reader::{Field, Reader};
 use base::text;
 use base::url::{Url, is_url, redacted};
-
-/// The path of the key.
-pub const KEY: &str = "roles.capabilities.k3s_binary";
 
 /// The architectures, by the names of Debian and of the releases of k3s.
 const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];

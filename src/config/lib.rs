@@ -17,6 +17,7 @@ pub mod network;
 mod node;
 mod platform;
 mod reader;
+mod ssh_keys;
 pub mod tree;
 pub mod value;
 
@@ -25,27 +26,12 @@ pub use mistake::{Invalid, Mistake, Part, joined};
 pub use node::{Cluster, Config, Discovery, GOSSIP_PORT, IdentityKeys, K3s, Networking, Roles, WIREGUARD_PORT};
 pub use platform::Platform;
 
-use document::Document;
+use document::{Document, SECTIONS};
 use environment::Change;
 use firewall::Firewall;
 use k3s_binary::K3sBinary;
 use login::Login;
 use reader::Reader;
-
-/// The top-level keys.
-const SECTIONS: [&str; 11] = [
-    "identity",
-    "discovery",
-    "networking",
-    "network",
-    "login",
-    "firewall",
-    "roles",
-    "logging",
-    "cluster",
-    "k3s",
-    "disks",
-];
 
 /// A parsed node.yaml. The default is that of an empty file.
 #[derive(Clone, Default)]

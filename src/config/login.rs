@@ -5,28 +5,12 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::Invalid;
-use crate::reader::{Field, Reader};
+use crate::reader::{Field, HASH_ADVICE, Reader};
+use crate::ssh_keys::{KEYS, SSH_KEY_TYPES};
 use base::text;
-
-/// Advice for a password that is not a hash.
-pub(super) const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";
-
-/// The key that holds the SSH keys.
-pub(super) const KEYS: &str = "ssh_authorized_keys";
 
 /// The values of `rounds=` that crypt(3) leaves as they are. It clamps any other, so the hash could never match.
 const ROUNDS: std::ops::RangeInclusive<u32> = 1000..=999_999_999;
-
-/// The types of SSH keys that dropbear accepts. It also accepts ssh-dss, which is broken.
-const SSH_KEY_TYPES: &[&str] = &[
-    "ssh-ed25519",
-    "ssh-rsa",
-    "ecdsa-sha2-nistp256",
-    "ecdsa-sha2-nistp384",
-    "ecdsa-sha2-nistp521",
-    "sk-ssh-ed25519@openssh.com",
-    "sk-ecdsa-sha2-nistp256@openssh.com",
-];
 
 /// The logins that node.yaml allows.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -100,43 +84,6 @@ fn public_key(line: &str) -> Result<String, Invalid> {
     } else {
         Err(Invalid::new("the key is damaged or not complete", "copy the whole line"))
     }
-}
-
-/// Doubles the backslash of `DOMAIN\user` in the comment of an SSH key in double quotes. Windows writes such comments,
-/// and YAML would take the backslash for the start of an escape sequence.
-pub(super) fn escape_backslashes(text: &str) -> Zeroizing<String> {
-    let begins_key = |text: &str| SSH_KEY_TYPES.iter().any(|kind| text.starts_with(kind));
-    // Allocated at full size: a buffer that grows would leave an unwiped copy of the secrets in memory.
-    let mut escaped = Zeroizing::new(String::with_capacity(text.len() + text.matches('\\').count()));
-    // The number of the key's fields that have ended; `None` outside of a key.
-    let mut fields: Option<usize> = None;
-    let mut previous = '\n';
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        let rest = letters.as_str();
-        escaped.push(letter);
-        match (letter, fields) {
-            ('"', None) if begins_key(rest) => fields = Some(0),
-            ('"' | '\n', Some(_)) => fields = None,
-            (' ', Some(count)) if previous != ' ' => fields = Some(count + 1),
-            ('\\', Some(_)) if rest.strip_prefix('n').is_some_and(begins_key) => fields = Some(0),
-            ('\\', Some(2..)) if previous != ' ' && begins_user_name(rest) => escaped.push('\\'),
-            ('\\', Some(_)) => escaped.extend(letters.next()),
-            _ => {}
-        }
-        previous = letter;
-    }
-    escaped
-}
-
-/// Whether the text behind a backslash is a name, and not an escape sequence that a program has written.
-fn begins_user_name(text: &str) -> bool {
-    let word = text.split(|letter: char| !letter.is_alphanumeric()).next().unwrap_or_default();
-    let is_code = |prefix, digits| {
-        let code = word.strip_prefix(prefix).and_then(|code| code.get(..digits));
-        code.is_some_and(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))
-    };
-    !matches!(word, "" | "n" | "r" | "t") && !is_code('x', 2) && !is_code('u', 4) && !is_code('U', 8)
 }
 
 /// Whether the blob is a sequence of length-prefixed fields (RFC 4253, section 6.6) whose first is the key type.

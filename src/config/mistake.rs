@@ -56,6 +56,9 @@ pub enum Part {
     Node,
 }
 
+/// The path of the key of [`Part::K3sBinary`], which is no section of its own.
+pub const K3S_BINARY_KEY: &str = "roles.capabilities.k3s_binary";
+
 /// A mistake in node.yaml. As text it is `line N: KEY: CAUSE; REMEDY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
@@ -76,7 +79,7 @@ impl Mistake {
             Some("login") => Part::Login,
             Some("firewall") => Part::Firewall,
             Some("disks") => Part::Disks,
-            _ if key.starts_with(crate::k3s_binary::KEY) => Part::K3sBinary,
+            _ if key.starts_with(K3S_BINARY_KEY) => Part::K3sBinary,
             _ => Part::Node,
         };
         Mistake { part, line, key: key.to_owned(), invalid }

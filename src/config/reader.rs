@@ -135,7 +135,7 @@ impl Reader {
                 ("networking", key) if LINK_KEYS.contains(&key) => {
                     "the addresses of the machine itself are in 'network:'".to_owned()
                 }
-                ("login", "password") => crate::login::HASH_ADVICE.to_owned(),
+                ("login", "password") => HASH_ADVICE.to_owned(),
                 _ if key.contains(':') => "write a space after the colon".to_owned(),
                 _ => (text::lookalike(key).map(str::to_owned))
                     .or_else(|| {
@@ -210,3 +210,6 @@ impl Reader {
         valid
     }
 }
+
+/// Advice for a password that is not a hash.
+pub(super) const HASH_ADVICE: &str = "write password_hash with what 'openssl passwd -6' prints";

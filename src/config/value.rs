@@ -3,9 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use base64::{DecodeError, alphabet};
+use base64::{DecodeError, Engine, alphabet};
 use zeroize::Zeroizing;
 
 use crate::Invalid;

@@ -3,12 +3,11 @@
 //! of other writers. A line that no log file has is not dropped while the reader keeps up: its caller waits.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::mem::take;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

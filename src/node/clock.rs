@@ -6,8 +6,7 @@ use nix::time::clock_gettime;
 use std::env;
 use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
-use std::time::Duration;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::{info, warn};
 use nix::sys::time::TimeSpec;

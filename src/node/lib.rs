@@ -2,9 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod clock;
-pub mod config_summary;
 pub mod failure;
-pub mod file_watch;
 pub mod files;
 pub mod firewall;
 pub mod health;

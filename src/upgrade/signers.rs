@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, VerifyingKey};
 
-use crate::ssh_signature;
+use crate::ssh_format;
 
 /// The prefix of every Ed25519 public key in DER.
 pub const ED25519_DER_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -71,7 +71,7 @@ impl TrustedKeys {
 /// Parses the line of a PEM block, or that of an SSH key.
 fn key(line: &str) -> Option<VerifyingKey> {
     let bytes = match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-        [ssh_signature::KEY_TYPE, blob, ..] => ssh_signature::typed(&STANDARD.decode(blob).ok()?)?.to_vec(),
+        [ssh_format::KEY_TYPE, blob, ..] => ssh_format::typed(&STANDARD.decode(blob).ok()?)?.to_vec(),
         _ => STANDARD.decode(line).ok()?.strip_prefix(&ED25519_DER_PREFIX)?.to_vec(),
     };
     VerifyingKey::from_bytes(&bytes.try_into().ok()?).ok()

@@ -6,9 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::Signature;
 
 use crate::TrustedKeys;
+use crate::ssh_format::{take, typed};
 
-/// The one type of key that is supported.
-pub(super) const KEY_TYPE: &str = "ssh-ed25519";
 /// The end of a file in which a signature is searched. That of a large RSA key fits, so that it gets its message.
 pub const MAX_SIGNATURE_BYTES: u64 = 8192;
 
@@ -57,20 +56,6 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), S
 fn decode(text: &[u8]) -> Option<Vec<u8>> {
     let body = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(BEGIN)?.strip_suffix(END)?;
     STANDARD.decode(body.split_whitespace().collect::<String>()).ok()
-}
-
-/// Takes a field with its length before it (RFC 4251, section 5) from the start of `rest`.
-fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, after) = rest.split_first_chunk::<4>()?;
-    let (field, after) = after.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    *rest = after;
-    Some(field)
-}
-
-/// The bytes of a key or a signature of [`KEY_TYPE`].
-pub(super) fn typed(mut blob: &[u8]) -> Option<&[u8]> {
-    take(&mut blob).filter(|kind| *kind == KEY_TYPE.as_bytes())?;
-    take(&mut blob).filter(|_| blob.is_empty())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod bans;
 mod checklist;
 mod crates;
+mod cycles;
 mod licences;
 mod links;
 mod package;

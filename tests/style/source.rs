@@ -88,12 +88,18 @@ impl Source {
         code(&self.text[..tests.map_or(self.text.len(), |(at, _)| at)])
     }
 
-    /// Every path that the code before the tests uses, with its line. Groups are expanded, and `super`
-    /// and `self` are resolved.
-    pub fn paths(&self) -> Vec<(usize, String)> {
+    /// The path of its module from the root of its crate.
+    pub fn module(&self) -> Vec<&str> {
         let mut module: Vec<&str> = vec!["crate"];
         let below = self.path.strip_prefix("src/").unwrap_or_default().trim_end_matches(".rs");
         module.extend(below.split('/').skip(1).filter(|part| *part != "mod" && *part != "lib"));
+        module
+    }
+
+    /// Every path that the code before the tests uses, with its line. Groups are expanded, and `super`
+    /// and `self` are resolved.
+    pub fn paths(&self) -> Vec<(usize, String)> {
+        let module = self.module();
         let mut found = Vec::new();
         for (number, tree) in trees(&self.product()) {
             let mut flat = Vec::new();

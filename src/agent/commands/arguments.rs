@@ -1,13 +1,13 @@
 //! The command line of `node-agent`. clap shows the doc comments of the commands and options as their help.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
 
-use super::config::Request;
 use super::guest::GuestArgs;
+use appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{EXIT_USAGE, Failure};
@@ -464,6 +464,59 @@ fn address(text: &str) -> Result<String, String> {
 /// The error for an invalid command line.
 pub(crate) fn usage_error(mistake: String) -> Failure {
     Failure { code: EXIT_USAGE, text: format!("unable to read the command line: {mistake}; run 'node-agent help'") }
+}
+
+/// The meaning of a command line.
+pub(super) enum Request<'a> {
+    /// Checks a file, or else the node's own.
+    Check(Option<&'a OsStr>),
+    /// Prints a value of a file, or else of the one in force.
+    Print(Query, Option<&'a OsStr>),
+    /// Applies a file, with the seconds to confirm it.
+    Apply(&'a OsStr, u64),
+    /// Edits the machine's file, with the seconds to confirm it.
+    Edit(u64),
+    /// Keeps the change that is on trial.
+    Confirm,
+}
+
+impl Request<'_> {
+    /// Interprets the operands. Fails if they do not go with the options.
+    pub(super) fn parse(args: &ConfigArgs) -> Result<Request<'_>, String> {
+        let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
+        let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+        let request = match (&*word, args.operands.as_slice()) {
+            ("apply", [_]) => return Err("config apply needs a file, or '-' for standard input".to_owned()),
+            ("apply", [_, file]) => Request::Apply(file, timeout),
+            ("edit", [_]) => Request::Edit(timeout),
+            ("confirm", [_]) => Request::Confirm,
+            (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
+            _ => return Err("one argument too many after config".to_owned()),
+        };
+        let queries = [
+            (args.name, "--name", Query::Name),
+            (args.k3s, "--k3s", Query::K3s),
+            (args.ssh_keys, "--ssh-keys", Query::SshKeys),
+            (args.password_hash, "--password-hash", Query::PasswordHash),
+        ];
+        match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
+            (Request::Check(_) | Request::Confirm, _) if args.timeout.is_some() => {
+                Err("--timeout is for config apply and config edit".to_owned())
+            }
+            (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
+            (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),
+            (request, None) => Ok(request),
+        }
+    }
+}
+
+/// A value of node.yaml that an option prints.
+#[derive(Clone, Copy)]
+pub(super) enum Query {
+    Name,
+    K3s,
+    SshKeys,
+    PasswordHash,
 }
 
 #[cfg(test)]

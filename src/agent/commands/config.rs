@@ -3,70 +3,16 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self};
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use super::arguments::{ConfigArgs, usage_error};
-use appliance::config::change::CONFIRM_TIMEOUT_SECONDS;
+use super::arguments::{ConfigArgs, Query, Request, usage_error};
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined, value};
-use node::config_summary::{read_all, summary, unreadable};
 use node::state::config_file;
+use node::state::config_summary::{read_all, summary, unreadable};
 use node::{Failure, Paths, print_text};
-
-/// The meaning of a command line.
-pub(super) enum Request<'a> {
-    /// Checks a file, or else the node's own.
-    Check(Option<&'a OsStr>),
-    /// Prints a value of a file, or else of the one in force.
-    Print(Query, Option<&'a OsStr>),
-    /// Applies a file, with the seconds to confirm it.
-    Apply(&'a OsStr, u64),
-    /// Edits the machine's file, with the seconds to confirm it.
-    Edit(u64),
-    /// Keeps the change that is on trial.
-    Confirm,
-}
-
-/// A value of node.yaml that an option prints.
-#[derive(Clone, Copy)]
-pub(super) enum Query {
-    Name,
-    K3s,
-    SshKeys,
-    PasswordHash,
-}
-
-impl Request<'_> {
-    /// Interprets the operands. Fails if they do not go with the options.
-    pub(super) fn parse(args: &ConfigArgs) -> Result<Request<'_>, String> {
-        let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
-        let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
-        let request = match (&*word, args.operands.as_slice()) {
-            ("apply", [_]) => return Err("config apply needs a file, or '-' for standard input".to_owned()),
-            ("apply", [_, file]) => Request::Apply(file, timeout),
-            ("edit", [_]) => Request::Edit(timeout),
-            ("confirm", [_]) => Request::Confirm,
-            (_, [] | [_]) => Request::Check(args.operands.first().map(AsRef::as_ref)),
-            _ => return Err("one argument too many after config".to_owned()),
-        };
-        let queries = [
-            (args.name, "--name", Query::Name),
-            (args.k3s, "--k3s", Query::K3s),
-            (args.ssh_keys, "--ssh-keys", Query::SshKeys),
-            (args.password_hash, "--password-hash", Query::PasswordHash),
-        ];
-        match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
-            (Request::Check(_) | Request::Confirm, _) if args.timeout.is_some() => {
-                Err("--timeout is for config apply and config edit".to_owned())
-            }
-            (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),
-            (_, Some((_, option, _))) => Err(format!("{option} does not go with config {word}")),
-            (request, None) => Ok(request),
-        }
-    }
-}
 
 /// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
 pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {

@@ -7,16 +7,13 @@ mod guest;
 mod info;
 mod init;
 mod install;
-mod invitation;
 mod invite;
 mod join;
 pub(crate) mod keys;
 mod leave;
 mod manual;
-mod metrics;
 pub(crate) mod new_identity;
 mod nodes;
-mod picture;
 pub(crate) mod status;
 mod support;
 pub(crate) mod upgrade;
@@ -31,7 +28,7 @@ use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
 use node::{Failure, Paths, netconf, print_text};
-use status::View;
+use status::{View, metrics};
 use upgrade::rollout;
 
 /// Performs a command line.

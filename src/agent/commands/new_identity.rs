@@ -6,19 +6,6 @@ use std::process::Command;
 
 use node::{Failure, Paths};
 
-/// The warning on both machines that have one name.
-pub const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
-                                    node-agent new-identity; otherwise change discovery.node_name on one";
-
-/// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
-pub fn advice(paths: &Paths, identity: &Path) -> String {
-    if paths.appliance_json().exists() {
-        return "node-agent new-identity".to_owned();
-    }
-    let identity = paths.resolve(identity);
-    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
-}
-
 /// Executes `applianced`. Returns only if it fails.
 pub fn new_identity(paths: &Paths) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that runs the command.
@@ -41,7 +28,7 @@ mod tests {
     #[test]
     fn the_advice_for_a_copy_is_that_of_its_kind_of_node() {
         let paths = Paths::new(std::env::temp_dir().join(format!("clusteros-init-copy-{}", std::process::id())));
-        let advice = || super::advice(&paths, "/identity.json".as_ref());
+        let advice = || crate::event_loop::outputs::advice(&paths, "/identity.json".as_ref());
         assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
         appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
         assert_eq!(advice(), "node-agent new-identity");

@@ -1,46 +1,22 @@
 //! The outputs of the main loop: `/etc/hosts`, peers.json, the supervisor's status text and the log.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use log::{Level, info, log, warn};
 
-use super::Agent;
-use crate::commands::new_identity;
+use super::agent::Agent;
 use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, nat_advice};
-use cluster::k3s::address_change::LanWatch;
 use cluster::{Member, Original, Status};
-use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
 use node::report::Document;
 use node::report::staleness::Freshness;
-use node::state::hosts::HostsFile;
 use node::wg::{self, Mode};
-use node::{clock, notify, underlay};
+use node::{Paths, clock, notify, underlay};
 
 /// Minimum interval between probes of the hosts that call this node with another key.
 const PROBE_INTERVAL_SECS: u64 = 30;
-
-/// The last value of each output, so that each change is written once.
-#[derive(Default)]
-pub(super) struct Outputs {
-    names: HostsFile,
-    /// Whether the names in `/etc/hosts` are those of the last membership.
-    hosts_are_current: bool,
-    /// An address or route of this host that overlaps the mesh.
-    overlap: Option<Overlap>,
-    /// The key in the last report, and when it last changed, in seconds since boot.
-    key: Option<Fingerprint>,
-    key_changed: Option<u64>,
-    /// When the hosts with another key were last probed, in seconds since boot.
-    probed: Option<u64>,
-    restores: k3s::etcd::Follower,
-    lan: LanWatch,
-    last_message: String,
-    status: String,
-    ready: bool,
-    peers_json: String,
-}
 
 impl Agent<'_> {
     /// Updates all outputs at the end of an iteration of the event loop.
@@ -122,7 +98,7 @@ impl Agent<'_> {
         }
         // A copy of a machine's disk also has its name, so the roster cannot recognise it.
         if reasons.iter().any(|reason| reason.kind == ReasonKind::Name) && self.paths.appliance_json().exists() {
-            document.warnings.push(new_identity::SAME_NAME_ADVICE.to_owned());
+            document.warnings.push(SAME_NAME_ADVICE.to_owned());
         }
         let restore = self.outputs.restores.follow(self.paths, &document);
         document.warnings.extend(restore);
@@ -205,7 +181,7 @@ impl Agent<'_> {
     /// Problems of this node that it can detect itself: so far, a copied disk.
     fn trouble(&self) -> Vec<String> {
         let copy = self.reconciler.roster().original().map(|Original { name, addr }| {
-            let advice = new_identity::advice(self.paths, &self.node.config.identity.path);
+            let advice = advice(self.paths, &self.node.config.identity.path);
             format!(
                 "this node has the identity of {name}, which is up at {addr}: its disk is a copy of that one; type here: \
                  {advice}"
@@ -229,4 +205,17 @@ impl Agent<'_> {
             self.outputs.last_message = text;
         }
     }
+}
+
+/// The warning on both machines that have one name.
+pub const SAME_NAME_ADVICE: &str = "two machines have this name; if one is a copy of the other's disk, type on the copy: \
+                                    node-agent new-identity; otherwise change discovery.node_name on one";
+
+/// The command line that gives a copy of a disk its own identity. `identity` is the path of identity.json.
+pub fn advice(paths: &Paths, identity: &Path) -> String {
+    if paths.appliance_json().exists() {
+        return "node-agent new-identity".to_owned();
+    }
+    let identity = paths.resolve(identity);
+    format!("mv {0} {0}.copied && initctl restart identity wg0 gossip node-agent", identity.display())
 }

@@ -15,8 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{sleep, timeout};
 
-use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
+use super::mailbox::Mailbox;
 use crate::gossip_client::Own;
 use cluster::membership::{Action, Command, Event, Reply};
 use cluster::reconciler;

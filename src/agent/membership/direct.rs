@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-use super::Mailbox;
+use super::mailbox::Mailbox;
 use crate::gossip_client::Own;
 use cluster::membership::{Action, Event, NoResponse};
 use cluster::reconciler::socket;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use log::warn;
 use tokio::time::sleep;
 
-use super::Mailbox;
 use super::direct::RECONNECT_DELAY;
+use super::mailbox::Mailbox;
 use crate::gossip_client::Own;
 use base::text::printable;
 use cluster::membership::{Action, Event};

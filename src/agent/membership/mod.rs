@@ -3,21 +3,21 @@
 
 pub mod control;
 mod direct;
+pub(crate) mod key_answer;
 mod legacy_queries;
+mod mailbox;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use log::{log, warn};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use zeroize::Zeroizing;
 
-use crate::commands::keys;
 use crate::gossip_client::{self, Own};
-use cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored, Ticket};
+use cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored};
 use cluster::{KeyStep, reconciler};
 pub(super) use direct::resolve;
+use mailbox::Mailbox;
 use node::rpc::{Client, Error};
 use node::state::{expelled, membership_file, serf_config};
 use node::{Failure, Node, Paths, random};
@@ -40,45 +40,6 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     random(&mut seed)?;
     let (identity, name, port) = (Arc::clone(&node.identity), node.name.clone(), node.config.discovery.bind_port);
     Ok(Setup { identity, name, port, stored, configured, seed })
-}
-
-/// The channel from a task to the reconciler, and for the reply.
-#[derive(Clone)]
-struct Mailbox {
-    events: mpsc::Sender<reconciler::Event>,
-    last_ticket: Arc<AtomicU64>,
-    waiting: Arc<Mutex<BTreeMap<Ticket, oneshot::Sender<Action>>>>,
-}
-
-impl Mailbox {
-    async fn post(&self, event: Event) {
-        drop(self.events.send(reconciler::Event::Membership(event)).await);
-    }
-
-    /// Sends an event with a new ticket, and waits for the action with that ticket; `None` if the reconciler is gone.
-    async fn ask(&self, event: impl FnOnce(Ticket) -> Event) -> Option<Action> {
-        let (ticket, (sender, answer)) = (self.last_ticket.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(ticket, sender);
-        self.post(event(ticket)).await;
-        tokio::select! {
-            answer = answer => answer.ok(),
-            () = self.closed() => None,
-        }
-    }
-
-    fn answer(&self, ticket: Ticket, action: Action) {
-        if let Some(sender) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&ticket) {
-            drop(sender.send(action));
-        }
-    }
-
-    fn is_closed(&self) -> bool {
-        self.events.is_closed()
-    }
-
-    async fn closed(&self) {
-        self.events.closed().await;
-    }
 }
 
 /// The files and tasks with which the actions are performed.
@@ -198,5 +159,5 @@ async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Pat
 
 async fn broadcast(own: &Own, step: KeyStep, key: &Secret) -> Result<(), String> {
     let asked = async { Client::connect(&own.rpc, &own.password).await?.keys(Some(step), &key.text()).await };
-    keys::all_done(&asked.await.map_err(|error| error.to_string())?).map(drop)
+    key_answer::all_done(&asked.await.map_err(|error| error.to_string())?).map(drop)
 }

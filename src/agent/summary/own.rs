@@ -1,7 +1,6 @@
 //! Collects the summary of this node.
 
-use std::fs;
-use std::thread;
+use std::{fs, thread};
 
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{SysconfVar, sysconf};

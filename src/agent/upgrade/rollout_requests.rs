@@ -3,21 +3,21 @@
 //! once for it.
 
 use std::fs::{File, TryLockError};
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use log::{info, warn};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{Meter, Source, Step, call, fetch, not_rebooted, refused};
+use super::install::{Step, call, fetch};
+use super::progress::Meter;
+use super::source::{Source, refused};
 use crate::gossip_client::Own;
 use crate::health;
 use gossip::node::UPGRADE_QUERY;
-use k3s::drain::DRAIN_TIMEOUT;
 use mesh::record::Tags;
 use node::files::{self, Location};
 use node::http::Route;
@@ -26,6 +26,7 @@ use node::machine::image::RunningImage;
 use node::rpc::{Client, Error};
 use node::supervisor::reboot;
 use node::{Failure, Paths};
+use upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 use upgrade::participant::{ImageFacts, Participant, Reaction, coordinator};
 use upgrade::progress::Transfer;
 use upgrade::rollout::{Phase, Report, Request};

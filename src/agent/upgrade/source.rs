@@ -1,18 +1,14 @@
 //! Opens the file or the URL of an upgrade, and keeps the secrets of a URL out of messages and process arguments.
 
-use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io;
-use std::iter;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::{env, io, iter};
 
-use super::refused;
 use base::logging::reason;
 use base::url::{is_plain_http, is_url, redacted};
-use node::http::Route;
-use node::http::download;
+use node::http::{Route, download};
 use node::machine::image::read_manifest;
 use node::{Failure, Paths};
 use upgrade::manifest::Claim;
@@ -110,4 +106,9 @@ impl UpgradeFile {
 
 fn unreadable(error: &io::Error) -> String {
     format!("{}; name a file, or an http or https URL", reason(error))
+}
+
+/// The error for a refused upgrade. `name` has no password.
+pub(crate) fn refused(name: &str, cause: impl std::fmt::Display) -> Failure {
+    Failure { code: 1, text: format!("unable to upgrade to {name}: {cause}") }
 }

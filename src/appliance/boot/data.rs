@@ -1,6 +1,6 @@
 //! The part of the boot that creates, repairs, grows and mounts the data partition of one disk.
 
-use super::{Boot, Outcome};
+use super::state::{Boot, DataPhase, Outcome};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
 use crate::gpt::Copy;
@@ -11,18 +11,6 @@ use crate::status::{Problem, Subsystem};
 const MIN_GROWTH_SECTORS: u64 = 4096;
 /// The file system grows if its partition is larger by more than this. ext4 leaves out a last group that is smaller.
 const MIN_GROWTH_BYTES: u64 = 8 << 20;
-
-/// The step whose result the state machine expects.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Phase {
-    RestoreTable,
-    AddPartition,
-    Format,
-    Check,
-    Grow,
-    Mount,
-    Resize,
-}
 
 impl Boot {
     /// Begins to prepare the data partition of `disk`, which has the node unless its markers say otherwise.
@@ -40,13 +28,18 @@ impl Boot {
             // The kernel has then found no partitions.
             Some((table, Copy::Backup)) => {
                 let news = format!("restoring the GPT of {name} from its backup");
-                self.change_table(disk, Some(table.clone()), Phase::RestoreTable, news)
+                self.change_table(disk, Some(table.clone()), DataPhase::RestoreTable, news)
             }
             _ => self.find_partition(disk),
         }
     }
 
-    pub(super) fn advance_data(&mut self, facts: &Facts, phase: Phase, result: Result<(), String>) -> Step<Outcome> {
+    pub(super) fn advance_data(
+        &mut self,
+        facts: &Facts,
+        phase: DataPhase,
+        result: Result<(), String>,
+    ) -> Step<Outcome> {
         let disk = match self.node_disk(facts) {
             Ok(disk) => disk,
             Err(end) => return end,
@@ -54,33 +47,35 @@ impl Boot {
         let data = disk.partition_path(DATA);
         let (name, data_name) = (disk.path.display(), data.display());
         match (phase, result) {
-            (Phase::RestoreTable, Ok(())) => self.find_partition(disk),
-            (Phase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
-            (Phase::RestoreTable | Phase::AddPartition | Phase::Format, Err(cause)) => self.fail_table(disk, &cause),
-            (Phase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
-            (Phase::Format, Ok(())) => self.step(Phase::Check, vec![Action::Check(data)]),
-            (Phase::Check, Ok(())) => self.grow(disk),
-            (Phase::Check, Err(cause)) => {
+            (DataPhase::RestoreTable, Ok(())) => self.find_partition(disk),
+            (DataPhase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
+            (DataPhase::RestoreTable | DataPhase::AddPartition | DataPhase::Format, Err(cause)) => {
+                self.fail_table(disk, &cause)
+            }
+            (DataPhase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
+            (DataPhase::Format, Ok(())) => self.step(DataPhase::Check, vec![Action::Check(data)]),
+            (DataPhase::Check, Ok(())) => self.grow(disk),
+            (DataPhase::Check, Err(cause)) => {
                 let advice = format!("'e2fsck -f {data_name}' may repair it, in a shell here or on another machine");
                 self.run_from_memory(disk, format!("the data on {data_name} is damaged: {cause}; {advice}"))
             }
-            (Phase::Grow, result) => {
+            (DataPhase::Grow, result) => {
                 if let Err(cause) = result {
                     self.warn(format!("unable to give the data all of {name}: {cause}; the next boot tries again"));
                 }
-                self.step(Phase::Mount, vec![Action::Mount(data)])
+                self.step(DataPhase::Mount, vec![Action::Mount(data)])
             }
-            (Phase::Mount, Ok(())) => match (disk.data_area, disk.partition(DATA)) {
+            (DataPhase::Mount, Ok(())) => match (disk.data_area, disk.partition(DATA)) {
                 (DataArea::Ext4(bytes), Some(partition))
                     if partition.bytes().saturating_sub(bytes) <= MIN_GROWTH_BYTES =>
                 {
                     self.follow_node(facts, disk)
                 }
-                _ => self.step(Phase::Resize, vec![Action::Resize(data)]),
+                _ => self.step(DataPhase::Resize, vec![Action::Resize(data)]),
             },
-            (Phase::Mount, Err(cause)) => self
+            (DataPhase::Mount, Err(cause)) => self
                 .run_from_memory(disk, format!("unable to mount the data on {data_name}: {cause}; 'dmesg' shows more")),
-            (Phase::Resize, result) => {
+            (DataPhase::Resize, result) => {
                 if let Err(cause) = result {
                     self.warn(format!(
                         "unable to give the data all of {data_name}: {cause}; the next boot tries again"
@@ -91,8 +86,8 @@ impl Boot {
         }
     }
 
-    fn step(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
-        self.perform(super::Phase::Data(phase), actions)
+    fn step(&mut self, phase: DataPhase, actions: Vec<Action>) -> Step<Outcome> {
+        self.perform(super::state::Phase::Data(phase), actions)
     }
 
     fn warn(&mut self, text: String) {
@@ -107,22 +102,27 @@ impl Boot {
             // Every disk from one image has the same GUIDs, also if the owner has changed them in the image.
             None if is_unused => {
                 let table = table.with_guids(&self.guids).with_data(disk.sectors, self.guids.data, UNFORMATTED_NAME);
-                self.change_table(disk, table, Phase::AddPartition, format!("making the partition for data on {name}"))
+                self.change_table(
+                    disk,
+                    table,
+                    DataPhase::AddPartition,
+                    format!("making the partition for data on {name}"),
+                )
             }
             // A partition editor deletes only the entry. The file system with the identity is still there.
             None => {
                 self.warn(format!("the partition for data was missing in the GPT of {name}: it is added again"));
                 let table = table.with_data(disk.sectors, self.guids.data, DATA_NAME);
-                self.change_table(disk, table, Phase::AddPartition, format!("repairing the GPT of {name}"))
+                self.change_table(disk, table, DataPhase::AddPartition, format!("repairing the GPT of {name}"))
             }
-            Some(partition) if partition.name == DATA_NAME => self.step(Phase::Check, vec![Action::Check(data)]),
+            Some(partition) if partition.name == DATA_NAME => self.step(DataPhase::Check, vec![Action::Check(data)]),
             Some(partition) if partition.name == UNFORMATTED_NAME => {
                 let mut named = table.clone();
                 named.partitions.entry(DATA).and_modify(|partition| DATA_NAME.clone_into(&mut partition.name));
                 match write_table(disk, &named) {
                     Ok(rename) => {
                         let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
-                        self.step(Phase::Format, [format, rename].concat())
+                        self.step(DataPhase::Format, [format, rename].concat())
                     }
                     Err(cause) => self.fail_table(disk, &cause),
                 }
@@ -136,7 +136,7 @@ impl Boot {
     }
 
     /// Writes `table`, which is `None` if the data partition does not fit.
-    fn change_table(&mut self, disk: &Disk, table: Option<Table>, phase: Phase, news: String) -> Step<Outcome> {
+    fn change_table(&mut self, disk: &Disk, table: Option<Table>, phase: DataPhase, news: String) -> Step<Outcome> {
         let table = table.ok_or_else(|| "there is no space after the partition config".to_owned());
         match table.and_then(|table| write_table(disk, &table)) {
             Ok(writes) => {
@@ -162,9 +162,12 @@ impl Boot {
         match grown.and_then(|table| write_table(disk, &table).ok()) {
             Some(writes) => {
                 let news = Action::Announce("the disk has more space than before: the data takes it".to_owned());
-                self.step(Phase::Grow, [vec![news], writes, vec![Action::RereadPartitions(disk.path.clone())]].concat())
+                self.step(
+                    DataPhase::Grow,
+                    [vec![news], writes, vec![Action::RereadPartitions(disk.path.clone())]].concat(),
+                )
             }
-            None => self.step(Phase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),
+            None => self.step(DataPhase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),
         }
     }
 }

@@ -4,75 +4,19 @@
 
 mod data;
 mod relocation;
-
-use std::path::PathBuf;
+mod state;
 
 use crate::action::{Action, Step};
-use crate::facts::{Disk, Facts, Marker};
+use crate::facts::{Facts, Marker};
 use crate::layout::{CONFIG, DATA, ESP, Guid, NewGuids, partition_path};
 use crate::status::{Disks, Problem};
+use state::Phase;
+pub use state::{Boot, Loader, Outcome};
 
 /// How often the boot waits 100 ms for its own disk.
 const MAX_DISK_WAITS: u32 = 300;
 /// How often the first boot waits 100 ms for another disk from the same image, which may be on a slow bus.
 const TWIN_WAITS: u32 = 50;
-
-/// What the boot loader has told the kernel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loader {
-    /// The PARTUUID of the ESP from which it was started. A label would also fit a second disk.
-    pub esp: Option<Guid>,
-    /// Whether it counts this boot as an attempt of a new image.
-    pub is_trial: bool,
-}
-
-impl Loader {
-    /// Reads the arguments that `images/appliance/disk/grub.cfg` gives the kernel; `None` if GRUB has not started it.
-    pub fn from_arguments(command_line: &str) -> Option<Loader> {
-        let esp = command_line.split_whitespace().find_map(|word| word.strip_prefix("clusteros.esp="))?;
-        let is_trial = command_line.split_whitespace().any(|word| word == "clusteros.trial");
-        Some(Loader { esp: Guid::parse(esp), is_trial })
-    }
-}
-
-/// How the boot ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The data partition is mounted on `/var`.
-    OnDisk,
-    /// `/var` stays in memory, for this reason.
-    InMemory(String),
-    /// The machine must reboot, for this reason. A new image that lacks a driver then uses up a boot attempt, instead
-    /// of running as no node.
-    Reboot(String),
-}
-
-/// The step whose result the state machine expects.
-#[derive(Clone, Debug)]
-enum Phase {
-    FindDisk { waits: u32 },
-    AwaitTwin { waits: u32 },
-    Data(data::Phase),
-    Relocation(relocation::Phase),
-    MoveToVar,
-    MountReadOnly { cause: String },
-    Ending(Outcome),
-}
-
-/// The state of a boot.
-#[derive(Clone, Debug)]
-pub struct Boot {
-    loader: Loader,
-    guids: NewGuids,
-    phase: Phase,
-    /// The disk from which the firmware has booted.
-    boot_disk: Option<PathBuf>,
-    /// The disk that has the node, as far as the boot knows by now.
-    node_disk: Option<PathBuf>,
-    /// Why the data partition must not be written to.
-    read_only_cause: Option<String>,
-    problems: Vec<Problem>,
-}
 
 impl Boot {
     /// A boot that has done nothing yet.
@@ -128,11 +72,6 @@ impl Boot {
         &self.problems
     }
 
-    fn perform(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
-        self.phase = phase;
-        Step::Perform(actions)
-    }
-
     fn find_disk(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
         match facts.disks_with_esp(self.loader.esp).first() {
             None if self.loader.esp.is_some() && waits < MAX_DISK_WAITS => {
@@ -162,26 +101,5 @@ impl Boot {
             }
         };
         self.end_in_memory(cause, Vec::new())
-    }
-
-    /// Gives up on writing to the data partition. The node stays the same if its files can be read.
-    fn run_from_memory(&mut self, disk: &Disk, cause: String) -> Step<Outcome> {
-        if self.loader.is_trial {
-            return Step::Done(Outcome::Reboot(cause));
-        }
-        self.perform(Phase::MountReadOnly { cause }, vec![Action::MountReadOnly(disk.partition_path(DATA))])
-    }
-
-    /// Ends the boot without the data partition, after these actions.
-    fn end_in_memory(&mut self, cause: String, actions: Vec<Action>) -> Step<Outcome> {
-        let outcome = if self.loader.is_trial { Outcome::Reboot(cause) } else { Outcome::InMemory(cause) };
-        self.perform(Phase::Ending(outcome), actions)
-    }
-
-    /// The disk with the node, or the end of the boot if it has vanished.
-    fn node_disk<'a>(&mut self, facts: &'a Facts) -> Result<&'a Disk, Step<Outcome>> {
-        let path = self.node_disk.clone().unwrap_or_default();
-        let cause = || format!("{} has vanished during the boot: check its cable and its port", path.display());
-        facts.disk(&path).ok_or_else(|| self.end_in_memory(cause(), Vec::new()))
     }
 }

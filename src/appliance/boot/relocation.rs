@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use super::{Boot, Outcome};
+use super::state::{Boot, Outcome, RelocationPhase};
 use crate::action::{Action, Range, Step};
 use crate::facts::{Disk, Facts, Marker};
 use crate::layout::{DATA, ESP, SECTOR_BYTES};
@@ -14,20 +14,6 @@ use crate::status::{Problem, Subsystem};
 
 /// How often the boot waits 100 ms for the other disk, which may need another driver.
 const MAX_TARGET_WAITS: u32 = 150;
-
-/// The step whose result the state machine expects. The path is that of the target disk.
-#[derive(Clone, Debug)]
-pub(super) enum Phase {
-    FindTarget { waits: u32 },
-    Copy(PathBuf),
-    Commit(PathBuf),
-    MakeBootable(PathBuf),
-    CheckTarget(PathBuf),
-    EmptyStick(PathBuf),
-    LeaveStick(PathBuf),
-    StayOnStick,
-    ForgetInstall,
-}
 
 impl Boot {
     /// Continues with the disk that has the node. The data partition of `disk` is mounted.
@@ -45,53 +31,53 @@ impl Boot {
     pub(super) fn advance_relocation(
         &mut self,
         facts: &Facts,
-        phase: Phase,
+        phase: RelocationPhase,
         result: Result<(), String>,
     ) -> Step<Outcome> {
         match (phase, result) {
-            (Phase::FindTarget { waits }, _) => self.find_target(facts, waits),
-            (Phase::Copy(target), Ok(())) => {
+            (RelocationPhase::FindTarget { waits }, _) => self.find_target(facts, waits),
+            (RelocationPhase::Copy(target), Ok(())) => {
                 let commit = vec![Action::RenameMarker(Marker::Prepared, Marker::Installed), Action::Sync];
-                self.relocate(Phase::Commit(target), commit)
+                self.relocate(RelocationPhase::Commit(target), commit)
             }
-            (Phase::Copy(target), Err(cause)) => self.abandon(&target, &cause),
-            (Phase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
+            (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, &cause),
+            (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
             // The next boot may find either name. Until then neither copy of the node may change.
-            (Phase::Commit(target), Err(cause)) => {
+            (RelocationPhase::Commit(target), Err(cause)) => {
                 let target = target.display();
                 let cause = format!("unable to move this node to {target}: the stick has failed: {cause}; reboot");
                 self.end_in_memory(cause, vec![Action::CopyNodeToMemory, Action::Unmount])
             }
-            (Phase::MakeBootable(target), Ok(())) => self.empty_stick(facts, target),
-            (Phase::MakeBootable(target), Err(cause)) => {
+            (RelocationPhase::MakeBootable(target), Ok(())) => self.empty_stick(facts, target),
+            (RelocationPhase::MakeBootable(target), Err(cause)) => {
                 let name = target.display();
                 self.notify(format!("this node is on {name} now, which does not boot: {cause}; leave the stick in"));
-                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+                self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
             // The secrets go first, because deleted files could not be overwritten.
-            (Phase::CheckTarget(target), Ok(())) => {
+            (RelocationPhase::CheckTarget(target), Ok(())) => {
                 let actions = vec![Action::OverwriteSecrets, Action::Sync, Action::DeleteData, Action::Sync];
-                self.relocate(Phase::EmptyStick(target), actions)
+                self.relocate(RelocationPhase::EmptyStick(target), actions)
             }
-            (Phase::CheckTarget(target), Err(cause)) => {
+            (RelocationPhase::CheckTarget(target), Err(cause)) => {
                 let name = target.display();
                 self.notify(format!("the data on {name} is damaged: {cause}; keep the stick, which has an older copy"));
-                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+                self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
-            (Phase::EmptyStick(target), result) => {
+            (RelocationPhase::EmptyStick(target), result) => {
                 if let Err(cause) = result {
                     self.notify(format!(
                         "the stick may still have this node's private key: {cause}; overwrite all of it"
                     ));
                 }
-                self.relocate(Phase::LeaveStick(target), vec![Action::Unmount])
+                self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
-            (Phase::LeaveStick(target), _) => {
+            (RelocationPhase::LeaveStick(target), _) => {
                 self.node_disk = Some(target);
                 self.node_disk(facts).map_or_else(|end| end, |disk| self.prepare_data(disk))
             }
-            (Phase::StayOnStick, _) | (Phase::ForgetInstall, Ok(())) => self.use_mounted_data(),
-            (Phase::ForgetInstall, Err(cause)) => {
+            (RelocationPhase::StayOnStick, _) | (RelocationPhase::ForgetInstall, Ok(())) => self.use_mounted_data(),
+            (RelocationPhase::ForgetInstall, Err(cause)) => {
                 let cause =
                     format!("unable to make a new node on this stick: {cause}; write it anew from clusteros.img");
                 self.end_in_memory(cause, vec![Action::Unmount])
@@ -99,8 +85,8 @@ impl Boot {
         }
     }
 
-    fn relocate(&mut self, phase: Phase, actions: Vec<Action>) -> Step<Outcome> {
-        self.perform(super::Phase::Relocation(phase), actions)
+    fn relocate(&mut self, phase: RelocationPhase, actions: Vec<Action>) -> Step<Outcome> {
+        self.perform(super::state::Phase::Relocation(phase), actions)
     }
 
     fn notify(&mut self, text: String) {
@@ -108,7 +94,7 @@ impl Boot {
     }
 
     fn use_mounted_data(&mut self) -> Step<Outcome> {
-        self.perform(super::Phase::MoveToVar, vec![Action::MoveToVar])
+        self.perform(super::state::Phase::MoveToVar, vec![Action::MoveToVar])
     }
 
     fn find_target(&mut self, facts: &Facts, waits: u32) -> Step<Outcome> {
@@ -118,7 +104,7 @@ impl Boot {
         targets.retain(|disk| Some(&disk.path) != self.boot_disk.as_ref());
         match (marker, targets.as_slice()) {
             (_, []) if waits < MAX_TARGET_WAITS => {
-                self.relocate(Phase::FindTarget { waits: waits + 1 }, vec![Action::AwaitDevices])
+                self.relocate(RelocationPhase::FindTarget { waits: waits + 1 }, vec![Action::AwaitDevices])
             }
             // The stick is an earlier copy of the one that has completed this install.
             (Marker::Prepared, [target]) if target.is_bootable => self.abandon(&target.path, "it has a node already"),
@@ -133,7 +119,7 @@ impl Boot {
             (_, [target]) => self.make_bootable(facts, target),
             (_, []) if !facts.has_state && !is_same_machine(facts) => {
                 let forget = [Marker::Installed, Marker::Machine].map(Action::RemoveMarker);
-                self.relocate(Phase::ForgetInstall, [forget.as_slice(), &[Action::Sync]].concat())
+                self.relocate(RelocationPhase::ForgetInstall, [forget.as_slice(), &[Action::Sync]].concat())
             }
             _ => {
                 let cause = "this node was moved to a disk that is missing: put it back, and boot from this stick once \
@@ -154,13 +140,16 @@ impl Boot {
             Action::WriteMarker(Marker::Machine, facts.machine_ids.iter().map(|id| format!("{id}\n")).collect()),
             Action::Sync,
         ];
-        self.relocate(Phase::Copy(target.path.clone()), actions)
+        self.relocate(RelocationPhase::Copy(target.path.clone()), actions)
     }
 
     /// Leaves the node on the stick. The marker keeps a unit from installing and rebooting again.
     fn abandon(&mut self, target: &std::path::Path, cause: &str) -> Step<Outcome> {
         self.notify(format!("unable to move this node to {}: {cause}; it stays on the stick", target.display()));
-        self.relocate(Phase::StayOnStick, vec![Action::RenameMarker(Marker::Prepared, Marker::Failed), Action::Sync])
+        self.relocate(
+            RelocationPhase::StayOnStick,
+            vec![Action::RenameMarker(Marker::Prepared, Marker::Failed), Action::Sync],
+        )
     }
 
     fn make_bootable(&mut self, facts: &Facts, target: &Disk) -> Step<Outcome> {
@@ -171,16 +160,19 @@ impl Boot {
         let sector = stick.partition(ESP).zip(target.partition(ESP));
         let sector = sector.map(|(from, to)| Range { from: from.offset(), to: to.offset(), bytes: SECTOR_BYTES });
         let copy = Action::CopyRanges(stick.path.clone(), target.path.clone(), sector.into_iter().collect());
-        self.relocate(Phase::MakeBootable(target.path.clone()), vec![copy, Action::Flush(target.path.clone())])
+        self.relocate(
+            RelocationPhase::MakeBootable(target.path.clone()),
+            vec![copy, Action::Flush(target.path.clone())],
+        )
     }
 
     fn empty_stick(&mut self, facts: &Facts, target: PathBuf) -> Step<Outcome> {
         if !facts.has_state {
-            return self.relocate(Phase::LeaveStick(target), vec![Action::Unmount]);
+            return self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount]);
         }
         // The stick keeps its copy if the one on the disk cannot be read.
         let check = Action::Check(crate::layout::partition_path(&target, DATA));
-        self.relocate(Phase::CheckTarget(target), vec![check])
+        self.relocate(RelocationPhase::CheckTarget(target), vec![check])
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{is_domain, is_unicast};
+use super::address::{is_domain, is_unicast};
 
 /// The ICMPv6 type of a router advertisement.
 const ROUTER_ADVERTISEMENT: u8 = 134;

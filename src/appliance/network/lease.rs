@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use super::address::{NextHop, is_domain, is_unicast};
 use super::plan::default_route;
-use super::{NextHop, is_domain, is_unicast};
 use mesh::peers::network;
 
 /// udhcpc's names of the options that it does not request by default: 42, 26, 119, 121 and 249.

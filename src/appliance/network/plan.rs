@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
+use super::address::{NextHop, Prefix, contains};
 use super::assignment::{Assignment, Interface, assignments};
-use super::{NextHop, Prefix, contains};
 use base::text::format_mac;
 use config::network::{LinkSettings, Selector, Settings};
 

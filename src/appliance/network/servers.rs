@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::NetworkState;
 use super::advertisement::Value;
+use super::state::NetworkState;
 
 /// The resolver ignores further name servers (MAXNS), and kubelet warns of them for each pod.
 const MAX_NAME_SERVERS: usize = 3;

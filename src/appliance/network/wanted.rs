@@ -2,43 +2,15 @@
 
 use std::net::IpAddr;
 
-use serde::{Deserialize, Serialize};
-
+use super::address::{NextHop, Prefix, contains};
 use super::assignment::Interface;
+use super::kernel_state::{Item, KernelState, Route};
 use super::lease::Lease;
 use super::plan::{BASE_METRIC, LinkPlan, Vlan};
-use super::{NetworkState, NextHop, Prefix, contains};
+use super::state::NetworkState;
 
 /// The MTU of Ethernet. A VLAN with a larger one needs it on its parent too.
 const ETHERNET_MTU: u32 = 1500;
-
-/// A route in the main table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Route {
-    /// Its destination and gateway.
-    pub hop: NextHop,
-    /// Its metric.
-    pub metric: u32,
-    /// Whether the gateway is outside the interface's networks, which the kernel accepts only with RTNH_F_ONLINK.
-    pub onlink: bool,
-}
-
-/// Something that an interface has in the kernel.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Item {
-    /// The interface itself, as a VLAN interface.
-    Vlan(Vlan),
-    /// Its MTU.
-    Mtu(u32),
-    /// An address.
-    Address(Prefix),
-    /// A route.
-    Route(Route),
-}
-
-/// Items with the names of their interfaces. Each item comes after those that it needs.
-pub type KernelState = Vec<(String, Item)>;
 
 /// A change of an interface. Each one succeeds if there is nothing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,64 +3,13 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::Seed;
+use super::setting::{Setting, set_key};
 use base::text::to_hex;
 use config::{NodeYaml, tree};
-
-/// A part of node.yaml that a volume sets as a whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Setting {
-    /// `discovery.node_name`.
-    Name,
-    /// `login.password_hash`.
-    Password,
-    /// `network:` without the time servers, which a volume cannot name.
-    Network,
-}
-
-impl Setting {
-    const ALL: [Setting; 3] = [Setting::Name, Setting::Password, Setting::Network];
-
-    /// Its value in a file.
-    pub(super) fn get(self, file: &Map<String, Value>) -> Option<Value> {
-        let value = match self {
-            Setting::Name => file.get("discovery")?.get("node_name")?.clone(),
-            Setting::Password => file.get("login")?.get("password_hash")?.clone(),
-            Setting::Network => {
-                let mut keys = file.get("network")?.as_object()?.clone();
-                keys.remove("ntp");
-                (!keys.is_empty()).then_some(keys)?.into()
-            }
-        };
-        Some(value).filter(|value| !value.is_null())
-    }
-
-    /// Sets it in a file, or removes it.
-    fn set(self, file: &mut Map<String, Value>, value: Option<&Value>) {
-        match self {
-            Setting::Name => set_key(file, "discovery", "node_name", value.cloned()),
-            Setting::Password => set_key(file, "login", "password_hash", value.cloned()),
-            Setting::Network => {
-                let ntp = file.get("network").and_then(|section| section.get("ntp")).cloned();
-                file.insert("network".to_owned(), value.cloned().unwrap_or_default());
-                set_key(file, "network", "ntp", ntp);
-            }
-        }
-    }
-}
-
-fn set_key(file: &mut Map<String, Value>, section: &str, key: &str, value: Option<Value>) {
-    let mut keys = file.get(section).and_then(Value::as_object).cloned().unwrap_or_default();
-    match value {
-        Some(value) => keys.insert(key.to_owned(), value),
-        None => keys.remove(key),
-    };
-    file.insert(section.to_owned(), keys.into());
-}
 
 /// The record of the volume that was last applied. It has digests in place of secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

@@ -6,6 +6,7 @@
 pub mod merge;
 mod network;
 mod seed;
+mod setting;
 #[cfg(test)]
 mod tests;
 pub mod volume;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::merge::Setting;
+use super::setting::Setting;
 use super::{field, is_on, items, network, other_keys, text};
 use config::{Invalid, NodeYaml, joined, tree, value};
 

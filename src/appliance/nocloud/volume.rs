@@ -1,4 +1,6 @@
-//! Recognises a volume `cidata`, and decides whether it may configure the machine.
+//! Recognises a volume `cidata`, and decides which one may configure the machine.
+
+use std::path::PathBuf;
 
 use config::NodeYaml;
 
@@ -76,10 +78,81 @@ impl Attachment {
     }
 }
 
+/// A volume that the machine has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// Its block device.
+    pub device: PathBuf,
+    /// Its file system.
+    pub format: Format,
+    /// How it is attached.
+    pub attachment: Attachment,
+}
+
+/// Gives each volume its verdict: at most one may configure the machine, and the others have the reason why not. The
+/// hypervisor's volumes come first, so that a stick cannot displace them. `own` and `has_had_key` are those of
+/// [`is_unclaimed`].
+pub fn choose(
+    mut volumes: Vec<Volume>,
+    own: Option<&[u8]>,
+    has_had_key: bool,
+) -> Vec<(Volume, Result<(), &'static str>)> {
+    volumes.sort_by_key(|volume| (!volume.attachment.is_of_hypervisor(), volume.device.clone()));
+    let judge = |(index, volume): (usize, Volume)| {
+        let verdict = if !volume.attachment.is_of_hypervisor() && !is_unclaimed(own, has_had_key) {
+            Err("this machine is configured already; remove it, and use 'node-agent config apply'")
+        } else if index > 0 {
+            Err("there is another one; remove one of them")
+        } else {
+            Ok(())
+        };
+        (volume, verdict)
+    };
+    volumes.into_iter().enumerate().map(judge).collect()
+}
+
 /// Whether a machine has no owner yet. `own` is its node.yaml, if that can be read. `has_had_key` says that it has a
 /// last good file, or a key on the kernel's command line. A file with a mistake may hide a key.
 pub fn is_unclaimed(own: Option<&[u8]>, has_had_key: bool) -> bool {
     let is_blank =
         |file: NodeYaml| file.mistakes.is_empty() && file.missing_key().is_some() && file.login.described().is_empty();
     !has_had_key && own.map(NodeYaml::parse).is_some_and(is_blank)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Attachment, Format, Volume, choose};
+
+    const CD: Attachment = Attachment { is_virtual: true, is_usb: false, is_optical: true, bytes: 1 << 20 };
+    const STICK: Attachment = Attachment { is_usb: true, is_optical: false, ..CD };
+
+    /// Each device with the first words of its verdict.
+    fn verdicts(volumes: &[(&str, Attachment)], own: Option<&str>, has_had_key: bool) -> Vec<String> {
+        let volume = |&(name, attachment): &(&str, _)| Volume { device: name.into(), format: Format::Fat, attachment };
+        let chosen = choose(volumes.iter().map(volume).collect(), own.map(str::as_bytes), has_had_key);
+        let text = |verdict: Result<(), &'static str>| {
+            verdict.map_or_else(|cause| cause.split(';').next().unwrap(), |()| "used")
+        };
+        chosen.into_iter().map(|(volume, verdict)| format!("{}: {}", volume.device.display(), text(verdict))).collect()
+    }
+
+    #[test]
+    fn only_the_first_volume_is_used_and_a_stick_does_not_displace_the_hypervisor() {
+        let all = [("sda", STICK), ("sr1", CD), ("sr0", CD)];
+        let expected = ["sr0: used", "sr1: there is another one", "sda: there is another one"];
+        assert_eq!(verdicts(&all, Some(""), false), expected);
+        let sticks = [("sdb", STICK), ("sda", STICK)];
+        assert_eq!(verdicts(&sticks, Some(""), false), ["sda: used", "sdb: there is another one"]);
+    }
+
+    #[test]
+    fn only_the_hypervisor_configures_a_machine_that_has_an_owner() {
+        let refused = "sda: this machine is configured already";
+        let with_key = "cluster:\n  auth_key: MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=\n";
+        // A file that is unreadable, or has a mistake, may hide a key.
+        for (own, has_had_key) in [(Some(""), true), (Some(with_key), false), (None, false), (Some("a: ["), false)] {
+            assert_eq!(verdicts(&[("sda", STICK)], own, has_had_key), [refused], "{own:?}");
+            assert_eq!(verdicts(&[("sda", STICK), ("sr0", CD)], own, has_had_key), ["sr0: used", refused]);
+        }
+    }
 }

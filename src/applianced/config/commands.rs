@@ -21,7 +21,8 @@ use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use node::files::{self, Location};
 use node::machine::appliance_status;
-use node::{Failure, Paths, config_summary, print_text};
+use node::state::config_summary;
+use node::{Failure, Paths, print_text};
 
 /// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
 /// for their effect.

@@ -2,16 +2,16 @@
 //! [`appliance::data::k3s_files`] decides.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
 use super::state::Lock;
-use crate::data::{files_below, publish};
+use crate::data::pod_files::files_below;
+use crate::data::publish;
 use appliance::data::k3s_files::{
     self, IMAGE_DIRECTORY, IMAGE_PREFIX, MANIFEST_DIRECTORY, REGISTRIES, REGISTRY_DIRECTORY,
 };

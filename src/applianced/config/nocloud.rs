@@ -14,7 +14,7 @@ use crate::storage::block;
 use appliance::config::source;
 use appliance::config::store::Write;
 use appliance::layout::SECTOR_BYTES;
-use appliance::nocloud::volume::{self, Attachment, Format};
+use appliance::nocloud::volume::{self, Attachment, Format, Volume};
 use appliance::nocloud::{self, Applied, Files, Seed};
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
@@ -30,39 +30,26 @@ const REPLACED: &str = "before-cidata.yaml";
 /// Proxmox has this limit, too.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-struct Volume {
-    device: PathBuf,
-    format: Format,
-    is_of_hypervisor: bool,
-}
-
 /// Applies a volume to the partition `own`, and returns what the owner should know.
 pub fn apply(paths: &Paths, lock: &Lock, own: &Path, has_key_variable: bool) -> Vec<Problem> {
     let last_good = state::last_good(paths);
     let has_had_key = last_good.is_some() || has_key_variable;
-    let mut volumes = find(own, has_had_key);
+    let volumes = find(own, has_had_key);
     if volumes.is_empty() {
         return Vec::new();
     }
-    volumes.sort_by_key(|volume| (!volume.is_of_hypervisor, volume.device.clone()));
     let stored = Partition::open(lock, own).ok().and_then(|partition| partition.node_yaml().content.ok());
     let stored = stored.as_deref().map(Vec::as_slice);
     let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
     let mut problems = Vec::new();
-    for (index, volume) in volumes.iter().enumerate() {
+    for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
         let name = format!("the volume cidata on {}", volume.device.display());
-        let result = if !volume.is_of_hypervisor && !volume::is_unclaimed(stored, has_had_key) {
-            Err("this machine is configured already; remove it, and use 'node-agent config apply'".to_owned())
-        } else if index > 0 {
-            Err("there is another one; remove one of them".to_owned())
-        } else {
-            read(lock, volume).and_then(|mut seed| {
-                if paths.k3s_address().exists() {
-                    seed.keep_name_of(current);
-                }
-                store(paths, lock, own, current, &seed).map(|()| seed.ignored)
-            })
-        };
+        let result = verdict.map_err(str::to_owned).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
+            if paths.k3s_address().exists() {
+                seed.keep_name_of(current);
+            }
+            store(paths, lock, own, current, &seed).map(|()| seed.ignored)
+        });
         let texts = match result {
             Ok(ignored) => ignored.iter().map(|text| format!("{name}: {text}")).collect(),
             Err(cause) => vec![format!("unable to use {name}: {cause}")],
@@ -102,7 +89,7 @@ fn find(own: &Path, has_had_key: bool) -> Vec<Volume> {
                 is_optical: name.starts_with("sr"),
                 bytes: block::number(&name, "size").saturating_mul(SECTOR_BYTES),
             };
-            volumes.push(Volume { device, format, is_of_hypervisor: attachment.is_of_hypervisor() });
+            volumes.push(Volume { device, format, attachment });
         }
     }
     volumes

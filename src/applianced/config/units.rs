@@ -14,9 +14,8 @@ use super::state::Lock;
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use base::text::printable;
-use node::Paths;
 use node::files::{Location, replace_bytes};
-use node::supervisor;
+use node::{Paths, supervisor};
 
 /// The contents of the files of a directory, by name.
 type Files = BTreeMap<OsString, Vec<u8>>;

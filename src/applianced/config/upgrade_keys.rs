@@ -1,8 +1,7 @@
 //! Reads `upgrade.pub` of the partition `config`. Each upgrade reads it anew, so a removed key is void at once.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::partition::{Partition, explain};
 use super::state::Lock;

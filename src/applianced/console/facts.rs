@@ -17,8 +17,7 @@ use node::machine::problems::Problems;
 use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
 use node::report::{self, Document};
-use node::supervisor;
-use node::{Paths, clock, health};
+use node::{Paths, clock, health, supervisor};
 use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
 

@@ -10,8 +10,7 @@ use nix::sys::termios::{InputFlags, LocalFlags, SetArg, SpecialCharacterIndices,
 use super::facts::{self, Inputs};
 use super::{has_login, log_in, open_terminal};
 use appliance::console::{Facts, Size, shutdown_page};
-use node::supervisor;
-use node::{Failure, Paths};
+use node::{Failure, Paths, supervisor};
 use sys::poll::Wait;
 use sys::terminal;
 

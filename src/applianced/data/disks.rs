@@ -166,7 +166,7 @@ impl Mounter {
         }
         // The owner's own unit may have mounted it elsewhere, or a pod may still have it.
         if kind != "xfs" && !storage::block::is_in_use(Path::new(device)) {
-            storage::check(Path::new(device))
+            storage::tools::check(Path::new(device))
                 .map_err(|error| format!("{device}: {}; run 'e2fsck {device}', then {RETRY}", reason(&error)))?;
         }
         let (driver, options) = if kind == "xfs" { (kind, "") } else { ("ext4", "errors=remount-ro") };
@@ -216,7 +216,7 @@ fn format(wanted: &WantedDisk, disk: &Volume) -> Result<(), String> {
     info!("formatting {}, which is empty", disk.path);
     // Without -F, mke2fs itself refuses a disk that has come into use since.
     let arguments = ["-q", "-t", "ext4", "-b", "4096", "-m", "0", "-L", wanted.label.as_deref().unwrap_or_default()];
-    let made = storage::tool("mke2fs", &arguments, device).and_then(storage::succeed);
+    let made = storage::tools::tool("mke2fs", &arguments, device).and_then(storage::tools::succeed);
     made.and_then(|()| File::open(device)?.sync_all()).map_err(|error| {
         format!("formatting {} has failed: {}; check the disk, then {RETRY}", disk.path, reason(&error))
     })

@@ -4,13 +4,12 @@
 mod disks;
 mod iscsi;
 mod mount_points;
-mod pod_files;
+pub(crate) mod pod_files;
 mod probe;
 
 use std::convert::Infallible;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use log::warn;
@@ -18,7 +17,6 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use crate::drivers::entries;
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use config::NodeYaml;
@@ -108,21 +106,4 @@ pub fn publish(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) {
     if let Err(error) = appliance_status::update(paths, |status| status.set_problems(subsystem, problems)) {
         warn!("unable to write the status: {}; only this log has the problems", reason(&error));
     }
-}
-
-/// The regular files at or below `path`, on its own file system, without following links. Unreadable ones are left out.
-pub fn files_below(path: &Path) -> impl Iterator<Item = (PathBuf, std::fs::Metadata)> + use<> {
-    use std::os::unix::fs::MetadataExt;
-    let device = path.symlink_metadata().map(|top| top.dev()).ok();
-    let mut pending = vec![path.to_owned()];
-    std::iter::from_fn(move || {
-        loop {
-            let path = pending.pop()?;
-            match path.symlink_metadata().ok().filter(|found| Some(found.dev()) == device) {
-                Some(found) if found.is_file() => return Some((path, found)),
-                Some(found) if found.is_dir() => pending.extend(entries(&path)),
-                _ => {}
-            }
-        }
-    })
 }

@@ -4,9 +4,8 @@
 //! disk has come, or after it has gone. The guards in the mount table are also the record of what `disks:` has mounted.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use nix::mount::{MsFlags, mount};
 

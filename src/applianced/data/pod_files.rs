@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{files_below, mount_points};
+use super::mount_points;
 use crate::drivers::entries;
 use appliance::data::pod_files;
 use appliance::status::{Problem, Subsystem};
@@ -55,4 +55,21 @@ fn name(process: &Path) -> String {
     let name = environment.split(|byte| *byte == 0).find_map(|variable| variable.strip_prefix(b"HOSTNAME="));
     let pid = || format!("of pid {}", process.file_name().unwrap_or_default().display());
     name.map_or_else(pid, |name| String::from_utf8_lossy(name).chars().take(63).collect())
+}
+
+/// The regular files at or below `path`, on its own file system, without following links. Unreadable ones are left out.
+pub fn files_below(path: &Path) -> impl Iterator<Item = (PathBuf, std::fs::Metadata)> + use<> {
+    use std::os::unix::fs::MetadataExt;
+    let device = path.symlink_metadata().map(|top| top.dev()).ok();
+    let mut pending = vec![path.to_owned()];
+    std::iter::from_fn(move || {
+        loop {
+            let path = pending.pop()?;
+            match path.symlink_metadata().ok().filter(|found| Some(found.dev()) == device) {
+                Some(found) if found.is_file() => return Some((path, found)),
+                Some(found) if found.is_dir() => pending.extend(entries(&path)),
+                _ => {}
+            }
+        }
+    })
 }

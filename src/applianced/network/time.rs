@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ntpd::{Ntpd, Progress};
 use super::{failed, report};
-use appliance::network::wanted::Item;
+use appliance::network::kernel_state::Item;
 use appliance::status::Subsystem;
 use appliance::time::{Follower, problems};
 use base::logging::reason;
 use cluster::clocks::{Correction, Source};
-use node::file_watch::FileWatch;
+use node::files::watch::FileWatch;
 use node::netconf::{Store, log_problem};
 use node::probe::peer_clocks;
 use node::report::Document;

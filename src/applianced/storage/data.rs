@@ -12,7 +12,7 @@ use nix::mount::{MsFlags, umount};
 use nix::sys::statvfs::statvfs;
 
 use super::progress::{Display, Progress};
-use super::{mount_ext4, succeed};
+use super::tools::{mount_ext4, succeed};
 use crate::drivers::entries;
 use crate::new_identity::BACKUP_PREFIX;
 use appliance::facts::{Facts, Marker};

@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use log::warn;
 
 use k3s::binary;
-use node::Paths;
 use node::files::{self, Location};
-use node::supervisor;
+use node::{Paths, supervisor};
 use sys::socket::address::addresses;
 use upgrade::Baseline;
 use upgrade::trial::Health;

@@ -11,6 +11,7 @@ mod esp;
 mod health;
 mod image;
 mod payload;
+mod publication;
 mod signature;
 mod trial;
 
@@ -19,8 +20,6 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use log::warn;
-
 use base::logging::reason;
 use esp::Esp;
 use image::NewImage;
@@ -28,10 +27,11 @@ use node::machine::appliance_status;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
 use node::{EXIT_USAGE, Failure, Paths};
 use payload::Payload;
+use publication::publish_current;
+use upgrade::Architecture;
 use upgrade::esp::NotNewer;
 use upgrade::progress::{Message, Transfer};
 use upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
-use upgrade::{Architecture, UpgradeStatus, Version};
 
 /// Runs one of the commands above.
 pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
@@ -91,19 +91,6 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
     written.and(publish_current(paths, &esp, running)).map_err(unwritable)
 }
 
-/// Publishes the status that follows from the boot entries.
-fn publish_current(paths: &Paths, esp: &Esp, running: &Version) -> io::Result<()> {
-    publish(paths, UpgradeStatus::of(&esp.facts()?.entries(), running, health::stored_baseline(paths).as_ref()));
-    Ok(())
-}
-
-/// Writes the status of the running image to the status document.
-fn publish(paths: &Paths, upgrade: UpgradeStatus) {
-    if let Err(error) = appliance_status::update(paths, |status| status.upgrade = Some(upgrade)) {
-        warn!("unable to write {}: {error}; the status does not show the upgrade", paths.appliance_json().display());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
@@ -111,8 +98,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::{Esp, command, health, upgrade};
-    use crate::sample_upgrade_file::uki;
-    use crate::sample_upgrade_file::{public, upgrade as signed};
+    use crate::sample_upgrade_file::{public, uki, upgrade as signed};
     use appliance::status::Disks;
     use node::Paths;
     use node::machine::appliance_status;

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 
 use super::esp::Esp;
-use super::{health, publish, publish_current};
+use super::health;
+use super::publication::{publish, publish_current};
 use base::logging::reason;
 use node::machine::appliance_status;
 use node::machine::image::RunningImage;

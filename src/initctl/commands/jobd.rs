@@ -26,8 +26,7 @@ use sys::clock;
 use units::control::{Status, UnitStatus};
 use units::jobs::{JobSpec, Jobs, Run};
 use units::logs::line::stamp;
-use units::unit::ExitReason;
-use units::unit::{JOBD, Operation, UnitState};
+use units::unit::{ExitReason, JOBD, Operation, UnitState};
 
 /// The state file. It has a line for each job with `catch-up`: its name, and the Unix time up to which its runs have
 /// ended.
@@ -334,6 +333,8 @@ fn store_state(handled: &BTreeMap<String, i64>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{SystemTime, UNIX_EPOCH};
+
     use super::*;
 
     #[test]

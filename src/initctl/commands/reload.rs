@@ -21,8 +21,7 @@ use base::duration::short;
 use base::logging::reason;
 use base::text::printable;
 use units::control::{Change, Reload, Status};
-use units::unit::difference;
-use units::unit::{ReloadEffect, Table, parse_table};
+use units::unit::{ReloadEffect, Table, difference, parse_table};
 
 /// The timeout for the outcome. PID 1 allows 30 s for reading the table, and an earlier reload may have to finish
 /// first.

@@ -8,8 +8,8 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use tokio::task::spawn_blocking;
 
+use super::events::Events;
 use super::nftables::Nftables;
-use super::watcher::Events;
 use crate::wg::{Settings, forwarding};
 use base::logging::reason;
 use mesh::firewall::guests::GuestFilter;
@@ -51,7 +51,7 @@ impl GuestTable {
             delete();
         } else {
             let replaced = self.replace(interface, &filter).await;
-            replaced.map_err(|error| super::cause(&error, "nf_tables, nft_chain_nat or nft_masq"))?;
+            replaced.map_err(|error| super::nftables::cause(&error, "nf_tables, nft_chain_nat or nft_masq"))?;
         }
         self.loaded = Some(filter);
         Ok(())

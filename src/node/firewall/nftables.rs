@@ -17,6 +17,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::expression::{self, chain_name};
+use base::logging::reason;
 use mesh::firewall::rule::{Chain, ChainName};
 
 /// The name of our table, in the families `inet` and `arp`.
@@ -213,4 +214,18 @@ fn encoded(request: NetfilterMessage, flags: u16) -> Vec<u8> {
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);
     bytes
+}
+
+pub(crate) fn is_transient(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOMEM | libc::ENOBUFS | libc::EAGAIN | libc::EMFILE | libc::ENFILE))
+}
+
+/// Explains an error of the kernel. `feature` is what the kernel lacks if it does not know the request.
+pub(crate) fn cause(error: &io::Error, feature: &str) -> String {
+    match error.raw_os_error() {
+        Some(libc::EPROTONOSUPPORT | libc::EAFNOSUPPORT | libc::EOPNOTSUPP | libc::ENOENT | libc::EINVAL) => {
+            format!("this kernel lacks {feature}; load the module on the host, then restart node-agent")
+        }
+        _ => format!("nftables refuses the table {}: {}", TABLE, reason(error)),
+    }
 }

@@ -1,18 +1,19 @@
 //! The task of `node-agent start` that restores the nftables tables while the interface exists. It wakes on nftables
 //! events and on changes of the host's IPv4 addresses, and has no timer while idle.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::{info, warn};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
-use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
-use super::nftables::{self, DATAGRAM_BYTES, Message, Nftables};
-use super::{Plan, Section, configured, host, is_transient};
+use super::events::{Events, Wake};
+use super::host::host;
+use super::nftables::{self, Nftables, is_transient};
+use super::plan::{Plan, Section, configured};
 use crate::wg::{self, Presence, Settings};
 use crate::{Node, Paths};
 use base::logging::reason;
@@ -107,45 +108,5 @@ impl Task {
         }
         sleep(if outcome.retry { RETRY_DELAY } else { RELOAD_DELAY }).await;
         Ok((!outcome.retry).then_some(plan))
-    }
-}
-
-/// Why a wait for events has ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wake {
-    Event,
-    /// The socket has overflowed, so an event may be lost.
-    Overflow,
-}
-
-/// A subscription to a netlink multicast group.
-pub(super) struct Events(TokioSocket);
-
-impl Events {
-    pub(super) fn subscribe(protocol: isize, group: u32) -> io::Result<Events> {
-        let mut socket = TokioSocket::new(protocol)?;
-        socket.socket_mut().bind_auto()?;
-        socket.socket_ref().add_membership(group)?;
-        Ok(Events(socket))
-    }
-
-    /// Waits for an event that `counts`, and discards those that have arrived with it. Cancel-safe.
-    pub(super) async fn next(&self, counts: impl Fn(&Message<'_>) -> bool) -> io::Result<Wake> {
-        let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
-        let mut wake = None;
-        loop {
-            datagram.clear();
-            let received = match wake {
-                None => self.0.recv(&mut datagram).await,
-                Some(_) => self.0.socket_ref().recv(&mut datagram, 0).map(drop),
-            };
-            match (received, wake) {
-                (Ok(()), _) if nftables::messages(&datagram).any(|event| counts(&event)) => wake = Some(Wake::Event),
-                (Ok(()), _) => {}
-                (Err(error), Some(wake)) if error.kind() == ErrorKind::WouldBlock => return Ok(wake),
-                (Err(error), _) if error.raw_os_error() == Some(libc::ENOBUFS) => wake = wake.or(Some(Wake::Overflow)),
-                (Err(error), _) => return Err(error),
-            }
-        }
     }
 }

@@ -7,14 +7,14 @@ use std::{fs, io};
 use log::{error, info, warn};
 
 use super::store::Store;
-use super::{failed, refused};
 use crate::state::config_file;
-use crate::wg::{Link, Links};
+use crate::wg::{Error, Link, Links};
 use crate::{Failure, Paths, firewall, print_text};
 use appliance::network::NetworkState;
 use appliance::network::assignment::Interface;
+use appliance::network::kernel_state::{Item, Route};
 use appliance::network::plan::{Plan, vlan_name};
-use appliance::network::wanted::{Item, Route, Step, steps};
+use appliance::network::wanted::{Step, steps};
 use appliance::status::{Problem, Severity, Subsystem};
 use base::logging::reason;
 use config::Part;
@@ -232,5 +232,19 @@ fn log_address(state: &NetworkState, name: &str) {
         let gateways = link.routes.iter().filter(|route| route.to.1 == 0).filter_map(|route| route.via);
         let over: String = gateways.map(|gateway| format!(", default route over {gateway}")).collect();
         info!("{name} is up: {}{over}", addresses.join(", "));
+    }
+}
+
+/// The error "unable to `what`", with its cause.
+pub(crate) fn failed(what: &str, error: Error) -> Failure {
+    let next = if matches!(error, Error::Refused(..)) { "; run the same command again to continue" } else { "" };
+    Failure { code: error.exit_code(), text: format!("unable to {what}: {error}{next}") }
+}
+
+/// Converts an error of the kernel; missing permission has its own variant.
+pub(crate) fn refused(cause: io::Error) -> Error {
+    match cause.raw_os_error() {
+        Some(libc::EPERM | libc::EACCES) => Error::Denied,
+        _ => Error::Refused("the kernel refused it".to_owned(), cause),
     }
 }

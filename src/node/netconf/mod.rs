@@ -17,6 +17,7 @@ pub use store::Store;
 
 use crate::wg::{Changes, Error, Link, Links};
 use crate::{Failure, Paths, runtime};
+use apply::{failed, refused};
 
 /// Timeout for an interface to appear. A USB or virtual one takes a few seconds after boot.
 const INTERFACE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -149,20 +150,6 @@ fn chosen(links: Vec<Link>, wanted: Option<&str>) -> Option<Link> {
         None => link.ethernet && matches!(link.kind.as_deref(), None | Some("veth" | "macvlan" | "ipvlan")),
     };
     links.into_iter().filter(fits).min_by_key(|link| link.index)
-}
-
-/// Converts an error of the kernel; missing permission has its own variant.
-fn refused(cause: io::Error) -> Error {
-    match cause.raw_os_error() {
-        Some(libc::EPERM | libc::EACCES) => Error::Denied,
-        _ => Error::Refused("the kernel refused it".to_owned(), cause),
-    }
-}
-
-/// The error "unable to `what`", with its cause.
-fn failed(what: &str, error: Error) -> Failure {
-    let next = if matches!(error, Error::Refused(..)) { "; run the same command again to continue" } else { "" };
-    Failure { code: error.exit_code(), text: format!("unable to {what}: {error}{next}") }
 }
 
 #[cfg(test)]

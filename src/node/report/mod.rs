@@ -1,19 +1,20 @@
 //! `/run/cluster-os/peers.json`: the last report of `node-agent start`, readable by all users.
 
+mod peer;
 pub mod staleness;
 pub mod tunnel_state;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::Ipv6Addr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::wg::LinkStatus;
 use crate::{Paths, files};
+use base::duration::format_secs;
 use cluster::k3s::condition::Condition;
 use cluster::member::claimed_id;
-use cluster::pathfinder::Outage;
 pub use cluster::reconciler::Lost;
 use cluster::reconciler::Reconciler;
 use cluster::{LocalNode, Member, Roster, Status, k3s, membership};
@@ -22,8 +23,9 @@ use mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
 use mesh::overlap::Overlap;
 use mesh::peers::{Observed, ObservedPeer};
 use mesh::record::{self, Tags};
+pub use peer::{Own, Peer};
 use staleness::Freshness;
-use tunnel_state::{State, format_secs};
+use tunnel_state::State;
 
 /// The version of the document.
 pub const VERSION: u32 = 1;
@@ -78,107 +80,6 @@ pub struct Document {
     /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firewall: Option<crate::firewall::Status>,
-}
-
-/// This node.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Own {
-    /// Its name.
-    pub name: String,
-    /// Its id.
-    pub node_id: String,
-    /// Its address in the mesh.
-    pub address: Ipv4Addr,
-    /// Its IPv6 address in the mesh; `None` if IPv6 is disabled.
-    #[serde(default)]
-    pub ula: Option<Ipv6Addr>,
-    /// Whether the interface has that IPv6 address.
-    #[serde(default)]
-    pub ipv6: bool,
-    /// Its WireGuard key.
-    pub key: String,
-    /// Its WireGuard interface.
-    pub interface: String,
-    /// `kernel`, `userspace`, or `absent` while there is no interface.
-    pub mode: String,
-    /// The MTU of the interface; `None` while there is no interface.
-    #[serde(default)]
-    pub mtu: Option<u32>,
-    /// The address from which its peers get its packets, if it is behind NAT.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub public_address: Option<IpAddr>,
-}
-
-/// Another member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Peer {
-    /// Its name in gossip.
-    pub name: String,
-    /// Its id. Not authenticated unless `verified`.
-    pub node_id: Option<String>,
-    /// Its address in the mesh.
-    pub address: Option<Ipv4Addr>,
-    /// Its IPv6 address in the mesh.
-    #[serde(default)]
-    pub ula: Option<Ipv6Addr>,
-    /// The endpoint of its WireGuard: the device's, otherwise the announced one.
-    pub endpoint: Option<SocketAddr>,
-    /// Its WireGuard key.
-    pub key: Option<String>,
-    /// Its state in gossip: [`Status::word`].
-    pub status: String,
-    /// Whether its record was accepted, so that it is a peer.
-    pub verified: bool,
-    /// Why its record was refused.
-    pub reason: Option<String>,
-    /// The state of its tunnel: `connected`, `waiting` for the first handshake, `silent`, `failed` or `refused`.
-    #[serde(default)]
-    pub state: String,
-    /// Why the tunnel is not connected.
-    #[serde(default)]
-    pub why: Option<String>,
-    /// Since when it has been a peer, in seconds since 1970, as far as the running agent knows.
-    #[serde(default)]
-    pub since: Option<u64>,
-    /// The state of its tunnel when gossip lost the member; `None` if it has not, or if the device was not read since.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lost: Option<Lost>,
-    /// Round-trip time in microseconds, as estimated by gossip.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub round_trip_us: Option<u64>,
-    /// Whether the WireGuard device has this peer.
-    #[serde(default)]
-    pub present: bool,
-    /// Whether the tunnel is up: the last handshake was in the last three minutes. For a forwarded path: whether the
-    /// peer answers on it.
-    pub connected: bool,
-    /// The name of the node that forwards its packets; `None` if the path is direct.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub via: Option<String>,
-    /// Whether its packets come from another address than it announces.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub nat: bool,
-    /// Why it has not answered on any path for a while, although it is alive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outage: Option<Outage>,
-    /// The last handshake, in seconds since 1970.
-    pub handshake: Option<u64>,
-    /// Its k3s tag: `server`, or its state in the election of the first server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub k3s: Option<String>,
-    /// The restore of etcd that it announces.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub etcd: Option<String>,
-    /// The version of its image if it is a disk appliance, otherwise that of its programs. Older nodes announce none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
-    /// The MTU of the path to it, if that is smaller than the interface's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mtu: Option<u32>,
-    /// Bytes received.
-    pub rx: u64,
-    /// Bytes sent.
-    pub tx: u64,
 }
 
 /// Whether the tunnel has received anything since gossip lost the member, which is then still alive.
@@ -404,22 +305,13 @@ pub fn expelled(by: &str) -> String {
     )
 }
 
-impl Peer {
-    /// Whether it is alive, and has not been reached for a while.
-    pub fn is_cut_off(&self) -> bool {
-        self.outage.is_some() && !self.connected
-    }
-
-    fn new(name: &str, status: Status) -> Peer {
-        Peer { name: name.to_owned(), status: status.word().to_owned(), ..Peer::default() }
-    }
-}
-
 #[cfg(test)]
 mod tests {
 
-    use super::{LinkStatus, Observed, ObservedPeer, Outage, Peer, Status, WgKey};
+    use super::peer::Peer;
+    use super::{LinkStatus, Observed, ObservedPeer, Status, WgKey};
     use crate::sample_report::document;
+    use cluster::pathfinder::Outage;
 
     #[test]
     fn a_recent_handshake_does_not_hide_an_outage() {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::tunnel_state::format_secs;
+use base::duration::format_secs;
 
 /// Age in seconds at which the membership is stale. The agent reads it every minute, gossip has 10 s to answer, and a
 /// busy machine needs longer.

@@ -1,9 +1,7 @@
 //! The state of the tunnel to a member as one word, and the reason if it is not connected.
 
-use std::time::Duration;
-
-use super::{Own, Peer};
-use base::duration::short;
+use super::peer::{Own, Peer};
+use base::duration::format_secs;
 use cluster::Status;
 use cluster::pathfinder::{Outage, is_private};
 use mesh::endpoints::SESSION_TIMEOUT_SECS;
@@ -118,15 +116,10 @@ pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
     Some(format!("{silent}; {cause}"))
 }
 
-/// Formats a duration in seconds.
-pub fn format_secs(seconds: u64) -> String {
-    if seconds == 0 { "0s".to_owned() } else { short(Duration::from_secs(seconds)) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{State, why};
-    use crate::report::{Own, Peer};
+    use crate::report::peer::{Own, Peer};
     use crate::sample_report::document;
 
     const NOW: u64 = 10_000;

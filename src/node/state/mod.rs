@@ -2,6 +2,7 @@
 
 pub mod advertised_name;
 pub mod config_file;
+pub mod config_summary;
 pub mod expelled;
 pub mod host_address;
 pub mod hosts;

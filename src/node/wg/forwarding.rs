@@ -1,9 +1,8 @@
 //! Makes the kernel forward packets that arrive on the mesh interface, for peers that have no tunnel to each other.
 
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::path::Path;
+use std::{fs, io};
 
 use super::{Links, Settings};
 use crate::files::{self, Location};

@@ -150,7 +150,6 @@ mod tests {
     use std::io::Write;
 
     use super::*;
-    use sys::Errno;
 
     #[test]
     fn a_newline_is_detected_and_other_data_is_limited() {

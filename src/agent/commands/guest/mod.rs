@@ -19,13 +19,13 @@ use super::keys::key_change;
 use crate::membership::control;
 use arguments::GuestAction;
 pub(super) use arguments::GuestArgs;
+use base::duration::format_secs;
 use base::render::columns;
 use base::text::printable;
 use cluster::membership::{Command, GuestLine, GuestRequest, Overview, Profile, Review};
 use mesh::{WgKey, hosts};
 use node::health::current;
 use node::report::Peer;
-use node::report::tunnel_state::format_secs;
 use node::{Failure, Node, Paths, clock, firewall, print_json, print_text, random};
 
 /// Interval between requests to the agent while nodes have not answered.

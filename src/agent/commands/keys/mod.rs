@@ -17,6 +17,7 @@ use tokio::runtime::Runtime;
 use zeroize::Zeroizing;
 
 use crate::membership::control;
+use crate::membership::key_answer::all_done;
 pub(super) use cluster::KeyStep as Step;
 use cluster::member::claimed_id;
 use cluster::membership::{Command, Progress, Secret, Stored};
@@ -44,7 +45,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const VERSION: u32 = 1;
 
 /// The message for a step that succeeded on all nodes; `nodes` is their number.
-pub(super) fn done(step: Step, key: Fingerprint, nodes: u64) -> String {
+pub(crate) fn done(step: Step, key: Fingerprint, nodes: u64) -> String {
     let nodes = if nodes == 1 { "the only node".to_owned() } else { format!("{nodes} of {nodes} nodes") };
     match step {
         Step::Install => format!("key {key} is on {nodes}"),
@@ -201,12 +202,6 @@ impl Session {
     }
 }
 
-/// The number of nodes if the step succeeded on all, otherwise an error that names the others.
-pub(crate) fn all_done(answer: &KeyAnswer) -> Result<u64, String> {
-    let done = answer.answered.saturating_sub(answer.failed);
-    if done == answer.nodes { Ok(done) } else { Err(partial_failure(answer)) }
-}
-
 /// Waits until a key change in progress has finished, and gossip has noticed the nodes that it excluded. Returns the
 /// last state; `None` if `node-agent start` does not answer.
 fn await_settled(paths: &Paths) -> Option<Progress> {
@@ -254,18 +249,6 @@ fn check_secrecy(paths: &Paths, step: Step, key: &Key, progress: Option<&Progres
 /// The error "unable to `what`", with the cause and the next step.
 fn failure(what: &str, cause: &str, next: &str) -> Failure {
     Failure { code: 1, text: format!("unable to {what}: {cause}; {next}") }
-}
-
-/// The error for a step that failed on some nodes: their number, and their messages.
-fn partial_failure(answer: &KeyAnswer) -> String {
-    let KeyAnswer { nodes, answered, failed, messages, .. } = answer;
-    let mut why: Vec<String> = messages.iter().map(|(node, message)| format!("{node}: {message}")).collect();
-    match nodes.saturating_sub(*answered) {
-        0 => {}
-        1 => why.push("one did not answer".to_owned()),
-        silent => why.push(format!("{silent} did not answer")),
-    }
-    format!("{} of {nodes} nodes have done it ({})", answered.saturating_sub(*failed), why.join("; "))
 }
 
 /// The result of one step, as printed by `--json`.
@@ -453,7 +436,8 @@ pub(super) fn list(paths: &Paths, json: bool) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Key, KeyArgument, Listing, Step, check_step, partial_failure};
+    use super::{Key, KeyArgument, Listing, Step, check_step};
+    use crate::membership::key_answer::partial_failure;
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use cluster::{KeyCounts, KeyDistribution};

@@ -23,6 +23,7 @@ use node::report::{Document, Peer};
 use node::state::{keyring, membership_file};
 use node::{Failure, Paths, print_json, print_text, runtime};
 use sys::terminal;
+use table::Row;
 
 /// How long the command waits for the nodes.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -38,20 +39,6 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 struct Nodes {
     version: u32,
     nodes: Vec<Row>,
-}
-
-/// What is known of one node.
-#[derive(Clone, Debug, Serialize)]
-struct Row {
-    name: String,
-    /// Its address in the mesh; `None` if it is refused, or unknown to gossip.
-    address: Option<Ipv4Addr>,
-    /// Whether it is the node that asks.
-    #[serde(rename = "self")]
-    is_own: bool,
-    answered: bool,
-    #[serde(flatten)]
-    summary: Summary,
 }
 
 /// Prints all nodes. Fails unless each is known to be healthy.

@@ -1,10 +1,11 @@
 //! The text of `node-agent nodes`.
 
-use super::Row;
+use base::duration::format_secs;
 use base::render::columns::{table, truncated};
 use base::render::size;
-use cluster::summary::Usage;
-use node::report::tunnel_state::format_secs;
+use cluster::summary::{Summary, Usage};
+use serde::Serialize;
+use std::net::Ipv4Addr;
 
 /// A line for each node, and then the first problem of each that has one. Lines of the table are cut at `width`.
 pub(super) fn text(nodes: &[Row], width: usize) -> String {
@@ -45,6 +46,20 @@ fn row(Row { name, answered, summary, .. }: &Row) -> [String; 8] {
 fn usage(Usage { used_bytes, total_bytes }: Usage) -> Option<String> {
     let percent = (u128::from(used_bytes.min(total_bytes)) * 100).checked_div(total_bytes.into())?;
     Some(format!("{percent}% of {}", size::format(total_bytes)))
+}
+
+/// What is known of one node.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Row {
+    pub(crate) name: String,
+    /// Its address in the mesh; `None` if it is refused, or unknown to gossip.
+    pub(crate) address: Option<Ipv4Addr>,
+    /// Whether it is the node that asks.
+    #[serde(rename = "self")]
+    pub(crate) is_own: bool,
+    pub(crate) answered: bool,
+    #[serde(flatten)]
+    pub(crate) summary: Summary,
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use log::info;
 use serde_json::Value;
@@ -24,11 +24,10 @@ use k3s::subprocess;
 use node::state::config_file;
 use node::{Failure, Paths, clock, files, print_text, underlay};
 use redactor::Redactor;
+use secrets::COMMAND_TIMEOUT;
 
 /// The directory that the archive unpacks into.
 const DIRECTORY: &str = "clusteros-support";
-/// Timeout for each command. `node-agent status` waits 10 s each for a gossip and a device that hang.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of the end of each file is taken, and of how many logs, the most recent first.
 const MAX_FILE_BYTES: u64 = 256 << 10;
 const MAX_LOGS: usize = 64;

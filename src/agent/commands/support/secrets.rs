@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -67,7 +68,7 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
     }
     let dump = async {
         let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
-        tokio::time::timeout(super::COMMAND_TIMEOUT, dump).await.ok()?
+        tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?
     };
     for peer in runtime().ok().and_then(|runtime| runtime.block_on(dump)).into_iter().flat_map(|device| device.peers) {
         peer.psk.is_some().then(|| redactor.add_bytes(peer.psk.bytes()));
@@ -84,3 +85,6 @@ pub(super) fn of_units(paths: &Paths, table: &Value, redactor: &mut Redactor) {
         env_files.filter_map(content).for_each(|text| redactor.add_assignments(&text));
     }
 }
+
+/// Timeout for each command. `node-agent status` waits 10 s each for a gossip and a device that hang.
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use log::info;
 
+use crate::upgrade::install::{Step, applianced, call, fetch, program};
 use crate::upgrade::progress::Meter;
 use crate::upgrade::source::Source;
-use crate::upgrade::{Step, applianced, call, fetch, program};
 use base::logging::reason;
 use node::http::Route;
 use node::machine::appliance_status;

@@ -1,7 +1,6 @@
 //! `node-agent upgrade --all`: a rolling upgrade of all nodes, one at a time, which this node coordinates.
-//! [`upgrade::rollout`] decides the order, and what aborts the rollout.
+//! [`upgrade::rollout`] decides the order, and [`Coordinator`] each step.
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
 use std::thread::sleep;
@@ -9,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
+use crate::upgrade::install::{Step, call, fetch};
+use crate::upgrade::progress::Meter;
 use crate::upgrade::rollout_requests::report;
-use crate::upgrade::{Meter, Source, Step, UpgradeFile, call, fetch, not_rebooted};
+use crate::upgrade::source::{Source, UpgradeFile};
 use base::logging::reason;
 use cluster::{Member, Status};
 use gossip::node::UPGRADE_QUERY;
-use k3s::drain::DRAIN_TIMEOUT;
 use mesh::Record;
 use node::files::{self, Location};
 use node::http::{Route, server};
@@ -23,17 +23,14 @@ use node::rpc::Client;
 use node::state::serf_config::Gossip;
 use node::supervisor::reboot;
 use node::{Failure, Node, Paths, print_text, random, runtime};
+use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT, not_rebooted};
 use upgrade::manifest::Claim;
-use upgrade::rollout::{MemberState, Phase, Plan, Progress, RemoteAction, Report, Request, Target};
+use upgrade::rollout::{MemberState, Phase, Plan, RemoteAction, Report, Request};
 
 /// How long a transient obstacle may last before the rollout is refused.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a query to a node, which may have to ask k3s first.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for a node to download, verify and install the image.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Timeout for a node to reboot and become healthy.
-const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Interval between polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -50,7 +47,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
         print_line(&format!("{name}: left out: {why}"))?;
     }
     for target in &plan.done {
-        print_line(&format!("{}: has {} already", target.name, run.version(target)))?;
+        print_line(&format!("{}: has {} already", target.name, run.files[target.file].version))?;
     }
     if can_drain {
         // An interrupted rollout may have left a node cordoned.
@@ -60,23 +57,28 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     }
     let needed = if plan.others.is_empty() { &[] } else { files.as_slice() };
     let urls = needed.iter().map(|file| run.url(file)).collect::<Result<Vec<_>, _>>()?;
-    let behind: Vec<&str> = plan.others.iter().chain(&plan.own).map(|target| target.name.as_str()).collect();
-    for (at, target) in plan.others.iter().enumerate() {
-        let name = &target.name;
-        run.upgrade(target, &urls[target.file], without).map_err(|cause| {
-            let stay = match behind.get(at + 1..) {
-                None | Some([]) => String::new(),
-                Some(behind) => format!("; not begun: {}", behind.join(", ")),
-            };
-            failed(&format!("{name}: {cause}{stay}; correct that, and run the same command again to go on"))
-        })?;
+    let versions = run.files.iter().map(|file| file.version.to_string()).collect();
+    let (started, mut meter) = (Instant::now(), None);
+    let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
+    loop {
+        let printed = coordinator.take_lines().iter().try_for_each(|line| print_line(line));
+        // A terminal that has gone does not leave a node cordoned.
+        if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
+            printed?;
+        }
+        let event = match action {
+            Action::Ask(node, request) => run.answer(&node, request, &mut meter),
+            Action::Poll(node) => {
+                sleep(POLL_INTERVAL);
+                run.answer(&node, RemoteAction::Report, &mut meter)
+            }
+            Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, &name, DRAIN_TIMEOUT)),
+            Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths).map(|()| String::new())),
+            Action::UpgradeSelf(file) => return run.upgrade_own(&files[file], &run.files[file].version.to_string()),
+            Action::End(result) => return result.map_err(|cause| failed(&cause)),
+        };
+        action = coordinator.handle(started.elapsed(), event);
     }
-    if let Some(own) = &plan.own {
-        return run.upgrade_own(&files[own.file], &run.version(own));
-    }
-    let versions: BTreeSet<String> = plan.done.iter().chain(&plan.others).map(|target| run.version(target)).collect();
-    let versions = Vec::from_iter(versions).join(" or ");
-    print_line(&format!("done: {} machines have {versions}", plan.done.len() + plan.others.len()))
 }
 
 fn failed(cause: &str) -> Failure {
@@ -139,11 +141,6 @@ impl Rollout<'_> {
         random(&mut bytes)?;
         let name = format!("{} {:016x}", own.name, base::text::hash(bytes));
         Ok(Rollout { paths, own, gossip, runtime: runtime()?, name, files })
-    }
-
-    /// The version of the new image of `target`.
-    fn version(&self, target: &Target) -> String {
-        self.files[target.file].version.to_string()
     }
 
     /// The members of the cluster, each with its state.
@@ -212,65 +209,17 @@ impl Rollout<'_> {
         serde_json::from_slice(&answer.ok()??).ok()
     }
 
-    /// Polls the report of `node` until the step is done. Fails with the cause if the step fails, or after `limit`.
-    fn wait(&self, node: &str, limit: Duration, mut progress: impl FnMut(&Report) -> Progress) -> Result<(), String> {
-        let started = Instant::now();
-        loop {
-            let cause = match self.ask(node, RemoteAction::Report).as_ref().map(&mut progress) {
-                Some(Progress::Done) => return Ok(()),
-                Some(Progress::Stop(cause)) => return Err(cause),
-                Some(Progress::Wait(cause)) => cause,
-                None => "it does not answer".to_owned(),
-            };
-            if started.elapsed() >= limit {
-                let minutes = limit.as_secs() / 60;
-                return Err(format!("after {minutes} min {cause} (its screen and 'node-agent status' there say more)"));
+    /// Like [`Rollout::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
+    fn answer(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Event {
+        let report = self.ask(node, request);
+        match &report {
+            Some(Report { transfer: Some(transfer), .. }) => {
+                meter.get_or_insert_with(|| Meter::of(node)).show(*transfer)
             }
-            sleep(POLL_INTERVAL);
+            Some(Report { phase: Phase::Installing, .. }) | None => {}
+            Some(_) => *meter = None,
         }
-    }
-
-    /// Upgrades another node. The error is the cause.
-    fn upgrade(&self, target: &Target, url: &str, without: &[String]) -> Result<(), String> {
-        let (node, kubernetes_name) = (target.name.as_str(), target.kubernetes_name.as_deref());
-        let version = &self.version(target);
-        let print_step = |text: &str, since: Instant| {
-            print_line(&format!("{node}: {text} ({} s)", since.elapsed().as_secs())).map_err(|failure| failure.text)
-        };
-        let started = Instant::now();
-        let install = || RemoteAction::Install { version: version.clone(), url: url.to_owned() };
-        // Retry, because the answer may have been lost. The request is idempotent.
-        let asked = (0..3).find_map(|_| self.ask(node, install()));
-        asked.ok_or("it does not answer")?;
-        let mut meter = Meter::of(node);
-        self.wait(node, INSTALL_TIMEOUT, move |report| {
-            report.transfer.into_iter().for_each(|transfer| meter.show(transfer));
-            report.installed()
-        })?;
-        print_step(&format!("{version} is installed"), started)?;
-        if let Some(kubernetes_name) = kubernetes_name {
-            let started = Instant::now();
-            let outcome = k3s::drain_remote(self.paths, kubernetes_name, DRAIN_TIMEOUT).map_err(not_rebooted)?;
-            print_step(&outcome, started)?;
-        }
-        let started = Instant::now();
-        // No answer is not an error: the node may already be rebooting.
-        let first = self.ask(node, RemoteAction::Restart);
-        let mut is_printed = false;
-        let mut progress = |report: &Report| {
-            if let Some(outcome) = report.drained.as_ref().filter(|_| !is_printed) {
-                is_printed = print_step(&base::text::printable(outcome), started).is_ok();
-            }
-            report.excused(without).is_back(version)
-        };
-        if let Some(Progress::Stop(cause)) = first.filter(|it| it.phase != Phase::Idle).as_ref().map(&mut progress) {
-            return Err(cause);
-        }
-        self.wait(node, DRAIN_TIMEOUT + REBOOT_TIMEOUT, progress)?;
-        if kubernetes_name.is_some() {
-            k3s::uncordon_drained(self.paths).map_err(|cause| format!("unable to uncordon the node: {cause}"))?;
-        }
-        print_step(&format!("it runs {version}, and is healthy"), started)
+        Event::Answer(report.map(Box::new))
     }
 
     /// Upgrades this node. Its reboot ends this process.

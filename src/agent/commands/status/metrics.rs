@@ -26,7 +26,7 @@ const PEER_METRICS: &[PeerMetric] = &[
 ];
 
 /// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
-pub(super) fn print(paths: &Paths) -> Result<(), Failure> {
+pub(crate) fn print(paths: &Paths) -> Result<(), Failure> {
     // The health is unknown to a user who cannot read the configuration.
     config_file::configuration(paths)?;
     let document =

@@ -1,5 +1,7 @@
 //! Reads and writes the agent's files: atomically, without following symbolic links, and secrets with mode 0600.
 
+pub mod watch;
+
 use log::warn;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};

@@ -1,6 +1,8 @@
 //! `node-agent invite`: collects the present key, token and addresses of the cluster, and prints them as the
 //! configuration of a new node. It changes nothing, and writes the secret only to stdout.
 
+mod invitation;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,12 +11,12 @@ use log::warn;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use super::invitation::Invitation;
 use crate::membership::control;
 use cluster::membership::{Command, Standing};
 use cluster::{Member, Status, reconciler};
 use config::Config;
 use config::auth_key::AuthKey;
+use invitation::Invitation;
 use node::report::Document;
 use node::rpc::Client;
 use node::state::serf_config::Gossip;

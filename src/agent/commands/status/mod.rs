@@ -1,12 +1,15 @@
 //! `node-agent peers`, `status` and `mesh`: print the last report, updated with the present state of the device.
 
+pub(crate) mod metrics;
+mod picture;
+
 use std::time::Duration;
 
 use log::warn;
 use serde::Serialize;
 
-use super::picture::{self, Mesh};
 use crate::health::health;
+use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
@@ -16,10 +19,11 @@ use node::health::notes;
 use node::machine::image;
 use node::machine::problems::Problems;
 use node::probe::peer_clocks;
-use node::report::tunnel_state::{State, format_secs};
+use node::report::tunnel_state::State;
 use node::report::{Document, Peer, VERSION, expelled};
 use node::state::config_file;
 use node::{Failure, Paths, clock, print_json, print_text, runtime};
+use picture::Mesh;
 
 /// Timeout for the time of the peers. It is short, because peers of older versions never answer.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);

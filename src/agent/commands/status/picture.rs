@@ -6,9 +6,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::Serialize;
 
+use base::duration::format_secs;
 use base::render::columns::{truncated, width};
 use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
-use node::report::tunnel_state::{State, format_secs};
+use node::report::tunnel_state::State;
 use node::report::{Document, Peer};
 
 /// In pixels: the margin of the picture, the height of a node's box, its padding, the space between boxes, and the

@@ -1,0 +1,197 @@
+//! Passes events to the reconciler, and performs its actions.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use log::{Level, log, warn};
+use tokio::time::timeout;
+
+use super::agent::{Agent, End, own};
+use super::interface::Interface;
+use super::path_io;
+use crate::summary::responder;
+use crate::{gossip_client, own_record};
+use cluster::membership as machine;
+use cluster::reconciler::{Action, Event, Host};
+use node::probe::peer_clocks;
+use node::state::{host_address, seeds};
+use node::wg::{self, Changes, Mode, Settings};
+use node::{Node, clock, underlay};
+
+impl Agent<'_> {
+    /// Passes an event to the reconciler.
+    pub(super) fn handle(&mut self, event: Event) {
+        if matches!(event, Event::Membership(machine::Event::Command(..))) {
+            // The command may follow a key operation that has just changed the keyring.
+            self.read_keys();
+        }
+        self.reconciler.handle(clock::clocks(), event);
+    }
+
+    fn read_keys(&mut self) {
+        let (keyring, expelled) = (self.keys.read(), self.expelled.read());
+        self.handle(Event::Keys { keyring, expelled });
+        if self.membership.was_reset() {
+            self.handle(Event::Membership(machine::Event::Reset));
+        }
+    }
+
+    /// Performs actions until the reconciler has none.
+    pub(super) async fn drain(&mut self) -> ControlFlow<End> {
+        while let Some(action) = self.reconciler.next() {
+            self.perform(action).await?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Performs one action, and passes its answer to the reconciler. An action that may take long spawns a task, which
+    /// reports through `events`.
+    async fn perform(&mut self, action: Action) -> ControlFlow<End> {
+        match action {
+            Action::Log(notice) => log!(if notice.is_warning() { Level::Warn } else { Level::Info }, "{notice}"),
+            Action::ReadKeys => self.read_keys(),
+            Action::Membership(action) => {
+                if let Some(answer) = self.membership.perform(action) {
+                    self.handle(Event::Membership(answer));
+                }
+            }
+            Action::InspectHost => self.handle(Event::Host(self.inspect_host())),
+            Action::ReadSeeds => self.handle(Event::Seeds(seeds::read(self.paths))),
+            Action::StoreSeeds(addresses) => self.store_seeds(addresses),
+            Action::ReadK3sTag => self.handle(Event::K3sTag(own_record::k3s_tags(self.paths, &self.node))),
+            Action::StoreRecord(own) => {
+                self.node.set_own(*own);
+                own_record::announce(self.paths, self.node);
+            }
+            Action::Announce(tags) => drop(self.tags.send_replace(tags)),
+            Action::Advertise(address) => self.advertise.send_modify(|shown| *shown = Some(address)),
+            Action::WakePeers => self.link.moved(),
+            Action::Move(moved) => return ControlFlow::Break(End::Move(moved)),
+            Action::SubnetFull => return ControlFlow::Break(End::SubnetFull),
+            Action::Join(targets) => drop(tokio::spawn(gossip_client::join(self.own(), targets, self.events.clone()))),
+            Action::Seek(target) => {
+                drop(tokio::spawn(gossip_client::probe_and_join(self.own(), target, self.events.clone())))
+            }
+            Action::FetchExpelled(name) => self.membership.fetch_expelled(name),
+            Action::ReviveLink => {
+                Interface::revive(&Settings::of(self.node), self.changes.as_ref().and_then(Changes::alias)).await;
+            }
+            Action::CheckDevice => {
+                let checked = with_device_timeout(self.check_device()).await;
+                self.handle_device(checked);
+            }
+            Action::ReadDevice => {
+                let read = with_device_timeout(self.link.read(&self.settings, self.reconciler.last_observed())).await;
+                self.handle_device(read.map(Event::DeviceRead));
+            }
+            Action::WriteDevice(operations) => {
+                let written = with_device_timeout(self.link.write(&self.settings, &operations)).await;
+                self.handle_device(written.map(|()| Event::DeviceWritten));
+            }
+            Action::Probe(probes) => self.link.probe(&self.settings, probes),
+            Action::FilterGuests(filter) => {
+                let loaded = self.guests.load(&self.settings, filter).await;
+                self.handle(Event::GuestsFiltered(loaded));
+            }
+            Action::WriteGuests(operations) => {
+                if let Err(error) = with_device_timeout(self.link.write(&self.settings, &operations)).await {
+                    self.handle_device(Err(error));
+                }
+            }
+            Action::SendPathMessage(to, message) => self.path_io.send(to, &message).await,
+            Action::Forward => self.path_io.forward(self.paths, &self.settings).await,
+            Action::Detour(detours) => {
+                self.detours.send_replace(detours.into_iter().map(|(name, at)| (name, at.to_string())).collect());
+            }
+            Action::ResolveJoinTargets(targets) => {
+                tokio::spawn(path_io::resolve(targets, self.node.config.discovery.bind_port, self.events.clone()));
+            }
+            Action::Report { device_failed, new_members } => {
+                self.publish(device_failed, new_members).await;
+                self.handle(Event::Reported);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    pub(super) fn own(&self) -> gossip_client::Own {
+        own(self.node, &self.tags, &self.advertise)
+    }
+
+    /// Subscribes to changes of the WireGuard interface. On failure the loop only polls the interface.
+    pub(super) fn listen(&mut self) {
+        self.changes = Changes::with_addresses_and_routes(self.interface)
+            .inspect_err(|error| {
+                warn!("unable to watch {}: {error}; polling every minute instead", self.interface);
+            })
+            .ok();
+    }
+
+    fn inspect_host(&self) -> Host {
+        let Node { config, subnet, .. } = &*self.node;
+        // The lookup of the routes opens sockets, and only a node that may roam needs its result.
+        let members = self.reconciler.members().filter(|_| !host_address::has_fixed_address(config, *subnet));
+        Host {
+            addresses: underlay::own(),
+            routed: members.and_then(|members| host_address::routed(config, *subnet, members)),
+            named: config.discovery.advertised_name().and(config.discovery.advertised_address()),
+            has_etcd: k3s::must_keep_address(self.paths, self.node),
+        }
+    }
+
+    fn store_seeds(&mut self, addresses: Vec<String>) {
+        match seeds::write(self.paths, &addresses) {
+            Ok(()) => self.handle(Event::Seeds(addresses)),
+            Err(error) => self.log_once(
+                Level::Warn,
+                format!(
+                    "unable to store the addresses of the other nodes: {error}; after a restart only NODE_JOIN is asked"
+                ),
+            ),
+        }
+    }
+
+    /// Repairs and reads the device. Then does the periodic work that requires an interface with this node's mesh
+    /// address.
+    async fn check_device(&mut self) -> Result<Event, wg::Error> {
+        self.settings = Settings::of(self.node);
+        if let (Some(changes), Some(below)) = (&mut self.changes, &self.settings.underlay) {
+            changes.watch_underlay(below);
+        }
+        let (key, known) = (self.reconciler.local().record.key, self.reconciler.last_observed());
+        let observed = self.link.check(&self.settings, key, known).await?;
+        self.clock.store_if_due();
+        peer_clocks::serve(&mut self.time_requests, self.paths, self.node.address, self.node.subnet).await;
+        self.path_io.check(self.paths, &self.settings).await;
+        responder::serve(&mut self.summary_requests, self.paths, self.node.address, self.node.subnet).await;
+        self.check_overlap().await;
+        if !std::mem::replace(&mut self.k3s_follows, true) {
+            k3s::follow_address(self.paths, &self.node.config, &self.node.name, self.node.address);
+        }
+        Ok(Event::DeviceChecked { observed, userspace: self.link.mode() == Some(Mode::Userspace) })
+    }
+
+    /// Passes the result of an action on the device to the reconciler. An error closes the device.
+    fn handle_device(&mut self, result: Result<Event, wg::Error>) {
+        let event = result.unwrap_or_else(|error| {
+            let (interface, absent) = (self.interface, matches!(error, wg::Error::Absent(_)));
+            if absent {
+                let text = format!("waiting for {interface}: there is no WireGuard link of that name yet");
+                self.log_once(Level::Info, text);
+            } else {
+                self.log_once(Level::Warn, format!("unable to change the peers of {interface}: {error}; trying again"));
+            }
+            Event::DeviceFailed(self.link.release(absent))
+        });
+        self.handle(event);
+    }
+}
+
+/// Limits an action on the device to [`DEVICE_TIMEOUT`].
+async fn with_device_timeout<T>(action: impl Future<Output = Result<T, wg::Error>>) -> Result<T, wg::Error> {
+    let late = |_| Err(wg::Error::Refused("no answer".to_owned(), std::io::ErrorKind::TimedOut.into()));
+    timeout(DEVICE_TIMEOUT, action).await.unwrap_or_else(late)
+}
+
+/// Timeout for an action on the device. A userspace device does not answer if its process is stopped or hangs.
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,80 @@
+//! Fetches an upgrade file, and passes it to `applianced`, which verifies and installs it.
+
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::source::{self, Source, UpgradeFile, refused};
+use base::logging::reason;
+use node::http::Route;
+use node::machine::appliance_status;
+use node::machine::image::NOT_AN_APPLIANCE;
+use node::{Failure, Paths};
+use upgrade::progress::{Message, Transfer};
+
+/// Opens or downloads an upgrade for this machine, unless that would refuse any file.
+pub(crate) fn fetch(
+    paths: &Paths,
+    source: Source,
+    route: Route,
+    progress: &mut dyn FnMut(Transfer),
+) -> Result<UpgradeFile, Failure> {
+    if !program(paths).exists() {
+        return Err(refused(&source.name, NOT_AN_APPLIANCE));
+    }
+    if let Some(status) = appliance_status::read(paths) {
+        status.esp_for_upgrade().map_err(|cause| refused(&source.name, cause))?;
+    }
+    source.open(paths, route, progress)
+}
+
+pub(crate) fn program(paths: &Paths) -> PathBuf {
+    paths.resolve(Path::new("/usr/bin/applianced"))
+}
+
+pub(crate) fn applianced(paths: &Paths, words: &[&str]) -> Command {
+    let mut command = Command::new(program(paths));
+    command.args(words).arg("--root").arg(paths.resolve(Path::new("/")));
+    source::hide_urls(&mut command);
+    command
+}
+
+/// What `applianced` does with an upgrade file.
+#[derive(Clone, Copy)]
+pub(crate) enum Step {
+    /// Verifies its signature and its checksum.
+    Verify,
+    /// Also writes it to the ESP, if it is newer than the running image and all good ones.
+    Install,
+}
+
+/// Runs `applianced upgrade`, and passes its progress on.
+pub(crate) fn call(
+    paths: &Paths,
+    step: Step,
+    upgrade: &UpgradeFile,
+    progress: &mut dyn FnMut(Transfer),
+) -> Result<(), Failure> {
+    let step = match step {
+        Step::Verify => "verify",
+        Step::Install => "install",
+    };
+    let mut run = || -> io::Result<Result<(), String>> {
+        let mut child =
+            applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
+        let mut result = None;
+        for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines().map_while(Result::ok)) {
+            match serde_json::from_str(&line) {
+                Ok(Message::Progress(transfer)) => progress(transfer),
+                Ok(Message::Done) => result = Some(Ok(())),
+                Ok(Message::Refused(cause)) => result = Some(Err(cause)),
+                Err(_) => {}
+            }
+        }
+        let status = child.wait()?;
+        Ok(result.unwrap_or_else(|| Err(format!("applianced ended with {status}; run the command again"))))
+    };
+    let result =
+        run().unwrap_or_else(|error| Err(format!("unable to run applianced: {}; nothing was changed", reason(&error))));
+    result.map_err(|cause| refused(&upgrade.source.name, cause))
+}

@@ -1,0 +1,75 @@
+//! What the machine has learnt of its networks, and what it has configured.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::advertisement::Advertised;
+use super::kernel_state::KernelState;
+use super::lease::Lease;
+use super::plan::Plan;
+use crate::status::{Problem, Subsystem};
+
+/// The content of `/run/cluster-os/network.json`. Links are identified by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct NetworkState {
+    /// What `node.yaml` means for the interfaces of this machine.
+    pub plan: Plan,
+    /// The last lease of each interface.
+    pub leases: BTreeMap<String, Lease>,
+    /// The interfaces with carrier on which no DHCP server answers.
+    pub silent: BTreeSet<String>,
+    /// The name servers and search domains of router advertisements.
+    pub advertised: Advertised,
+    /// What may have been set in the kernel, and must be removed when it is no longer wanted.
+    pub owned: KernelState,
+    /// The MTU that each interface had before it was changed.
+    pub original_mtus: BTreeMap<String, u32>,
+    /// What the kernel refused at the last attempt.
+    pub failures: Vec<Problem>,
+}
+
+impl NetworkState {
+    /// Replaces the plan, and forgets what was learned on links that it no longer uses.
+    pub fn set_plan(&mut self, plan: Plan) {
+        self.leases.retain(|name, _| plan.link(name).is_some_and(|link| link.uses_dhcp()));
+        self.silent.retain(|name| plan.link(name).is_some_and(|link| link.uses_dhcp() && link.has_carrier));
+        self.advertised.retain_links(|name| plan.link(name).is_some());
+        self.plan = plan;
+    }
+
+    /// Stores a lease, unless the interface has a static address.
+    pub fn bind(&mut self, link: &str, lease: Lease) {
+        self.silent.remove(link);
+        if self.plan.link(link).is_none_or(|link| link.uses_dhcp()) {
+            self.leases.insert(link.to_owned(), lease);
+        }
+    }
+
+    /// Handles the end of a lease. The address and the routes stay until the interface gets others, so that nodes
+    /// behind one switch reach each other while their router is off.
+    pub fn expire(&mut self, link: &str) {
+        if let Some(lease) = self.leases.get_mut(link) {
+            lease.dns.clear();
+            lease.search.clear();
+        }
+    }
+
+    /// Everything that the owner should know.
+    pub fn problems(&self) -> Vec<Problem> {
+        let silent = self.silent.iter().map(|link| match self.leases.get(link) {
+            Some(lease) => format!("no DHCP server answers on {link}; it keeps the address {}", lease.address),
+            None => format!("no DHCP server answers on {link}; check the router, or set network.address in node.yaml"),
+        });
+        let diverting = self.leases.iter().filter_map(|(link, lease)| {
+            let (address, prefix) = lease.routes.iter().find(|route| self.plan.is_protected(route.to))?.to;
+            Some(format!(
+                "the DHCP server on {link} offers a route to {address}/{prefix}, which is ignored: it would divert the \
+                 cluster's traffic; correct the server"
+            ))
+        });
+        let warnings = self.plan.missing.iter().cloned().chain(silent).chain(diverting);
+        self.failures.iter().cloned().chain(warnings.map(|text| Problem::warning(Subsystem::Network, text))).collect()
+    }
+}

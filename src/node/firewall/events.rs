@@ -1,0 +1,47 @@
+//! Subscribes to the changes of nftables.
+
+use std::io::{self, ErrorKind};
+
+use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
+
+use super::nftables::{self, DATAGRAM_BYTES, Message};
+
+/// Why a wait for events has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wake {
+    Event,
+    /// The socket has overflowed, so an event may be lost.
+    Overflow,
+}
+
+/// A subscription to a netlink multicast group.
+pub(super) struct Events(TokioSocket);
+
+impl Events {
+    pub(super) fn subscribe(protocol: isize, group: u32) -> io::Result<Events> {
+        let mut socket = TokioSocket::new(protocol)?;
+        socket.socket_mut().bind_auto()?;
+        socket.socket_ref().add_membership(group)?;
+        Ok(Events(socket))
+    }
+
+    /// Waits for an event that `counts`, and discards those that have arrived with it. Cancel-safe.
+    pub(super) async fn next(&self, counts: impl Fn(&Message<'_>) -> bool) -> io::Result<Wake> {
+        let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
+        let mut wake = None;
+        loop {
+            datagram.clear();
+            let received = match wake {
+                None => self.0.recv(&mut datagram).await,
+                Some(_) => self.0.socket_ref().recv(&mut datagram, 0).map(drop),
+            };
+            match (received, wake) {
+                (Ok(()), _) if nftables::messages(&datagram).any(|event| counts(&event)) => wake = Some(Wake::Event),
+                (Ok(()), _) => {}
+                (Err(error), Some(wake)) if error.kind() == ErrorKind::WouldBlock => return Ok(wake),
+                (Err(error), _) if error.raw_os_error() == Some(libc::ENOBUFS) => wake = wake.or(Some(Wake::Overflow)),
+                (Err(error), _) => return Err(error),
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The networks and ports of this node, from which the rules are made.
+
+use crate::{Node, Paths};
+use cluster::k3s::ranges::Ranges;
+use config::Config;
+use mesh::Subnet;
+use mesh::firewall::Host;
+
+/// The facts about this node, without the addresses and routes of its host.
+pub(crate) fn host(node: &Node) -> Host {
+    let Config { networking, discovery, roles, .. } = &node.config;
+    Host {
+        interface: networking.interface.clone(),
+        address: node.address,
+        mesh: node.subnet,
+        ranges: ranges(&node.config, node.subnet),
+        k3s: roles.k3s == Some(true),
+        wireguard_port: networking.listen_port,
+        gossip_port: discovery.bind_port,
+        host_networks: Vec::new(),
+    }
+}
+
+/// The networks of pods and services. Only servers take them as options, so `k3s.server` is used on every node.
+fn ranges(config: &Config, mesh: Subnet) -> Vec<Subnet> {
+    let configured = |key: &str| config.k3s.server.get(key)?.as_str();
+    let ranges = Ranges::choose(mesh, configured("cluster-cidr"), configured("service-cidr"))
+        .or_else(|_| Ranges::choose(mesh, None, None));
+    ranges.iter().flat_map(Ranges::both).filter_map(|range| range.to_string().parse().ok()).collect()
+}
+
+/// The network of Kubernetes's Services.
+pub fn service_network(config: &Config, mesh: Subnet) -> Option<Subnet> {
+    ranges(config, mesh).pop()
+}
+
+/// The networks whose traffic must stay in the tunnels: the mesh, and those of pods and services if k3s is enabled.
+pub fn cluster_networks(paths: &Paths) -> Vec<(std::net::IpAddr, u8)> {
+    let config = crate::state::config_file::configuration(paths).map(|(config, _)| config).unwrap_or_default();
+    let mesh = config.networking.subnet;
+    let ranges = if config.roles.k3s == Some(true) { ranges(&config, mesh) } else { Vec::new() };
+    [mesh].into_iter().chain(ranges).map(|subnet| (subnet.network().into(), subnet.length())).collect()
+}

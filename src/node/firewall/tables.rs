@@ -1,0 +1,36 @@
+//! Loads and removes all tables, for `node-agent wg0`.
+
+use super::guests;
+use super::host::host;
+use super::nftables::Nftables;
+use super::plan::{Plan, configured, delete};
+use super::status::{Mesh, Status};
+use crate::{Node, Paths, wg};
+use base::logging::reason;
+use mesh::firewall::Host;
+
+/// Loads the tables for `node-agent wg0`. If the kernel refuses, the mesh works without them, and the status says so.
+pub fn load(paths: &Paths, node: &Node) {
+    let host =
+        Host { host_networks: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
+    let plan = Plan::new(&configured(paths).unwrap_or_default(), &host);
+    let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
+        Ok(nftables) => plan.apply(&nftables),
+        // Without CAP_NET_ADMIN the interface cannot be created either, and that error names the remedy.
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => return,
+        Err(error) => plan.refused(&error),
+    };
+    outcome.status.record(paths);
+}
+
+/// Deletes the tables and the status.
+pub fn remove(paths: &Paths) {
+    guests::delete();
+    if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
+        && Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
+    {
+        log::warn!("unable to remove the firewall: {}; its rules stay in force", reason(&error));
+        return;
+    }
+    drop(std::fs::remove_file(paths.firewall_json()));
+}

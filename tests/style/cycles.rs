@@ -1,0 +1,80 @@
+//! Checks that the files of a crate import each other in one direction. The compiler does that only for crates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::source::{Source, rust};
+
+/// The crates that are left out have state machines whose files all refer to one type, and that type to them.
+const CRATES: &[&str] =
+    &["agent", "appliance", "applianced", "base", "config", "initctl", "k3s", "logd", "node", "upgrade"];
+
+/// The paths that each module names, from the root of the crate.
+type Imports = BTreeMap<String, Vec<String>>;
+
+/// The module that defines what `path` names. A re-export leads on to its source.
+fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
+    let is_parent =
+        |module: &str| path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
+    let (module, paths) = imports.iter().rfind(|(module, _)| is_parent(module))?;
+    // A module that is only named is no dependency yet: the paths that begin with its name are.
+    let name = path[module.len()..].split("::").nth(1).filter(|name| *name != "self")?;
+    let is_source =
+        |source: &&String| source.starts_with(&format!("{module}::")) && source.ends_with(&format!("::{name}"));
+    match paths.iter().filter(is_source).find(|source| source.len() > module.len() + name.len() + 2) {
+        Some(source) if source != path => definer(imports, source),
+        _ => Some(module),
+    }
+}
+
+/// The modules that are part of a cycle, or lie between two.
+fn in_cycles(sources: &[Source]) -> Vec<String> {
+    let absolute = |source: &Source| {
+        let (module, paths) = (source.module().join("::"), source.paths());
+        let paths: Vec<_> = paths.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
+        let resolve = |path: &&str| match path.split_once("::") {
+            Some((first, rest)) if first != "crate" => {
+                let imported = paths.iter().find(|it| it.starts_with("crate::") && it.ends_with(&format!("::{first}")));
+                imported.map_or_else(|| format!("{module}::{path}"), |imported| format!("{imported}::{rest}"))
+            }
+            _ => (*path).to_owned(),
+        };
+        (module.clone(), paths.iter().map(resolve).collect())
+    };
+    let imports: Imports = sources.iter().filter(|source| !source.path.contains("tests")).map(absolute).collect();
+    let mut edges = BTreeSet::new();
+    for (module, paths) in &imports {
+        let used = paths.iter().filter_map(|path| definer(&imports, path)).filter(|used| used != module);
+        edges.extend(used.map(|used| (module.as_str(), used)));
+    }
+    loop {
+        let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
+        let before = edges.len();
+        edges.retain(|(user, other)| used.contains(user) && users.contains(other));
+        if edges.len() == before {
+            return edges.iter().map(|(user, other)| format!("{user} uses {other}")).collect();
+        }
+    }
+}
+
+#[test]
+fn files_import_each_other_in_one_direction() {
+    for name in CRATES {
+        let found = in_cycles(&rust(&format!("src/{name}")));
+        assert!(
+            found.is_empty(),
+            "{name} has a cycle; move what is shared into a file of its own:\n{}",
+            found.join("\n")
+        );
+    }
+}
+
+#[test]
+fn planted_breaches_are_found() {
+    let cycles = |root: &str, a: &str, b: &str| {
+        let files = [("src/x/lib.rs", root), ("src/x/a.rs", a), ("src/x/b.rs", b)];
+        in_cycles(&files.map(|(path, text)| Source::planted(path, text))).len()
+    };
+    assert_eq!(cycles("pub use a::A; fn f() { b::g() }", "use std::fs;", "use crate::A;"), 0);
+    assert_eq!(cycles("pub use a::A;", "use crate::b; fn f() { b::g() }", "use crate::A;"), 2);
+    assert_eq!(cycles("fn f() { a::g() }", "use super::f;", ""), 2);
+}
