@@ -103,7 +103,7 @@ pub fn append_commands(roff: &mut Roff, program: Command, exit_codes: fn(&str) -
         roff.line(&format!(".SS {}", command.get_name()));
         let command = command.clone().mut_args(|option| {
             let is_common = option.is_global_set() || option.get_id() == "help";
-            option.hide(is_common)
+            if is_common { option.hide(true) } else { option }
         });
         append(roff, &command, Man::render_synopsis_section);
         append(roff, &command, Man::render_description_section);

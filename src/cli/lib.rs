@@ -77,8 +77,8 @@ fn message(error: &clap::Error, command: &Command, name: &str) -> String {
             format!("there is no command {name:?}{}", suggestion(near))
         }
         ErrorKind::UnknownArgument if is_option(invalid) => {
-            let options = command.get_arguments().filter_map(Arg::get_long).map(|long| format!("--{long}"));
-            let options: Vec<String> = options.collect();
+            let longs = command.get_arguments().filter(|option| !option.is_hide_set()).filter_map(Arg::get_long);
+            let options: Vec<String> = longs.map(|long| format!("--{long}")).collect();
             format!("{name} takes no {invalid:?}{}", suggestion(nearest(invalid, options.iter().map(String::as_str))))
         }
         ErrorKind::UnknownArgument => format!("one argument too many after {name}"),

@@ -57,6 +57,9 @@ fn metrics_are_those_of_the_units() {
     assert!(!out.contains("clusteros_unit_up{unit=\"spare\"}"), "{out}");
     let started = |line: &str| line.starts_with("clusteros_unit_start_time_seconds{unit=\"web\"} 1");
     assert!(out.lines().any(started), "{out}");
+    for (unit, reason) in [("bad", "exited"), ("spare", "disabled")] {
+        assert!(node.unit(unit).contains(&format!("\"reason\":\"{reason}\"")), "{}", node.unit(unit));
+    }
 }
 
 #[test]

@@ -190,6 +190,22 @@ fn check_reads_the_directory_in_name_order() {
 }
 
 #[test]
+fn check_reports_to_applianced_in_json() {
+    let dir = TempRoot::new("json");
+    fs::create_dir_all(dir.path("etc/cluster-os")).expect("made");
+    let check = |table: &str| {
+        fs::write(dir.path("etc/cluster-os/units.toml"), table).expect("written");
+        let (code, out, err) = run(&["check", "--json", "--root", dir.root()]);
+        assert_eq!(err, "");
+        let report: clusteros_init::control::CheckReport = serde_json::from_str(&out).expect("a report");
+        (code, report.mistakes.len(), report.warnings.len())
+    };
+    assert_eq!(check("[unit.a]\nexec = [\"a\"]\n"), (0, 0, 0));
+    assert_eq!(check("# nothing yet\n"), (0, 0, 1));
+    assert_eq!(check("[unit.a]\n"), (78, 1, 0));
+}
+
+#[test]
 fn check_without_a_table() {
     let dir = TempRoot::new("none");
     let (code, out, err) = run(&["check", "--root", dir.root()]);
