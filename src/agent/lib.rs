@@ -1,5 +1,13 @@
-//! `node-agent`: manages the node's identity and configuration files, the WireGuard interface, and its peers, which are
-//! the members of gossip. [`mesh`] and [`cluster`] make the decisions; this module performs them.
+//! `node-agent`: the main loop of a node, and the owner's commands. [`mesh`] and [`cluster`] make the decisions, and
+//! [`node`] has the files and devices.
+//!
+//! `node-agent start` (`event_loop`) is level-triggered. It wakes at each gossip event, at each change of the interface,
+//! and every minute, and compares the whole membership with the whole device. [`cluster::Reconciler`] decides;
+//! `event_loop/actions.rs` performs its actions on a host, and `tests/together/agent.rs` in the simulation. The tasks of
+//! the loop are [`gossip_client`], `diagnostics`, `membership`, `summary` and `upgrade`.
+//!
+//! Every other command is a module of `commands`. A command reads the report of the loop, or asks the loop through a
+//! socket. The loop uses no command.
 #![forbid(unsafe_code)]
 
 mod commands;

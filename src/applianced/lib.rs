@@ -1,5 +1,31 @@
-//! `applianced`: performs the decisions of [`appliance`] on a machine that boots from `clusteros.img`. It is
-//! `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
+//! `applianced`: performs the decisions of [`appliance`] and [`upgrade`](::upgrade) on a machine that boots from
+//! `clusteros.img`. It is `/init`, and the program of the machine's own units. The owner reaches it through `node-agent`.
+//!
+//! # How a machine boots
+//!
+//! The disk has three GPT partitions: the ESP, `config` (FAT, for the user's `node.yaml`), and data. A fourth, before
+//! the others, has GRUB for a BIOS. No shell script runs.
+//!
+//! 1. The firmware starts GRUB, under UEFI through shim. GRUB boots the newest entry that is good or has attempts left:
+//!    a kernel and an initramfs on the ESP. The root file system stays in memory. Older disks have systemd-boot; see
+//!    `src/docs/development/boot-loader.md`.
+//! 2. `/init` is `applianced`. It makes the root a mount of its own, because `pivot_root` fails on an initramfs. A
+//!    child does the rest, so that a crash is no kernel panic. `/init` reboots the machine if that child makes no
+//!    progress.
+//! 3. The child loads drivers, arms the watchdog, and runs [`appliance::boot`]. That finds the ESP by the PARTUUID from
+//!    the loader. At the first boot it creates the data partition, and replaces the image's GUIDs. It checks and grows
+//!    that partition, completes a pending `node-agent install`, and mounts it on `/var`. If that fails, the node runs
+//!    from memory, or reboots in a trial boot.
+//! 4. The child merges a NoCloud volume into `node.yaml`, reads that and `units.d` from `config`, and sets the host
+//!    name and logins. `/init` then executes `clusteros-init`.
+//! 5. PID 1 runs the node's units, and those for the network, DHCP, time, console, SSH, further disks, kernel events
+//!    and watchdog. The unit `node-yaml` applies and rolls back what `node-agent config apply` has asked for, so no
+//!    change depends on its caller.
+//! 6. In a trial boot, the unit `upgrade` marks the entry good or reboots. After three attempts the loader picks the
+//!    previous image.
+//!
+//! Each part records its state and problems in one typed document, `/run/appliance/status.json`. It is outside of
+//! `/run/cluster-os`, which PID 1 empties when it starts.
 #![forbid(unsafe_code)]
 
 mod boot;

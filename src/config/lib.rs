@@ -1,4 +1,4 @@
-//! `node.yaml`: parses the file once, into typed values and typed mistakes. The module is pure.
+//! `node.yaml`: parses the file once, into typed values and typed mistakes. The crate is pure.
 //!
 //! `network:`, `login:`, `firewall:`, `disks:` and `k3s_binary:` stand alone: a mistake in one leaves the node in its
 //! cluster, and a mistake elsewhere leaves them in force. That holds for a syntax error, too.

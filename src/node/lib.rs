@@ -1,4 +1,16 @@
-//! X
+//! What `node-agent` and `applianced` share: the files, devices and clients of a node. It has no main loop.
+//!
+//! From the bottom up:
+//!
+//! | modules | contents |
+//! |---|---|
+//! | [`Failure`], [`paths`], [`files`], [`clock`] | the error of a command; where files are; atomic writes; the time |
+//! | [`supervisor`], [`notify`], [`rpc`], [`http`] | the clients of PID 1 and of gossip; downloads |
+//! | [`machine`], [`state`] | the status of a machine; the configuration, identity and keys, combined in [`Node`] |
+//! | [`wg`], [`firewall`], [`netconf`] | WireGuard, nftables, and the addresses of a machine, all by netlink |
+//! | [`report`], [`probe`], [`health`] | what the main loop publishes; measurements through the tunnels; the verdict |
+//!
+//! A command loads the configuration once, and passes it on. A loop does that once for each iteration.
 #![forbid(unsafe_code)]
 
 pub mod clock;

@@ -1,6 +1,7 @@
 //! Upgrades of a machine that boots from a disk: which files are accepted, what is written to the ESP in which order,
-//! and when a new image is marked good. `rollout` plans the rolling upgrade of all nodes. The module is pure:
-//! `applianced::upgrade` performs the decisions about one machine, and `agent::upgrade` those of a rollout.
+//! and when a new image is marked good. In a rolling upgrade of all nodes, [`rollout`] makes the plan, [`coordinator`]
+//! takes the steps, and [`participant`] answers on each other node. The crate is pure: `applianced` performs the
+//! decisions about one machine, and `agent` those of a rollout.
 #![forbid(unsafe_code)]
 
 mod architecture;
