@@ -2,7 +2,7 @@
 //! announces this node's tags and address, and performs the joins that the reconciler requests.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use log::{info, warn};
@@ -223,8 +223,10 @@ pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
     match client.join(&targets).await {
         Ok(_) => drop(request_refresh(&mut client).await),
         // A failed join is not logged: the log already says that this node is alone, and the join is tried again.
-        Err(Error::Rejected(errors)) => {
-            let hosts = refusing_hosts(&errors);
+        Err(Error::NotJoined(failures)) => {
+            let accepted = failures.iter().filter(|failure| failure.connected);
+            let addresses = accepted.filter_map(|failure| socket(&failure.target, own.port));
+            let hosts: BTreeSet<IpAddr> = addresses.map(|at| at.ip().to_canonical()).collect();
             let is_refused =
                 |target: &String| socket(target, own.port).is_some_and(|at| hosts.contains(&at.ip().to_canonical()));
             for target in targets.into_iter().filter(is_refused) {
@@ -232,30 +234,5 @@ pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
             }
         }
         Err(_) => {}
-    }
-}
-
-/// The hosts that accepted a connection but refused the join, from gossip's error text for a failed join.
-fn refusing_hosts(errors: &str) -> BTreeSet<IpAddr> {
-    let host = |error: &str| {
-        let (host, cause) = error.split_once(": ")?;
-        let host = host.parse().ok().or_else(|| Some(host.parse::<SocketAddr>().ok()?.ip()));
-        host.filter(|_| !cause.starts_with("dial ")).map(|host| host.to_canonical())
-    };
-    errors.split("* Failed to join ").skip(1).filter_map(host).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::refusing_hosts;
-
-    #[test]
-    fn a_refused_join_is_distinguished_from_an_unreachable_host() {
-        let errors = "4 errors occurred:\n\t* Failed to join 10.0.0.1: EOF\n\t* Failed to join 10.0.0.2: dial tcp \
-                      10.0.0.2:7946: connect: connection refused\n\t* Failed to join 10.0.0.3:7946: read tcp \
-                      10.0.0.9:40522->10.0.0.3:7946: read: connection reset by peer\n\t* Failed to resolve nowhere: \
-                      lookup nowhere: no such host\n\n";
-        let hosts: Vec<String> = refusing_hosts(errors).iter().map(ToString::to_string).collect();
-        assert_eq!(hosts, ["10.0.0.1", "10.0.0.3"]);
     }
 }

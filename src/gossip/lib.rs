@@ -7,6 +7,7 @@
 //! | [`swim`] | memberlist's failure detection: probes, suspicion and dissemination |
 //! | [`serf`] | Serf on top of memberlist: intents, user events, queries, tags and key operations |
 //! | [`rpc`] | the sessions of local clients, such as `serf members` and `node-agent` |
+//! | [`problem`] | typed reasons why nodes cannot communicate, which `node-agent status` explains |
 //! | [`node`] | one state machine that combines these layers, and that `gossipd` drives |
 //!
 //! Every table and queue is bounded, whatever other nodes send. `docs/development/cluster-design.md` lists the
@@ -18,6 +19,7 @@ mod go_regex;
 mod level;
 mod name;
 pub mod node;
+pub mod problem;
 mod rate_limit;
 pub mod rpc;
 pub mod serf;

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clusteros_init::agent::gossip::{Own, follow, join};
-use clusteros_init::agent::rpc::{Client, Error};
+use clusteros_init::agent::rpc::{Client, Error, Problems};
 use clusteros_init::cluster::reconciler::Event;
 use clusteros_init::cluster::{LocalNode, Member, Refusal, Status, verify};
+use clusteros_init::gossip::problem::{Cause, JoinFailure, Problem};
 use clusteros_init::mesh::record::{RecordError, Tags};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet};
 use tokio::sync::{mpsc, watch};
@@ -46,6 +47,7 @@ macro_rules! both {
 
 both! {
     members_tags_joins_and_events,
+    problems_are_typed,
     following_survives_every_restart_of_gossip,
     a_gossipd_that_moves_is_followed,
     a_record_survives_gossip_and_a_copy_of_it_does_not,
@@ -99,7 +101,11 @@ fn members_tags_joins_and_events(program: Program) {
 
         let mut other = connect(&one).await;
         let refused = other.join(&["127.0.0.1:1".to_owned()]).await;
-        assert!(matches!(&refused, Err(Error::Rejected(text)) if text.contains("127.0.0.1:1")), "{refused:?}");
+        let Err(Error::NotJoined(failures)) = refused else { panic!("{refused:?}") };
+        let [JoinFailure { target, connected: false, cause: Cause::Refused }] = &failures[..] else {
+            panic!("{failures:?}")
+        };
+        assert!(target.starts_with("127.0.0.1"), "{target}");
         other.join(&[two.gossip.clone()]).await.expect("a join after one that failed, on the same connection");
         until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
 
@@ -117,6 +123,18 @@ fn members_tags_joins_and_events(program: Program) {
         until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
         connect(&two).await.leave(TIMEOUT).await.expect("a leave");
         until(&mut client, |all| all.get("two") == Some(&Status::Left)).await;
+    });
+}
+
+/// `gossipd` sends typed problems. With `serf agent`, the client gets the same ones from the log.
+fn problems_are_typed(program: Program) {
+    let dir = directory(&format!("problems-{program:?}"));
+    let one = Agent::start(program, &dir, "one", |_| {});
+    run(async {
+        let mut client = connect(&one).await;
+        let mut problems = Problems::subscribe(&one.rpc, "").await.expect("a subscription");
+        let Err(Error::NotJoined(failures)) = client.join(&["127.0.0.1:1".to_owned()]).await else { panic!("joined") };
+        while problems.receive().await.expect("a record") != [Problem::JoinFailed(failures[0].clone())] {}
     });
 }
 

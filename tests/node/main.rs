@@ -2,6 +2,7 @@
 
 mod direct;
 mod lan;
+mod problems;
 mod world;
 
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! A fake node for the RPC server in a replay: it returns the answers of the recorded agent.
 
+use clusteros_init::gossip::problem::JoinFailure;
 use clusteros_init::gossip::rpc::{Level, Line, NodeRequest, NodeResponse, Session, Stats};
 use clusteros_init::gossip::serf::{Event, KeyReport, Member, MemberEventKind, Reply, SerfStats, Status};
 use clusteros_init::gossip::swim::Record;
@@ -51,13 +52,16 @@ impl Node {
             | NodeRequest::Advertise(_)
             | NodeRequest::Detour(_)
             | NodeRequest::OwnKey(..)
+            | NodeRequest::Problems
             | NodeRequest::Leave
             | NodeRequest::Respond { .. } => {
                 // The session generates this error itself. Only one section mixes it with other answers.
                 if error.as_deref() == Some("No pending queries matching ID") { NodeResponse::Done } else { plain() }
             }
             NodeRequest::Join { .. } => {
-                NodeResponse::Joined(self.body("Num").get("Num").number() as usize, error.unwrap_or_default())
+                // Serf's client does not ask for typed failures, so the transcript must not show this one.
+                let failures = vec![JoinFailure::default()];
+                NodeResponse::Joined(self.body("Num").get("Num").number() as usize, error.unwrap_or_default(), failures)
             }
             NodeRequest::Members(filter) => {
                 let members = self.body("Members").get("Members");

@@ -7,11 +7,12 @@ use log::info;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use crate::diagnostics::failed_joins;
+use crate::diagnostics::cause_text;
 use crate::membership::control;
 use cluster::membership::Command;
 use cluster::{Status, reconciler};
 use config::GOSSIP_PORT;
+use gossip::problem::JoinFailure;
 use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
 use node::state::config_file;
@@ -27,6 +28,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 const OWN_ADDRESS_ADVICE: &str = "name the address of another one";
+const NO_ANSWER_ADVICE: &str =
+    "is it the address of a node's gossip, is its port open for TCP and UDP, is the cluster key the same?";
 
 /// The result of `join`, as printed by `--json`.
 #[derive(Serialize)]
@@ -65,7 +68,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
             // The agent may fetch a key by itself while gossip still tries the former one.
             let former = key_after(paths, &Command::Progress);
             let joined = match client.join(&others).await {
-                Err(Error::Rejected(_)) if fetches_key(paths, &others, former).await => client.join(&others).await?,
+                Err(Error::NotJoined(_)) if fetches_key(paths, &others, former).await => client.join(&others).await?,
                 joined => joined?,
             };
             let members = client.members().await?;
@@ -93,10 +96,8 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         Ok((joined, outcome))
     };
     let (joined, outcome) = runtime()?.block_on(asked).map_err(|error| match error {
-        Error::Rejected(cause) => failed(
-            one_line(&cause),
-            "is it the address of a node's gossip, is its port open for TCP and UDP, is the cluster key the same?",
-        ),
+        Error::NotJoined(failures) => failed(one_line(&failures), NO_ANSWER_ADVICE),
+        Error::Rejected(cause) => failed(cause, NO_ANSWER_ADVICE),
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), running),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
@@ -128,28 +129,28 @@ async fn fetches_key(paths: &Paths, targets: &[String], former: Option<Fingerpri
     false
 }
 
-/// The text of gossip's error without the framing of Go's `multierror`.
-fn one_line(error: &str) -> String {
-    let failed: Vec<(&str, &str)> = failed_joins(error).collect();
-    match *failed {
-        [] => error.trim().replace('\n', " "),
-        [(_, cause)] => cause.to_owned(),
-        _ => failed.iter().map(|(target, cause)| format!("{target}: {cause}")).collect::<Vec<_>>().join(", "),
+/// The causes of a failed join, with their targets if there are several.
+fn one_line(failures: &[JoinFailure]) -> String {
+    let with_target = |failure: &JoinFailure| format!("{}: {}", failure.target, cause_text(&failure.cause));
+    match failures {
+        [failure] => cause_text(&failure.cause).to_owned(),
+        _ => failures.iter().map(with_target).collect::<Vec<_>>().join(", "),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::one_line;
+    use super::{JoinFailure, one_line};
+    use gossip::problem::Cause;
 
     #[test]
     fn an_error_of_gossip_is_one_line() {
-        let one = "* Failed to join 10.0.0.9: dial tcp 10.0.0.9:7946: connect: no route to host\n";
-        assert_eq!(one_line(&format!("1 error occurred:\n\t{one}\n")), "no route to host");
-        assert_eq!(
-            one_line(&format!("2 errors occurred:\n\t{one}\t* Failed to resolve seed: lookup seed: no such host\n\n")),
-            "10.0.0.9: no route to host, seed: lookup seed: no such host"
-        );
-        assert_eq!(one_line("no such command\n"), "no such command");
+        let failures = [("10.0.0.9", Cause::NoRoute), ("10.0.0.8", Cause::Closed)].map(|(target, cause)| JoinFailure {
+            target: target.to_owned(),
+            connected: false,
+            cause,
+        });
+        assert_eq!(one_line(&failures[..1]), "no route to host");
+        assert_eq!(one_line(&failures), "10.0.0.9: no route to host, 10.0.0.8: it closes the connection");
     }
 }

@@ -1,16 +1,15 @@
 //! Finds the members whose gossip port is closed for TCP. Gossip shows them as alive, because its probes use UDP, but
 //! they get no key changes and no guests.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{MAX_REASONS_PER_KIND, Reason, ReasonKind, Reasons};
-use base::text::printable;
+use super::reasons::{MAX_REASONS_PER_KIND, Port, Reason, ReasonKind, Reasons};
 use cluster::{Member, Status};
+use gossip::problem::Problem;
 use node::report::Document;
 
 /// The timeout of a connection, and the pause before the next one.
@@ -20,24 +19,10 @@ const MIN_FAILURES: u32 = 6;
 /// The tests of a port end after this many. Gossip's next failure starts them again.
 const MAX_FAILURES: u32 = 150;
 
-/// The gossip port of a member, to which gossip was unable to connect.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Port {
-    name: String,
-    address: SocketAddr,
-}
-
-impl Port {
-    /// The port that a log line of `gossipd` or of Serf names.
-    fn in_line(line: &str) -> Option<Port> {
-        let (name, rest) = line.split_once("Push/Pull with ")?.1.split_once(" failed: dial tcp ")?;
-        Some(Port { name: name.to_owned(), address: rest.split_once(": ")?.0.parse().ok()? })
-    }
-}
-
-/// Starts to test the port that a line of gossip's log names, if it names one.
-pub(super) fn follow_line(line: &str, reasons: &watch::Sender<Reasons>) {
-    let Some(port) = Port::in_line(line) else { return };
+/// Starts to test the port of a member to which gossip was unable to connect, if that is the problem.
+pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
+    let Problem::NoTcp(name, address) = problem else { return };
+    let port = Port { name: name.to_string(), address: *address };
     reasons.send_if_modified(|Reasons { ports, .. }| {
         if ports.len() < MAX_REASONS_PER_KIND && !ports.contains_key(&port) {
             ports.insert(port.clone(), false);
@@ -73,7 +58,6 @@ pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member])
     };
     let closed = reasons.ports.iter().filter(|(port, is_closed)| **is_closed && is_current(port));
     let reason = |(Port { name, address }, _): (&Port, _)| {
-        let name = printable(name);
         let text = format!(
             "{name} accepts no connection at {address}, so it misses changes of the key: open that port for TCP, too"
         );
@@ -89,12 +73,7 @@ mod tests {
 
     #[test]
     fn a_closed_port_is_named_once_it_is_confirmed_and_only_where_a_living_member_is() {
-        let port = |name: &str| {
-            let line =
-                format!("[ERR] memberlist: Push/Pull with {name} failed: dial tcp [2001:db8::2]:7946: i/o timeout");
-            Port::in_line(&line).unwrap()
-        };
-        assert_eq!(Port::in_line("[ERR] memberlist: Push/Pull with node2 failed: EOF"), None);
+        let port = |name: &str| Port { name: name.to_owned(), address: "[2001:db8::2]:7946".parse().unwrap() };
         let advice_at = |reasons: &Reasons, address: &str| {
             let (addr, status) = (address.parse().unwrap(), Status::Alive);
             let member =

@@ -1,7 +1,7 @@
-//! Corrects the reasons from gossip's log where NAT is involved. Gossip reaches a node behind NAT through its tunnel, so
+//! Corrects the reasons from gossip where NAT is involved. Gossip reaches a node behind NAT through its tunnel, so
 //! unanswered gossip is an effect there, and the cause is the missing tunnel.
 
-use super::{Reason, ReasonKind};
+use super::reasons::{Reason, ReasonKind};
 use cluster::Member;
 use cluster::pathfinder::is_private;
 use node::report::Document;

@@ -58,7 +58,7 @@ impl Node {
                 self.serf.force_leave(now, node, prune);
                 NodeResponse::Done
             }
-            NodeRequest::Join(Join { targets, replay }) => {
+            NodeRequest::Join(Join { targets, replay, .. }) => {
                 self.join(now, Origin::Client(conn_id), &targets, replay);
                 return None;
             }
@@ -94,6 +94,7 @@ impl Node {
                 NodeResponse::Coordinate(self.serf.coordinate(&node).map(|coordinate| Coordinate::from(&coordinate)))
             }
             NodeRequest::Lines => NodeResponse::Lines(self.lines.iter().cloned().collect()),
+            NodeRequest::Problems => NodeResponse::Problems(self.recent_problems(now)),
             NodeRequest::Leave => {
                 self.log(Level::Info, "agent: requesting graceful leave from Serf".to_owned());
                 self.leave_waiters.push(conn_id);

@@ -1,9 +1,11 @@
 //! Joins in progress: each target is resolved to addresses, and a push/pull is tried with each address.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::{self, Display, Formatter};
 use std::net::SocketAddr;
 
 use super::event::ConnectionId;
+use crate::problem::{Cause, JoinFailure, Problem};
 
 /// Maximum number of concurrent push/pulls in one join.
 const MAX_PARALLEL_ATTEMPTS: usize = 8;
@@ -37,6 +39,28 @@ pub struct Attempt {
     pub to: SocketAddr,
 }
 
+/// Why an outbound stream has failed.
+#[derive(Debug)]
+pub struct StreamError {
+    /// The address of the other node, if no connection was established.
+    pub dialing: Option<SocketAddr>,
+    /// The error.
+    pub cause: Cause,
+    /// The mismatch of keys for which the reply was refused.
+    pub mismatch: Option<Problem>,
+}
+
+/// Formats the error in Go's wording, which Serf's clients expect.
+impl Display for StreamError {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match (self.dialing, &self.cause) {
+            (Some(to), cause @ Cause::TimedOut) => write!(f, "dial tcp {to}: {cause}"),
+            (Some(to), cause) => write!(f, "dial tcp {to}: connect: {cause}"),
+            (None, cause) => cause.fmt(f),
+        }
+    }
+}
+
 /// The result of a whole join.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Outcome {
@@ -46,6 +70,10 @@ pub struct Outcome {
     pub joined: usize,
     /// The errors of all targets, in Go's wording; empty if any push/pull succeeded.
     pub error: String,
+    /// The same errors, typed.
+    pub failures: Vec<JoinFailure>,
+    /// The first mismatch of keys among them.
+    pub mismatch: Option<Problem>,
 }
 
 #[derive(Debug)]
@@ -58,7 +86,16 @@ struct Join {
     /// Number of addresses that are being tried.
     running: usize,
     joined: usize,
-    errors: Vec<(usize, String)>,
+    /// The index of each failed target, and its error in Go's wording and typed.
+    errors: Vec<(usize, String, JoinFailure)>,
+    mismatch: Option<Problem>,
+}
+
+impl Join {
+    fn unresolved(&mut self, at: usize, target: String, cause: String) {
+        let text = format!("Failed to resolve {target}: {cause}");
+        self.errors.push((at, text, JoinFailure { target, connected: false, cause: Cause::Other(cause) }));
+    }
 }
 
 /// All joins in progress.
@@ -76,7 +113,15 @@ impl Joins {
     pub fn begin(&mut self, origin: Origin, targets: &[String], port: u16) -> (JoinId, Vec<(u64, String, u16)>) {
         self.last += 1;
         let id = self.last;
-        let mut join = Join { origin, waiting: VecDeque::new(), lookups: 0, running: 0, joined: 0, errors: Vec::new() };
+        let mut join = Join {
+            origin,
+            waiting: VecDeque::new(),
+            lookups: 0,
+            running: 0,
+            joined: 0,
+            errors: Vec::new(),
+            mismatch: None,
+        };
         let mut lookups = Vec::new();
         for (at, target) in targets.iter().enumerate().take(MAX_JOIN_ADDRESSES) {
             match host(target, port) {
@@ -87,7 +132,7 @@ impl Joins {
                     join.lookups += 1;
                     lookups.push((lookup, host, port));
                 }
-                None => join.errors.push((at, format!("Failed to resolve {target}: it is not a host"))),
+                None => join.unresolved(at, target.clone(), "it is not a host".to_owned()),
             }
         }
         self.joins.insert(id, join);
@@ -106,7 +151,7 @@ impl Joins {
                 let free = MAX_JOIN_ADDRESSES.saturating_sub(join.waiting.len());
                 join.waiting.extend(addresses.into_iter().take(free).map(|address| (at, address)));
             }
-            Err(cause) => join.errors.push((at, format!("Failed to resolve {target}: {cause}"))),
+            Err(cause) => join.unresolved(at, target, cause),
         }
         Some(id)
     }
@@ -120,13 +165,17 @@ impl Joins {
     }
 
     /// Records the result of an attempt.
-    pub fn tried(&mut self, attempt: Attempt, result: Result<(), String>) {
+    pub fn tried(&mut self, attempt: Attempt, result: Result<(), StreamError>) {
         let Some(join) = self.joins.get_mut(&attempt.join) else { return };
         join.running -= 1;
         match result {
             Ok(()) => join.joined += 1,
-            Err(cause) => {
-                join.errors.push((attempt.target, format!("Failed to join {}: {cause}", attempt.to.ip())));
+            Err(error) => {
+                let target = attempt.to.ip().to_string();
+                let text = format!("Failed to join {target}: {error}");
+                let failure = JoinFailure { target, connected: error.dialing.is_none(), cause: error.cause };
+                join.errors.push((attempt.target, text, failure));
+                join.mismatch = join.mismatch.take().or(error.mismatch);
             }
         }
     }
@@ -136,9 +185,11 @@ impl Joins {
         let over = |join: &&Join| join.lookups == 0 && join.running == 0 && join.waiting.is_empty();
         self.joins.get(&id).filter(over)?;
         let mut join = self.joins.remove(&id)?;
-        join.errors.sort_by_key(|(at, _)| *at);
-        let error = if join.joined > 0 { String::new() } else { multierror(&join.errors) };
-        Some(Outcome { origin: join.origin, joined: join.joined, error })
+        join.errors.sort_by_key(|(at, ..)| *at);
+        let errors = join.errors.into_iter().filter(|_| join.joined == 0);
+        let (texts, failures): (Vec<_>, _) = errors.map(|(_, text, failure)| (text, failure)).unzip();
+        let error = multierror(&texts);
+        Some(Outcome { origin: join.origin, joined: join.joined, error, failures, mismatch: join.mismatch })
     }
 
     /// Whether no join is in progress.
@@ -153,13 +204,13 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 }
 
 /// Formats errors like Go's `multierror`.
-fn multierror(errors: &[(usize, String)]) -> String {
+fn multierror(errors: &[String]) -> String {
     let count = match errors.len() {
         0 => return String::new(),
         1 => "1 error occurred".to_owned(),
         count => format!("{count} errors occurred"),
     };
-    let lines: String = errors.iter().map(|(_, error)| format!("\t* {error}\n")).collect();
+    let lines: String = errors.iter().map(|error| format!("\t* {error}\n")).collect();
     format!("{count}:\n{lines}\n")
 }
 
@@ -183,7 +234,7 @@ pub fn host(target: &str, port: u16) -> Option<(String, u16)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Attempt, Joins, Origin, Outcome, host};
+    use super::{Attempt, Cause, Joins, Origin, StreamError, host};
 
     #[test]
     fn a_target_is_a_host_with_or_without_a_port() {
@@ -224,10 +275,12 @@ mod tests {
             let attempt = joins.attempt(id).unwrap();
             assert_eq!(attempt, Attempt { join: id, target: 1, to: "127.0.0.1:1".parse().unwrap() });
             assert_eq!((joins.attempt(id), joins.outcome(id)), (None, None));
-            let refused = Err("dial tcp 127.0.0.1:1: connect: connection refused".to_owned());
+            let refused = Err(StreamError { dialing: Some(attempt.to), cause: Cause::Refused, mismatch: None });
             joins.tried(attempt, if works { Ok(()) } else { refused });
-            let joined = usize::from(works);
-            assert_eq!(joins.outcome(id), Some(Outcome { origin: Origin::Start, joined, error: error.to_owned() }));
+            let outcome = joins.outcome(id).unwrap();
+            assert_eq!((outcome.origin, outcome.joined, &*outcome.error), (Origin::Start, usize::from(works), error));
+            let targets: Vec<&str> = outcome.failures.iter().map(|failure| &*failure.target).collect();
+            assert_eq!(targets, if works { vec![] } else { vec!["nowhere", "127.0.0.1", "x y"] });
             assert!(joins.is_empty());
         }
     }

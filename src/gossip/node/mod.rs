@@ -13,6 +13,7 @@ mod event;
 mod join;
 mod keys;
 mod peer_connection;
+mod problems;
 mod refusals;
 mod replay_filter;
 mod seeds;
@@ -30,6 +31,7 @@ pub use join::host;
 pub use streams::MAX_INBOUND_STREAMS;
 
 use crate::Name;
+use crate::problem::{Cause, Problem};
 use crate::rpc::{Level, Line, Secret, Session};
 use crate::serf::{self, Output, Serf, SnapshotState};
 use crate::swim::{self, Local, Profile, Swim};
@@ -129,6 +131,8 @@ pub struct Node {
     /// restore if the write fails.
     own_keys: Option<(ConnectionId, Keyring, Vec<Key>)>,
     lines: VecDeque<Line>,
+    /// The latest problems with their times, for new subscribers.
+    problems: VecDeque<(Time, Problem)>,
     actions: VecDeque<Action>,
     last_conn_id: u64,
     ended: bool,
@@ -177,6 +181,7 @@ impl Node {
             unlisted_keys: Vec::new(),
             own_keys: None,
             lines: VecDeque::new(),
+            problems: VecDeque::new(),
             actions: VecDeque::new(),
             last_conn_id: 0,
             ended: false,
@@ -229,7 +234,7 @@ impl Node {
                     self.client_gone(conn_id);
                 } else {
                     self.peers.entry(conn_id).and_modify(|peer| peer.refused = refused);
-                    self.drop_peer(now, conn_id, why.as_deref().unwrap_or("EOF"), rng);
+                    self.drop_peer(now, conn_id, why.as_deref().map_or(Cause::Closed, Cause::from), None, rng);
                 }
             }
             Event::Resolved { lookup, found } => {
@@ -313,8 +318,21 @@ impl Node {
 
     /// Counts a refused packet or request. Each kind is logged at most once a minute.
     fn refuse(&mut self, now: Time, what: &'static str, from: Option<SocketAddr>, why: &str) {
+        self.refuse_and_report(now, what, from, why, None);
+    }
+
+    /// Like [`Node::refuse`], and reports `problem` whenever the refusal is logged.
+    fn refuse_and_report(
+        &mut self,
+        now: Time,
+        what: &'static str,
+        from: Option<SocketAddr>,
+        why: &str,
+        problem: Option<Problem>,
+    ) {
         if let Some(line) = self.refusals.count(now, what, from, why) {
             self.log(Level::Warn, line);
+            problem.into_iter().for_each(|problem| self.report(now, problem));
         }
     }
 
@@ -323,7 +341,10 @@ impl Node {
         let layers = Layers { keyring: self.keyring.as_ref(), compress: self.compress };
         let packet = match packet::decode(bytes, &layers) {
             Ok(packet) => packet,
-            Err(refusal) => return self.refuse(now, kind(refusal), Some(from), &refusal.to_string()),
+            Err(refusal) => {
+                let problem = Problem::of_refusal(refusal, Some(from));
+                return self.refuse_and_report(now, kind(refusal), Some(from), &refusal.to_string(), problem);
+            }
         };
         let seal = self.keyring.as_ref().and_then(|_| bytes.last_chunk());
         if seal.is_some_and(|seal| self.lan.is_own(seal)) {
@@ -379,7 +400,14 @@ impl Node {
                 }
                 self.serf.departed(now);
             }
-            swim::Action::Warn(warning) => self.refuse(now, topic(&warning), None, &warning.to_string()),
+            swim::Action::Warn(warning) => {
+                let problem = if let swim::Warning::OnlyStreams(member) = &warning {
+                    Some(Problem::NoUdp(member.clone()))
+                } else {
+                    None
+                };
+                self.refuse_and_report(now, topic(&warning), None, &warning.to_string(), problem);
+            }
         }
     }
 
@@ -414,6 +442,7 @@ impl Node {
             }
             Output::Keys { key, report } => self.keys_reported(key, report),
             Output::Ring { key, change } => self.change_keys(now, key, change),
+            Output::NameConflict(other) => self.report(now, Problem::NameConflict(other)),
             Output::Shutdown { why } => {
                 self.log(Level::Err, format!("serf: {why}"));
                 self.log(Level::Warn, "agent: Serf shutdown detected, quitting".to_owned());

@@ -6,6 +6,8 @@ use super::Node;
 use super::event::Action;
 use super::join::{JoinId, Origin, Outcome};
 use super::peer_connection::Purpose;
+use super::problems::MAX_JOIN_PROBLEMS;
+use crate::problem::Problem;
 use crate::rpc::{Level, NodeResponse};
 use crate::serf::{Event, MemberEventKind, Status};
 use base::Time;
@@ -155,7 +157,7 @@ impl Node {
         while let Some(attempt) = self.joins.attempt(id) {
             self.connect(now, attempt.to, Purpose::Join(attempt), None, None);
         }
-        let Some(Outcome { origin, joined, error }) = self.joins.outcome(id) else { return };
+        let Some(Outcome { origin, joined, error, failures, mismatch }) = self.joins.outcome(id) else { return };
         if self.joins.is_empty() {
             self.serf.ignore_old(false);
         }
@@ -173,9 +175,15 @@ impl Node {
             };
             let line: Vec<_> = error.split_whitespace().collect();
             self.log(level, format!("agent: error joining: {}", line.join(" ")));
+            if level == Level::Warn {
+                // A mismatch of keys explains the failure better than the errors of the targets do.
+                let targets = || failures.iter().take(MAX_JOIN_PROBLEMS).cloned().map(Problem::JoinFailed).collect();
+                let problems = mismatch.map_or_else(targets, |mismatch| vec![mismatch]);
+                problems.into_iter().for_each(|problem| self.report(now, problem));
+            }
         }
         match origin {
-            Origin::Client(conn_id) => self.answer_deferred(conn_id, NodeResponse::Joined(joined, error)),
+            Origin::Client(conn_id) => self.answer_deferred(conn_id, NodeResponse::Joined(joined, error, failures)),
             Origin::Start if joined == 0 => {
                 self.log(Level::Err, "agent: Failed to join any node given by -join, quitting".to_owned());
                 self.exit(false);

@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::event::{Action, ConnectionId};
-use super::join::Attempt;
+use super::join::{Attempt, StreamError};
 use super::peer_connection::{Awaiting, PeerConnection, Purpose};
 use super::{Node, swim_event};
+use crate::problem::{Cause, Problem};
 use crate::rpc::Level;
 use crate::swim::{Delegate, Outcome, ProbeId};
 use crate::wire::message::{Ack, Ping};
@@ -20,8 +21,6 @@ use base::rng::Rng;
 
 /// Maximum number of concurrent inbound streams; memberlist's limit for push/pulls.
 pub const MAX_INBOUND_STREAMS: usize = 128;
-/// Go's error text for a connection that times out.
-const TIMEOUT_ERROR: &str = "i/o timeout";
 /// Limit for the buffered bytes of all streams together; it is exceeded by a few bytes at most. A push/pull of 10,000
 /// members has 3 MB.
 const MAX_BUFFERED_BYTES: usize = 16 << 20;
@@ -125,7 +124,13 @@ impl Node {
             Awaiting::OutboundReply { reply, .. } => match reply.feed(bytes, &layers) {
                 Ok(None) => {}
                 Ok(Some(reply)) => self.handle_reply(now, conn_id, reply, rng),
-                Err(refusal) => self.drop_peer(now, conn_id, &refusal.to_string(), rng),
+                Err(refusal) => self.drop_peer(
+                    now,
+                    conn_id,
+                    Cause::Other(refusal.to_string()),
+                    Problem::of_refusal(refusal, None),
+                    rng,
+                ),
             },
             Awaiting::Client | Awaiting::Nothing => {}
         }
@@ -140,7 +145,7 @@ impl Node {
         let largest = self.peers.iter().max_by_key(|(_, peer)| peer.buffered_bytes());
         if let Some((conn_id, from)) = largest.map(|(conn_id, peer)| (*conn_id, peer.address)) {
             self.refuse(now, "Too much at once", Some(from), "the largest stream is closed");
-            self.drop_peer(now, conn_id, TIMEOUT_ERROR, rng);
+            self.drop_peer(now, conn_id, Cause::TimedOut, None, rng);
         }
     }
 
@@ -194,7 +199,7 @@ impl Node {
     /// Counts a refused stream. Its sender gets an error if memberlist has one for it.
     fn refuse_stream(&mut self, now: Time, conn_id: ConnectionId, refusal: Refusal, rng: &mut dyn Rng) {
         let from = self.peers.get(&conn_id).map(|peer| peer.address);
-        self.refuse(now, "Stream refused", from, &refusal.to_string());
+        self.refuse_and_report(now, "Stream refused", from, &refusal.to_string(), Problem::of_refusal(refusal, from));
         match refusal.answer() {
             Some(text) => self.send_reply(conn_id, &Reply::Error(text.into()), rng),
             None => self.finish(conn_id),
@@ -214,7 +219,8 @@ impl Node {
             (Reply::Error(text), _) => Err(format!("Remote error: {text}")),
             (Reply::Ack(_) | Reply::PushPull(_), _) => Err("unexpected reply".to_owned()),
         };
-        self.ended(now, conn_id, result, rng);
+        let error = |text| StreamError { dialing: None, cause: Cause::Other(text), mismatch: None };
+        self.ended(now, conn_id, result.map_err(error), rng);
     }
 
     /// Merges the state of another node.
@@ -225,7 +231,7 @@ impl Node {
     }
 
     /// Closes an outbound stream, and reports its result to the join, push/pull or probe that opened it.
-    fn ended(&mut self, now: Time, conn_id: ConnectionId, result: Result<(), String>, rng: &mut dyn Rng) {
+    fn ended(&mut self, now: Time, conn_id: ConnectionId, result: Result<(), StreamError>, rng: &mut dyn Rng) {
         let Some(peer) = self.peers.remove(&conn_id) else { return };
         self.actions.push_back(Action::Close(conn_id));
         let Awaiting::OutboundReply { purpose, .. } = peer.awaiting else { return };
@@ -238,8 +244,10 @@ impl Node {
                 self.serf.join_ended(&name, result.is_ok());
             }
             Purpose::PushPull(name) => {
-                if let Err(cause) = result {
-                    self.log(Level::Err, format!("memberlist: Push/Pull with {name} failed: {cause}"));
+                if let Err(error) = result {
+                    self.log(Level::Err, format!("memberlist: Push/Pull with {name} failed: {error}"));
+                    let problem = error.dialing.map(|to| Problem::NoTcp(name, to)).or(error.mismatch);
+                    problem.into_iter().for_each(|problem| self.report(now, problem));
                 }
             }
             Purpose::Ping(probe, _) => {
@@ -255,7 +263,7 @@ impl Node {
     }
 
     /// Records the result of one address of a join, and continues with the next.
-    fn tried(&mut self, now: Time, attempt: Attempt, result: Result<(), String>) {
+    fn tried(&mut self, now: Time, attempt: Attempt, result: Result<(), StreamError>) {
         if let Err(cause) = &result {
             self.log(Level::Debug, format!("memberlist: Failed to join {}: {cause}", attempt.to.ip()));
         }
@@ -263,19 +271,19 @@ impl Node {
         self.advance_join(now, attempt.join);
     }
 
-    /// Handles a connection that closed early or timed out.
-    pub(super) fn drop_peer(&mut self, now: Time, conn_id: ConnectionId, why: &str, rng: &mut dyn Rng) {
+    /// Handles a connection that closed early, timed out, or had an invalid reply. `mismatch`: see [`StreamError`].
+    pub(super) fn drop_peer(
+        &mut self,
+        now: Time,
+        conn_id: ConnectionId,
+        cause: Cause,
+        mismatch: Option<Problem>,
+        rng: &mut dyn Rng,
+    ) {
         let Some(peer) = self.peers.get(&conn_id) else { return };
-        // The errors have Go's wording, which clients expect.
-        let text = match &peer.awaiting {
-            Awaiting::OutboundReply { connected: false, .. } if why == TIMEOUT_ERROR => {
-                format!("dial tcp {}: {why}", peer.address)
-            }
-            Awaiting::OutboundReply { connected: false, .. } => format!("dial tcp {}: connect: {why}", peer.address),
-            Awaiting::OutboundReply { connected: true, .. } => why.to_owned(),
-            Awaiting::InboundRequest(_) | Awaiting::Client | Awaiting::Nothing => return self.finish(conn_id),
-        };
-        self.ended(now, conn_id, Err(text), rng);
+        let Awaiting::OutboundReply { connected, .. } = peer.awaiting else { return self.finish(conn_id) };
+        let dialing = (!connected).then_some(peer.address);
+        self.ended(now, conn_id, Err(StreamError { dialing, cause, mismatch }), rng);
     }
 
     /// Closes the connections that have timed out.
@@ -283,7 +291,7 @@ impl Node {
         let expired: Vec<_> =
             self.peers.iter().filter(|(_, peer)| peer.until <= now).map(|(conn_id, _)| *conn_id).collect();
         for conn_id in expired {
-            self.drop_peer(now, conn_id, TIMEOUT_ERROR, rng);
+            self.drop_peer(now, conn_id, Cause::TimedOut, None, rng);
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::response::{List, begin};
 use crate::Name;
+use crate::problem::{Problem, ProblemRecord};
 use crate::serf::{Event, Reply};
+use crate::wire::msgpack::Pack;
 
 /// Encodes an event for a stream. `seq` is the sequence number of the client's request. If the event is a query, the
 /// client's response must contain `id`.
@@ -30,6 +32,13 @@ pub fn event(seq: u64, id: u64, event: &Event) -> Vec<u8> {
 pub fn line(seq: u64, text: &str) -> Vec<u8> {
     let mut out = begin(seq, "");
     out.fields(&mut [("Log", &text)]);
+    out.into_bytes()
+}
+
+/// Encodes a problem for a subscriber.
+pub fn problem(seq: u64, problem: &Problem) -> Vec<u8> {
+    let mut out = begin(seq, "");
+    ProblemRecord::from(problem.clone()).pack(&mut out);
     out.into_bytes()
 }
 

@@ -80,6 +80,9 @@ pub enum NodeRequest {
     Coordinate(Name),
     /// The last lines of the log. Response: [`NodeResponse::Lines`](super::NodeResponse::Lines).
     Lines,
+    /// The recent problems, and then a stream of new ones. Serf does not have this request. Response:
+    /// [`NodeResponse::Problems`](super::NodeResponse::Problems).
+    Problems,
     /// Leave the cluster, and exit. The response comes once the node has left.
     Leave,
     /// Send a query to the members. Response: [`NodeResponse::QuerySent`](super::NodeResponse::QuerySent).
@@ -163,6 +166,7 @@ impl RequestBuffer {
             b"get-coordinate" => self.field("Node")?.map(|node| Command::NodeRequest(NodeRequest::Coordinate(node))),
             b"stream" => self.field("Type")?.map(Command::Stream),
             b"direct" => Some(Command::Direct),
+            b"problems" => Some(Command::NodeRequest(NodeRequest::Problems)),
             b"monitor" => self.field("LogLevel")?.map(Command::Monitor),
             b"stop" => self.field("Stop")?.map(Command::Stop),
             b"leave" => Some(Command::NodeRequest(NodeRequest::Leave)),
@@ -232,8 +236,10 @@ pub struct Join {
     pub targets: Vec<String>,
     /// Whether user events from before the join are reported.
     pub replay: bool,
+    /// Whether the response is to list the failures as typed records. Serf ignores this field.
+    pub failures: bool,
 }
-record!(Join { "Existing" => targets, "Replay" => replay });
+record!(Join { "Existing" => targets, "Replay" => replay, "Failures" => failures });
 
 /// The filters for a list of members: regular expressions that are not compiled yet.
 #[derive(Debug, Default)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Line;
 use super::stats::Stats;
 use crate::Name;
+use crate::problem::{JoinFailure, Problem};
 use crate::serf::{KeyReport, Member};
 use crate::wire::coordinate::Coordinate;
 use crate::wire::msgpack::{Flavour, Pack, Writer};
@@ -16,8 +17,8 @@ pub enum NodeResponse {
     Done,
     /// The request was refused, for this reason.
     Refused(String),
-    /// The number of joined nodes, and the errors if that is zero.
-    Joined(usize, String),
+    /// The number of joined nodes, and if that is zero the errors: as a text, and typed.
+    Joined(usize, String, Vec<JoinFailure>),
     /// Members.
     Members(Vec<Member>),
     /// Statistics.
@@ -26,6 +27,8 @@ pub enum NodeResponse {
     Coordinate(Option<Coordinate>),
     /// The last lines of the log, the oldest first.
     Lines(Vec<Line>),
+    /// The recent problems, the oldest first.
+    Problems(Vec<Problem>),
     /// The query was sent. Its replies are reported under this key.
     QuerySent(u64),
     /// The result of a key operation.
@@ -83,9 +86,12 @@ pub fn begin(seq: u64, error: &str) -> Writer {
 }
 
 /// Encodes the response to a join, which has the number of joined nodes even on an error.
-pub fn joined(seq: u64, error: &str, count: usize) -> Vec<u8> {
+pub fn joined(seq: u64, error: &str, count: usize, failures: &[JoinFailure]) -> Vec<u8> {
     let mut out = begin(seq, error);
-    out.fields(&mut [("Num", &(count as u64))]);
+    match failures {
+        [] => out.fields(&mut [("Num", &(count as u64))]),
+        _ => out.fields(&mut [("Num", &(count as u64)), ("Failures", &List(failures))]),
+    }
     out.into_bytes()
 }
 

@@ -9,6 +9,7 @@ use super::outbox::Outbox;
 use super::request::{Command, Header, NodeRequest, RequestBuffer, Response};
 use super::response::{self, NodeResponse};
 use super::{Level, Line, record};
+use crate::problem::Problem;
 use crate::serf::{Event, KeyReport, Reply};
 use base::Time;
 
@@ -46,6 +47,8 @@ pub struct Session {
     monitor: Option<(u64, Level)>,
     /// The sequence number of the subscription to direct requests.
     direct: Option<u64>,
+    /// The sequence number of the subscription to problems.
+    problems: Option<u64>,
     /// This client's pending queries: the node's key and the sequence number of the request.
     queries: Vec<(u64, u64)>,
     /// Queries of other members that this client may respond to.
@@ -60,8 +63,8 @@ enum ResponseKind {
     Plain,
     /// The response to `respond` for the query with this id, which has no body.
     Response(u64),
-    /// The response has a body even on an error.
-    Join,
+    /// The response has a body even on an error. It has the typed failures only if this is true.
+    Join(bool),
     Keys,
     /// The log lines with which a monitor starts.
     Lines(Level),
@@ -89,6 +92,7 @@ impl Session {
             streams: Vec::new(),
             monitor: None,
             direct: None,
+            problems: None,
             queries: Vec::new(),
             answerable: Vec::new(),
             last_query_id: 0,
@@ -195,6 +199,7 @@ impl Session {
             }
             Command::Stop(stopped) => {
                 self.direct.take_if(|number| *number == stopped);
+                self.problems.take_if(|number| *number == stopped);
                 self.streams.retain(|(number, _)| *number != stopped);
                 self.monitor = self.monitor.filter(|(number, _)| *number != stopped);
                 return self.send_header(seq, "");
@@ -230,7 +235,9 @@ impl Session {
             Command::NodeRequest(NodeRequest::Query(_)) if self.queries.len() >= MAX_QUERIES => {
                 return self.send_header(seq, "Too many queries are under way");
             }
-            Command::NodeRequest(request @ NodeRequest::Join(_)) => (ResponseKind::Join, request),
+            Command::NodeRequest(NodeRequest::Join(join)) => {
+                (ResponseKind::Join(join.failures), NodeRequest::Join(join))
+            }
             Command::NodeRequest(request @ NodeRequest::Keys(_)) => (ResponseKind::Keys, request),
             Command::NodeRequest(request) => (ResponseKind::Plain, request),
         };
@@ -263,13 +270,15 @@ impl Session {
                 response::header(seq, "")
             }
             NodeResponse::Refused(error) => match pending {
-                ResponseKind::Join => response::joined(seq, &error, 0),
+                ResponseKind::Join(_) => response::joined(seq, &error, 0, &[]),
                 ResponseKind::Keys => response::keys(seq, &KeyReport { error, ..KeyReport::default() }),
                 ResponseKind::Plain | ResponseKind::Response(_) | ResponseKind::Lines(_) => {
                     response::header(seq, &error)
                 }
             },
-            NodeResponse::Joined(count, error) => response::joined(seq, &error, count),
+            NodeResponse::Joined(count, error, failures) => {
+                response::joined(seq, &error, count, if pending == ResponseKind::Join(true) { &failures } else { &[] })
+            }
             NodeResponse::Members(members) => response::members(seq, &members),
             NodeResponse::Stats(stats) => response::stats(seq, &stats),
             NodeResponse::Coordinate(coordinate) => response::coordinate(seq, coordinate.as_ref()),
@@ -277,6 +286,11 @@ impl Session {
             NodeResponse::QuerySent(key) => {
                 self.queries.push((key, seq));
                 response::header(seq, "")
+            }
+            NodeResponse::Problems(recent) => {
+                self.outbox.answer(response::header(seq, ""));
+                self.problems = Some(seq);
+                return recent.iter().for_each(|problem| self.problem(problem));
             }
             NodeResponse::Lines(lines) => {
                 self.outbox.answer(response::header(seq, ""));
@@ -332,6 +346,13 @@ impl Session {
             && line.level >= level
         {
             self.outbox.record(|| record::line(seq, &line.text));
+        }
+    }
+
+    /// Sends a problem to the client, if it has subscribed to them.
+    pub fn problem(&mut self, problem: &Problem) {
+        if let Some(seq) = self.problems {
+            self.outbox.record(|| record::problem(seq, problem));
         }
     }
 
@@ -460,7 +481,7 @@ mod tests {
         session.receive(&[request("join", 2, Some(&join)), request("leave", 3, None)].concat());
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Join { .. })));
         assert!(session.next(Time::ZERO).is_none() && !session.wants_input());
-        session.answer(NodeResponse::Joined(1, String::new()));
+        session.answer(NodeResponse::Joined(1, String::new(), Vec::new()));
         assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Leave)));
         session.answer(NodeResponse::Done);
         assert!(session.wants_input() && !session.is_finished());

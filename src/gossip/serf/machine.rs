@@ -89,7 +89,7 @@ pub struct Serf {
     /// Members of the snapshot that are still to be joined; the join of the first is in progress.
     pub(super) rejoin: VecDeque<(Name, SocketAddr)>,
     pub(super) maintenance: Maintenance,
-    warnings: RateLimiter<WarningKind>,
+    pub(super) warnings: RateLimiter<WarningKind>,
     pub(super) out: VecDeque<Output>,
 }
 

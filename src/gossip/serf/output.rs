@@ -59,6 +59,8 @@ pub enum Output {
         /// The change.
         change: KeyChange,
     },
+    /// Report that the node at this address has the name of this node.
+    NameConflict(SocketAddr),
     /// Exit at once, without leaving the cluster.
     Shutdown {
         /// The reason.

@@ -7,6 +7,7 @@ use zeroize::Zeroizing;
 
 use base::text::replace_control;
 use cluster::{Member, Status};
+use gossip::problem::JoinFailure;
 use gossip::serf::Coordinate;
 use gossip::wire::coordinate;
 use gossip::wire::message::Addr;
@@ -120,8 +121,10 @@ impl CoordinateAnswer {
 pub struct Joined {
     /// The number of addresses that were joined.
     pub count: u64,
+    /// The failed targets if none was joined. A `serf agent` and an older `gossipd` send none.
+    pub failures: Vec<JoinFailure>,
 }
-record!(Joined { "Num" => count });
+record!(Joined { "Num" => count, "Failures" => failures });
 
 /// An event with a query from another node.
 #[derive(Debug, Default, PartialEq, Eq)]

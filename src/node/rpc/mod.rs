@@ -1,6 +1,7 @@
 //! A client of Serf's RPC: members, tags, join, leave, keys, queries, and membership events.
 
 pub mod codec;
+mod legacy_text;
 mod peer_user;
 
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use zeroize::Zeroizing;
 
 use cluster::{KeyStep, Member};
 use codec::{CoordinateAnswer, Header, Joined, KeyAnswer, LogLine, Payload, Question, Reply, request};
+use gossip::problem::{JoinFailure, Problem, ProblemRecord};
 use gossip::serf::Coordinate;
 use gossip::wire::msgpack::{Malformed, Pack, Unpack, read};
 use mesh::record::Tags;
@@ -38,7 +40,7 @@ const UNAUTHORIZED: &str = "Authentication required";
 /// Gossip's error for an unknown command.
 const UNSUPPORTED: &str = "Unsupported command";
 
-/// Why a request failed. After any error but [`Error::Rejected`] the connection cannot be used any more.
+/// Why a request failed. The connection is usable only after [`Error::Rejected`] and [`Error::NotJoined`].
 #[derive(Debug)]
 pub enum Error {
     /// The connection failed.
@@ -49,6 +51,8 @@ pub enum Error {
     Timeout,
     /// Gossip refused the request; the text is its own.
     Rejected(String),
+    /// No target of a join has answered.
+    NotJoined(Vec<JoinFailure>),
     /// The process at the other end runs as this user, which is neither root nor ours: it must not receive the
     /// password.
     ForeignUser(u32),
@@ -65,6 +69,7 @@ impl Display for Error {
                 f.write_str("it has another password than this node's serf.json")
             }
             Error::Rejected(text) => f.write_str(text.trim()),
+            Error::NotJoined(_) => f.write_str("no target has answered"),
             Error::ForeignUser(user) => write!(f, "a process of user {user} is there, which is not told the password"),
         }
     }
@@ -247,20 +252,6 @@ impl Client {
         self.ask("force-leave", &mut [("Node", &node), ("Prune", &true)]).await
     }
 
-    /// Subscribes to the warnings and errors in gossip's log, for [`Client::line`].
-    pub async fn monitor(&mut self) -> Result<(), Error> {
-        self.follow("monitor", &mut [("LogLevel", &"WARN")]).await
-    }
-
-    /// Waits for the next line of the log.
-    pub async fn line(&mut self) -> Result<String, Error> {
-        loop {
-            if let LogLine { log: Some(line) } = self.event().await? {
-                return Ok(line);
-            }
-        }
-    }
-
     /// The network coordinate of the member `name`; `None` if gossip has none.
     pub async fn coordinate(&mut self, name: &str) -> Result<Option<Coordinate>, Error> {
         let body = self.body("get-coordinate", &mut [("Node", &name)], REQUEST_TIMEOUT).await?;
@@ -292,8 +283,15 @@ impl Client {
 
     /// Joins other nodes through `targets`. Returns how many of them answered; fails if none did.
     pub async fn join(&mut self, targets: &[String]) -> Result<u64, Error> {
-        let fields: &mut [(&str, &dyn Pack)] = &mut [("Existing", &targets.to_vec()), ("Replay", &false)];
-        Ok(read::<Joined>(&self.body("join", fields, JOIN_TIMEOUT).await?)?.count)
+        let fields: &mut [(&str, &dyn Pack)] =
+            &mut [("Existing", &targets.to_vec()), ("Replay", &false), ("Failures", &true)];
+        let (Header { error, .. }, body) = self.exchange("join", fields, true, JOIN_TIMEOUT).await?;
+        let Joined { count, failures } = read(&body)?;
+        if error.is_empty() {
+            return Ok(count);
+        }
+        let failures = if failures.is_empty() { legacy_text::join_failures(&error) } else { failures };
+        Err(if failures.is_empty() { Error::Rejected(error) } else { Error::NotJoined(failures) })
     }
 
     /// Sends an event that makes every node read the membership at once.
@@ -411,6 +409,38 @@ impl Client {
             return Err(Error::Io(io::ErrorKind::UnexpectedEof.into()));
         }
         Ok(())
+    }
+}
+
+/// A subscription to the reasons why gossip cannot communicate with other nodes.
+#[derive(Debug)]
+pub struct Problems {
+    client: Client,
+    /// Whether gossip has no typed problems, so that they are parsed from its log.
+    from_log: bool,
+}
+
+impl Problems {
+    /// Connects as [`Client::connect`] does, and subscribes. The recent problems arrive first.
+    pub async fn subscribe(address: &str, password: &str) -> Result<Problems, Error> {
+        let mut client = Client::connect(address, password).await?;
+        match client.follow("problems", &mut []).await {
+            Err(error) if error.is_unsupported() => {
+                // Gossip closes the connection after an unknown request.
+                let mut client = Client::connect(address, password).await?;
+                client.follow("monitor", &mut [("LogLevel", &"WARN")]).await?;
+                Ok(Problems { client, from_log: true })
+            }
+            result => result.map(|()| Problems { client, from_log: false }),
+        }
+    }
+
+    /// Waits for the next record, and returns its problems, which may be none.
+    pub async fn receive(&mut self) -> Result<Vec<Problem>, Error> {
+        Ok(match self.from_log {
+            true => legacy_text::problems(&self.client.event::<LogLine>().await?.log.unwrap_or_default()),
+            false => self.client.event::<ProblemRecord>().await?.problem().into_iter().collect(),
+        })
     }
 }
 

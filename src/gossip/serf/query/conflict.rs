@@ -50,10 +50,14 @@ impl Serf {
             });
         }
         let resolves = self.config.resolve_conflicts;
-        self.warn(now, WarningKind::OwnConflict, || {
-            let other = shown(other);
-            format!("serf: Node name conflicts with another node at {other}. Names must be unique! (Resolution enabled: {resolves})")
-        });
+        if let Some(more) = self.warnings.count(now, WarningKind::OwnConflict) {
+            let at = shown(other);
+            let text = format!(
+                "serf: Node name conflicts with another node at {at}. Names must be unique! (Resolution enabled: {resolves}){more}"
+            );
+            self.log(WarningKind::OwnConflict.level(), text);
+            self.out.extend(other.addr.socket(other.port).map(Output::NameConflict));
+        }
         let running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));
         if resolves && !running && self.is_staying() {
             let name = self.config.name.bytes().to_vec();

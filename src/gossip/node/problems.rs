@@ -1,0 +1,33 @@
+//! Reports [`Problem`]s to the clients that have subscribed to them.
+//!
+//! The node reports a problem only together with its warning in the log, so the log's rate limits apply.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::problem::Problem;
+use base::Time;
+
+/// A new subscriber gets the problems of this period, since the warning of a lasting one repeats only once a minute.
+const HISTORY_PERIOD: Duration = Duration::from_secs(120);
+/// Maximum number of problems that are kept for new subscribers.
+const MAX_HISTORY: usize = 64;
+/// Maximum number of failed targets that one join reports.
+pub(super) const MAX_JOIN_PROBLEMS: usize = 16;
+
+impl Node {
+    /// Sends a problem to the subscribers, and keeps it for later ones.
+    pub(super) fn report(&mut self, now: Time, problem: Problem) {
+        self.sessions.values_mut().for_each(|session| session.problem(&problem));
+        if self.problems.len() >= MAX_HISTORY {
+            self.problems.pop_front();
+        }
+        self.problems.push_back((now, problem));
+    }
+
+    /// The problems for a new subscriber, the oldest first.
+    pub(super) fn recent_problems(&self, now: Time) -> Vec<Problem> {
+        let recent = self.problems.iter().filter(|(at, _)| now.since(*at) < HISTORY_PERIOD);
+        recent.map(|(_, problem)| problem.clone()).collect()
+    }
+}
