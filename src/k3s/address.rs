@@ -41,7 +41,7 @@ pub fn has_etcd(paths: &Paths) -> bool {
 /// Called when the WireGuard link has the address `now`. Restarts k3s if it runs with another one. If k3s cannot change
 /// its address, because of its etcd, logs what to do.
 pub fn follow_address(paths: &Paths, config: &Config, name: &str, now: Ipv4Addr) {
-    let Ok(Some(role)) = crate::role_of(config) else { return };
+    let Ok(Some(role)) = crate::installation::role_of(config) else { return };
     if config.roles.k3s != Some(true) {
         return;
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 
 use crate::kubectl::ADMIN_KUBECONFIG;
-use crate::{lan_address, start, subprocess};
+use crate::{lan_address, subprocess};
 use base::text::printable;
 use cluster::k3s::configuration::API_PORT;
 use cluster::k3s::kubeconfig::{ARGUMENTS, for_address};
@@ -19,7 +19,7 @@ const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Prints the kubeconfig for this server's LAN address, or with `mesh` for its mesh address.
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to print a kubeconfig: {cause}") };
-    let (config, binary) = crate::server(paths, "print a kubeconfig")?;
+    let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
     let node = Node::load(paths)?;
     let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));
     if !source.exists() {
@@ -32,7 +32,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     };
     let mut command = Command::new(&binary);
     command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
-    start::prepare_environment(&mut command);
+    subprocess::prepare_environment(&mut command);
     let output = subprocess::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
     let output = output.ok_or_else(|| failed("'k3s kubectl config view' does not answer; try again".to_owned()))?;
     let text = for_address(&output.out, address, API_PORT).ok_or_else(|| {

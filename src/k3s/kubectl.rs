@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
+use crate::installation::{program, role_of};
 use crate::subprocess::{self, Output};
-use crate::{Config, binary, role_of, start};
 use cluster::k3s::Role;
 use cluster::k3s::drain::requests::Request;
+use config::Config;
 use node::state::config_file;
 use node::{Failure, Node, Paths};
 
@@ -24,7 +25,7 @@ pub(super) const KUBECTL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The name of this node in Kubernetes. With `with-node-id`, k3s appends an id that it has chosen.
 pub(super) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String, Failure> {
     let name = Node::load(paths)?.name.to_ascii_lowercase();
-    let has_id = crate::extra(config, role).get("with-node-id").is_some_and(|on| *on == true);
+    let has_id = crate::installation::extra(config, role).get("with-node-id").is_some_and(|on| *on == true);
     let id = fs::read_to_string(paths.resolve(Path::new("/etc/rancher/node/id"))).ok().filter(|_| has_id);
     Ok(id.map_or_else(|| name.clone(), |id| format!("{name}-{}", id.trim())))
 }
@@ -53,7 +54,7 @@ impl Kubectl {
     pub(super) fn find(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
         let (config, _) = config_file::configuration(paths)?;
         let credentials = paths.resolve(Path::new(ADMIN_KUBECONFIG));
-        match (role_of(&config), binary()) {
+        match (role_of(&config), program()) {
             (Ok(Some(Role::Server)), Some(binary)) if credentials.exists() => {
                 let node = name(paths, &config, Role::Server)?;
                 Ok(Some(Kubectl { binary, credentials, node }))
@@ -66,7 +67,7 @@ impl Kubectl {
     pub(super) fn of_kubelet(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
         let (config, _) = config_file::configuration(paths)?;
         let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
-        match (role_of(&config), binary()) {
+        match (role_of(&config), program()) {
             (Ok(Some(role)), Some(binary)) if credentials.exists() => {
                 Ok(Some(Kubectl { binary, credentials, node: name(paths, &config, role)? }))
             }
@@ -90,7 +91,7 @@ impl Kubectl {
     pub(super) fn send(&self, Request { arguments, input }: &Request, until: Instant) -> Result<String, String> {
         let mut command = Command::new(&self.binary);
         command.arg("kubectl").args(arguments).env("KUBECONFIG", &self.credentials);
-        start::prepare_environment(&mut command);
+        subprocess::prepare_environment(&mut command);
         let output = subprocess::output(&mut command, input, until)
             .map_err(|error| format!("{}: {error}", self.binary.display()))?;
         let Some(Output { status, out, err }) = output else {

@@ -6,7 +6,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-use crate::start::prepare_environment;
+use cluster::k3s::environment;
 use cluster::k3s::version::Version;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -71,4 +71,17 @@ fn text(from: Option<&mut impl Read>) -> String {
     // After an error, keeps the text that was read before it.
     from.map(|from| from.read_to_end(&mut bytes));
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Prepares the environment for k3s: sets PATH and HOME, and removes variables that k3s would misinterpret.
+pub(super) fn prepare_environment(command: &mut Command) {
+    command.env("PATH", environment::path(&std::env::var("PATH").unwrap_or_default()));
+    if std::env::var_os("HOME").is_none_or(|home| home.is_empty() || home == "/") {
+        command.env("HOME", "/root");
+    }
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(environment::is_withheld) {
+            command.env_remove(name);
+        }
+    }
 }

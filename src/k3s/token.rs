@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use crate::is_temporary;
 use cluster::k3s::token::Token;
 use config::Config;
+use node::failure::is_temporary;
 use node::{Failure, Paths, files};
 
 /// k3s on a server writes its token here at each start, and at `k3s token rotate`.
@@ -66,4 +66,17 @@ fn unreadable(path: &Path, named: &Path, error: &io::Error) -> Failure {
         ErrorKind::PermissionDenied => "permission denied; run as root, and let root read the file".to_owned(),
         _ => format!("{error}; {}", remedy()),
     }))
+}
+
+/// The token for k3s. Fails if the configuration has none.
+pub(super) fn required_token(paths: &Paths, config: &Config) -> Result<Token, Failure> {
+    token(paths, config)?.ok_or_else(|| {
+        let cause = match config.cluster.auth_key {
+            Some(_) => {
+                "the join key has none; take one from 'node-agent invite' on a server, or set k3s.token_file".to_owned()
+            }
+            None => format!("CLUSTER_AUTH_KEY is not set; {}", config::value::KEY_ADVICE),
+        };
+        Failure::configuration(format!("unable to make the token of k3s: {cause}"))
+    })
 }

@@ -53,3 +53,10 @@ pub fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     };
     Failure::internal(format!("unable to write {}: {error}; {advice}", path.display()))
 }
+
+/// Whether the error is a shortage of disk space, descriptors or memory, or an I/O error. These may disappear without
+/// intervention.
+pub fn is_temporary(error: &std::io::Error) -> bool {
+    let short = [libc::ENOSPC, libc::EDQUOT, libc::EIO, libc::EMFILE, libc::ENFILE, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|number| short.contains(&number))
+}

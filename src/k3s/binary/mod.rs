@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
-use crate::drain::{DRAIN_TIMEOUT, drain_for_upgrade, uncordon};
+use crate::drain::own::{DRAIN_TIMEOUT, drain_for_upgrade, uncordon};
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service};
 use appliance::status::{Problem, Subsystem};

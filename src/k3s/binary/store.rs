@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::statvfs::statvfs;
 use sha2::{Digest, Sha256};
 
-use crate::{start, subprocess};
+use crate::subprocess;
 use appliance::k3s_binary::{ARCHITECTURE, Fault, program};
 use base::logging::reason;
 use cluster::k3s::version::Version;
@@ -188,7 +188,7 @@ fn copy(
 /// Executes a verified binary, to see that it is a k3s.
 fn version(binary: &Path) -> Result<Version, Fault> {
     let mut command = Command::new(binary);
-    start::prepare_environment(command.arg("--version"));
+    subprocess::prepare_environment(command.arg("--version"));
     match subprocess::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {
         Ok(Some(output)) => Version::parse(&output.out)
             .ok_or_else(|| Fault::Unusable(format!("--version prints no version of k3s ({})", output.status))),

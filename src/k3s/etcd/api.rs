@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::kubectl::ADMIN_KUBECONFIG;
-use crate::start::prepare_environment;
-use crate::subprocess;
+use crate::subprocess::{self, prepare_environment};
 use cluster::k3s::configuration::API_PORT;
 use cluster::k3s::restore::Members;
 use cluster::k3s::token::Token;

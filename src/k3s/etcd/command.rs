@@ -7,10 +7,11 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::api;
 use super::data::{Data, staged_snapshot};
 use super::save::{copy_verified, write_new};
-use super::{api, is_converging, open_lock, present_view, store};
-use crate::start::required_token;
+use super::state::{is_converging, open_lock, present_view, store};
+use crate::token::required_token;
 use base::logging::reason;
 use cluster::k3s::restore::{Epoch, Intent, Mark, Server, Source, View};
 use cluster::k3s::token::Token;
@@ -30,7 +31,7 @@ fn refused(cause: impl AsRef<str>) -> Failure {
 /// Restores the snapshot `file`, which is stdin for `-`. Without a file, continues with this server's own data. Unless
 /// `is_confirmed`, only checks.
 pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result<(), Failure> {
-    let (config, binary) = super::server(paths, "restore etcd")?;
+    let (config, binary) = super::state::server(paths, "restore etcd")?;
     let (own, token) = (Node::load(paths)?.address, required_token(paths, &config)?);
     let lock = open_lock(&paths.k3s_etcd_lock().with_extension("command"))?;
     if lock.try_lock().is_err() || paths.k3s_restore().exists() {

@@ -14,9 +14,11 @@ use log::{info, warn};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::api;
 use super::data::{Data, ignore_missing, staged_snapshot};
-use super::{api, cluster, open_lock, present_view, runs_etcd, store};
-use crate::{Plan, address, start};
+use super::state::{cluster, open_lock, present_view, runs_etcd, store};
+use crate::plan::Plan;
+use crate::{address, configure, subprocess, token};
 use base::logging::reason;
 use base::text::printable;
 use cluster::k3s::facts::Facts;
@@ -158,7 +160,7 @@ impl Unit<'_> {
         let Some(mut intent) = view.intent else { return Ok(()) };
         self.report("restoring etcd");
         // k3s refuses a reset while its configuration has `server`.
-        let own = start::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
+        let own = configure::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
         let data = Data::new(self.paths, intent.mark.epoch);
         let result =
             data.prepare_reset(intent.source).map_err(|error| format!("unable to copy the data: {}", reason(&error)));
@@ -194,9 +196,9 @@ impl Unit<'_> {
         if source == Source::Snapshot {
             command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
         }
-        start::prepare_environment(&mut command);
+        subprocess::prepare_environment(&mut command);
         // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
-        let token = start::required_token(self.paths, &self.plan.config).map_err(|failure| failure.text)?;
+        let token = token::required_token(self.paths, &self.plan.config).map_err(|failure| failure.text)?;
         command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
         let mut run = || -> io::Result<Result<(), String>> {
             let mut child = command.stdin(self.lock.try_clone()?).stderr(Stdio::piped()).spawn()?;
@@ -242,7 +244,7 @@ impl Unit<'_> {
     }
 
     fn follow(&mut self, view: View, server: &Server, mark: Mark) -> Result<(), Failure> {
-        let token = start::required_token(self.paths, &self.plan.config)?;
+        let token = token::required_token(self.paths, &self.plan.config)?;
         let data = Data::new(self.paths, mark.epoch);
         let own = data.member_name();
         let members = api::members(self.paths, self.binary, server.address, &token);

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::start::{prepare_environment, required_token};
-use crate::subprocess;
+use crate::subprocess::{self, prepare_environment};
+use crate::token::required_token;
 use base::logging::reason;
 use base::text::printable;
 use cluster::k3s::snapshot::{Defect, Verifier};
@@ -22,7 +22,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Saves a snapshot as `file`, or to stdout for `-`. Without a file it stays among k3s's own snapshots.
 pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to save a snapshot of etcd: {cause}") };
-    let (config, binary) = super::server(paths, "save a snapshot of etcd")?;
+    let (config, binary) = super::state::server(paths, "save a snapshot of etcd")?;
     let is_stdout = file == Some(Path::new("-"));
     if is_stdout && io::stdout().is_terminal() {
         return Err(failed("stdout is a terminal; redirect it to a file, and use ssh without -t".to_owned()));
@@ -53,7 +53,7 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
 fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, String> {
     let configured = config.k3s.server.get("etcd-snapshot-dir").and_then(|value| value.as_str());
     let directory = paths.resolve(Path::new(configured.unwrap_or(SNAPSHOT_DIR)));
-    if !super::has_etcd(paths) {
+    if !crate::address::has_etcd(paths) {
         return Err("this server has no etcd yet; 'initctl status k3s' says why".to_owned());
     }
     fs::create_dir_all(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;

@@ -3,6 +3,7 @@
 //! Servers restart one at a time, because each is a member of etcd. They take a lock in Kubernetes first, and release
 //! it when their k3s is up again. The lock has no date, so it does not depend on the clocks of the nodes.
 
+pub mod certificates;
 pub mod lock;
 #[cfg(test)]
 mod tests;
@@ -11,8 +12,8 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::{Deserialize, Serialize};
 
-use super::certificates::{Certificates, DAY_SECS, Stage};
 use super::role::Role;
+use certificates::{Certificates, DAY_SECS, Stage};
 use lock::{Cluster, Lock};
 
 /// A lock that has not changed for this long is of a server that is off, or whose k3s does not start.

@@ -1,10 +1,10 @@
 //! Simulates three servers around the expiry of their certificates. All decide on the same answer of Kubernetes, before
 //! any of them acts.
 
+use super::certificates::{Certificate, Certificates, DAY_SECS, Validity};
 use super::lock::{Cluster, Lock};
 use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
 use crate::k3s::Role;
-use crate::k3s::certificates::{Certificate, Certificates, DAY_SECS, Validity};
 use base::rng::{Rng, SplitMix64};
 
 const TICK_SECS: u64 = 300;

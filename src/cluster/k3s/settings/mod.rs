@@ -1,0 +1,8 @@
+//! The settings with which k3s is started: its config.yaml and its environment.
+
+pub mod cluster_settings;
+mod config_keys;
+pub mod configuration;
+pub mod disabled_components;
+pub mod environment;
+pub mod ranges;

@@ -1,0 +1,6 @@
+//! How the pods are stopped after k3s has exited, and what is removed afterwards.
+
+mod bolt;
+pub mod containers;
+pub mod leftovers;
+pub mod stop_budget;

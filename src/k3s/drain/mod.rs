@@ -1,0 +1,7 @@
+//! Drains and uncordons nodes with kubectl.
+
+mod client;
+pub(crate) mod legacy_nodes;
+pub(crate) mod own;
+
+pub use own::DRAIN_TIMEOUT;

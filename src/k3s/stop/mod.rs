@@ -1,0 +1,6 @@
+//! Stops the pods after k3s has exited, and removes what they leave behind.
+
+pub(crate) mod cleanup;
+mod containers;
+mod http_hook;
+mod pods;
