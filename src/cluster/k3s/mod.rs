@@ -11,6 +11,7 @@ pub mod kubeconfig;
 pub mod renewal;
 mod requirements;
 pub mod role;
+pub mod server_choice;
 mod settings;
 mod stop;
 mod tags;

@@ -1,5 +1,4 @@
-//! Chooses the k3s server to join, and waits for its k3s. The server is found through gossip and stored for the next
-//! boot.
+//! Reads the facts for the [`Choice`] of a k3s server, performs its decision, and waits for the k3s of that server.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
@@ -18,7 +17,8 @@ use crate::plan::Plan;
 use crate::subprocess::{self, prepare_environment};
 use cluster::k3s::Role;
 use cluster::k3s::configuration::API_PORT;
-use cluster::k3s::role::{Start, choose, start};
+use cluster::k3s::role::Start;
+use cluster::k3s::server_choice::{Choice, Decision, Stored, to_probe};
 use node::files::{self, Location};
 use node::report::Document;
 use node::{Failure, Paths, notify};
@@ -34,46 +34,37 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Decides whether k3s bootstraps a cluster, continues with its own, or joins a server. Waits for a server without a
 /// time limit, and stores the chosen one.
 pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result<Start, Failure> {
-    let text = files::read(&paths.k3s_server());
-    // An operator deletes this file to declare that the servers that did not answer are gone permanently.
-    let gone = if matches!(text, Ok(None)) { silent_servers(paths) } else { Vec::new() };
-    let stored = text.ok().flatten().and_then(|text| text.trim().parse().ok());
-    let mut watch = None;
-    let expect = plan.config.discovery.expect.filter(|_| plan.role == Role::Server && !has_data);
-    let mut election = match (expect, &plan.own) {
-        (Some(expect), Some((id, _))) => Some(Election::new(paths, id, &plan.name, expect)?),
-        _ => None,
+    let stored = match files::read(&paths.k3s_server()) {
+        Ok(Some(text)) => text.trim().parse().map_or(Stored::Unusable, Stored::Server),
+        Ok(None) => Stored::Missing,
+        Err(_) => Stored::Unusable,
     };
+    let (expect, silent) = (plan.config.discovery.expect, silent_servers(paths));
+    let choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
+    let voter = choice.election_size().zip(plan.own.as_ref());
+    let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
+    let mut watch = None;
     loop {
         let document = Document::read(paths).ok().flatten();
-        let shown = answering(document.as_ref().map(shown).unwrap_or_default());
-        let mut found = start(plan.role, plan.bootstrap, has_data, choose(&shown, stored, &gone));
-        let mut pause = None;
-        if let Some(election) = election.as_mut().filter(|_| found == Start::Wait) {
-            match election.turn(document.as_ref())? {
-                Ok(()) => found = Start::ClusterInit,
-                Err(left) => pause = left,
+        let shown = document.as_ref().map(shown).unwrap_or_default();
+        let accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
+        let pause = match (choice.decide(&shown, &accepting), &mut election) {
+            (Decision::Join(server), _) => {
+                store(paths, server, stored.server());
+                drop(fs::remove_file(paths.k3s_silent()));
+                return Ok(Start::Join(server));
             }
-        }
-        if found != Start::Wait {
-            if let Start::Join(server) = found {
-                let is_stored = store(paths, server, stored);
-                if shown.contains(&(server, true)) {
-                    // This server answers: the list of silent servers is cleared.
-                    drop(fs::remove_file(paths.k3s_silent()));
-                } else {
-                    warn!(
-                        "gossip does not show the server of k3s at {server} alive, which this node joins all the same; if it is gone for good, \
-                         remove {} and run 'initctl restart k3s'",
-                        paths.k3s_server().display()
-                    );
-                    if is_stored {
-                        add_silent_server(paths, server);
-                    }
-                }
+            (Decision::JoinSilent(server), _) => {
+                store_silent(paths, server, stored.server());
+                return Ok(Start::Join(server));
             }
-            return Ok(found);
-        }
+            (Decision::Begin, _) => return Ok(Start::ClusterInit),
+            (Decision::Elect, Some(election)) => match election.turn(document.as_ref())? {
+                Ok(()) => return Ok(Start::ClusterInit),
+                Err(pause) => pause,
+            },
+            (Decision::Elect, None) | (Decision::Wait, _) => None,
+        };
         match &watch {
             // The watch must exist before the next read of the file, so that no change is missed.
             None => {
@@ -149,15 +140,9 @@ fn shown(document: &Document) -> Vec<(Ipv4Addr, bool)> {
     servers.filter_map(|peer| Some((peer.address?, peer.status == "alive"))).collect()
 }
 
-/// If several servers are alive, returns those whose k3s accepts connections, or all of them if none does. A live
-/// member may have no running k3s, and a k3s that joins it would retry forever.
-fn answering(shown: Vec<(Ipv4Addr, bool)>) -> Vec<(Ipv4Addr, bool)> {
-    if shown.iter().filter(|(_, alive)| *alive).count() < 2 {
-        return shown;
-    }
-    let takes = |address: Ipv4Addr| TcpStream::connect_timeout(&(address, API_PORT).into(), CONNECT_TIMEOUT).is_ok();
-    let up: Vec<_> = shown.iter().copied().filter(|(address, alive)| *alive && takes(*address)).collect();
-    if up.is_empty() { shown } else { up }
+/// Whether k3s on `server` accepts a connection.
+fn accepts(server: Ipv4Addr) -> bool {
+    TcpStream::connect_timeout(&(server, API_PORT).into(), CONNECT_TIMEOUT).is_ok()
 }
 
 /// Reads the list of servers that did not answer but were joined nevertheless.
@@ -166,11 +151,18 @@ fn silent_servers(paths: &Paths) -> Vec<Ipv4Addr> {
     text.map(|text| text.lines().filter_map(|line| line.parse().ok()).collect()).unwrap_or_default()
 }
 
-/// Adds a server to the list of those that did not answer.
-fn add_silent_server(paths: &Paths, server: Ipv4Addr) {
+/// Stores a server that did not answer, and adds it to the list of such servers.
+fn store_silent(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) {
+    let is_stored = store(paths, server, stored);
+    warn!(
+        "gossip does not show the server of k3s at {server} alive, which this node joins all the same; if it is gone for \
+         good, remove {} and run 'initctl restart k3s'",
+        paths.k3s_server().display()
+    );
     let path = paths.k3s_silent();
     let mut known = silent_servers(paths);
-    if known.contains(&server) {
+    // A file that could not be written would look as if the operator had deleted it.
+    if !is_stored || known.contains(&server) {
         return;
     }
     known.push(server);
