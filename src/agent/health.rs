@@ -1,31 +1,36 @@
 //! The health check of this node, as `node-agent status --check` and other nodes see it.
 
 use base::text::printable;
+use config::Config;
 use k3s::readiness::with_kubernetes;
 use node::health::assess;
 use node::machine::problems::Problems;
+use node::state::config_file;
 use node::{Failure, Paths, clock};
 
 /// The line of [`check`].
 pub fn health(paths: &Paths) -> Result<String, Failure> {
-    health_and_unreachable(paths).0
+    health_and_unreachable(paths, config_file::load(paths).as_ref()).0
 }
 
 /// Like [`health`], with the names of the members that this node has no path to, if it is healthy apart from them.
-pub(super) fn health_and_unreachable(paths: &Paths) -> (Result<String, Failure>, Vec<String>) {
+pub(super) fn health_and_unreachable(
+    paths: &Paths,
+    config: Result<&Config, &Failure>,
+) -> (Result<String, Failure>, Vec<String>) {
     let problems = Problems::read(paths);
     if let Err(failure) = problems.check() {
         return (Err(failure), Vec::new());
     }
-    let document = with_kubernetes(paths, clock::now(), true);
+    let document = with_kubernetes(paths, config.ok(), clock::now(), true);
     let warnings = document.as_ref().map_or(&problems.warnings, |document| &document.warnings);
     let warnings: String = warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
     let mut unreachable = Vec::new();
     let health = document.and_then(|mut document| {
-        let health = assess(paths, &document);
+        let health = assess(paths, config, &document);
         let names: Vec<String> =
             document.peers.extract_if(.., |peer| peer.is_cut_off()).map(|peer| peer.name).collect();
-        if !names.is_empty() && assess(paths, &document).is_ok() {
+        if !names.is_empty() && assess(paths, config, &document).is_ok() {
             unreachable = names;
         }
         health

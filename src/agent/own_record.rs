@@ -18,12 +18,12 @@ use node::{Failure, Node, Paths, underlay};
 pub(super) fn load_for_start(paths: &Paths) -> Result<Node, Failure> {
     let mut node = Node::load(paths)?;
     node.renew();
-    announce(paths, &node);
+    announce(paths, &node, &node.config);
     Ok(node)
 }
 
-/// Writes serf.json. Fails if this node has no address to announce.
-pub(super) fn write_serf_json(paths: &Paths, node: &Node) -> Result<(), Failure> {
+/// Writes serf.json, with the k3s tags of the `present` configuration. Fails if this node has no address to announce.
+pub(super) fn write_serf_json(paths: &Paths, node: &Node, present: &Config) -> Result<(), Failure> {
     let advertise = advertised(node)?;
     let own: Vec<IpAddr> = underlay::own().into_iter().chain([advertise]).collect();
     let mut join = discovery(node).targets(&seeds::read(paths), &own);
@@ -33,7 +33,7 @@ pub(super) fn write_serf_json(paths: &Paths, node: &Node) -> Result<(), Failure>
     if join.is_empty() && node.config.discovery.bootstrap != Some(true) {
         info!("no other node to join (NODE_JOIN is not set): this node is alone until another one joins it");
     }
-    let tags = node.own().tags(&k3s_tags(paths, node));
+    let tags = node.own().tags(&k3s_tags(paths, present));
     let path = paths.serf_json();
     let bind = gossip_bind(&node.config, advertise);
     let text = serf_config::text(&node.config, &paths.keyring(), &node.name, (bind, advertise), &join, &tags)
@@ -59,8 +59,9 @@ pub(super) fn relocate(paths: &Paths, node: &mut Node, moved: OwnRecord) -> Resu
         "another node has this node's mesh address, and had it first or has the smaller id: it is {} from now on",
         node.address
     );
+    let present = config_file::or_warn(config_file::load(paths));
     // If gossip restarts, it must not announce the old address.
-    if let Err(failure) = write_serf_json(paths, node) {
+    if let Err(failure) = write_serf_json(paths, node, present.as_ref().unwrap_or(&node.config)) {
         warn!("{}", failure.text);
     }
     Ok(())
@@ -86,10 +87,10 @@ pub(crate) fn store_record(paths: &Paths, node: &Node) {
 }
 
 /// Updates address.json and serf.json after a change of the node's record.
-pub(super) fn announce(paths: &Paths, node: &Node) {
+pub(super) fn announce(paths: &Paths, node: &Node, present: &Config) {
     store_record(paths, node);
     // If gossip restarts, it must not announce the old record.
-    if let Err(failure) = write_serf_json(paths, node) {
+    if let Err(failure) = write_serf_json(paths, node, present) {
         warn!("{}", failure.text);
     }
 }
@@ -130,8 +131,6 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
 }
 
 /// The k3s tags of this node, by the present configuration.
-pub(crate) fn k3s_tags(paths: &Paths, node: &Node) -> TagValues {
-    let present = config_file::configuration(paths).map(|(config, _)| config);
-    let config = present.as_ref().unwrap_or(&node.config);
+pub(crate) fn k3s_tags(paths: &Paths, config: &Config) -> TagValues {
     TagValues { role: k3s::gossip_tag(paths, config), etcd: k3s::etcd::gossip_tag(paths, config) }
 }

@@ -34,7 +34,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     if let Some(trouble) = disk_facts::trouble(paths) {
         return Err(refused(trouble));
     }
-    let (config, _) = config_file::configuration(paths)?;
+    let config = config_file::load(paths)?;
     let path = paths.resolve(&config.identity.path);
     let old = local_node::identity(&path)?.ok_or_else(|| {
         refused(format!("there is no {} to replace; 'initctl status identity' says why", path.display()))

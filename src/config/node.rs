@@ -17,6 +17,7 @@ use crate::disks::{self, WantedDisks};
 use crate::reader::{Field, Fields, Reader};
 use crate::{Advertise, Invalid, value};
 use cluster::k3s::configuration::ExtraConfig;
+use cluster::k3s::role::{Role, role};
 use mesh::{Subnet, record};
 
 /// ClusterOS's gossip port.
@@ -225,6 +226,18 @@ pub struct Cluster {
 }
 
 impl Config {
+    /// Whether k3s is enabled on this node.
+    pub fn is_k3s_enabled(&self) -> bool {
+        self.roles.k3s == Some(true)
+    }
+
+    /// The role that this node has if k3s is started on it; `None` if k3s is explicitly disabled. Without `roles.k3s`
+    /// the node has a role, because `node-agent k3s` may be run by hand. The error names contradictory settings.
+    pub fn k3s_role(&self) -> Result<Option<Role>, String> {
+        let Discovery { bootstrap, expect, .. } = &self.discovery;
+        role(self.roles.k3s, *bootstrap == Some(true), expect.is_some(), &self.roles.enabled)
+    }
+
     pub(super) fn read(reader: &mut Reader, sections: &Fields) -> Config {
         let config = Config {
             identity: IdentityKeys::read(reader, &sections.get("identity")),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use log::{info, warn};
 
+use crate::installation::enabled_role;
 use cluster::k3s::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
 use config::Config;
 use node::files::{self, Location};
@@ -41,10 +42,7 @@ pub fn has_etcd(paths: &Paths) -> bool {
 /// Called when the WireGuard link has the address `now`. Restarts k3s if it runs with another one. If k3s cannot change
 /// its address, because of its etcd, logs what to do.
 pub fn follow_address(paths: &Paths, config: &Config, name: &str, now: Ipv4Addr) {
-    let Ok(Some(role)) = crate::installation::role_of(config) else { return };
-    if config.roles.k3s != Some(true) {
-        return;
-    }
+    let Some(role) = enabled_role(config) else { return };
     match relocation(role, stored_address(paths), now, has_etcd(paths)) {
         Relocation::Settled => {}
         Relocation::Restart { from } => match supervisor::try_restart("k3s") {

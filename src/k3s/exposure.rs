@@ -1,6 +1,6 @@
 //! Collects what this node knows of the cluster's k3s, so that `expel` can say what an expelled node still holds.
 
-use crate::installation::{is_in_cluster, role_of};
+use crate::installation::is_in_cluster;
 use cluster::k3s::exposure::Exposure;
 use cluster::k3s::{Role, TAG};
 use config::Config;
@@ -27,6 +27,6 @@ pub fn exposure(
     let peers = report.iter().flat_map(|report| &report.peers);
     let servers = peers.filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
     let servers: Vec<&str> = servers.map(|peer| peer.name.as_str()).collect();
-    let own = role_of(config).ok().flatten().filter(|_| crate::installation::is_here(paths, config));
+    let own = config.k3s_role().ok().flatten().filter(|_| crate::installation::is_here(paths, config));
     Some(Exposure::new(name, tags, own, is_api_closed, &servers))
 }

@@ -8,11 +8,16 @@ use cluster::k3s::election::Ballot;
 use cluster::k3s::environment;
 use cluster::k3s::ranges::Range;
 use cluster::k3s::role::{self, Role};
-use config::{Config, Discovery};
+use config::Config;
 use mesh::Subnet;
 use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, files};
+
+/// The role of this node, if k3s is enabled.
+pub(crate) fn enabled_role(config: &Config) -> Option<Role> {
+    config.k3s_role().ok().flatten().filter(|_| config.is_k3s_enabled())
+}
 
 /// Whether this node has the data of a k3s server.
 pub(crate) fn has_data(paths: &Paths) -> bool {
@@ -21,7 +26,7 @@ pub(crate) fn has_data(paths: &Paths) -> bool {
 
 /// Whether k3s is enabled on this node, or has run here and is not disabled.
 pub(crate) fn is_here(paths: &Paths, config: &Config) -> bool {
-    config.roles.k3s.unwrap_or_else(|| paths.k3s_address().exists())
+    config.is_k3s_enabled() || config.k3s_role() != Ok(None) && paths.k3s_address().exists()
 }
 
 /// Whether the cluster runs k3s: on this node, or on a server that `report` shows.
@@ -32,13 +37,7 @@ pub fn is_in_cluster(paths: &Paths, config: &Config, report: Option<&Document>) 
 
 /// Whether k3s is enabled on this node but not installed.
 pub fn is_missing(config: &Config) -> bool {
-    config.roles.k3s == Some(true) && program().is_none()
-}
-
-/// The role of this node in k3s; `None` if k3s is disabled.
-pub(crate) fn role_of(config: &Config) -> Result<Option<Role>, String> {
-    let Discovery { bootstrap, expect, .. } = &config.discovery;
-    role::role(config.roles.k3s, *bootstrap == Some(true), expect.is_some(), &config.roles.enabled)
+    config.is_k3s_enabled() && program().is_none()
 }
 
 /// The configuration and the k3s of this server, for a command that is to `verb`. On another node the error says where
@@ -48,8 +47,8 @@ pub(crate) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Fai
     if !nix::unistd::geteuid().is_root() {
         return Err(failed("permission denied; run as root".to_owned()));
     }
-    let (config, _) = config_file::configuration(paths)?;
-    let is_server = role_of(&config) == Ok(Some(Role::Server)) && is_here(paths, &config);
+    let config = config_file::load(paths)?;
+    let is_server = config.k3s_role() == Ok(Some(Role::Server)) && is_here(paths, &config);
     if let Some(binary) = program().filter(|_| is_server) {
         return Ok((config, binary));
     }
@@ -72,7 +71,7 @@ pub(crate) fn extra(config: &Config, role: Role) -> &ExtraConfig {
 /// server. The caller must read `config` again before each call: k3s may be enabled after `node-agent start` has
 /// started.
 pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
-    let role = role_of(config).ok().flatten().filter(|_| config.roles.k3s == Some(true) && program().is_some())?;
+    let role = enabled_role(config).filter(|_| program().is_some())?;
     if role::is_joinable(role, config.discovery.bootstrap == Some(true), has_data(paths)) {
         return Some(Role::Server.word().to_owned());
     }
@@ -85,18 +84,12 @@ pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
 /// The error for a range of pods or services in node.yaml that overlaps the mesh; `None` if k3s is disabled. Ranges
 /// that are chosen automatically never overlap it.
 pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
-    let role = role_of(config).ok().flatten()?;
+    let role = config.k3s_role().ok().flatten()?;
     let range = |key: &str| Range::parse(extra(config, role).get(key)?.as_str()?).ok();
     ["cluster-cidr", "service-cidr"].into_iter().find_map(|key| {
         let range = range(key).filter(|range| range.overlaps(mesh))?;
         Some(format!("k3s.{}.{key}: {range} overlaps the mesh, {mesh}", role.word()))
     })
-}
-
-/// The role of this node, if k3s is enabled.
-pub(crate) fn enabled_role(paths: &Paths) -> Option<Role> {
-    let (config, _) = config_file::configuration(paths).ok()?;
-    role_of(&config).ok().flatten().filter(|_| config.roles.k3s == Some(true))
 }
 
 /// The path of k3s; `None` if it is not in PATH.

@@ -20,7 +20,7 @@ const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to print a kubeconfig: {cause}") };
     let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
-    let node = Node::load(paths)?;
+    let node = Node::with_config(paths, &config)?;
     let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));
     if !source.exists() {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::installation::{program, role_of};
+use crate::installation::program;
 use crate::subprocess::{self, Output};
 use cluster::k3s::Role;
 use cluster::k3s::drain::requests::Request;
 use config::Config;
-use node::state::config_file;
 use node::{Failure, Node, Paths};
 
 /// The admin kubeconfig, which exists only on a server.
@@ -24,15 +23,15 @@ pub(super) const KUBECTL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of this node in Kubernetes. With `with-node-id`, k3s appends an id that it has chosen.
 pub(super) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String, Failure> {
-    let name = Node::load(paths)?.name.to_ascii_lowercase();
+    let name = Node::with_config(paths, config)?.name.to_ascii_lowercase();
     let has_id = crate::installation::extra(config, role).get("with-node-id").is_some_and(|on| *on == true);
     let id = fs::read_to_string(paths.resolve(Path::new("/etc/rancher/node/id"))).ok().filter(|_| has_id);
     Ok(id.map_or_else(|| name.clone(), |id| format!("{name}-{}", id.trim())))
 }
 
 /// Deletes the node `name` from Kubernetes. Returns false if this node is not a server: only a server can do this.
-pub fn forget_node(paths: &Paths, name: &str) -> Result<bool, Failure> {
-    let Some(kubectl) = Kubectl::find(paths)? else { return Ok(false) };
+pub fn forget_node(paths: &Paths, config: &Config, name: &str) -> Result<bool, Failure> {
+    let Some(kubectl) = Kubectl::find(paths, config)? else { return Ok(false) };
     let node = name.to_ascii_lowercase();
     let arguments = ["delete", "node", &node, "--ignore-not-found", "--wait=false"].map(str::to_owned);
     kubectl.run(&arguments, Instant::now() + KUBECTL_TIMEOUT).map(|_| true).map_err(|cause| Failure {
@@ -51,28 +50,20 @@ pub(super) struct Kubectl {
 
 impl Kubectl {
     /// Finds kubectl and the credentials. `None` if this node is not a server, or never ran as one.
-    pub(super) fn find(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
-        let (config, _) = config_file::configuration(paths)?;
-        let credentials = paths.resolve(Path::new(ADMIN_KUBECONFIG));
-        match (role_of(&config), program()) {
-            (Ok(Some(Role::Server)), Some(binary)) if credentials.exists() => {
-                let node = name(paths, &config, Role::Server)?;
-                Ok(Some(Kubectl { binary, credentials, node }))
-            }
-            _ => Ok(None),
-        }
+    pub(super) fn find(paths: &Paths, config: &Config) -> Result<Option<Kubectl>, Failure> {
+        let role = config.k3s_role().ok().flatten().filter(|role| *role == Role::Server);
+        Kubectl::with(paths, config, role, ADMIN_KUBECONFIG)
     }
 
     /// Like [`Kubectl::find`], with kubelet's credentials. `None` if k3s is disabled, or has never run here.
-    pub(super) fn of_kubelet(paths: &Paths) -> Result<Option<Kubectl>, Failure> {
-        let (config, _) = config_file::configuration(paths)?;
-        let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
-        match (role_of(&config), program()) {
-            (Ok(Some(role)), Some(binary)) if credentials.exists() => {
-                Ok(Some(Kubectl { binary, credentials, node: name(paths, &config, role)? }))
-            }
-            _ => Ok(None),
-        }
+    pub(super) fn of_kubelet(paths: &Paths, config: &Config) -> Result<Option<Kubectl>, Failure> {
+        Kubectl::with(paths, config, config.k3s_role().ok().flatten(), KUBELET_KUBECONFIG)
+    }
+
+    fn with(paths: &Paths, config: &Config, role: Option<Role>, kubeconfig: &str) -> Result<Option<Kubectl>, Failure> {
+        let credentials = paths.resolve(Path::new(kubeconfig));
+        let Some((role, binary)) = role.zip(program()).filter(|_| credentials.exists()) else { return Ok(None) };
+        Ok(Some(Kubectl { binary, credentials, node: name(paths, config, role)? }))
     }
 
     /// Runs kubectl and returns its output. Kills it at the time `until`. The error is the last line of its error

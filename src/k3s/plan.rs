@@ -70,7 +70,7 @@ impl Plan {
         // A token file that cannot be used is reported before the host is changed, and by `--check`.
         token::in_file(paths, &config)?;
         let bootstrap = config.discovery.bootstrap == Some(true);
-        let (name, own) = match Node::load(paths) {
+        let (name, own) = match Node::with_config(paths, &config) {
             Ok(node) => (node.name, Some((node.identity.node_id().to_string(), node.address))),
             Err(failure) if !check => return Err(failure),
             Err(_) => (local_node::name(&config)?, None),

@@ -13,7 +13,7 @@ pub const EXIT_INTERNAL: u8 = 70;
 pub const EXIT_USAGE: u8 = 64;
 
 /// The error that ended a command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Failure {
     /// The exit code.
     pub code: u8,

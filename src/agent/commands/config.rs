@@ -95,7 +95,7 @@ fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<()
             let name = variable.and_then(|name| value::name(name.trim()).ok());
             name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
         }
-        Query::K3s => vec![(file.config.roles.k3s == Some(true)).to_string()],
+        Query::K3s => vec![file.config.is_k3s_enabled().to_string()],
         Query::SshKeys => file.login.keys.clone(),
         Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
     };

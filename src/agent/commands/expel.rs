@@ -59,6 +59,7 @@ enum Deletion {
 /// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
 pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
+    let config = config_file::load(paths);
     let members = members(paths).unwrap_or_default();
     let (recorded, progress) =
         key_change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
@@ -72,9 +73,11 @@ pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failu
     let guests_to_review = progress.status.guests_to_review.clone();
     let mut changed = key_change::follow(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
-    let deleted = if is_taken { Ok(false) } else { k3s::forget_node(paths, &name) };
+    let deleted =
+        if is_taken { Ok(false) } else { config.clone().and_then(|config| k3s::forget_node(paths, &config, &name)) };
     let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
-    let config = config_file::configuration(paths).map(|(config, _)| config).unwrap_or_default();
+    // Otherwise `deleted` has the error of the configuration.
+    let config = if is_taken { config_file::or_warn(config) } else { config.ok() }.unwrap_or_default();
     let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
     let done = ExpelResult {

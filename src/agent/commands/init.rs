@@ -25,7 +25,8 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates identity.json, node.yaml, address.json, the keyring and serf.json, where they are missing or outdated.
 pub fn init(paths: &Paths) -> Result<(), Failure> {
-    let (mut config, changes) = config_file::configuration(paths)?;
+    let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
+    let mut config = file.config;
     for (name, meant) in misspelt(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
         warn!("{name} has no effect; is NODE_{meant} meant?");
     }
@@ -36,12 +37,12 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     advertised_name::resolve(paths, &mut config);
     let mut node = Node::new(paths, config, identity)?;
     node.follow_configured();
-    store_configuration(paths, &node.config, &changes);
+    store_configuration(paths, &node.config, &changes, file.is_partial);
     // A failure, for example on a full disk, is only logged: the identity is already stored.
     store_record(paths, &node);
 
     await_address(&node);
-    write_serf_json(paths, &node)?;
+    write_serf_json(paths, &node, &node.config)?;
     info!("node {}: id {}, mesh address {}", node.name, node.identity.node_id(), node.address);
     if k3s::is_missing(&node.config) {
         info!("K3S: skipped: there is no k3s in PATH");
@@ -87,7 +88,7 @@ fn has_key(config: &Config, changes: &[Change]) -> bool {
 
 /// Writes node.yaml if it does not exist or if the environment has changed it. A failure is only logged: every command
 /// also reads the environment.
-fn store_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
+fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_partial: bool) {
     let path = paths.node_yaml();
     let exists = path.exists();
     if exists && has_key(config, changes) {
@@ -96,7 +97,7 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change]) {
     if exists && changes.is_empty() {
         return;
     }
-    if config_file::read(paths).is_ok_and(|file| file.is_some_and(|file| file.is_partial)) {
+    if is_partial {
         return warn!("{} has a syntax error, and is not updated; run 'node-agent config'", path.display());
     }
     let written = config.text().and_then(|text| {

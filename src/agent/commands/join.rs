@@ -46,7 +46,7 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
         |cause: String, next: &str| Failure { code: 1, text: format!("unable to join {all}: {cause}; {next}") };
     let running = "is the unit gossip up?";
     let own = "that is this node itself";
-    let port = config_file::configuration(paths).map_or(GOSSIP_PORT, |(config, _)| config.discovery.bind_port);
+    let port = config_file::or_warn(config_file::load(paths)).map_or(GOSSIP_PORT, |config| config.discovery.bind_port);
     let addresses = underlay::own();
     let is_own = |target: &String| {
         reconciler::socket(target, port)

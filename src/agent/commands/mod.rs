@@ -27,6 +27,7 @@ use crate::event_loop;
 use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
+use node::state::config_file;
 use node::{Failure, Paths, netconf, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
@@ -39,6 +40,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Invocation::Run(line) => line,
     };
     let paths = &Paths::new(root.clone().unwrap_or_else(|| "/".into()));
+    let config = || config_file::load(paths);
     match command {
         Command::Init => init::init(paths),
         Command::Wg0 { down, userspace } => wg0::command(paths, down, userspace),
@@ -50,9 +52,9 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::K3s(args) if args.down => k3s::down(paths),
         Command::K3s(args) if args.clear => k3s::clear(paths),
         Command::K3s(args) if args.fetch => k3s::binary::fetch(paths),
-        Command::K3s(args) if args.drain => k3s::drain(paths),
-        Command::K3s(args) if args.uncordon => k3s::uncordon(paths),
-        Command::K3s(args) => k3s::command(paths, args.check, args.json),
+        Command::K3s(args) if args.drain => k3s::drain(paths, &config()?),
+        Command::K3s(args) if args.uncordon => k3s::uncordon(paths, &config()?),
+        Command::K3s(args) => k3s::command(paths, config()?, args.check, args.json),
         Command::Leave(format) => leave::leave(paths, format.json),
         Command::Info(format) => info::info(paths, format.json),
         Command::Peers(format) => status::show(paths, View::Peers, format.json),
@@ -62,15 +64,15 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Mesh(_) => status::mesh_json(paths),
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
-        Command::Metrics => metrics::print(paths),
+        Command::Metrics => metrics::print(paths, &config()?),
         Command::Support { file } => support::write(paths, file.as_deref()),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),
         Command::Etcd(args) => match args.action {
             arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
             arguments::EtcdAction::Restore => k3s::etcd::restore(paths, args.file.as_deref(), args.yes),
         },
-        Command::Invite { env: true } => invite::invite(paths, invite::Form::Variables),
-        Command::Invite { env: false } => invite::invite(paths, invite::Form::Yaml),
+        Command::Invite { env: true } => invite::invite(paths, &config()?, invite::Form::Variables),
+        Command::Invite { env: false } => invite::invite(paths, &config()?, invite::Form::Yaml),
         Command::Join { addresses, json } => join::join(paths, &addresses, json),
         Command::Keys(args) => run_keys(paths, &args),
         Command::Guest(args) => guest::command(paths, &args),

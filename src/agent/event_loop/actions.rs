@@ -13,7 +13,9 @@ use crate::summary::responder;
 use crate::{gossip_client, own_record};
 use cluster::membership as machine;
 use cluster::reconciler::{Action, Event, Host};
+use config::Config;
 use node::probe::peer_clocks;
+use node::state::config_file::OnDemand;
 use node::state::{host_address, seeds};
 use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
@@ -36,8 +38,14 @@ impl Agent<'_> {
         }
     }
 
+    /// The present configuration, or that of the start while node.yaml is unusable.
+    fn present_config(&self) -> &Config {
+        self.config.get(self.paths).unwrap_or(&self.node.config)
+    }
+
     /// Performs actions until the reconciler has none.
     pub(super) async fn drain(&mut self) -> ControlFlow<End> {
+        self.config = OnDemand::default();
         while let Some(action) = self.reconciler.next() {
             self.perform(action).await?;
         }
@@ -58,10 +66,10 @@ impl Agent<'_> {
             Action::InspectHost => self.handle(Event::Host(self.inspect_host())),
             Action::ReadSeeds => self.handle(Event::Seeds(seeds::read(self.paths))),
             Action::StoreSeeds(addresses) => self.store_seeds(addresses),
-            Action::ReadK3sTag => self.handle(Event::K3sTag(own_record::k3s_tags(self.paths, &self.node))),
+            Action::ReadK3sTag => self.handle(Event::K3sTag(own_record::k3s_tags(self.paths, self.present_config()))),
             Action::StoreRecord(own) => {
                 self.node.set_own(*own);
-                own_record::announce(self.paths, self.node);
+                own_record::announce(self.paths, self.node, self.present_config());
             }
             Action::Announce(tags) => drop(self.tags.send_replace(tags)),
             Action::Advertise(address) => self.advertise.send_modify(|shown| *shown = Some(address)),

@@ -19,6 +19,7 @@ use mesh::record::Tags;
 use node::firewall::GuestTable;
 use node::probe::path_mtu;
 use node::probe::udp_server::UdpServer;
+use node::state::config_file::OnDemand;
 use node::state::hosts::HostsFile;
 use node::state::{advertised_name, expelled, keyring, serf_config};
 use node::wg::{Changes, Settings};
@@ -29,6 +30,8 @@ pub(crate) struct Agent<'a> {
     pub reconciler: Reconciler,
     pub paths: &'a Paths,
     pub node: &'a mut Node,
+    /// The configuration in this iteration. k3s may have been enabled since `node` was loaded.
+    pub config: OnDemand,
     pub interface: &'a str,
     /// The channel on which tasks report to the reconciler.
     pub events: mpsc::Sender<Event>,
@@ -66,10 +69,11 @@ impl<'a> Agent<'a> {
         setup: Setup,
         events: mpsc::Sender<Event>,
     ) -> Agent<'a> {
+        let config = OnDemand::default();
         let reconciler = Reconciler::new(
             clock::clocks(),
             node.own(),
-            own_record::k3s_tags(paths, node),
+            own_record::k3s_tags(paths, config.get(paths).unwrap_or(&node.config)),
             own_record::discovery(node),
             setup,
         );
@@ -83,6 +87,7 @@ impl<'a> Agent<'a> {
             reconciler,
             paths,
             node,
+            config,
             interface,
             events,
             advertise,

@@ -100,7 +100,7 @@ impl Agent<'_> {
         if reasons.iter().any(|reason| reason.kind == ReasonKind::Name) && self.paths.appliance_json().exists() {
             document.warnings.push(SAME_NAME_ADVICE.to_owned());
         }
-        let restore = self.outputs.restores.follow(self.paths, &document);
+        let restore = self.outputs.restores.follow(self.paths, &self.config, &document);
         document.warnings.extend(restore);
         document.warnings.extend(self.advertised_name.warning.clone());
         k3s::lan_address::follow(&mut self.outputs.lan, self.paths, &self.node.config, self.node.subnet);

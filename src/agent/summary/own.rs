@@ -11,6 +11,7 @@ use node::health::{self, current};
 use node::machine::image;
 use node::machine::problems::Problems;
 use node::report::Document;
+use node::state::config_file;
 use node::{Failure, Paths, clock, firewall};
 
 /// A summary, and whether it is the last one of its collection.
@@ -37,13 +38,16 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     };
     send((false, summary.clone()));
     summary.disk = disk(paths);
-    summary.kubernetes = k3s::kubernetes_node(paths).map(|_| Kubernetes::Unknown);
+    let config = config_file::load(paths);
+    let config = config.as_ref();
+    summary.kubernetes =
+        config.ok().and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
     send((false, summary.clone()));
 
     let document = Problems::read(paths).check().and_then(|()| current::current_report(paths, clock::now()));
     let document = document.map(|document| Document { firewall: firewall::Status::present(paths), ..document });
     let problem = |document: &Result<Document, Failure>| match document {
-        Ok(document) => health::assess(paths, document).err().map(|failure| failure.text),
+        Ok(document) => health::assess(paths, config, document).err().map(|failure| failure.text),
         Err(failure) => Some(failure.text.clone()),
     };
     summary.problem = problem(&document);
@@ -51,7 +55,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         let healthy = summary.problem.as_ref().map(|_| false);
         let waiting = summary.problem.clone().or(Some("Kubernetes has not answered yet".to_owned()));
         send((false, Summary { healthy, problem: waiting, ..summary.clone() }));
-        let kubernetes = k3s::condition(paths, true);
+        let kubernetes = config.ok().and_then(|config| k3s::condition(paths, config, true));
         summary.kubernetes = kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
         summary.problem = problem(&document.map(|document| Document { kubernetes, ..document }));
     }

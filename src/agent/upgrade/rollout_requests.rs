@@ -24,6 +24,7 @@ use node::http::Route;
 use node::machine::appliance_status;
 use node::machine::image::RunningImage;
 use node::rpc::{Client, Error};
+use node::state::config_file;
 use node::supervisor::reboot;
 use node::{Failure, Paths};
 use upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
@@ -161,7 +162,8 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
 
 /// Drains this node and reboots it, also if the coordinator has gone meanwhile. The error is the cause.
 fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>) -> Result<(), String> {
-    if let Some(outcome) = k3s::drain_for_upgrade(paths, DRAIN_TIMEOUT).map_err(not_rebooted)? {
+    let config = config_file::load(paths).map_err(|failure| not_rebooted(failure.text))?;
+    if let Some(outcome) = k3s::drain_for_upgrade(paths, &config, DRAIN_TIMEOUT).map_err(not_rebooted)? {
         info!("{outcome}");
         lock_task(task).drained = Some(truncated(&outcome, MAX_REFUSAL_CHARS));
         let started = Instant::now();
@@ -212,13 +214,14 @@ pub(crate) fn report(paths: &Paths) -> Report {
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
-    let (health, unreachable) = health::health_and_unreachable(paths);
+    let config = config_file::load(paths);
+    let (health, unreachable) = health::health_and_unreachable(paths, config.as_ref());
     report.problem = health.err().map(|failure| truncated(&failure.text, MAX_CAUSE_CHARS));
     // A part of the names would excuse too much, so a list that is too long is left out.
     if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
         report.unreachable = unreachable;
     }
-    if let Some((name, is_server)) = k3s::kubernetes_node(paths) {
+    if let Some((name, is_server)) = config.ok().and_then(|config| k3s::kubernetes_node(paths, &config)) {
         (report.kubernetes, report.is_server) = (Some(name), is_server);
     }
     report

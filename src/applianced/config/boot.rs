@@ -53,13 +53,13 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     let file = NodeYaml::parse(state.wanted());
     let written = [activation::write_files(paths, state.wanted(), &file), lock.save(&state)];
     Loaded {
+        runs_k3s: file.config.is_k3s_enabled(),
         problems: state
             .problems()
             .into_iter()
             .chain(written.into_iter().filter_map(Result::err).map(unwritable))
             .collect(),
         node_name: file.config.discovery.node_name,
-        runs_k3s: file.config.roles.k3s == Some(true),
     }
 }
 

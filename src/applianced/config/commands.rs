@@ -154,7 +154,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if !units.is_empty() {
         lines.push(format!("these units restart: {}", units.join(", ")));
     }
-    if (file.config.roles.k3s == Some(true)) != status.runs_k3s && status.in_memory.is_none() {
+    if file.config.is_k3s_enabled() != status.runs_k3s && status.in_memory.is_none() {
         lines.push("roles.k3s takes effect only after a reboot".to_owned());
     }
     lines.extend(config_summary::closed_ssh_port(&file).map(str::to_owned));

@@ -10,14 +10,15 @@ use nix::net::if_::InterfaceFlags;
 
 use super::has_login;
 use appliance::console::{Address, Facts, Peer, Unit};
-use config::Platform;
+use config::{Config, Platform};
 use k3s::readiness;
 use node::files::{FileStamp, stamp};
 use node::machine::problems::Problems;
 use node::machine::{appliance_status, image};
 use node::report::tunnel_state::State;
 use node::report::{self, Document};
-use node::{Paths, clock, health, supervisor};
+use node::state::config_file;
+use node::{Failure, Paths, clock, health, supervisor};
 use units::logs::line::TIMESTAMP_PREFIX_BYTES;
 use units::unit::UnitState;
 
@@ -73,16 +74,17 @@ impl Inputs {
             warnings: self.problems.warnings.clone(),
             ..Facts::default()
         };
+        let config = config_file::load(paths);
         // Until the agent has written a report, the units say what is missing.
-        if let Ok(document) = readiness::with_kubernetes(paths, clock::now(), true) {
-            add_report(&mut facts, paths, &document);
+        if let Ok(document) = readiness::with_kubernetes(paths, config.as_ref().ok(), clock::now(), true) {
+            add_report(&mut facts, paths, config.as_ref(), &document);
         }
         facts
     }
 }
 
-fn add_report(facts: &mut Facts, paths: &Paths, document: &Document) {
-    let check = health::assess(paths, document);
+fn add_report(facts: &mut Facts, paths: &Paths, config: Result<&Config, &Failure>, document: &Document) {
+    let check = health::assess(paths, config, document);
     facts.passes_check = check.is_ok();
     facts.errors.clone_from(&document.trouble);
     facts.warnings.clone_from(&document.warnings);

@@ -25,7 +25,7 @@ const LINK_DIRECTORY: &str = "/dev/disk/by-path";
 /// Returns only if it fails.
 pub fn iscsid(paths: &Paths) -> Result<(), Failure> {
     let failed = |cause: String| Failure::internal(format!("unable to start iscsid: {cause}; trying again"));
-    let (config, _) = config_file::configuration(paths)?;
+    let config = config_file::load(paths)?;
     let identity = local_node::identity(&paths.resolve(&config.identity.path))?;
     let identity = identity.ok_or_else(|| failed("this node has no identity".to_owned()))?;
     let line = format!("InitiatorName={}\n", initiator_name(identity.node_id().as_str()));

@@ -19,7 +19,7 @@ use appliance::network::plan::Plan;
 use config::network::Settings;
 use node::netconf::{Store, converge, interfaces, read_interfaces, read_settings};
 use node::wg::Links;
-use node::{Failure, Paths, clock, firewall, runtime};
+use node::{Failure, Paths, clock, runtime};
 
 /// The delay before steps that the kernel has refused are repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -35,12 +35,13 @@ pub fn dhcp(paths: &Paths) -> Result<(), Failure> {
 async fn run(paths: &Paths) -> io::Result<()> {
     let (mut terminate, mut exits) = (signal(SignalKind::terminate())?, signal(SignalKind::child())?);
     let mut events = KernelEvents::listen()?;
+    // The boot and `node-agent config` report the mistakes of the file.
+    let (settings, protected) = read_settings(paths, false);
     let mut daemon = Daemon {
         paths,
         links: Links::open()?,
-        // The boot and `node-agent config` report the mistakes of the file.
-        settings: read_settings(paths, false),
-        protected: firewall::cluster_networks(paths),
+        settings,
+        protected,
         clients: Clients::default(),
         seen: BTreeMap::new(),
         retry: None,

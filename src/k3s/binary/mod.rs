@@ -19,7 +19,7 @@ use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Or
 use appliance::status::{Problem, Subsystem};
 use base::logging::reason;
 use config::k3s_binary::{Binary, KEY, Source};
-use config::{NodeYaml, Platform};
+use config::{Config, NodeYaml, Platform};
 use node::files::{self, Location};
 use node::http::{self, Route, Stream};
 use node::machine::appliance_status;
@@ -40,7 +40,7 @@ const TOOL: &str = "/usr/bin/conntrack";
 
 /// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
 pub fn select_at_boot(paths: &Paths) {
-    let named = config_file::read(paths).ok().flatten().unwrap_or_default().k3s_binary;
+    let named = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default().k3s_binary;
     let store = Store::new(paths);
     if let Some(binary) = k3s_binary::select_at_boot(&named, &store.list(), store.last_selected(), store.has_program())
     {
@@ -52,9 +52,9 @@ pub fn select_at_boot(paths: &Paths) {
 
 /// What this machine needs of an image to keep its Kubernetes.
 pub fn demand(paths: &Paths) -> Demand {
-    let file = config_file::read(paths).ok().flatten().unwrap_or_default();
+    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     Demand {
-        is_in_use: file.config.roles.k3s == Some(true) && paths.k3s_address().exists(),
+        is_in_use: file.config.is_k3s_enabled() && paths.k3s_address().exists(),
         has_own_program: file.k3s_binary.of(ARCHITECTURE).is_some() || Store::new(paths).selected().is_some(),
     }
 }
@@ -122,6 +122,11 @@ impl Host<'_> {
         self.paths.resolve(Path::new(path))
     }
 
+    /// Loads the configuration for one action.
+    fn config(&self) -> Result<Config, Fault> {
+        config_file::load(self.paths).map_err(|failure| Fault::Unavailable(failure.text))
+    }
+
     fn facts(&self, document: Option<&Document>) -> Facts {
         let checksum = |binary: Option<&Binary>| binary.map(|binary| binary.sha256);
         // A file that is on trial is not the last good one yet.
@@ -171,7 +176,8 @@ impl Host<'_> {
                 if !self.paths.k3s_drained().exists() {
                     mark(MUST_UNCORDON)?;
                 }
-                let outcome = drain_for_upgrade(self.paths, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
+                let outcome =
+                    drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT).map_err(Fault::Unavailable)?;
                 info!("{}", outcome.as_deref().unwrap_or("there is nothing to drain"));
                 Ok(())
             }
@@ -188,7 +194,7 @@ impl Host<'_> {
             // The owner drains a node by stopping that unit.
             Action::Uncordon if supervisor::is_inactive("k3s-node") => unmark(MUST_UNCORDON),
             Action::Uncordon => {
-                uncordon(self.paths).map_err(|failure| Fault::Unavailable(failure.text))?;
+                uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;
                 unmark(MUST_UNCORDON)
             }
             Action::Wait(seconds) => {
@@ -201,7 +207,9 @@ impl Host<'_> {
 
     fn receive(&self, wanted: &Binary, origin: Origin) -> Result<(), Fault> {
         let (name, stream) = match (origin, &wanted.source) {
-            (Origin::Peer(peer), _) => (format!("the peer {peer}"), sharing::ask(self.paths, peer, wanted.sha256)),
+            (Origin::Peer(peer), _) => {
+                (format!("the peer {peer}"), sharing::ask(self.paths, &self.config()?, peer, wanted.sha256))
+            }
             (_, source @ Source::Url(url)) => (source.to_string(), http::open_url(self.paths, url, Route::Environment)),
             (_, source @ Source::File(path)) => (source.to_string(), open_file(&self.path(path))),
             (_, source @ Source::Partition(name)) => (source.to_string(), open_on_partition(name)),

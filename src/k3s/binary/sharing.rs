@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::store::Store;
 use base::text::{from_hex, to_hex};
 use cluster::clocks;
+use config::Config;
 use config::k3s_binary::Checksum;
 use mesh::Keyring;
 use node::http::{self, Route, Stream, server};
@@ -35,8 +36,8 @@ fn requested(keys: &Keyring, path: &str, client: IpAddr, server: Ipv4Addr) -> Op
 }
 
 /// Asks a peer for a binary.
-pub(super) fn ask(paths: &Paths, peer: Ipv4Addr, binary: Checksum) -> Result<Stream, String> {
-    let node = Node::load(paths).map_err(|failure| failure.text)?;
+pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checksum) -> Result<Stream, String> {
+    let node = Node::with_config(paths, config).map_err(|failure| failure.text)?;
     let path = request_path(&node.keyring, binary, node.address, peer);
     http::open_url(paths, &format!("http://{peer}:{PORT}{path}"), Route::Peer)
 }

@@ -8,34 +8,35 @@ use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
 use cluster::k3s::drain::Purpose;
 use cluster::k3s::drain::objects::{List, Node};
 use cluster::k3s::drain::requests::{self, Cordoner};
+use config::Config;
 use node::{Failure, Paths};
 
 /// Whether this node is a server, and so can drain others.
-pub fn is_server(paths: &Paths) -> Result<bool, Failure> {
-    Ok(Kubectl::find(paths)?.is_some())
+pub fn is_server(paths: &Paths, config: &Config) -> Result<bool, Failure> {
+    Ok(Kubectl::find(paths, config)?.is_some())
 }
 
 /// The kubectl of this server.
-fn kubectl(paths: &Paths) -> Result<Kubectl, String> {
-    let found = Kubectl::find(paths).map_err(|failure| failure.text)?;
+fn kubectl(paths: &Paths, config: &Config) -> Result<Kubectl, String> {
+    let found = Kubectl::find(paths, config).map_err(|failure| failure.text)?;
     found.ok_or_else(|| "this node is not a k3s server".to_owned())
 }
 
 /// Drains `node`, and returns the outcome. If the node must not reboot, it is uncordoned again, and the error says why.
-pub fn drain_remote(paths: &Paths, node: &str, within: Duration) -> Result<String, String> {
-    let kubectl = Kubectl { node: node.to_owned(), ..kubectl(paths)? };
+pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration) -> Result<String, String> {
+    let kubectl = Kubectl { node: node.to_owned(), ..kubectl(paths, config)? };
     let (outcome, _) = Client::new(paths, &kubectl, Cordoner::Coordinator).drain(Purpose::Upgrade, within, |_| ());
     if outcome.allows_reboot() {
         return Ok(outcome.text(node));
     }
     // If this fails, the next rollout repeats it.
-    drop(uncordon_drained(paths));
+    drop(uncordon_drained(paths, config));
     Err(outcome.text(node))
 }
 
 /// Uncordons all nodes that [`drain_remote`] has cordoned.
-pub fn uncordon_drained(paths: &Paths) -> Result<(), String> {
-    let kubectl = kubectl(paths)?;
+pub fn uncordon_drained(paths: &Paths, config: &Config) -> Result<(), String> {
+    let kubectl = kubectl(paths, config)?;
     let nodes = kubectl.read::<List<Node>>(&requests::nodes(), Instant::now() + KUBECTL_TIMEOUT)?.items;
     let drained = nodes.iter().filter(|node| Cordoner::Coordinator.has_marked(node));
     let mut releases = drained.filter_map(|node| requests::release(node, true));

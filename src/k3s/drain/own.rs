@@ -17,8 +17,8 @@ use cluster::k3s::drain::Purpose;
 use cluster::k3s::drain::objects::{List, Node};
 use cluster::k3s::drain::outcome::Outcome;
 use cluster::k3s::drain::requests::{self, Cordoner};
+use config::Config;
 use node::files::{self, Location};
-use node::state::config_file;
 use node::{Failure, Paths, supervisor};
 
 /// The exit code if the pods were replaced, and some are still terminating on this node. PID 1 treats every nonzero
@@ -26,8 +26,8 @@ use node::{Failure, Paths, supervisor};
 pub const EXIT_PODS_TERMINATING: u8 = 3;
 
 /// Drains this node within the time that PID 1 gives its `stop` command.
-pub fn drain(paths: &Paths) -> Result<(), Failure> {
-    let Some(kubectl) = Kubectl::of_kubelet(paths)? else { return Ok(()) };
+pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
+    let Some(kubectl) = Kubectl::of_kubelet(paths, config)? else { return Ok(()) };
     let budget = cleanup::stop_budget();
     let purpose = if budget.is_shutdown() { Purpose::Shutdown } else { Purpose::Maintenance };
     let outcome = run(paths, &kubectl, purpose, budget.drain());
@@ -46,8 +46,8 @@ pub fn drain(paths: &Paths) -> Result<(), Failure> {
 
 /// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
 /// node must not reboot, it is uncordoned again, and the error says why.
-pub fn drain_for_upgrade(paths: &Paths, within: Duration) -> Result<Option<String>, String> {
-    let kubectl = Kubectl::of_kubelet(paths).map_err(|failure| failure.text)?;
+pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Result<Option<String>, String> {
+    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
     // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
     let Some(kubectl) = kubectl.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
         return Ok(None);
@@ -88,15 +88,16 @@ fn is_marked(paths: &Paths) -> bool {
 }
 
 /// Uncordons this node if a drain has cordoned it. Then compares the disabled components of the servers.
-pub fn uncordon(paths: &Paths) -> Result<(), Failure> {
+pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
     // The API is also asked without a file: the disk may have been full at the drain.
-    if let Some(kubectl) = Kubectl::of_kubelet(paths)?
+    if let Some(kubectl) = Kubectl::of_kubelet(paths, config)?
         && let Err(cause) = release(paths, &kubectl)
         && is_marked(paths)
     {
         return Err(Failure { code: 1, text: format!("unable to uncordon {}: {cause}; trying again", kubectl.node) });
     }
-    Kubectl::find(paths)?.map_or(Ok(()), |kubectl| compare_servers(paths, &kubectl))
+    Kubectl::find(paths, config)?.iter().for_each(|kubectl| compare_servers(config, kubectl));
+    Ok(())
 }
 
 /// Undoes the cordon of a drain, and then removes the files that record it.
@@ -118,13 +119,11 @@ fn release(paths: &Paths, kubectl: &Kubectl) -> Result<(), String> {
 }
 
 /// Warns if another server disables a different set of k3s components.
-fn compare_servers(paths: &Paths, kubectl: &Kubectl) -> Result<(), Failure> {
-    let (config, _) = config_file::configuration(paths)?;
+fn compare_servers(config: &Config, kubectl: &Kubectl) {
     let own = config.k3s.server.get(disabled_components::KEY).map(disabled_components::named).unwrap_or_default();
     // Without an answer there is nothing to compare. The next start asks again.
     let answer = kubectl.run(&disabled_components::arguments(), Instant::now() + KUBECTL_TIMEOUT).unwrap_or_default();
     disabled_components::differing(&kubectl.node, &own, &answer).iter().for_each(|line| warn!("{line}"));
-    Ok(())
 }
 
 /// Timeout for draining a node.

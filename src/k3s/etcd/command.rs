@@ -32,7 +32,7 @@ fn refused(cause: impl AsRef<str>) -> Failure {
 /// `is_confirmed`, only checks.
 pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result<(), Failure> {
     let (config, binary) = super::state::server(paths, "restore etcd")?;
-    let (own, token) = (Node::load(paths)?.address, required_token(paths, &config)?);
+    let (own, token) = (Node::with_config(paths, &config)?.address, required_token(paths, &config)?);
     let lock = open_lock(&paths.k3s_etcd_lock().with_extension("command"))?;
     if lock.try_lock().is_err() || paths.k3s_restore().exists() {
         return Err(refused(

@@ -3,10 +3,10 @@
 use log::{info, warn};
 
 use super::state::{is_converging, runs_etcd, store, view};
-use crate::installation::role_of;
+use crate::installation::enabled_role;
 use cluster::k3s::restore::{Epoch, History};
 use node::report::Document;
-use node::state::config_file;
+use node::state::config_file::OnDemand;
 use node::{Paths, supervisor};
 
 /// Restarts k3s when a restore needs that. `node-agent start` calls it with each report.
@@ -18,17 +18,17 @@ pub struct Follower {
 
 impl Follower {
     /// Acts on the servers in `document`, and returns the warning for the status.
-    pub fn follow(&mut self, paths: &Paths, document: &Document) -> Option<String> {
+    pub fn follow(&mut self, paths: &Paths, config: &OnDemand, document: &Document) -> Option<String> {
         // Nearly every cluster was never restored, and then no further file is read.
         let is_concerned = paths.k3s_restore().exists() || paths.k3s_etcd().exists();
         if !is_concerned && document.peers.iter().all(|peer| peer.etcd.is_none()) {
             self.interrupted = None;
             return None;
         }
-        let (config, _) = config_file::configuration(paths).ok()?;
-        let role = role_of(&config).ok().flatten().filter(|_| config.roles.k3s == Some(true))?;
+        let config = config.get(paths)?;
+        let role = enabled_role(config)?;
         let view = view(paths, Some(document)).ok()?;
-        if !runs_etcd(&config, role) {
+        if !runs_etcd(config, role) {
             // If the history cannot be stored, each report would otherwise restart k3s again.
             let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
             if restart("etcd was restored") {

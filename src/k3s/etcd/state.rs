@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use crate::address::has_etcd;
-use crate::installation::role_of;
+use crate::installation::enabled_role;
 use cluster::k3s::Role;
 use cluster::k3s::restore::{ClusterId, Intent, Mark, Server, View};
 use config::Config;
@@ -84,7 +84,7 @@ pub(super) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Fai
 
 /// The value of this server's gossip tag for restores.
 pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
-    role_of(config).ok().flatten().filter(|role| config.roles.k3s == Some(true) && runs_etcd(config, *role))?;
+    enabled_role(config).filter(|role| runs_etcd(config, *role))?;
     view(paths, None).ok()?.announcement().map(|mark| mark.tag())
 }
 

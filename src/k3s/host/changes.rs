@@ -11,9 +11,9 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 
+use base::mounts::{self, covering};
 use cluster::k3s::environment;
 use cluster::k3s::finding::Fix;
-use cluster::k3s::mounts::{self, covering};
 use node::Paths;
 
 /// Applies the repair. Returns the log line (`None` if nothing outside this process changed), or the cause of the

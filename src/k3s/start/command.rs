@@ -3,18 +3,18 @@
 use log::info;
 
 use super::{exec, log_link};
-use crate::installation::{program, role_of};
+use crate::installation::program;
 use crate::plan::Plan;
 use cluster::k3s::cgroups::unit_cgroup;
 use cluster::k3s::checker::Failures;
 use cluster::k3s::{Facts, plan, table};
+use config::Config;
 use node::state::config_file;
 use node::{Failure, Paths, notify, print_json, print_text};
 
 /// Starts k3s. With `check`, only prints the findings.
-pub fn command(paths: &Paths, check: bool, json: bool) -> Result<(), Failure> {
-    let (config, _) = config_file::configuration(paths)?;
-    let role = role_of(&config).map_err(|cause| {
+pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result<(), Failure> {
+    let role = config.k3s_role().map_err(|cause| {
         Failure::configuration(format!("unable to start k3s: {cause}; correct it and start the node again"))
     })?;
     let binary = program();

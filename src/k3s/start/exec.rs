@@ -37,7 +37,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     let address = configure(paths, plan, facts, &begin)?;
     address::store(paths, address);
     // From here on `node-agent start` restarts k3s if the address changes. It did not do so while this process waited
-    // for a server, so the address is checked once more.
+    // for a server, so the configuration and the address are loaded once more.
     let now = Node::load(paths)?.address;
     if now != address {
         return Err(Failure::internal(format!(

@@ -18,6 +18,7 @@ use crate::subprocess;
 use cluster::k3s::containers::{Container, Hook, first_share};
 use cluster::k3s::drain::outcome::names;
 use cluster::k3s::environment;
+use node::state::config_file;
 use node::{Node, Paths};
 use sys::signal;
 use units::boot::proc_stat::ProcStat;
@@ -62,12 +63,14 @@ pub(super) fn stop_all(paths: &Paths, within: Duration) -> bool {
             None => warn!("unable to find the container {} in {}; it gets no preStop hook", running.id, path.display()),
         }
     }
+    // Only the hook of a pod in the host's network needs the address, so the pods also stop without a configuration.
+    let node = config_file::or_warn(Node::load(paths)).map(|node| node.address);
     let (last, first): (Vec<_>, Vec<_>) = all.iter().partition(|running| running.container.is_last);
     let share = if last.is_empty() { within } else { first_share(within) };
     for (group, until) in [(first, started + share), (last, started + within)] {
         thread::scope(|scope| {
             for running in group {
-                scope.spawn(move || running.stop(paths, until.saturating_duration_since(Instant::now())));
+                scope.spawn(move || running.stop(paths, node, until.saturating_duration_since(Instant::now())));
             }
         });
     }
@@ -119,11 +122,11 @@ impl Running {
         }
     }
 
-    fn stop(&self, paths: &Paths, within: Duration) {
+    fn stop(&self, paths: &Paths, node: Option<Ipv4Addr>, within: Duration) {
         let (started, Container { pod, grace, .. }) = (Instant::now(), &self.container);
         // With a grace period of 0 kubelet runs no hook either.
         if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
-            && let Err(cause) = self.run_hook(paths, hook, started + self.container.hook_timeout(within))
+            && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
         {
             warn!("unable to complete the preStop hook of {pod}: {}; it stops anyway", base::text::printable(&cause));
         }
@@ -143,11 +146,11 @@ impl Running {
         }
     }
 
-    fn run_hook(&self, paths: &Paths, hook: &Hook, until: Instant) -> Result<(), String> {
+    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> Result<(), String> {
         match hook {
             Hook::Exec(command) => self.exec(paths, command, until),
             Hook::Http(get) => {
-                let host = get.host.clone().map_or_else(|| self.address(paths).map(|it| it.to_string()), Ok)?;
+                let host = get.host.clone().map_or_else(|| self.address(node).map(|it| it.to_string()), Ok)?;
                 http_hook::send(get, &host, until.saturating_duration_since(Instant::now()))
             }
             Hook::Sleep(time) => {
@@ -177,10 +180,10 @@ impl Running {
     }
 
     /// The address of the pod: that of `eth0` in its network namespace, or the node's.
-    fn address(&self, paths: &Paths) -> Result<Ipv4Addr, String> {
+    fn address(&self, node: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
         let namespace = format!("/proc/{}/ns/net", self.pid);
         if fs::read_link(&namespace).ok() == fs::read_link("/proc/self/ns/net").ok() {
-            return Node::load(paths).map(|node| node.address).map_err(|failure| failure.text);
+            return node.ok_or_else(|| "the address of this node is unknown".to_owned());
         }
         // setns moves only the calling thread. The request comes from the node, as kubelet's would.
         let find = move || {

@@ -10,8 +10,8 @@ use log::info;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use base::mounts::read;
 use cluster::k3s::leftovers::{K3S_OWN_CGROUP, PODS_CGROUP, PODS_SLICE, descendants, is_shim, trees};
-use cluster::k3s::mounts::read;
 use node::Paths;
 use units::boot::proc_stat::ProcStat;
 

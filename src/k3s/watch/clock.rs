@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::installation::enabled_role;
 use cluster::clocks::Comparison;
 use cluster::k3s::Role;
+use config::Config;
 use node::probe::peer_clocks;
 use node::report::{Document, Peer};
 use node::supervisor::ActiveState;
@@ -19,8 +20,8 @@ pub(super) fn is_confirmed(paths: &Paths) -> bool {
 }
 
 /// The error if k3s is still starting here, and this node's clock is too far from those of the servers.
-pub fn clock_obstacle(paths: &Paths) -> Option<String> {
-    enabled_role(paths).filter(|_| supervisor::state("k3s") == Some(ActiveState::Activating))?;
+pub fn clock_obstacle(paths: &Paths, config: &Config) -> Option<String> {
+    enabled_role(config).filter(|_| supervisor::state("k3s") == Some(ActiveState::Activating))?;
     compare(paths, |peer| peer.k3s.as_deref() == Some(Role::Server.word()))?.join_obstacle()
 }
 

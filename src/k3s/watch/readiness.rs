@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::renewal::certificate_warnings;
-use crate::installation::{program, role_of};
+use crate::installation::{enabled_role, program};
 use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
 use cluster::k3s::Role;
 use cluster::k3s::condition::{self, Condition};
@@ -14,7 +14,6 @@ use node::files::{self, Location};
 use node::health::current::current_report;
 use node::machine::image;
 use node::report::Document;
-use node::state::config_file;
 use node::{Failure, Paths, clock, firewall, supervisor};
 
 /// Timeout for kubectl. A health check waits for it.
@@ -25,10 +24,10 @@ const READY_CACHE_SECS: u64 = 60;
 
 /// The state of this node in Kubernetes; `None` if k3s is disabled or has not started here yet. With `recent`, an
 /// earlier answer "ready" is reused, because kubectl takes much CPU time.
-pub fn condition(paths: &Paths, recent: bool) -> Option<Condition> {
-    let (config, role) = member(paths)?;
+pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Condition> {
+    let role = member_role(paths, config)?;
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
-    let kubectl = Kubectl { binary: program()?, credentials, node: name(paths, &config, role).ok()? };
+    let kubectl = Kubectl { binary: program()?, credentials, node: name(paths, config, role).ok()? };
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
     let condition = if ["k3s", "k3s-pods"].into_iter().any(supervisor::is_inactive) {
         Condition::off()
@@ -42,17 +41,14 @@ pub fn condition(paths: &Paths, recent: bool) -> Option<Condition> {
 }
 
 /// The name of this node in Kubernetes, and whether it is a server; `None` as for [`condition`].
-pub fn kubernetes_node(paths: &Paths) -> Option<(String, bool)> {
-    let (config, role) = member(paths)?;
-    Some((name(paths, &config, role).ok()?, role == Role::Server))
+pub fn kubernetes_node(paths: &Paths, config: &Config) -> Option<(String, bool)> {
+    let role = member_role(paths, config)?;
+    Some((name(paths, config, role).ok()?, role == Role::Server))
 }
 
-/// The configuration and the role of this node; `None` if k3s is off, or never ran here.
-fn member(paths: &Paths) -> Option<(Config, Role)> {
-    let (config, _) = config_file::configuration(paths).ok()?;
-    let role = role_of(&config).ok().flatten()?;
-    let runs = config.roles.k3s == Some(true) && paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists();
-    runs.then_some((config, role))
+/// The role of this node; `None` if k3s is off, or never ran here.
+fn member_role(paths: &Paths, config: &Config) -> Option<Role> {
+    enabled_role(config).filter(|_| paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists())
 }
 
 /// Asks kubectl, and stores the time if the node is ready.
@@ -82,12 +78,14 @@ pub(crate) fn forget(paths: &Paths) {
 }
 
 /// Like [`current_report`], with the state of this node in Kubernetes, which may be up to a minute old if `recent`.
-/// Both are read at the same time.
-pub fn with_kubernetes(paths: &Paths, now: u64, recent: bool) -> Result<Document, Failure> {
+/// Both are read at the same time. Without a usable `config` the state in Kubernetes is left out.
+pub fn with_kubernetes(paths: &Paths, config: Option<&Config>, now: u64, recent: bool) -> Result<Document, Failure> {
     std::thread::scope(|scope| {
-        let condition = scope.spawn(|| condition(paths, recent));
+        let condition = scope.spawn(|| condition(paths, config?, recent));
         let mut document = current_report(paths, now);
-        document.iter_mut().for_each(|document| document.warnings.extend(certificate_warnings(paths)));
+        if let (Ok(document), Some(config)) = (&mut document, config) {
+            document.warnings.extend(certificate_warnings(paths, config));
+        }
         let kubernetes = condition.join().unwrap_or_default();
         let firewall = firewall::Status::present(paths);
         document.map(|document| Document { kubernetes, firewall, system: image::state(paths), ..document })

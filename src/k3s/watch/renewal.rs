@@ -15,6 +15,7 @@ use cluster::k3s::certificates::Certificates;
 use cluster::k3s::facts::DATA_DIR;
 use cluster::k3s::renewal::lock::{self, Cluster, Lock};
 use cluster::k3s::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
+use config::Config;
 use node::files::{self, Location};
 use node::{Paths, supervisor};
 
@@ -22,8 +23,8 @@ use node::{Paths, supervisor};
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The warnings about the certificates of k3s. Only root can read those.
-pub fn certificate_warnings(paths: &Paths) -> Vec<String> {
-    let Some(role) = enabled_role(paths) else { return Vec::new() };
+pub fn certificate_warnings(paths: &Paths, config: &Config) -> Vec<String> {
+    let Some(role) = enabled_role(config) else { return Vec::new() };
     certificates(paths, role).warnings(node::clock::now(), stored_attempt(paths).is_some())
 }
 
@@ -37,8 +38,8 @@ fn stored_attempt(paths: &Paths) -> Option<Attempt> {
 }
 
 /// Performs the next step, while k3s is up. Returns the time until the next call, and a warning if the renewal waits.
-pub(super) fn advance(paths: &Paths, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
-    let kubectl = if role == Role::Server { Kubectl::find(paths) } else { Kubectl::of_kubelet(paths) };
+pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+    let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
     let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
     let (certificates, now) = (certificates(paths, role), node::clock::now());
     let attempt = stored_attempt(paths);

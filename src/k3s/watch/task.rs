@@ -12,6 +12,8 @@ use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
 use cluster::k3s::Role;
 use cluster::k3s::renewal::Renewal;
+use config::Config;
+use node::state::config_file;
 use node::supervisor::ActiveState;
 use node::{Paths, supervisor};
 
@@ -22,13 +24,16 @@ pub async fn watch(paths: Paths) {
     let (mut renewal, mut interval, mut logged) = (Renewal::default(), SHORT_INTERVAL, None);
     loop {
         sleep(interval).await;
-        let Some(role) = enabled_role(&paths) else {
+        let config = config_file::or_warn(config_file::load(&paths));
+        let Some((role, config)) = config.as_ref().and_then(enabled_role).zip(config) else {
             interval = LONG_INTERVAL;
             continue;
         };
         // kubectl may take many seconds, and the agent's loop shares this thread.
         let paths = paths.clone();
-        let Ok(looked) = spawn_blocking(move || (look(&paths, role, &mut renewal), renewal)).await else { return };
+        let Ok(looked) = spawn_blocking(move || (look(&paths, &config, role, &mut renewal), renewal)).await else {
+            return;
+        };
         let warning;
         ((interval, warning), renewal) = looked;
         if let Some(text) = warning.as_ref().filter(|_| warning != logged) {
@@ -39,10 +44,12 @@ pub async fn watch(paths: Paths) {
 }
 
 /// Returns the time until the next look, and a warning.
-fn look(paths: &Paths, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+fn look(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
     match supervisor::state("k3s") {
-        Some(ActiveState::Active) => renewal::advance(paths, role, renewal),
-        Some(ActiveState::Activating | ActiveState::Deactivating) => (SHORT_INTERVAL, clock::clock_obstacle(paths)),
+        Some(ActiveState::Active) => renewal::advance(paths, config, role, renewal),
+        Some(ActiveState::Activating | ActiveState::Deactivating) => {
+            (SHORT_INTERVAL, clock::clock_obstacle(paths, config))
+        }
         _ => (STOPPED_INTERVAL, None),
     }
 }

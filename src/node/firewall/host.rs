@@ -1,6 +1,6 @@
 //! The networks and ports of this node, from which the rules are made.
 
-use crate::{Node, Paths};
+use crate::Node;
 use cluster::k3s::ranges::Ranges;
 use config::Config;
 use mesh::Subnet;
@@ -8,13 +8,13 @@ use mesh::firewall::Host;
 
 /// The facts about this node, without the addresses and routes of its host.
 pub(crate) fn host(node: &Node) -> Host {
-    let Config { networking, discovery, roles, .. } = &node.config;
+    let Config { networking, discovery, .. } = &node.config;
     Host {
         interface: networking.interface.clone(),
         address: node.address,
         mesh: node.subnet,
         ranges: ranges(&node.config, node.subnet),
-        k3s: roles.k3s == Some(true),
+        k3s: node.config.is_k3s_enabled(),
         wireguard_port: networking.listen_port,
         gossip_port: discovery.bind_port,
         host_networks: Vec::new(),
@@ -35,9 +35,8 @@ pub fn service_network(config: &Config, mesh: Subnet) -> Option<Subnet> {
 }
 
 /// The networks whose traffic must stay in the tunnels: the mesh, and those of pods and services if k3s is enabled.
-pub fn cluster_networks(paths: &Paths) -> Vec<(std::net::IpAddr, u8)> {
-    let config = crate::state::config_file::configuration(paths).map(|(config, _)| config).unwrap_or_default();
+pub fn cluster_networks(config: &Config) -> Vec<(std::net::IpAddr, u8)> {
     let mesh = config.networking.subnet;
-    let ranges = if config.roles.k3s == Some(true) { ranges(&config, mesh) } else { Vec::new() };
+    let ranges = if config.is_k3s_enabled() { ranges(config, mesh) } else { Vec::new() };
     [mesh].into_iter().chain(ranges).map(|subnet| (subnet.network().into(), subnet.length())).collect()
 }

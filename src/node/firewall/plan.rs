@@ -98,12 +98,10 @@ pub(crate) struct Outcome {
 
 /// The section as it is in node.yaml now; `None` if the file cannot be used.
 pub(crate) fn configured(paths: &Paths) -> Option<Section> {
-    let mut file = config_file::read(paths).ok()??;
-    // A variable may override a key that has a mistake.
-    file.apply_environment(|variable| std::env::var(variable).ok()).ok()?;
+    let file = config_file::or_warn(config_file::read(paths))??;
+    let (file, _) = config_file::or_warn(config_file::effective(paths, file))?;
     let mistakes = file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect();
-    let is_usable = !file.is_empty && file.mistakes_in(Part::Node).is_empty();
-    is_usable.then_some(Section { firewall: file.firewall, mistakes, is_partial: file.is_partial })
+    (!file.is_empty).then_some(Section { firewall: file.firewall, mistakes, is_partial: file.is_partial })
 }
 
 pub(crate) fn delete(nftables: &Nftables) -> io::Result<()> {

@@ -7,10 +7,12 @@ use crate::state::config_file;
 use crate::{Failure, Paths, clock, firewall};
 use base::text::printable;
 use cluster::Status;
+use config::Config;
 
-/// The state of the node in `document` as one line. Fails if the node is not healthy.
-pub fn assess(paths: &Paths, document: &Document) -> Result<String, Failure> {
-    let (config, _) = config_file::configuration(paths)?;
+/// The state of the node in `document` as one line. Fails if the node is not healthy, which includes a configuration
+/// that could not be loaded.
+pub fn assess(paths: &Paths, config: Result<&Config, &Failure>, document: &Document) -> Result<String, Failure> {
+    let config = config.map_err(Failure::clone)?;
     let text = document.mesh(config.discovery.bootstrap == Some(true), clock::since_boot()).map_err(|cause| {
         Failure { code: 1, text: format!("unable to reach the mesh: {}", config_file::platform(paths).advice(&cause)) }
     })?;

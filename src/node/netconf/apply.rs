@@ -27,14 +27,14 @@ const CARRIER_SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Sets the addresses and routes. After an error in the file all interfaces use DHCP. With `dhcp`, prints the
 /// interfaces that need DHCP, one per line, and does not log an error in the file.
 pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result<(), Failure> {
-    let settings = read_settings(paths, !dhcp);
+    let (settings, protected) = read_settings(paths, !dhcp);
     if !dhcp && settings == Settings::default() {
         return Ok(());
     }
     let unreadable = |cause| failed("read the links", refused(cause));
     let interfaces = interfaces(links, &settings).await.map_err(unreadable)?;
     let mut store = Store::open(paths);
-    store.state.set_plan(Plan::new(&settings, &interfaces, firewall::cluster_networks(paths)));
+    store.state.set_plan(Plan::new(&settings, &interfaces, protected));
     converge(links, &mut store).await.map_err(unreadable)?;
     crate::files::touch(&paths.network_json());
     store.state.problems().iter().for_each(log_problem);
@@ -50,19 +50,24 @@ pub fn log_problem(problem: &Problem) {
     }
 }
 
-/// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid.
-pub fn read_settings(paths: &Paths, logged: bool) -> Settings {
-    let found = config_file::read(paths).map(Option::unwrap_or_default).and_then(|file| {
+/// Reads `network:` of node.yaml. Returns the defaults if the section is missing or invalid. Also returns the networks
+/// of the cluster, which are the default ones if the rest of the file is invalid.
+pub fn read_settings(paths: &Paths, logged: bool) -> (Settings, Vec<(std::net::IpAddr, u8)>) {
+    let file = config_file::read(paths).map(Option::unwrap_or_default);
+    let found = file.as_ref().map_err(Failure::clone).and_then(|file| {
         let mistakes = file.mistakes_in(Part::Network);
-        if mistakes.is_empty() { Ok(file.network) } else { Err(config_file::unusable(paths, &mistakes)) }
+        if mistakes.is_empty() { Ok(file.network.clone()) } else { Err(config_file::unusable(paths, &mistakes)) }
     });
-    found.unwrap_or_else(|failure| {
+    let settings = found.unwrap_or_else(|failure| {
         if logged {
             error!("{}", failure.text);
             warn!("the links get their addresses by DHCP until then");
         }
         Settings::default()
-    })
+    });
+    let config = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
+    let config = if logged && settings != Settings::default() { config_file::or_warn(config) } else { config.ok() };
+    (settings, firewall::cluster_networks(&config.unwrap_or_default()))
 }
 
 /// Brings up the Ethernet NICs and the interfaces that `settings` name, and returns all interfaces, sorted by index.

@@ -1,6 +1,10 @@
 //! Reads the node.yaml that is in force, and words its errors for this kind of node.
+//!
+//! A command loads the configuration once, at its top, and passes it on. A loop loads it once in each iteration.
 
+use std::cell::OnceCell;
 use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
 
 use env_logger::Target;
 
@@ -48,10 +52,13 @@ impl Write for MachineLog {
     }
 }
 
-/// Reads the configuration: node.yaml if it exists, overridden by the environment. Also returns what the environment
-/// changed.
-pub fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
-    let mut file = read(paths)?.unwrap_or_default();
+/// Loads the configuration: node.yaml if it exists, overridden by the environment.
+pub fn load(paths: &Paths) -> Result<Config, Failure> {
+    Ok(effective(paths, read(paths)?.unwrap_or_default())?.0.config)
+}
+
+/// Applies the environment to `file`, and also returns what that changed. Fails if the node cannot run with the result.
+pub fn effective(paths: &Paths, mut file: NodeYaml) -> Result<(NodeYaml, Vec<Change>), Failure> {
     let changes = file.apply_environment(|variable| std::env::var(variable).ok()).map_err(|mistakes| {
         Failure::configuration(format!(
             "unable to use the environment: {}; correct it and start the node again",
@@ -60,7 +67,31 @@ pub fn configuration(paths: &Paths) -> Result<(Config, Vec<Change>), Failure> {
     })?;
     advertised_name::recall(paths, &mut file.config);
     match file.mistakes_in(Part::Node).as_slice() {
-        [] => Ok((file.config, changes)),
+        [] => Ok((file, changes)),
         mistakes => Err(unusable(paths, mistakes)),
+    }
+}
+
+/// For a caller that continues without the configuration: logs the error, unless this process has just logged the same.
+pub fn or_warn<T>(loaded: Result<T, Failure>) -> Option<T> {
+    static LOGGED: Mutex<String> = Mutex::new(String::new());
+    let warn = |failure: Failure| {
+        let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+        if *logged != failure.text {
+            log::warn!("{}", failure.text);
+            *logged = failure.text;
+        }
+    };
+    loaded.map_err(warn).ok()
+}
+
+/// The configuration for one iteration of a loop that seldom needs it.
+#[derive(Default)]
+pub struct OnDemand(OnceCell<Option<Config>>);
+
+impl OnDemand {
+    /// Loads the configuration at the first call; `None` if it is unusable.
+    pub fn get(&self, paths: &Paths) -> Option<&Config> {
+        self.0.get_or_init(|| or_warn(load(paths))).as_ref()
     }
 }

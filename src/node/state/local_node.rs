@@ -7,8 +7,7 @@ use std::sync::Arc;
 use log::warn;
 use serde::{Deserialize, Serialize};
 
-use super::config_file::configuration;
-use super::{expelled, host_address, keyring, serf_config};
+use super::{config_file, expelled, host_address, keyring, serf_config};
 use crate::clock::now;
 use crate::failure::unreadable;
 use crate::files::{self, Location};
@@ -63,7 +62,11 @@ pub struct Node {
 impl Node {
     /// Loads the node. Fails unless `node-agent init` has created its identity.
     pub fn load(paths: &Paths) -> Result<Node, Failure> {
-        let (config, _) = configuration(paths)?;
+        Node::with_config(paths, &config_file::load(paths)?)
+    }
+
+    /// Like [`Node::load`], with a configuration that is loaded already.
+    pub fn with_config(paths: &Paths, config: &Config) -> Result<Node, Failure> {
         let path = paths.resolve(&config.identity.path);
         let Some(identity) = identity(&path)? else {
             return Err(Failure::configuration(format!(
@@ -75,8 +78,8 @@ impl Node {
         // Uses the name with which gossip was started. The host name or node.yaml may have changed since then, and
         // address.json may be missing.
         let name = serf_config::name(paths).or_else(|| stored.as_ref().map(|stored| stored.name.clone()));
-        let name = name.map_or_else(|| self::name(&config), Ok)?;
-        Node::with(paths, config, identity, name, stored)
+        let name = name.map_or_else(|| self::name(config), Ok)?;
+        Node::with(paths, config.clone(), identity, name, stored)
     }
 
     /// Creates the node from a checked configuration and an identity. Uses the configured name, not the one of the

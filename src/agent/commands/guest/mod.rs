@@ -123,7 +123,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(String) -> F
             gateway.endpoint.ip()
         );
     }
-    if args.services && *via == node.name && node.config.roles.k3s != Some(true) {
+    if args.services && *via == node.name && !node.config.is_k3s_enabled() {
         warn!(
             "k3s is not enabled on the gateway {via}, so no Service answers; enable it, or choose another with --via"
         );

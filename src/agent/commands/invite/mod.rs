@@ -20,7 +20,7 @@ use invitation::Invitation;
 use node::report::Document;
 use node::rpc::Client;
 use node::state::serf_config::Gossip;
-use node::state::{config_file, host_address, seeds};
+use node::state::{host_address, seeds};
 use node::{Failure, Paths, failure, files, print_text, runtime};
 
 /// Maximum number of addresses in an invitation. The new node needs only one that answers.
@@ -38,14 +38,13 @@ pub(super) enum Form {
 }
 
 /// Prints the configuration with which a new node joins this cluster now.
-pub(super) fn invite(paths: &Paths, form: Form) -> Result<(), Failure> {
-    let (config, _) = config_file::configuration(paths)?;
+pub(super) fn invite(paths: &Paths, config: &Config, form: Form) -> Result<(), Failure> {
     let report = Document::read(paths).ok().flatten();
     ensure_key_is_current(paths, report.as_ref())?;
 
-    let has_k3s = k3s::is_in_cluster(paths, &config, report.as_ref());
-    let key = auth_key(paths, &config, has_k3s)?;
-    let invitation = Invitation::new(&config, &key, targets(paths, &config, report.as_ref())?, has_k3s);
+    let has_k3s = k3s::is_in_cluster(paths, config, report.as_ref());
+    let key = auth_key(paths, config, has_k3s)?;
+    let invitation = Invitation::new(config, &key, targets(paths, config, report.as_ref())?, has_k3s);
     match form {
         Form::Yaml => print_text(&invitation.yaml().map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))

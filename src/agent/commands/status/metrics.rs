@@ -4,11 +4,11 @@ use log::warn;
 
 use base::text::printable;
 use cluster::Status;
+use config::Config;
 use k3s::readiness;
 use node::machine::image;
 use node::report::tunnel_state::State;
 use node::report::{Document, Peer};
-use node::state::config_file;
 use node::{Failure, Paths, clock, firewall, health, print_text};
 
 /// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
@@ -26,12 +26,11 @@ const PEER_METRICS: &[PeerMetric] = &[
 ];
 
 /// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
-pub(crate) fn print(paths: &Paths) -> Result<(), Failure> {
-    // The health is unknown to a user who cannot read the configuration.
-    config_file::configuration(paths)?;
-    let document =
-        readiness::with_kubernetes(paths, clock::now(), true).inspect_err(|failure| warn!("{}", failure.text));
-    let is_healthy = document.as_ref().is_ok_and(|document| health::assess(paths, document).is_ok());
+/// A user who cannot read the configuration gets no metrics, because the health is then unknown.
+pub(crate) fn print(paths: &Paths, config: &Config) -> Result<(), Failure> {
+    let document = readiness::with_kubernetes(paths, Some(config), clock::now(), true)
+        .inspect_err(|failure| warn!("{}", failure.text));
+    let is_healthy = document.as_ref().is_ok_and(|document| health::assess(paths, Ok(config), document).is_ok());
     print_text(&text(document.ok().as_ref(), is_healthy, &image::version(paths), clock::since_boot()))
 }
 

@@ -13,6 +13,7 @@ use base::duration::format_secs;
 use base::render::columns::table;
 use base::render::size;
 use base::text::printable;
+use config::Config;
 use k3s::readiness::with_kubernetes;
 use node::health::current::current_report;
 use node::health::notes;
@@ -42,10 +43,15 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
     let now = clock::now();
     let document = match view {
         View::Peers => current_report(paths, now)?,
-        View::Status => match with_kubernetes(paths, now, false) {
-            Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
-            document => with_clocks(paths, document?)?,
-        },
+        View::Status => {
+            let config = config_file::load(paths);
+            // Any user may ask for the status, but only root may read node.yaml.
+            let config = if nix::unistd::geteuid().is_root() { config_file::or_warn(config) } else { config.ok() };
+            match with_kubernetes(paths, config.as_ref(), now, false) {
+                Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
+                document => with_clocks(paths, config.as_ref(), document?)?,
+            }
+        }
     };
     if json {
         return print_json(&document);
@@ -62,8 +68,8 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
 
 /// Adds a warning if the clock of a peer differs from this node's. On a machine the unit `time` reports that.
 /// A difference that keeps k3s from joining is an error on both.
-fn with_clocks(paths: &Paths, mut document: Document) -> Result<Document, Failure> {
-    document.trouble.extend(k3s::clock_obstacle(paths));
+fn with_clocks(paths: &Paths, config: Option<&Config>, mut document: Document) -> Result<Document, Failure> {
+    document.trouble.extend(config.and_then(|config| k3s::clock_obstacle(paths, config)));
     if !paths.appliance_json().exists() {
         let comparison = runtime()?.block_on(peer_clocks::compare(paths, Some(&document), CLOCK_TIMEOUT));
         document.warnings.extend(comparison.warning());

@@ -97,8 +97,9 @@ fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
 fn entries(paths: &Paths) -> Vec<Entry> {
     let mut redactor = Redactor::default();
     secrets::of_state(paths, &mut redactor);
-    let mut entries = configuration(paths, &mut redactor);
-    entries.extend(commands(paths));
+    let config = config_file::or_warn(config_file::load(paths));
+    let mut entries = configuration(paths, config.as_ref(), &mut redactor);
+    entries.extend(commands(paths, config.is_some_and(|config| config.is_k3s_enabled())));
     let addresses = underlay::addresses().into_iter().map(|(interface, address)| format!("{interface} {address}\n"));
     entries.push(("addresses.txt".to_owned(), addresses.collect()));
     for path in FILES.iter().map(PathBuf::from).chain(logs(paths)) {
@@ -120,16 +121,16 @@ fn entries(paths: &Paths) -> Vec<Entry> {
 }
 
 /// node.yaml and the unit tables, as JSON. They are parsed, because comments and broken lines may hide secrets.
-fn configuration(paths: &Paths, redactor: &mut Redactor) -> Vec<Entry> {
+fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redactor) -> Vec<Entry> {
     let mut parse = |path: PathBuf| {
         let bytes = files::read_bytes(&path).ok().flatten().unwrap_or_default();
         redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
         NodeYaml::parse(&bytes).config
     };
     let (written, last_good) = (parse(paths.node_yaml()), parse(paths.last_good_node_yaml()));
-    let effective: Config = config_file::configuration(paths).map_or_else(|_| written.clone(), |(config, _)| config);
+    let effective = effective.unwrap_or(&written);
     let mut values = Vec::new();
-    for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), &effective)] {
+    for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), effective)] {
         secrets::of_config(paths, config, redactor);
         values.push((name, serde_json::to_value(config).unwrap_or_default()));
     }
@@ -152,9 +153,8 @@ fn configuration(paths: &Paths, redactor: &mut Redactor) -> Vec<Entry> {
 }
 
 /// The outputs of the commands, which run at the same time.
-fn commands(paths: &Paths) -> Vec<Entry> {
+fn commands(paths: &Paths, runs_k3s: bool) -> Vec<Entry> {
     let root = paths.resolve(Path::new("/"));
-    let runs_k3s = config_file::configuration(paths).is_ok_and(|(config, _)| config.roles.k3s == Some(true));
     let own = OWN_COMMANDS.iter().copied().chain(runs_k3s.then_some(&["k3s", "--check"][..]));
     let mut all: Vec<(&str, &[&str])> = own.map(|arguments| ("node-agent", arguments)).collect();
     all.extend([("ip", &["-4", "route"][..]), ("ip", &["-6", "route"])]);

@@ -41,7 +41,8 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let _lock = lock(paths)?;
     let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
     let run = Rollout::open(paths, files.iter().map(UpgradeFile::claim).collect::<Result<_, _>>()?)?;
-    let can_drain = k3s::is_server(paths)?;
+    let config = &run.own.config;
+    let can_drain = k3s::is_server(paths, config)?;
     let plan = run.plan(can_drain, without)?;
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
@@ -51,7 +52,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     }
     if can_drain {
         // An interrupted rollout may have left a node cordoned.
-        k3s::uncordon_drained(paths).map_err(|cause| {
+        k3s::uncordon_drained(paths, config).map_err(|cause| {
             failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"))
         })?;
     }
@@ -72,8 +73,8 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
                 sleep(POLL_INTERVAL);
                 run.answer(&node, RemoteAction::Report, &mut meter)
             }
-            Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, &name, DRAIN_TIMEOUT)),
-            Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths).map(|()| String::new())),
+            Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
+            Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
             Action::UpgradeSelf(file) => return run.upgrade_own(&files[file], &run.files[file].version.to_string()),
             Action::End(result) => return result.map_err(|cause| failed(&cause)),
         };
@@ -228,7 +229,7 @@ impl Rollout<'_> {
         let mut meter = Meter::of(name);
         call(self.paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
         let started = Instant::now();
-        let drained = k3s::drain_for_upgrade(self.paths, DRAIN_TIMEOUT).map_err(|cause| {
+        let drained = k3s::drain_for_upgrade(self.paths, &self.own.config, DRAIN_TIMEOUT).map_err(|cause| {
             failed(&format!("{name}: {}; correct that, and run the same command again to go on", not_rebooted(cause)))
         })?;
         if let Some(outcome) = drained {

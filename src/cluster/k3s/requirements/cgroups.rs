@@ -4,8 +4,8 @@ use super::advice::Lack;
 use super::checker::{Check, Checker};
 use super::facts::{Cgroup, Facts};
 use super::finding::{Finding, Fix, Need, State};
-use crate::k3s::mounts::{Mount, covering};
 use crate::k3s::version::Version;
+use base::mounts::{Mount, covering};
 
 /// The mount point of the cgroups.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
@@ -206,7 +206,7 @@ fn environment(checker: &Checker<'_>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::{Cgroup, foreign_pods_reason, unit_cgroup};
-    use crate::k3s::mounts::read;
+    use base::mounts::read;
 
     #[test]
     fn a_check_by_hand_judges_the_cgroup_of_the_unit() {

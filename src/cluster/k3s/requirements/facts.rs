@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use super::advice::NodeKind;
 use super::finding::{Fix, Privilege};
 use crate::k3s::address_change::ETCD_WAL_DIR;
-use crate::k3s::mounts::Mount;
 use crate::k3s::role::Role;
 use crate::k3s::version::Version;
+use base::mounts::Mount;
 
 /// k3s's data directory.
 pub const DATA_DIR: &str = "/var/lib/rancher/k3s";

@@ -4,7 +4,7 @@ use super::advice::{Lack, NodeKind};
 use super::checker::{Check, Checker};
 use super::facts::errno;
 use super::finding::{Finding, Fix, Need};
-use crate::k3s::mounts::{Mount, covering};
+use base::mounts::{Mount, covering};
 
 const KMSG: &str = "/dev/kmsg";
 

@@ -57,7 +57,6 @@ pub const NAMES: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::{NAMES, plan};
-    use crate::k3s::mounts;
     use crate::k3s::requirements::advice::NodeKind;
     use crate::k3s::requirements::cgroups::accept_v1;
     use crate::k3s::requirements::checker::Failures;
@@ -70,6 +69,7 @@ mod tests {
     use crate::k3s::role::Role;
     use crate::k3s::settings::ranges::Ranges;
     use crate::k3s::version::Version;
+    use base::mounts;
     use mesh::Subnet;
 
     const MOUNTS: &str = "1 0 0:1 / / rw shared:1 - overlay overlay rw\n\

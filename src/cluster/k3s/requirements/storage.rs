@@ -4,7 +4,7 @@ use super::advice::Lack;
 use super::checker::{Check, Checker};
 use super::facts::DATA_DIR;
 use super::finding::{Finding, Fix, Need};
-use crate::k3s::mounts::{Mount, covering};
+use base::mounts::{Mount, covering};
 
 const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 const FUSE_MAGIC: i64 = 0x6573_5546;

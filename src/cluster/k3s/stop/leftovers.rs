@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::k3s::mounts::Mount;
 use crate::k3s::requirements::facts::DATA_DIR;
+use base::mounts::Mount;
 
 /// The cgroup of the pods, in every cgroup tree.
 pub const PODS_CGROUP: &str = "kubepods";
@@ -132,7 +132,7 @@ fn bundled_program<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::{LINKS, descendants, is_k3s, is_k3s_name, is_lease, is_shim, mounts, rules, trees};
-    use crate::k3s::mounts::read;
+    use base::mounts::read;
 
     #[test]
     fn version_1_has_a_tree_for_each_controller() {
