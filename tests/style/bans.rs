@@ -43,7 +43,7 @@ const BEFORE_PID_1: &[&str] = &[
     "src/applianced/drivers.rs",
     "src/applianced/storage/",
     "src/node/machine/appliance_status.rs",
-    "src/node/files.rs",
+    "src/node/files/mod.rs",
     "src/node/supervisor.rs",
     "src/k3s/binary/",
 ];
