@@ -23,9 +23,6 @@ mod kit;
 mod more_scenarios;
 #[path = "../ns/notify_service.rs"]
 mod notify_service;
-#[path = "../sim/random_source.rs"]
-#[expect(dead_code, reason = "the rest is for the simulation")]
-mod random_source;
 mod scenario;
 mod tracer;
 #[path = "../cgroup/tree.rs"]
@@ -33,6 +30,7 @@ mod tracer;
 mod tree;
 
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,7 +39,6 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 
 use more_scenarios::MORE_SCENARIOS;
-use random_source::RandomSource;
 use scenario::{Deviation, Environment, Run, SCENARIOS, Scenario};
 use tracer::{Fault, Trace};
 use tree::Tree;
@@ -237,10 +234,12 @@ fn whatever_call_fails_nothing_is_lost() {
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let seed = number("FAULTS_SEED").unwrap_or(now.as_secs());
         eprintln!("faults: FAULTS_SEED={seed}, {} cases to draw from", cases.len());
-        let mut random = RandomSource::new(seed);
-        for at in (1..cases.len()).rev() {
-            cases.swap(at, usize::try_from(random.below(at as u64 + 1)).unwrap_or(at));
-        }
+        // The number of calls varies between runs, so a shuffle would give one seed different orders.
+        cases.sort_by_cached_key(|case| {
+            let mut hasher = DefaultHasher::new();
+            (seed, case.to_string()).hash(&mut hasher);
+            hasher.finish()
+        });
         Some(Instant::now() + Duration::from_secs(number("FAULTS_SECONDS").unwrap_or(45)))
     } else {
         None

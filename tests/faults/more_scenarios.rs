@@ -5,7 +5,7 @@ use std::fs;
 
 use crate::kit::{Node, Plan};
 use crate::notify_service;
-use crate::scenario::{Scenario, count, service};
+use crate::scenario::{STOP_TIMEOUT, Scenario, count, service};
 
 /// Starts the node with its own `/etc`, and with a directory that every user can write to.
 const ACCOUNTS: &str = "sh -c 'mkdir @/etc; chmod 777 @/.; echo A=1 > @/env; \
@@ -39,7 +39,8 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         plan: || {
             let exec = notify_service::exec();
             let more = "ready = \"notify\"\nwatchdog = \"100ms\"\nbackoff = \"10ms..80ms\"\n";
-            Plan::new("watchdog").table(&format!("[unit.a]\nexec = {exec}\n{more}env = {{ SPEAK = \"READY=1\" }}\n"))
+            Plan::new("watchdog")
+                .table(&format!("[unit.a]\nexec = {exec}\n{more}{STOP_TIMEOUT}env = {{ SPEAK = \"READY=1\" }}\n"))
         },
         execute: |run| {
             let bitten = |node: &Node| {
@@ -57,7 +58,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         plan: || {
             let log = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/events; echo >&3; exec sleep 1000\"]\nready = \"fd:3\"\n\
                         backoff = \"10ms..80ms\"\n";
-            Plan::new("newline").table(&(log.to_owned() + &service("b", "needs = [\"a\"]\n")))
+            Plan::new("newline").table(&(log.to_owned() + STOP_TIMEOUT + &service("b", "needs = [\"a\"]\n")))
         },
         execute: |run| {
             run.events("b", 1)?;

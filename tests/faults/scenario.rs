@@ -10,8 +10,11 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 use crate::kit::{self, Node, Plan};
 use crate::notify_service;
 
-/// The timeout of each step. It is longer than a shutdown may take, also on a busy host.
-const STEP_TIMEOUT: Duration = kit::SOON;
+/// The timeout of each step. It ends before a container's shutdown budget of 9 s, whose timer would wake up a PID 1 that
+/// has lost an event.
+const STEP_TIMEOUT: Duration = Duration::from_secs(8);
+/// The key for units that get stopped. After a fault PID 1 may have to wait for this timeout, so it fits into a step.
+pub const STOP_TIMEOUT: &str = "stop-timeout = \"4s\"\n";
 
 /// Why a scenario did not go as planned.
 #[derive(Debug, PartialEq, Eq)]
@@ -143,15 +146,17 @@ impl Run {
         })
     }
 
-    /// Waits until the status document shows these units as up. It is skipped if PID 1 has logged that it
-    /// cannot write the document in `/run`.
+    /// Waits until the status document shows these units as up. It is skipped if PID 1 has logged that it has no
+    /// directory for the document.
     pub fn shown_up(&mut self, units: &[&str]) -> Result<(), Deviation> {
-        if self.has_logged("status is in the log alone") || self.has_logged("unable to write to /run; the status") {
+        if self.has_logged("status is in the log alone") {
             return Ok(());
         }
         for unit in units {
+            let name = format!("{{\"name\":\"{unit}\"");
             self.until(&format!("{unit} is up in the status document"), |node| {
-                node.unit(unit).contains("\"state\":\"up\"")
+                let status = fs::read_to_string(status_path(node)).unwrap_or_default();
+                status.lines().any(|line| line.starts_with(&name) && line.contains("\"state\":\"up\""))
             })?;
         }
         Ok(())
@@ -180,6 +185,13 @@ impl Run {
     }
 }
 
+/// The path of the node's status document. PID 1 logs the directory if it is not the usual one.
+fn status_path(node: &Node) -> String {
+    let log = node.read("out");
+    let logged = log.split_once("; the status is in ").and_then(|(_, rest)| rest.lines().next());
+    format!("/proc/{}/root{}/status.json", node.pid, logged.unwrap_or("/run/cluster-os"))
+}
+
 /// The number of lines of `text` that are equal to `word`.
 pub fn count(text: &str, word: &str) -> usize {
     text.lines().filter(|line| *line == word).count()
@@ -188,7 +200,7 @@ pub fn count(text: &str, word: &str) -> usize {
 /// A service that writes its name when it starts. `more` are further keys.
 pub fn service(name: &str, more: &str) -> String {
     format!(
-        "[unit.{name}]\nexec = [\"sh\", \"-c\", \"echo {name} >> @/events; exec sleep 1000\"]\nbackoff = \"10ms..80ms\"\n{more}"
+        "[unit.{name}]\nexec = [\"sh\", \"-c\", \"echo {name} >> @/events; exec sleep 1000\"]\nbackoff = \"10ms..80ms\"\n{STOP_TIMEOUT}{more}"
     )
 }
 
@@ -245,7 +257,7 @@ pub const SCENARIOS: &[Scenario] = &[
             let orphan =
                 "trap 'echo bye >> @/events; exit' TERM; echo orphan >> @/events; while :; do sleep 0.05 & wait; done";
             let exec = format!("(setsid sh -c \\\"{orphan}\\\" &); exec sleep 1000");
-            Plan::new("orphans").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n"))
+            Plan::new("orphans").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
             run.events("orphan", 1)?;
@@ -264,7 +276,7 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: || {
             let talk =
                 "echo one; echo one >> @/events; while [ ! -e @/go ]; do sleep 0.01; done; echo two; exec sleep 1000";
-            Plan::new("logd").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{talk}\"]\n"))
+            Plan::new("logd").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{talk}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
             run.events("one", 1)?;
@@ -294,7 +306,7 @@ pub const SCENARIOS: &[Scenario] = &[
             run.events("a", 1)?;
             run.settled(1)?;
             run.shown_up(&["a"])?;
-            drop(fs::remove_file(run.node.dir.join("run/cluster-os/status.json")));
+            drop(fs::remove_file(status_path(&run.node)));
             run.signal(10);
             run.until("the status table", |node| node.read("out").contains("units up"))?;
             run.shown_up(&["a"])?;
@@ -306,7 +318,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "notify",
         plan: || {
             let log = format!(
-                "[unit.a]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\nbackoff = \"10ms..80ms\"\n",
+                "[unit.a]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\nbackoff = \"10ms..80ms\"\n{STOP_TIMEOUT}",
                 notify_service::exec()
             );
             Plan::new("notify").table(&(log + &service("b", "needs = [\"a\"]\n")))
@@ -400,7 +412,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "cgroup",
         plan: || {
             let exec = "(setsid tail -f /dev/null &); echo a >> @/events; exec sleep 1000";
-            Plan::new("cgroup").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n"))
+            Plan::new("cgroup").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
             run.events("a", 1)?;
@@ -448,7 +460,7 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: || {
             let trap_script = "trap 'echo winch >> @/events' WINCH; trap 'echo hup >> @/events' HUP; echo a >> @/events; while :; do sleep 0.01; done";
             Plan::new("forward").table(&format!(
-                "[unit.a]\nexec = [\"sh\", \"-c\", \"{trap_script}\"]\nforward = [\"WINCH\"]\nreload-signal = \"HUP\"\n"
+                "[unit.a]\nexec = [\"sh\", \"-c\", \"{trap_script}\"]\nforward = [\"WINCH\"]\nreload-signal = \"HUP\"\n{STOP_TIMEOUT}"
             ))
         },
         execute: |run| {

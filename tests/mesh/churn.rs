@@ -30,6 +30,10 @@ const UNDISTURBED_NODES: usize = 3;
 const MIN_REKEY_SECS: u64 = 110;
 /// The duration of each round after the first. All faults end between two rounds.
 const ROUND_TIME: Duration = Duration::from_secs(5);
+/// How long a ping is repeated after the faults. If only the peer has lost a session, WireGuard begins a handshake after
+/// 15 s without an answer (Keepalive-Timeout plus Rekey-Timeout). It repeats that handshake after 5 s, and the echo gets
+/// another 5 s.
+const PING_TIMEOUT_SECS: &str = "25";
 /// The probability that a packet is lost during [`Fault::Lose`].
 const LOSS_PROBABILITY: &str = "0.2";
 
@@ -260,9 +264,9 @@ fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
 fn unanswered(running_nodes: &[&RunningNode], from: usize) -> Vec<(usize, usize)> {
     let answers = |to: &usize| {
         let mut ping = Command::new("ping");
-        // With `-w`, ping repeats its request until one is answered. A peer that was just added again has no session,
-        // and WireGuard renews one that only the other side has lost after 15 s.
-        ping.args(["-q", "-c", "1", "-w", "45"]).arg(running_nodes[*to].node.address.to_string()).stdout(Stdio::null());
+        // With `-w`, ping repeats its request until one is answered.
+        ping.args(["-q", "-c", "1", "-w", PING_TIMEOUT_SECS]);
+        ping.arg(running_nodes[*to].node.address.to_string()).stdout(Stdio::null());
         running_nodes[from].node.namespace.enter(|| ping.status().expect("ping")).success()
     };
     let others = (0..running_nodes.len()).filter(|to| *to != from);
@@ -342,7 +346,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         }
     });
     let mut sessions = Sessions::default();
-    let (mut took, mut silent) = (Duration::ZERO, Vec::new());
+    let (mut took, mut pings_took, mut silent) = (Duration::ZERO, Duration::ZERO, Vec::new());
     for rest in 0..number("CHURN_RESTS", 1).max(1) {
         let end = Instant::now() + if rest == 0 { span } else { ROUND_TIME };
         while Instant::now() < end {
@@ -362,7 +366,9 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
         fleet.end_faults(true);
         took = took.max(fleet.meet());
         quiet(&fleet, &mut |running_nodes| sessions.check(running_nodes));
+        let began = Instant::now();
         silent = fleet.silent();
+        pings_took = pings_took.max(began.elapsed());
         if !silent.is_empty() {
             break;
         }
@@ -370,7 +376,7 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
     let (sent, lost) = traffic.into_iter().map(Traffic::end).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     eprintln!(
         "{nodes} nodes, {} s: {:?}; all had tunnels to all at most {took:.1?} after the end; {} pings not answered; \
-         {sent} packets between {UNDISTURBED_NODES} left alone, {lost} lost",
+         a round of pings took at most {pings_took:.1?}; {sent} packets between {UNDISTURBED_NODES} left alone, {lost} lost",
         span.as_secs(),
         fleet.counts,
         silent.len()
