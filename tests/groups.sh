@@ -3,11 +3,15 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 quick_groups=(style unit sample ns lab)
-slow_groups=(mesh rest build gate fuzz sim kubernetes upgrade disk image boot lossy arm64)
+slow_groups=(mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz)
+release_groups=(lifetimes services packages lossy arm64)
+# The group sim runs the simulations of the group sample, with more seeds.
+ci_groups=(style unit ns lab "${slow_groups[@]}")
+all_groups=("${quick_groups[@]}" "${slow_groups[@]}" "${release_groups[@]}")
 # These groups run most of their tests only as root.
-root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot lossy arm64)
+root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot old-kernel services packages lossy arm64)
 # These groups boot Debian's kernel for amd64.
-guest_groups=(upgrade disk boot lossy arm64)
+guest_groups=(upgrade disk boot old-kernel lossy arm64)
 
 # For each group, the arguments of install_packages.
 static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
@@ -17,6 +21,8 @@ qemu="qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod jq:jq $static_bus
 uefi="$network $qemu mke2fs:e2fsprogs /usr/share/OVMF/OVMF_CODE_4M.fd:ovmf mcopy:mtools dnsmasq:dnsmasq-base
     openssl:openssl sfdisk:fdisk zstd:zstd dropbear:dropbear-bin iptables:iptables conntrack:conntrack ipset:ipset
     update-ca-certificates:ca-certificates"
+for_arm64='qemu-aarch64:qemu-user aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu
+    /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross'
 declare -A packages=(
     [style]='shellcheck:shellcheck'
     [unit]='openssl:openssl ssh-keygen:openssh-client zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
@@ -29,14 +35,18 @@ declare -A packages=(
     [gate]="$namespaces valgrind:valgrind"
     [fuzz]='c++:g++'
     [sim]=''
+    [lifetimes]=''
+    [cross]=$for_arm64
     [kubernetes]="$network jq:jq $static_busybox runc:runc openssl:openssl iptables:iptables conntrack:conntrack ipset:ipset
         update-ca-certificates:ca-certificates dnsmasq:dnsmasq-base curl:curl"
     [image]="$network jq:jq $static_busybox dockerd:docker.io docker:^docker(\.io|-cli)$ podman:podman runc:runc
-        debootstrap:debootstrap dh:debhelper lintian:lintian"
+        debootstrap:debootstrap"
+    [services]="$network jq:jq podman:podman runc:runc debootstrap:debootstrap"
+    [packages]="$network jq:jq ps:procps debootstrap:debootstrap dh:debhelper lintian:lintian"
     [upgrade]=$uefi
     [disk]="$uefi socat:socat"
-    [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user
-        aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross"
+    [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 $for_arm64"
+    [old-kernel]="$network $qemu"
     [lossy]="$network $qemu serf:serf"
     [boot]="$network $qemu nft:nftables sysctl:procps mke2fs:e2fsprogs podman:podman runc:runc debootstrap:debootstrap"
 )
@@ -78,15 +88,16 @@ shellcheck_all() {
     shellcheck -x "${scripts[@]}"
 }
 
-# This is plain `cargo test`. LISTED stops it from reporting the other groups as skipped.
-group_unit() { LISTED=yes tests unit; }
+group_unit() {
+    # This is plain `cargo test`. LISTED stops it from reporting the other groups as skipped.
+    LISTED=yes tests unit
+    tests gossip-node --test node
+}
 
 # These are debug builds, ten times as slow as those of the group sim.
 group_sample() {
-    export SIM_FIRST=$seed SWIM_SEED=$seed
     SIM_LIVES=2000 tests pid1 --test sim
     SWIM_NODES=10 SWIM_SCENES=joins,killed,leaves tests gossip --test swim
-    tests gossip-node --test node
     RULES_RUNS=2 tests cluster --test together -- random_stories many_that_are_forged
 }
 
@@ -96,7 +107,7 @@ in_guests=(--skip kernel:: --skip limits:: --skip machine:: --skip figures:: --s
 group_ns() {
     tests ns --test ns &
     # PID 1 then reaps as on a kernel before 6.15.
-    CLUSTEROS_REAP=loop tests ns-loop --test ns -- --skip an_orphan_costs --skip a_pid_that_is_reused --skip jobs:: &
+    CLUSTEROS_REAP=loop tests ns-loop --test ns -- --skip an_orphan_costs --skip a_pid_that_is_reused &
     tests stress --test chaos --test faults --test cgroup --test peers --test steady -- "${in_guests[@]}"
     wait
 }
@@ -136,30 +147,28 @@ group_build() {
 
 group_gate() {
     release_programs || return
-    # In the usual directory it would replace the program that other tests run.
-    one pid1-alone niced 19 cargo build --locked --no-default-features --bin clusteros-init --target-dir "$target/pid1-alone"
-    one ctl-alone niced 19 cargo check --locked --no-default-features --features ctl --tests --target-dir "$target/pid1-alone"
     one modules niced 19 cargo build --locked --release --example bench-modules
     script gate tests/bench/gate/run "$LAB_BIN"
 }
 
-group_fuzz() { FUZZ_PROFILE=dev script fuzz niced 19 tests/fuzz/run.sh; }
+# Each target runs for a fixed time, so a low priority would cost inputs.
+group_fuzz() { FUZZ_PROFILE=dev script fuzz tests/fuzz/run.sh; }
 
-group_sim() {
+# NAME ARGUMENT...: a step of optimised simulations.
+simulate() {
     # A larger cache of freed memory saves 4 % of the time.
-    export GLIBC_TUNABLES=glibc.malloc.tcache_count=127
-    export SIM_LIVES=${SIM_LIVES:-50000} SIM_FIRST=${SIM_FIRST:-$seed} SWIM_SEED=${SWIM_SEED:-$seed} RULES_RUNS=${RULES_RUNS:-10}
-    libtest sim niced 19 cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh \
-        --test sim --test swim --test together
+    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 libtest "$1" niced 19 \
+        cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh "${@:2}"
 }
+
+group_sim() { SIM_LIVES=${SIM_LIVES:-200000} RULES_RUNS=${RULES_RUNS:-10} simulate sim --test sim --test swim --test together; }
+
+group_cross() { one arm64 niced 19 tests/cross.sh; }
 
 group_image() {
     script clone tests/image/clone.sh
     release_programs || return
     K3S=${K3S:-$(command -v k3s)} script docker tests/image/run.sh
-    script services tests/image/services.sh &
-    script packages tests/image/packages.sh
-    wait
 }
 
 group_kubernetes() { release_programs && script kubernetes tests/kubernetes/run.sh; }
@@ -194,6 +203,20 @@ group_boot() {
     wait
 }
 
+group_old_kernel() {
+    release_programs && one initramfs images/appliance/build --initramfs || return
+    [ "${SAMPLE:-}" = all ] || export SAMPLE_SEED=$seed
+    libtest ns tests/ns/machine.sh
+}
+
+# --- release ---------------------------------------------------------------------------------------------------------
+
+group_lifetimes() { SIM_LIVES=${SIM_LIVES:-1000000} simulate pid1 --test sim; }
+
+group_services() { release_programs && script services tests/image/services.sh; }
+
+group_packages() { release_programs && script packages tests/image/packages.sh; }
+
 # Twelve agents need a whole emulated processor, or they consider each other dead.
 group_lossy() { release_programs && one initramfs images/appliance/build --initramfs && libtest gossip tests/gossip/machine.sh; }
 
@@ -201,51 +224,91 @@ group_arm64() { release_programs && script arm64 tests/boot/arm64.sh; }
 
 # --- the order -------------------------------------------------------------------------------------------------------
 
-# `run GROUP` is that of tests/run.sh. Groups that mostly wait run beside groups that compute.
+# `run`, `prepare` and `compile` are those of tests/run.sh. Groups with timeouts run in the foreground. Builds and
+# simulations run beside them at a low priority, and take the processors whenever those groups wait.
+
+# Begins to build the release programs, unless LAB_BIN names some. The groups repeat this build, and report its failure.
+start_release_build() {
+    [ -n "${LAB_BIN:-}" ] || prepare release niced 8 cargo build --locked --release --bins &
+    release_build=$!
+}
+
+# Waits for that build, and sets LAB_BIN. Another `cargo build` would wait for the lock that the group gate holds.
+finish_release_build() {
+    if wait "$release_build"; then export LAB_BIN=${LAB_BIN:-$release}; fi
+}
+
+start_background() {
+    run sim &
+    run cross &
+    FUZZ_PROFILE=dev prepare fuzzer niced 19 tests/fuzz/run.sh --build &
+    fuzzer_build=$!
+}
 
 run_quick() {
+    local lab suites=(--test node --test ns --test chaos --test faults --test cgroup --test peers --test steady)
+    ! has sample "${groups[@]}" || suites+=(--test sim --test swim --test together)
     # Any suite makes cargo build the programs. The lab needs nothing else, and takes longest.
-    compile --test logd || return
+    compile programs --test logd || return
     LAB_BIN=${LAB_BIN:-${release%/*}/debug} run lab &
+    lab=$!
     run style
-    if ! { compile && compile --test node --test sim --test swim --test together \
-        --test ns --test chaos --test faults --test cgroup --test peers --test steady; }; then
-        wait
+    if ! { compile unit-tests && compile quick-tests "${suites[@]}"; }; then
+        wait "$lab"
         return 1
     fi
     run unit
-    run sample
+    ! has sample "${groups[@]}" || run sample
     # The lab checks by their inode numbers that its namespaces are gone, and new namespaces would reuse those numbers.
-    wait
+    wait "$lab"
     run ns
 }
 
-run_slow() {
-    local mesh disk cross
-    compile --test mesh --test k3s --test gossip --test interop --test ns --test cgroup --test chaos || return
+run_slow_foreground() {
+    local disk image
+    compile slow-tests --test mesh --test k3s --test gossip --test interop --test ns --test cgroup --test chaos || return
     run rest &
-    run mesh &
-    mesh=$!
-    run sim &
+    run mesh
+    finish_release_build
     run build
-    # Another `cargo build` would wait for the lock that the group gate holds.
-    [ ! -x "$release/node-agent" ] || export LAB_BIN=${LAB_BIN:-$release}
     run gate &
-    wait "$mesh"
-    # The group arm64 repeats this step, and reports its failure.
-    (niced 19 tests/boot/arm64.sh programs) >"$logs/arm64-programs.log" 2>&1 </dev/null &
-    cross=$!
-    # It mostly waits, beside the groups that compute at a low priority. Its starts would upset the timing of `mesh`.
+    # Its starts would upset the timing of `mesh`.
     run kubernetes
     # Its three machines leave no time for others.
     run upgrade
     run disk &
     disk=$!
     run image &
+    image=$!
     run boot
-    wait "$disk"
-    run fuzz &
-    wait "$cross"
+    wait "$disk" "$image"
+    # On a shared emulated processor its tests would exceed their timeouts.
+    run old-kernel
+    wait "$fuzzer_build"
+    run fuzz
+}
+
+run_slow() {
+    start_background
+    run_slow_foreground
+    wait
+}
+
+run_ci() {
+    start_background
+    run_quick
+    run_slow_foreground
+    wait
+}
+
+run_release() {
+    local services
+    run lifetimes &
+    finish_release_build
+    run services &
+    services=$!
+    run packages
+    wait "$services"
     run lossy
     run arm64
     wait

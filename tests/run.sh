@@ -2,7 +2,9 @@
 # Runs the tests. tests/README.md describes the groups.
 #
 #   tests/run.sh             the quick groups: style unit sample ns lab
-#   tests/run.sh slow        all others: mesh rest build gate fuzz sim kubernetes upgrade disk image boot lossy arm64
+#   tests/run.sh slow        mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz
+#   tests/run.sh ci          the quick and the slow groups, without sample
+#   tests/run.sh release     what only a release needs: lifetimes services packages lossy arm64
 #   tests/run.sh GROUP...    only these, in this order
 #   NEED=all tests/run.sh    a test that cannot run here fails instead of being skipped
 #
@@ -40,10 +42,13 @@ release=$target/$(rustc -vV | sed -n 's/^host: //p')/release
 logs=$target/test-logs
 group_timeout=${GROUP_LIMIT:-3000}
 
-# The same sources have the same seeds, so a commit that has passed passes again. Without git the seed is 1.
+# The same sources have the same seeds. Without git the seed is 1.
 seed=$(git ls-tree -r HEAD Cargo.lock src tests/sim tests/swim tests/together 2>/dev/null | grep -v '\.md$\|src/docs/') &&
     seed=$(git hash-object --stdin <<<"$seed" | head -c 11)
 seed=$((16#${seed}1))
+for name in SIM_FIRST SWIM_SEED FAULTS_SEED CHAOS_SEED CHURN_SEED PROPTEST_RNG_SEED; do export "$name=${!name:-$seed}"; done
+# libFuzzer's seed is a positive int.
+export FUZZ_SEED=${FUZZ_SEED:-$((seed % 2 ** 31))}
 
 # Each group runs in a process group of its own, so that a timeout ends all that it has started.
 if [ "${1:-}" = --group ]; then
@@ -51,15 +56,22 @@ if [ "${1:-}" = --group ]; then
     # An output without a result counts as a failure.
     # shellcheck disable=SC2317,SC2329 # bash calls it
     command_not_found_handle() { echo "$1: command not found" | tee "$steps/not-found.out" >&2 && return 127; }
-    "group_$2"
+    "group_${2//-/_}"
     exit
 fi
 
 # --- running -----------------------------------------------------------------------------------------------------------
 
+# Prints the sum of the seconds for which each processor has been idle since the boot.
+idle_seconds() { awk '{ print int($2) }' /proc/uptime; }
+
+# NAME RESULT PASSED FAILED SKIPPED BEGAN SECONDS CPU IDLE: prints a row of the table.
+row() { printf '%-13s %-7s %7s %7s %7s %7s %7s %7s %7s\n' "$@"; }
+
 # GROUP: runs it, prints its report, and appends its row to the table.
 run() {
-    local steps=$logs/$1 began=$SECONDS result=ok ok=0 bad=0 skipped=0 status
+    local steps=$logs/$1 began=$SECONDS result=ok ok=0 bad=0 skipped=0 cpu=0 idle status
+    idle=$(idle_seconds)
     say "$1: started"
     rm -rf "$steps" && mkdir "$steps"
     timeout --kill-after=10 "$group_timeout" "$self" --group "$1" >"$steps/log" 2>&1 </dev/null &
@@ -82,18 +94,26 @@ run() {
         say "$1: $result, $ok passed, $bad failed, $skipped skipped, $((SECONDS - began)) s"
     } >"$steps/report"
     cat "$steps/report"
-    printf '%-8s %-7s %7d %7d %7d %8d\n' "$1" "$result" "$ok" "$bad" "$skipped" $((SECONDS - began)) >>"$table"
+    row "$1" "$result" "$ok" "$bad" "$skipped" "$began" $((SECONDS - began)) "$cpu" $(($(idle_seconds) - idle)) >>"$table"
 }
 
-# ARGUMENT...: builds these tests, so that the groups do not wait for each other's builds.
-compile() {
-    local began=$SECONDS
-    if ! cargo test --locked --no-run "$@" >"$logs/compile.log" 2>&1; then
-        show_failures "$logs/compile.log"
-        return 1
-    fi
-    say "compiled the tests in $((SECONDS - began)) s"
+# NAME COMMAND...: runs a build for later groups, and appends its row to the table. It counts as no test, since a group
+# that lacks the build fails.
+prepare() {
+    local log=$logs/$1.log began=$SECONDS result=built idle user system TIMEFORMAT='%0U %0S'
+    idle=$(idle_seconds)
+    { time "${@:2}" >"$log" 2>&1 </dev/null; } 2>"$log.time" || result=unbuilt
+    read -r user system < <(tail -n 1 "$log.time")
+    rm "$log.time"
+    [ "$result" = built ] || show_failures "$log"
+    say "$1: $result, $((SECONDS - began)) s"
+    row "($1)" "$result" - - - "$began" $((SECONDS - began)) $((user + system)) $(($(idle_seconds) - idle)) >>"$table"
+    [ "$result" = built ]
 }
+
+# NAME ARGUMENT...: builds these tests, so that the groups do not wait for each other's builds. The subshell keeps the CPU
+# time of other jobs out of the measurement.
+compile() (prepare "$1" cargo test --locked --no-run "${@:2}")
 
 # PGID: whether that process group has no process any more.
 has_ended() { ! kill -0 -- "-$1" 2>/dev/null; }
@@ -129,25 +149,33 @@ cannot() {
 }
 
 check_host() {
-    local group wanted all=()
+    local group
     if [ "$(id -u)" != 0 ]; then
         cannot "they need root" "${root_groups[@]}"
     elif ! unshare --pid --fork --mount --net true 2>/dev/null; then
         cannot "root may not make namespaces here" "${root_groups[@]}"
     fi
-    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image kubernetes upgrade disk
+    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image packages kubernetes upgrade disk
     command -v micromamba >/dev/null || cannot "micromamba, which fetches Kubernetes, is not installed" kubernetes
     if [ "$(uname -m)" != x86_64 ] || ! grep -qsx ID=debian /etc/os-release; then
         cannot "their machines boot a kernel of Debian for amd64, and this host is another system" "${guest_groups[@]}"
     fi
-    if [[ $PWD == /run/* ]] && has image "${groups[@]}"; then
-        fail "unable to run the group image in $PWD: its containers mount over /run; clone into another directory" 69
-    fi
+    for group in image services packages; do
+        [[ $PWD != /run/* ]] || ! has "$group" "${groups[@]}" ||
+            fail "unable to run the group $group in $PWD: its containers mount over /run; clone into another directory" 69
+    done
+}
+
+# COMMAND:PACKAGE...: installs the missing packages, or warns.
+try_to_install() { (install_packages "$@") 2> >(sed 's/: error: /: warning: /'); }
+
+install_for_groups() {
+    local group wanted all=()
     for group in "${groups[@]}"; do
         read -r -d '' -a wanted <<<"${packages[$group]}"
         all+=("${wanted[@]}")
     done
-    (install_packages "${linker_packages[@]}" "${all[@]}") 2> >(sed 's/: error: /: warning: /')
+    try_to_install "${all[@]}"
     for group in "${groups[@]}"; do
         read -r -d '' -a wanted <<<"${packages[$group]}"
         mapfile -t wanted < <(missing_packages "${wanted[@]}")
@@ -164,25 +192,33 @@ run_named() {
 case $* in
 '') groups=("${quick_groups[@]}") order=run_quick ;;
 slow) groups=("${slow_groups[@]}") order=run_slow ;;
--h | --help) exec sed -n '2,11s/^# \{0,1\}//p' "$self" ;;
+ci) groups=("${ci_groups[@]}") order=run_ci ;;
+release) groups=("${release_groups[@]}") order=run_release ;;
+-h | --help) exec sed -n '2,13s/^# \{0,1\}//p' "$self" ;;
 *) groups=("$@") order=run_named ;;
 esac
 for group in "${groups[@]}"; do
-    has "$group" "${quick_groups[@]}" "${slow_groups[@]}" ||
-        fail "there is no group $group; name some of ${quick_groups[*]} ${slow_groups[*]}, or slow alone" 64
+    has "$group" "${all_groups[@]}" ||
+        fail "there is no group $group; name some of ${all_groups[*]}, or one of slow, ci and release alone" 64
 done
 mkdir -p "$logs" || exit
 table=$logs/table
 : >"$table"
 rm -f "$logs"/*/pid
 trap stop INT TERM HUP
+trap 'jobs -p | xargs -r kill 2>/dev/null' EXIT
+idle_before=$(idle_seconds)
 check_host
+try_to_install "${linker_packages[@]}"
 cargo fetch --locked >"$logs/fetch.log" 2>&1 || say "warning: unable to fetch all crates, see $logs/fetch.log; trying with those that are here"
-say "the seed of the samples is $seed"
+say "the seed is $seed"
+# apt uses one processor for minutes, so the longest build begins first.
+case $order in run_slow | run_ci | run_release) start_release_build ;; esac
+install_for_groups
 "$order"
 
 for group in "${groups[@]}"; do
-    grep -q "^$group " "$table" || printf '%-8s %-7s %7d %7d %7d %8d\n' "$group" not-run 0 1 0 0 >>"$table"
+    grep -q "^$group " "$table" || row "$group" not-run 0 1 0 - - - - >>"$table"
 done
 read -r passed failed skipped < <(awk '{ ok += $3; bad += $4; skipped += $5 } END { print ok, bad, skipped }' "$table")
 
@@ -193,8 +229,9 @@ for directory in /var/tmp/clusteros-[0-9]*; do
     [ "$failed" != 0 ] || [ -e "/proc/${owner%%-*}" ] || [ ! -O "$directory" ] || rm -rf --one-file-system "$directory"
 done
 
-printf '\n%-8s %-7s %7s %7s %7s %8s\n' group result passed failed skipped seconds
-cat "$table"
+echo
+row group result passed failed skipped began seconds cpu idle
+sort -s -n -k 6,6 "$table"
 give_back "$PWD"
-printf '\n%s\n%d passed, %d failed, %d skipped\n' "all in $SECONDS s" "$passed" "$failed" "$skipped"
+printf '\n%s\n%d passed, %d failed, %d skipped\n' "all in $SECONDS s, with $(($(idle_seconds) - idle_before)) s of idle processors" "$passed" "$failed" "$skipped"
 [ "$failed" = 0 ]

@@ -2,7 +2,6 @@
 # Cross-builds an arm64 disk image. In QEMU it boots beside an amd64 machine, and the two form one mesh.
 #
 #   tests/boot/arm64.sh             the mesh alone, with programs that are quick to build
-#   tests/boot/arm64.sh programs    only build those
 #   tests/boot/arm64.sh all         also: each machine refuses the other's upgrade, the arm64 one rolls back from an
 #                                   image that panics, and one command upgrades both
 #   tests/boot/arm64.sh u-boot      the same with Debian's full kernel, and U-Boot in place of the UEFI firmware
@@ -78,10 +77,6 @@ both() {
 
 [ "$scope" != u-boot ] || export APPLIANCE_FIRMWARE='u-boot uefi' kernel=linux-image-arm64
 check programs programs
-if [ "$scope" = programs ]; then
-    summary
-    exit
-fi
 [ "$failed" != 0 ] || check disks disks
 [ "$failed" != 0 ] || check arm64-and-amd64-form-a-mesh mesh
 if [ "$failed" = 0 ] && [ "$scope" != mesh ]; then

@@ -4,10 +4,11 @@
 #
 #   tests/fuzz/run.sh                 every target for FUZZ_SECONDS (4) each
 #   tests/fuzz/run.sh TARGET...       only these
+#   tests/fuzz/run.sh --build         only build the fuzzer
 #   FUZZ_PROFILE=dev tests/fuzz/run.sh    without optimisation: the build takes a third of the time
 #
-# New inputs are stored in target/fuzz/corpus/TARGET, and those that fail in target/fuzz/broken. The last line is `N
-# passed, N failed, N skipped`.
+# FUZZ_SEED sets libFuzzer's seed. New inputs are stored in target/fuzz/corpus/TARGET, and those that fail in
+# target/fuzz/broken. The last line is `N passed, N failed, N skipped`.
 set -uo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")" || exit 70
@@ -26,6 +27,7 @@ if ! cargo build --locked --profile "$profile" --example fuzz --target-dir "$out
     echo "0 passed, 1 failed, 0 skipped"
     exit 1
 fi
+[ "$*" != --build ] || exit 0
 program=$(find "$out" -path "*/${profile/dev/debug}/examples/fuzz" -type f -perm -u+x | head -n 1)
 if [ "$#" = 0 ]; then
     set -- table events notify request snapshot values lines packets streams clients nodes records
@@ -35,7 +37,7 @@ mkdir -p "$out/broken"
 # `fuzz TARGET` fuzzes TARGET in one process, and stores its log and exit status in $out.
 fuzz() {
     mkdir -p "$out/corpus/$1"
-    FUZZ_TARGET=$1 "$program" -max_total_time="$seconds" -timeout=120 -rss_limit_mb=2048 -print_final_stats=1 \
+    FUZZ_TARGET=$1 "$program" -seed="${FUZZ_SEED:-0}" -max_total_time="$seconds" -timeout=120 -rss_limit_mb=2048 -print_final_stats=1 \
         -artifact_prefix="$out/broken/$1-" "$out/corpus/$1" "corpus/$1" >"$out/$1.log" 2>&1
     echo $? >"$out/$1.status"
 }

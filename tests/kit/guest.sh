@@ -7,8 +7,8 @@ umask 022
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 built=$repo/target/appliance
-# `boot` uses these, and a guest of another architecture sets others.
-qemu='qemu-system-x86_64' console=ttyS0 vmlinuz=$built/vmlinuz
+# `choose` and `boot` use these, and a guest of another architecture sets others.
+emulator=() qemu='qemu-system-x86_64' console=ttyS0 vmlinuz=$built/vmlinuz
 # shellcheck source=tests/kit/sample.sh
 . "$repo/tests/kit/sample.sh"
 
@@ -61,9 +61,9 @@ build() {
 choose() {
     local names module
     for module in ${1//|/ }; do
-        [[ $'\n'$("$program" --list) == *$'\n'$module::* ]] || fail "unable to choose tests: there is no module $module"
+        [[ $'\n'$("${emulator[@]}" "$program" --list) == *$'\n'$module::* ]] || fail "unable to choose tests: there is no module $module"
     done
-    names=$("$program" --list "${@:3}" | sed -n 's/: test$//p')
+    names=$("${emulator[@]}" "$program" --list "${@:3}" | sed -n 's/: test$//p')
     [ -n "$names" ] || fail "unable to choose tests: none is selected by ${*:3}"
     grep -E "^($1)::" <<<"$names" || true
     { grep -vE "^($1)::" <<<"$names" || true; } | sample "$2"

@@ -127,8 +127,12 @@ impl Plan {
         self
     }
 
-    /// Sets the arguments. `@` in them stands for the node's directory.
+    /// Sets the arguments. `@` in them stands for the node's directory. A release build has no `--drill`, so that option
+    /// overrides `RELEASED`.
     pub fn arguments(mut self, arguments: &[&str]) -> Plan {
+        if arguments.contains(&"--drill") {
+            self.program = PathBuf::from(INIT);
+        }
         self.arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         self
     }

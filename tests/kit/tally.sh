@@ -63,7 +63,8 @@ show_failures() {
     echo "    the whole output is in $1"
 }
 
-# Reports the slow, skipped and failed steps in $steps, and adds the counts of all steps to $ok, $bad and $skipped.
+# Reports the slow, skipped and failed steps in $steps, and adds the counts of all steps to $ok, $bad, $skipped
+# and $cpu.
 report_steps() {
     local out name counts
     for out in "$steps"/*.out; do
@@ -73,7 +74,7 @@ report_steps() {
             counts=(0 1 0 0 0)
             echo "    $name did not end"
         fi
-        ok=$((ok + counts[0])) bad=$((bad + counts[1])) skipped=$((skipped + counts[2]))
+        ok=$((ok + counts[0])) bad=$((bad + counts[1])) skipped=$((skipped + counts[2])) cpu=$((cpu + counts[4]))
         [ "${counts[3]}" -lt 20 ] || echo "    $name took ${counts[3]} s (processors ${counts[4]} s)"
         grep -aE '^size |^sample: |^skipped:? ' "$out" | head -n 20 | sed 's/^/    /'
         [ "${counts[1]}" = 0 ] || show_failures "$out"

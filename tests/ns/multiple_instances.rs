@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::initctl_status::initctl;
-use crate::kit::{self, INIT, Plan, SOON, wait_until};
+use crate::kit::{self, Plan, SOON, wait_until};
 use crate::reexec::{RTMAX, USR2, no_fault_injection, reexec_counts};
 use crate::{need, notify_service};
 
@@ -18,9 +18,10 @@ fn speaking(name: &str) -> String {
 #[test]
 fn two_instances_share_a_runtime_directory() {
     need!("two_instances_share_a_runtime_directory", kit::no_namespaces());
+    let init = kit::init().display().to_string();
     // The second instance is like another container on the same volume: it has its own pid namespace and the same /run.
     let other = format!(
-        "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", {INIT:?}, \"--units\", \"@/other.toml\"]\n"
+        "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", {init:?}, \"--units\", \"@/other.toml\"]\n"
     );
     let other_table = format!("{WEB}{}", speaking("voice"));
     let write = format!("sh -c 'cat >@/other.toml <<END\n{other_table}\nEND\nexec \"$@\"' sh {{}}");
@@ -64,9 +65,10 @@ fn two_instances_share_a_runtime_directory() {
 #[test]
 fn another_users_pid_1_has_a_status_of_its_own() {
     need!("another_users_pid_1", kit::no_namespaces());
+    let init = kit::init().display().to_string();
     let other = format!(
         "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", \"setpriv\", \"--reuid=65534\", \
-         \"--regid=65534\", \"--clear-groups\", {INIT:?}, \"--units\", \"@/other.toml\"]\n"
+         \"--regid=65534\", \"--clear-groups\", {init:?}, \"--units\", \"@/other.toml\"]\n"
     );
     let shared = format!(
         "sh -c 'chmod 1777 /run; cat >@/other.toml <<END\n{}\nEND\nexec \"$@\"' sh {{}}",
@@ -184,9 +186,10 @@ fn default_table(table: &str) -> String {
 #[test]
 fn only_pid_1_reads_the_table_by_itself() {
     need!("only_pid_1_reads", kit::no_namespaces());
-    let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {INIT} -- sleep 1000\"]\n");
+    let init = kit::init().display().to_string();
+    let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {init} -- sleep 1000\"]\n");
     let script =
-        format!("until [ -s @/started ]; do sleep 0.01; done; {INIT} -- true; echo wrapped $?; {INIT}; echo bare $?");
+        format!("until [ -s @/started ]; do sleep 0.01; done; {init} -- true; echo wrapped $?; {init}; echo bare $?");
     let mut node = Plan::new("again").started_as(&default_table(&table)).arguments(&["sh", "-c", &script]).start();
     assert_eq!(node.end(), 0);
     let out = node.read("out");
@@ -198,7 +201,8 @@ fn only_pid_1_reads_the_table_by_itself() {
 #[test]
 fn a_table_does_not_start_itself() {
     need!("a_table_does_not_start_itself", kit::no_namespaces());
-    let again = format!("[unit.again]\nexec = [\"{INIT}\", \"--units\", \"@/units.toml\"]\nrestart = \"never\"\n");
+    let init = kit::init().display().to_string();
+    let again = format!("[unit.again]\nexec = [\"{init}\", \"--units\", \"@/units.toml\"]\nrestart = \"never\"\n");
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
     let mut node = Plan::new("itself").table(&(again + once)).start();
     node.wait_state("again", "failed");
@@ -212,8 +216,9 @@ fn a_table_does_not_start_itself() {
 #[test]
 fn the_default_table_does_not_start_itself_without_a_writable_run() {
     need!("the_default_table_does_not_start_itself", kit::no_namespaces());
+    let init = kit::init().display().to_string();
     let again = format!(
-        "[unit.again]\nexec = [\"{INIT}\", \"--units\", \"/etc/cluster-os/units.toml\"]\nrestart = \"never\"\n"
+        "[unit.again]\nexec = [\"{init}\", \"--units\", \"/etc/cluster-os/units.toml\"]\nrestart = \"never\"\n"
     );
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
     let etc = default_table(&(again + once));
@@ -230,9 +235,10 @@ fn the_default_table_does_not_start_itself_without_a_writable_run() {
 #[test]
 fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
     need!("an_entrypoint_runs_the_table", kit::no_namespaces());
+    let init = kit::init().display().to_string();
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
     let run =
-        format!("{INIT} --units /etc/cluster-os/units.toml -- sh -c 'until [ -s @/started ]; do sleep 0.01; done'");
+        format!("{init} --units /etc/cluster-os/units.toml -- sh -c 'until [ -s @/started ]; do sleep 0.01; done'");
     let etc = "sh -c 'mkdir -p @/etc/cluster-os && cp /etc/passwd /etc/group @/etc && mount --bind @/etc /etc && exec \"$@\"' sh {}";
     let script = format!("cat >/etc/cluster-os/units.toml <<'END'\n{once}END\n{run}; echo ended $?");
     let mut node = Plan::new("written").started_as(etc).arguments(&["sh", "-c", &script]).start();

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::kit::{self, INIT, Plan, SOON, wait_until};
+use crate::kit::{self, Plan, SOON, wait_until};
 use crate::seccomp_filter::refusing;
 use crate::{need, notify_service};
 
@@ -13,8 +13,8 @@ fn programs(name: &str) -> PathBuf {
     let directory = PathBuf::from("/tmp").join(format!("clusteros-small-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&directory).expect("a directory");
     let own = std::env::current_exe().expect("our own path");
-    let logd = PathBuf::from(INIT).with_file_name("logd");
-    for (from, to) in [(PathBuf::from(INIT), "clusteros-init"), (logd, "logd"), (own, "speaker")] {
+    let logd = kit::init().with_file_name("logd");
+    for (from, to) in [(kit::init(), "clusteros-init"), (logd, "logd"), (own, "speaker")] {
         kit::copy_program(from, directory.join(to));
     }
     std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755)).expect("open to all");

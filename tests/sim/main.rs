@@ -1,6 +1,6 @@
 //! Runs the state machine of PID 1 through random lifetimes of a node, on a fake kernel.
 //!
-//! `SIM_LIVES` sets their number (100,000 by default, 400,000 in tests/run.sh). `SIM_SEED` replays one of them and
+//! `SIM_LIVES` sets their number (100,000 by default). `SIM_SEED` replays one of them and
 //! prints a trace. Seeds that once failed are in `seeds.txt`. tests/properties and tests/fuzz share these modules.
 
 mod fake_kernel;

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Type-checks the programs for arm64. PID 1 is also built and started, because only code generation reads the assembly of
+# its entry point. tests/boot/arm64.sh boots the programs.
+#
+#   tests/cross.sh
+set -euo pipefail
+repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+say() { printf 'cross: %s\n' "$*"; }
+fail() {
+    printf 'cross: error: %s\n' "$*" >&2
+    exit 1
+}
+# shellcheck source=images/host.sh
+. "$repo/images/host.sh"
+# shellcheck source=images/cross.sh
+. "$repo/images/cross.sh"
+
+# This leaves out rustls and WireGuard in user space, and so also checks the code that stands in for them.
+cross_cargo arm64 check --locked --no-default-features --features ctl,appliance --bins
+cross_cargo arm64 build --locked --no-default-features --bin clusteros-init
+qemu-aarch64 "$cross/aarch64-unknown-linux-gnu/debug/clusteros-init" --version
