@@ -12,6 +12,7 @@ pub mod aliases;
 #[cfg(feature = "applianced")]
 pub mod boot;
 pub mod config;
+#[cfg(feature = "applianced")]
 pub mod console;
 #[cfg(feature = "applianced")]
 pub mod data;
@@ -27,16 +28,19 @@ pub mod guest_agent;
 #[cfg(feature = "applianced")]
 pub mod install;
 pub mod k3s_binary;
+#[cfg(feature = "applianced")]
 pub mod kernel_log;
 #[cfg(feature = "applianced")]
 pub mod layout;
 pub mod network;
 #[cfg(feature = "applianced")]
 pub mod nocloud;
+#[cfg(feature = "applianced")]
 pub mod power;
 pub mod status;
+#[cfg(feature = "applianced")]
 pub mod time;
 
-#[cfg(test)]
+#[cfg(all(test, feature = "applianced"))]
 #[path = "../../tests/kit/golden.rs"]
 mod golden;

@@ -157,7 +157,8 @@ pub fn values(bytes: &[u8]) {
     if let Some(moment) = calendar::parse(&text, 1_795_411_991_500).filter(|moment| *moment <= LAST) {
         assert_eq!(calendar::parse(&calendar::format_time(moment), 0), Some(moment / 1000 * 1000));
     }
-    let _ = systemd::MainExit::parse(&text);
+    let exit = clusteros_init::unit::ExitReason::from_notation(&text);
+    assert_eq!(clusteros_init::unit::ExitReason::from_notation(&exit.notation()), exit);
     let (pattern, name) = text.split_once('\n').unwrap_or((&text, "web.service"));
     assert!(
         systemd::matches_pattern(&format!("*{name}*"), &format!("{pattern}{name}{pattern}"))

@@ -1,4 +1,4 @@
-//! Tests nodes behind NAT. `tests/together/nat.rs` checks the times, which a busy host would not keep.
+//! Tests nodes behind NAT. `tests/together/nat` checks the times, which a busy host would not keep.
 
 mod by_hand;
 

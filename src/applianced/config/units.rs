@@ -83,7 +83,7 @@ fn check() -> Result<Vec<Problem>, String> {
     if let Some(mistake) = report.mistakes.first() {
         return Err(printable(mistake.lines().next().unwrap_or_default()));
     }
-    Ok(report.warnings.iter().map(|warning| Problem::warning(Subsystem::Config, &printable(warning))).collect())
+    Ok(report.warnings.iter().map(|warning| Problem::warning(Subsystem::Config, printable(warning))).collect())
 }
 
 /// Reads the files of a directory that are not hidden; none if it does not exist.

@@ -1,9 +1,8 @@
 //! Mounts ext4, and runs the programs that create and check it.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::{fs, io};
 
 use nix::mount::{MsFlags, mount};
 

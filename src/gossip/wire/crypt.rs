@@ -7,9 +7,8 @@ use aes::Aes192;
 use aes_gcm::aead::consts::U12;
 use aes_gcm::aead::{AeadInOut, Nonce, Tag};
 use aes_gcm::{Aes128Gcm, Aes256Gcm, AesGcm, KeyInit};
-use base64::Engine;
-use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
+use base64::{Engine, alphabet};
 use zeroize::Zeroizing;
 
 /// Length of a nonce in bytes.

@@ -267,9 +267,8 @@ fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error
 pub(crate) fn resolve_names(typed: &[String], status: &Status) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for word in typed {
-        let name = systemd::find_unit(&status, word)
-            .map(|unit| unit.name.clone())
-            .ok_or_else(|| unknown_unit(word, status))?;
+        let name =
+            systemd::find_unit(status, word).map(|unit| unit.name.clone()).ok_or_else(|| unknown_unit(word, status))?;
         if !names.contains(&name) {
             names.push(name);
         }

@@ -114,7 +114,7 @@ fn details(status: &Status, options: &StatusOptions, terminal: &Terminal) -> Str
     let units = options.units.iter().filter_map(|name| status.units.iter().find(|unit| unit.name == *name));
     let pages: Vec<String> = units
         .map(|unit| {
-            let mut page = unit_detail::detail(&status, unit, terminal.width, terminal.colours);
+            let mut page = unit_detail::detail(status, unit, terminal.width, terminal.colours);
             let lines = log_reader::tail(&options.target, &unit.name, DETAIL_LOG_LINES, status.started);
             if !lines.is_empty() {
                 page.push_str("  log\n");

@@ -68,7 +68,7 @@ fn hidden(status: &Status, available: usize) -> BTreeSet<usize> {
 
 /// The columns of the table with all units, in their full width.
 fn columns(status: &Status) -> Vec<Column> {
-    let rows: Vec<[String; 6]> = status.units.iter().map(|unit| job::cells(&status, unit)).collect();
+    let rows: Vec<[String; 6]> = status.units.iter().map(|unit| job::cells(status, unit)).collect();
     let column = |(index, header): (usize, &'static str)| {
         let cells: Vec<String> = rows.iter().map(|row| row.get(index).cloned().unwrap_or_default()).collect();
         let width = cells.iter().map(|cell| width(cell)).chain([header.len()]).max().unwrap_or(0);

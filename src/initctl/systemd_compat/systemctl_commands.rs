@@ -370,7 +370,7 @@ fn select_units<'a>(status: &'a Status, options: &SystemctlOptions) -> Vec<Selec
                 .filter(|unit| matches_pattern(typed, &unit_id(&unit.name)) || matches_pattern(typed, &unit.name));
             all.extend(found.map(|unit| (unit.name.clone(), Some(unit))));
         } else {
-            all.push((typed.clone(), systemd::find_unit(&status, typed)));
+            all.push((typed.clone(), systemd::find_unit(status, typed)));
         }
     }
     all

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use log::{info, warn};
 
-use crate::drain::own::{DRAIN_TIMEOUT, drain_for_upgrade, uncordon};
+use crate::drain::own::{drain_for_upgrade, uncordon};
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service};
 use appliance::status::{Problem, Subsystem};
@@ -29,6 +29,7 @@ use node::state::config_file;
 use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
 use store::Store;
+use upgrade::coordinator::DRAIN_TIMEOUT;
 
 /// The files of the facts with these names. A reboot restarts and uncordons, too.
 const MUST_RESTART: &str = "/run/appliance/k3s-must-restart";

@@ -3,5 +3,3 @@
 mod client;
 pub(crate) mod legacy_nodes;
 pub(crate) mod own;
-
-pub use own::DRAIN_TIMEOUT;

@@ -125,6 +125,3 @@ fn compare_servers(config: &Config, kubectl: &Kubectl) {
     let answer = kubectl.run(&disabled_components::arguments(), Instant::now() + KUBECTL_TIMEOUT).unwrap_or_default();
     disabled_components::differing(&kubectl.node, &own, &answer).iter().for_each(|line| warn!("{line}"));
 }
-
-/// Timeout for draining a node.
-pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);

@@ -1,8 +1,7 @@
 //! Tests whether overlayfs can be mounted in k3s's data directory. Only a mount shows that.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

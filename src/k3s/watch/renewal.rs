@@ -1,9 +1,8 @@
 //! Reads the certificates of k3s, and performs the steps of [`Renewal`].
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use log::{info, warn};
 

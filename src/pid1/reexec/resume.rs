@@ -33,8 +33,7 @@ use sys::program::{inherited, reexec};
 use sys::signal::Signals;
 use units::control::WrapOptions;
 use units::control::reexec::{answer, too_many_faults};
-use units::unit::snapshot::codec::Codec;
-use units::unit::snapshot::codec::Record;
+use units::unit::snapshot::codec::{Codec, Record};
 use units::unit::{Action, Event, ExitReason, Machine, Pid, Role, Snapshot, Table, UnitId, messages};
 
 /// The key under which the log throttle limits the message of a re-exec. It is not a signal number.

@@ -21,8 +21,7 @@ use sys::spawn::failure::Failure;
 use sys::{Errno, descriptor, memory, process, spawn};
 use units::unit::messages::{describe_exit, errno_text};
 use units::unit::parser::MAX_TABLE_BYTES;
-use units::unit::snapshot::codec::Record;
-use units::unit::snapshot::codec::{self, Codec, record};
+use units::unit::snapshot::codec::{self, Codec, Record, record};
 use units::unit::{self, ExitReason, Table};
 
 /// The option that starts our program as a reader.

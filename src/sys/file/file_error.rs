@@ -1,6 +1,6 @@
 //! Explains why a file could not be read, where the errno alone misleads.
 
-use std::io::{self};
+use std::io;
 use std::path::Path;
 
 use base::logging::reason;

@@ -79,7 +79,6 @@ pub enum BootAction {
 
 /// A restriction of a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::enum_variant_names, reason = "they are the options of mount(8)")]
 pub enum MountFlag {
     /// Set-user-id bits have no effect.
     NoSuid,

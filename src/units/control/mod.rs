@@ -18,8 +18,7 @@ pub mod usage;
 pub mod wrap_options;
 
 pub use check_report::CheckReport;
-pub use init_compat::CompatInit;
-pub use init_compat::Recipient;
+pub use init_compat::{CompatInit, Recipient};
 pub use reexec::{ReexecCounts, TrialRun};
 pub use reload_report::{Change, Reload};
 pub use resource_usage::Usage;

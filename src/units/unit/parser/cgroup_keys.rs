@@ -4,8 +4,7 @@ use super::diagnostic::quoted;
 use super::draft::Draft;
 use super::size;
 use super::value::Field;
-use crate::unit::table::cgroup::Knob;
-use crate::unit::table::cgroup::Setting;
+use crate::unit::table::cgroup::{Knob, Setting};
 use base::text::number;
 
 /// The smallest limit of memory. No program can start with less.

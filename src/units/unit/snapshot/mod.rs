@@ -24,8 +24,7 @@ use super::table::dependency_index::{DependencyIndex, numbered};
 use super::table::{Table, UnitId};
 pub(super) use attribute::ATTRIBUTES;
 use base::Time;
-use codec::Record;
-use codec::{Codec, choice, quote, record};
+use codec::{Codec, Record, choice, quote, record};
 
 /// The version of the format. It must increase if an older program could not continue correctly without the new
 /// entries. Other entries that a program does not know are ignored.
