@@ -133,7 +133,7 @@ fn restarts() {
 fn main() {
     if let Some(address) = std::env::var_os("STEADY") {
         std::fs::write(address, format!("{}\n", (&raw const COUNTED).addr())).expect("the address");
-        std::process::exit(clusteros_init::pid1::run().into());
+        std::process::exit(clusteros_init::pid1::run("").into());
     }
     if let Some(reason) = kit::no_namespaces() {
         // Both tests must be reported as skipped, or they would count as passed.
