@@ -161,6 +161,7 @@ simulate() {
         cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh "${@:2}"
 }
 
+# A million lifetimes would lengthen every run of CI by minutes, so the group lifetimes has them.
 group_sim() { SIM_LIVES=${SIM_LIVES:-200000} RULES_RUNS=${RULES_RUNS:-10} simulate sim --test sim --test swim --test together; }
 
 group_cross() { one arm64 niced 19 tests/cross.sh; }

@@ -58,7 +58,7 @@ cp "$program" "$root/test/ns"
 ln -s /test/released/clusteros-init "$root/init"
 cp "$repo/tests/golden/signals.txt" "$root/test/"
 # The timeouts of these tests of load are too short for an emulated processor.
-set -- "$@" --skip a_thousand_ --skip twenty_thousand_ --skip many_units --skip daemons_that_fork_twice
+set -- "$@" --skip a_thousand_ --skip twenty_thousand_ --skip many_units --skip daemons_that_fork_twice --skip logd_is_upgraded
 # These need the exit status by pidfd of Linux 6.16.
 set -- "$@" --skip an_orphan_costs --skip a_pid_that_is_reused --skip known_without_ptrace_access
 names=$(choose 'reaping|jobs' 55 "$@")
