@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Type-checks the programs for arm64. PID 1 is also built and started, because only code generation reads the assembly of
-# its entry point. tests/boot/arm64.sh boots the programs.
+# Type-checks the programs for arm64. That does not assemble the entry point of PID 1; tests/boot/arm64.sh builds and
+# boots the programs.
 #
 #   tests/cross.sh
 set -euo pipefail
@@ -17,5 +17,3 @@ fail() {
 
 # This leaves out rustls and WireGuard in user space, and so also checks the code that stands in for them.
 cross_cargo arm64 check --locked --no-default-features --features ctl,appliance --bins
-cross_cargo arm64 build --locked --no-default-features --bin clusteros-init
-qemu-aarch64 "$cross/aarch64-unknown-linux-gnu/debug/clusteros-init" --version

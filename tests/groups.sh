@@ -21,8 +21,7 @@ qemu="qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod jq:jq $static_bus
 uefi="$network $qemu mke2fs:e2fsprogs /usr/share/OVMF/OVMF_CODE_4M.fd:ovmf mcopy:mtools dnsmasq:dnsmasq-base
     openssl:openssl sfdisk:fdisk zstd:zstd dropbear:dropbear-bin iptables:iptables conntrack:conntrack ipset:ipset
     update-ca-certificates:ca-certificates"
-for_arm64='qemu-aarch64:qemu-user aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu
-    /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross'
+for_arm64='aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross'
 declare -A packages=(
     [style]='shellcheck:shellcheck'
     [unit]='openssl:openssl ssh-keygen:openssh-client zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
@@ -45,7 +44,8 @@ declare -A packages=(
     [packages]="$network jq:jq ps:procps debootstrap:debootstrap dh:debhelper lintian:lintian"
     [upgrade]=$uefi
     [disk]="$uefi socat:socat"
-    [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 $for_arm64"
+    [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user
+        $for_arm64"
     [old-kernel]="$network $qemu"
     [lossy]="$network $qemu serf:serf"
     [boot]="$network $qemu nft:nftables sysctl:procps mke2fs:e2fsprogs podman:podman runc:runc debootstrap:debootstrap"
