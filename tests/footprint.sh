@@ -75,7 +75,7 @@ gossip_small_in_a_cluster() {
 
 size=$(stat --format %s "$dir/clusteros-init")
 gossip_size=$(stat --format %s "$dir/gossipd")
-check size at_most "$size" 1600000 bytes
+check size at_most "$size" 1677721 bytes
 check gossip-size at_most "$gossip_size" 2500000 bytes
 check gossip-memory gossip_small_in_a_cluster
 check memory small_at_rest

@@ -147,6 +147,8 @@ group_build() {
 
 group_gate() {
     release_programs || return
+    # These are the features of the README's first command to install.
+    one ctl-alone niced 19 cargo check --locked --package clusteros-init --no-default-features --features ctl --bins --target-dir "$target/ctl-alone"
     one modules niced 19 cargo build --locked --release --example bench-modules
     script gate tests/bench/gate/run "$LAB_BIN"
 }
