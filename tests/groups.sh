@@ -242,8 +242,9 @@ finish_release_build() {
 }
 
 start_background() {
-    run sim &
-    run cross &
+    # They get only idle time, so they may take as long as all other groups.
+    group_timeout=$((2 * group_timeout)) run sim &
+    group_timeout=$((2 * group_timeout)) run cross &
     FUZZ_PROFILE=dev prepare fuzzer niced 19 tests/fuzz/run.sh --build &
     fuzzer_build=$!
 }

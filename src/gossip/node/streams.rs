@@ -219,7 +219,11 @@ impl Node {
             (Reply::Error(text), _) => Err(format!("Remote error: {text}")),
             (Reply::Ack(_) | Reply::PushPull(_), _) => Err("unexpected reply".to_owned()),
         };
-        let error = |text| StreamError { dialing: None, cause: Cause::Other(text), mismatch: None };
+        let error = |text: String| {
+            // memberlist's protocol has only this text for a key that the other node lacks.
+            let mismatch = text.contains("No installed keys could decrypt").then_some(Problem::UnknownKey(None));
+            StreamError { dialing: None, cause: Cause::Other(text), mismatch }
+        };
         self.ended(now, conn_id, result.map_err(error), rng);
     }
 

@@ -63,7 +63,7 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
     let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
     loop {
         let printed = coordinator.take_lines().iter().try_for_each(|line| print_line(line));
-        // A terminal that has gone does not leave a node cordoned.
+        // If the terminal has gone, the rollout ends only before it changes a node again.
         if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
             printed?;
         }
