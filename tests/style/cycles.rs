@@ -8,8 +8,8 @@ use super::source::{Source, rust};
 const CRATES: &[&str] =
     &["agent", "appliance", "applianced", "base", "config", "initctl", "k3s", "logd", "node", "upgrade"];
 
-/// The paths that each module names, from the root of the crate.
-type Imports = BTreeMap<String, Vec<String>>;
+/// The paths that each module names, from the root of the crate, each with whether it is only re-exported.
+type Imports = BTreeMap<String, Vec<(String, bool)>>;
 
 /// The module that defines what `path` names. A re-export leads on to its source.
 fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
@@ -18,19 +18,21 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
     let (module, paths) = imports.iter().rfind(|(module, _)| is_parent(module))?;
     // A module that is only named is no dependency yet: the paths that begin with its name are.
     let name = path[module.len()..].split("::").nth(1).filter(|name| *name != "self")?;
-    let is_source =
-        |source: &&String| source.starts_with(&format!("{module}::")) && source.ends_with(&format!("::{name}"));
-    match paths.iter().filter(is_source).find(|source| source.len() > module.len() + name.len() + 2) {
-        Some(source) if source != path => definer(imports, source),
-        _ => Some(module),
+    let is_source = |source: &str| source != path && source.ends_with(&format!("::{name}"));
+    match paths.iter().find(|(source, is_exported)| *is_exported && is_source(source)) {
+        Some((source, _)) => definer(imports, source),
+        None => Some(module),
     }
 }
 
 /// The modules that are part of a cycle, or lie between two.
 fn in_cycles(sources: &[Source]) -> Vec<String> {
     let absolute = |source: &Source| {
-        let (module, paths) = (source.module().join("::"), source.paths());
-        let paths: Vec<_> = paths.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
+        let (module, found) = (source.module().join("::"), source.paths());
+        let lines: Vec<_> = source.text.lines().collect();
+        let is_exported =
+            found.iter().map(|(line, _)| lines[line - 1].starts_with("pub") && lines[line - 1].contains(" use "));
+        let paths: Vec<_> = found.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
         let resolve = |path: &&str| match path.split_once("::") {
             Some((first, rest)) if first != "crate" => {
                 let imported = paths.iter().find(|it| it.starts_with("crate::") && it.ends_with(&format!("::{first}")));
@@ -38,12 +40,16 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
             }
             _ => (*path).to_owned(),
         };
-        (module.clone(), paths.iter().map(resolve).collect())
+        (module.clone(), paths.iter().map(resolve).zip(is_exported).collect())
     };
     let imports: Imports = sources.iter().filter(|source| !source.path.contains("tests")).map(absolute).collect();
     let mut edges = BTreeSet::new();
     for (module, paths) in &imports {
-        let used = paths.iter().filter_map(|path| definer(&imports, path)).filter(|used| used != module);
+        let used = paths
+            .iter()
+            .filter(|(_, is_exported)| !is_exported)
+            .filter_map(|(path, _)| definer(&imports, path))
+            .filter(|used| used != module);
         edges.extend(used.map(|used| (module.as_str(), used)));
     }
     loop {
@@ -76,5 +82,6 @@ fn planted_breaches_are_found() {
     };
     assert_eq!(cycles("pub use a::A; fn f() { b::g() }", "use std::fs;", "use crate::A;"), 0);
     assert_eq!(cycles("pub use a::A;", "use crate::b; fn f() { b::g() }", "use crate::A;"), 2);
+    assert_eq!(cycles("pub use a::A; fn f() {}", "use super::f;", ""), 0);
     assert_eq!(cycles("fn f() { a::g() }", "use super::f;", ""), 2);
 }
