@@ -108,8 +108,10 @@ group_ns() {
     tests ns --test ns &
     # PID 1 then reaps as on a kernel before 6.15.
     CLUSTEROS_REAP=loop tests ns-loop --test ns -- --skip an_orphan_costs --skip a_pid_that_is_reused &
-    tests stress --test chaos --test faults --test cgroup --test peers --test steady -- "${in_guests[@]}"
+    tests stress --test chaos --test cgroup --test peers --test steady -- "${in_guests[@]}"
     wait
+    # A shutdown has only 8 s there, and the floods of the other suites can stall the disk for longer.
+    tests faults --test faults
 }
 
 group_lab() { script lab tests/lab/run.sh; }

@@ -10,10 +10,10 @@ use clusteros_init::unit::{Operation, Request, UnitId};
 use crate::kit::{self, Node, Plan};
 use crate::notify_service;
 
-/// The timeout of each step. It ends before a container's shutdown budget of 9 s, whose timer would wake up a PID 1 that
-/// has lost an event.
-const STEP_TIMEOUT: Duration = Duration::from_secs(8);
-/// The key for units that get stopped. After a fault PID 1 may have to wait for this timeout, so it fits into a step.
+/// The timeout of a shutdown. It ends before a container's shutdown budget of 9 s, whose timer would wake up a PID 1
+/// that has lost an event. No such timer runs in the other steps, so they get [`kit::SOON`] for a busy host.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// The key for units that get stopped. After a fault PID 1 may have to wait for this timeout, so it fits into a shutdown.
 pub const STOP_TIMEOUT: &str = "stop-timeout = \"4s\"\n";
 
 /// Why a scenario did not go as planned.
@@ -69,9 +69,13 @@ pub struct Run {
 
 impl Run {
     /// Waits until `holds`. Fails after the timeout, or if PID 1 exits.
-    pub fn until(&mut self, what: &str, mut holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
+    pub fn until(&mut self, what: &str, holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
+        self.within(kit::SOON, what, holds)
+    }
+
+    fn within(&mut self, limit: Duration, what: &str, mut holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
         let mut end = Err(Deviation::TimedOut(what.to_owned()));
-        kit::within(STEP_TIMEOUT, || {
+        kit::within(limit, || {
             // The exit is read first: what PID 1 has done just before it must count.
             let over = self.node.over();
             if holds(&self.node) {
@@ -164,7 +168,7 @@ impl Run {
 
     /// Waits until the node has exited, and returns its exit status.
     pub fn end(&mut self) -> Result<i32, Deviation> {
-        match self.until("the end of the node", |_| false) {
+        match self.within(SHUTDOWN_TIMEOUT, "the end of the node", |_| false) {
             Err(Deviation::Exited(status)) => Ok(status),
             Err(end) => Err(end),
             Ok(()) => Err(Deviation::TimedOut("the end of the node".to_owned())),
