@@ -4,14 +4,14 @@
 
 quick_groups=(style unit sample ns lab)
 slow_groups=(mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz)
-release_groups=(lifetimes services packages lossy arm64)
+release_groups=(lifetimes disk-faults privileged services packages lossy arm64)
 # The group sim runs the simulations of the group sample, with more seeds.
 ci_groups=(style unit ns lab "${slow_groups[@]}")
 all_groups=("${quick_groups[@]}" "${slow_groups[@]}" "${release_groups[@]}")
 # These groups run most of their tests only as root.
-root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot old-kernel services packages lossy arm64)
+root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot old-kernel disk-faults privileged services packages lossy arm64)
 # These groups boot Debian's kernel for amd64.
-guest_groups=(upgrade disk boot old-kernel lossy arm64)
+guest_groups=(upgrade disk boot old-kernel disk-faults privileged lossy arm64)
 
 # For each group, the arguments of install_packages.
 static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
@@ -44,11 +44,13 @@ declare -A packages=(
     [packages]="$network jq:jq ps:procps debootstrap:debootstrap dh:debhelper lintian:lintian"
     [upgrade]=$uefi
     [disk]="$uefi socat:socat"
+    [disk-faults]="$uefi socat:socat"
     [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user
         $for_arm64"
     [old-kernel]="$network $qemu"
     [lossy]="$network $qemu serf:serf"
-    [boot]="$network $qemu nft:nftables sysctl:procps mke2fs:e2fsprogs podman:podman runc:runc debootstrap:debootstrap"
+    [boot]="$network $qemu nft:nftables sysctl:procps mke2fs:e2fsprogs"
+    [privileged]="$network $qemu mke2fs:e2fsprogs podman:podman runc:runc debootstrap:debootstrap"
 )
 # Docker's own packages have it as a plugin, without a command of that name.
 docker compose version >/dev/null 2>&1 || packages[image]+=' docker-compose:^docker-compose(-v2)?$'
@@ -166,7 +168,8 @@ simulate() {
 }
 
 # A million lifetimes would lengthen every run of CI by minutes, so the group lifetimes has them.
-group_sim() { SIM_LIVES=${SIM_LIVES:-200000} RULES_RUNS=${RULES_RUNS:-10} simulate sim --test sim --test swim --test together; }
+# Each commit gets other seeds, and the group lifetimes has a million before a release.
+group_sim() { SIM_LIVES=${SIM_LIVES:-50000} RULES_RUNS=${RULES_RUNS:-10} simulate sim --test sim --test swim --test together; }
 
 group_cross() { one arm64 niced 19 tests/cross.sh; }
 
@@ -182,15 +185,11 @@ group_upgrade() { release_programs && script upgrade tests/boot/disk.sh; }
 
 group_disk() {
     release_programs || return
-    {
-        script faults tests/boot/faults.sh
-        script data tests/boot/data.sh
-    } &
+    script console tests/boot/console.sh &
     script install tests/boot/install.sh
     # It uses the programs that the step before has installed.
     script lease tests/boot/lease.sh
     script config tests/boot/config.sh
-    script console tests/boot/console.sh
     wait
 }
 
@@ -198,10 +197,7 @@ group_boot() {
     release_programs || return
     script boot tests/boot/run.sh
     [ "${SAMPLE:-}" = all ] || export SAMPLE_SEED=$seed
-    {
-        libtest wireguard tests/mesh/machine.sh
-        script containers tests/image/machine.sh
-    } &
+    libtest wireguard tests/mesh/machine.sh &
     libtest cgroup tests/cgroup/machine.sh
     libtest k3s tests/k3s/machine.sh
     CHAOS=${CHAOS:-30} libtest chaos tests/chaos/machine.sh
@@ -217,6 +213,15 @@ group_old_kernel() {
 # --- release ---------------------------------------------------------------------------------------------------------
 
 group_lifetimes() { SIM_LIVES=${SIM_LIVES:-1000000} simulate pid1 --test sim; }
+
+group_disk_faults() {
+    release_programs || return
+    script faults tests/boot/faults.sh &
+    script data tests/boot/data.sh
+    wait
+}
+
+group_privileged() { release_programs && one initramfs images/appliance/build --initramfs && script containers tests/image/machine.sh; }
 
 group_services() { release_programs && script services tests/image/services.sh; }
 
@@ -271,7 +276,7 @@ run_quick() {
 }
 
 run_slow_foreground() {
-    local disk image
+    local disk
     compile slow-tests --test mesh --test k3s --test gossip --test interop --test ns --test cgroup --test chaos || return
     run rest &
     run mesh
@@ -284,14 +289,13 @@ run_slow_foreground() {
     run upgrade
     run disk &
     disk=$!
-    run image &
-    image=$!
+    run image
+    wait "$disk"
+    # The tests in these guests exceed their timeouts unless each guest has a processor of its own.
     run boot
-    wait "$disk" "$image"
-    # On a shared emulated processor its tests would exceed their timeouts.
-    run old-kernel
     wait "$fuzzer_build"
-    run fuzz
+    run fuzz &
+    run old-kernel
 }
 
 run_slow() {
@@ -315,6 +319,8 @@ run_release() {
     services=$!
     run packages
     wait "$services"
+    run disk-faults
+    run privileged
     run lossy
     run arm64
     wait
