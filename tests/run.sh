@@ -4,7 +4,7 @@
 #   tests/run.sh             the quick groups: style unit sample ns lab
 #   tests/run.sh slow        mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz
 #   tests/run.sh ci          the quick and the slow groups, without sample
-#   tests/run.sh release     what only a release needs: lifetimes services packages lossy arm64
+#   tests/run.sh release     what only a release needs: lifetimes disk-faults privileged services packages lossy arm64
 #   tests/run.sh GROUP...    only these, in this order
 #   NEED=all tests/run.sh    a test that cannot run here fails instead of being skipped
 #
@@ -155,7 +155,7 @@ check_host() {
     elif ! unshare --pid --fork --mount --net true 2>/dev/null; then
         cannot "root may not make namespaces here" "${root_groups[@]}"
     fi
-    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image packages kubernetes upgrade disk
+    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image packages kubernetes upgrade disk disk-faults
     command -v micromamba >/dev/null || cannot "micromamba, which fetches Kubernetes, is not installed" kubernetes
     if [ "$(uname -m)" != x86_64 ] || ! grep -qsx ID=debian /etc/os-release; then
         cannot "their machines boot a kernel of Debian for amd64, and this host is another system" "${guest_groups[@]}"
