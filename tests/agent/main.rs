@@ -3,6 +3,8 @@
 mod config;
 mod host;
 mod invite;
+mod node_yaml_docs;
+mod page;
 mod refusal_docs;
 mod shells;
 #[path = "../kit/skip.rs"]
