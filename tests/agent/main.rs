@@ -3,6 +3,7 @@
 mod config;
 mod host;
 mod invite;
+mod metrics_docs;
 mod node_yaml_docs;
 mod page;
 mod refusal_docs;
