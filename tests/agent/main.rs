@@ -1,6 +1,7 @@
 //! Runs `node-agent` the way a user or PID 1 does, and checks its files, messages and exit codes.
 
 mod config;
+mod findings_docs;
 mod host;
 mod invite;
 mod metrics_docs;
