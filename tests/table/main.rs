@@ -1,5 +1,5 @@
 //! Tests how unit tables are read, and the output of `initctl` for its users: help, status, logs,
-//! man pages and completions.
+//! man pages and completions. It also generates the reference pages of the commands and unit keys.
 
 #[cfg(feature = "ctl")]
 mod completions;
@@ -15,6 +15,8 @@ mod man;
 mod parsing;
 #[cfg(feature = "ctl")]
 mod pictures;
+#[cfg(feature = "ctl")]
+mod reference;
 mod shipped;
 mod signals;
 #[path = "../kit/skip.rs"]
