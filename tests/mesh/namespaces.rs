@@ -1,6 +1,7 @@
 //! Creates network namespaces, the veth pairs ("wires") between them, and a node with `node-agent wg0` in each.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
@@ -338,12 +339,26 @@ impl Node {
         self.reaches_by(self.ula.into(), other, other.ula.into())
     }
 
+    /// A UDP socket on one of this node's addresses. The kernel lists a new IPv6 address at once, but refuses to bind it
+    /// until a work queue has cleared its flag `tentative`, even on an interface without duplicate address detection.
+    fn bind(&self, address: IpAddr) -> UdpSocket {
+        let mut socket = None;
+        kit::wait_until(&format!("{address} can be bound"), kit::SOON, || {
+            match self.namespace.enter(|| UdpSocket::bind(SocketAddr::from((address, 0)))) {
+                Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {}
+                bound => socket = Some(bound.expect("a socket")),
+            }
+            socket.is_some()
+        });
+        socket.expect("a socket")
+    }
+
     /// Sends up to 20 packets from `own` to `there`, until one arrives.
     fn reaches_by(&self, own: IpAddr, other: &Node, there: IpAddr) -> bool {
-        let sink = other.namespace.enter(|| UdpSocket::bind(SocketAddr::from((there, 0)))).expect("a socket");
+        let sink = other.bind(there);
         sink.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");
         let to = sink.local_addr().expect("an address");
-        let source = self.namespace.enter(|| UdpSocket::bind(SocketAddr::from((own, 0)))).expect("a socket");
+        let source = self.bind(own);
         (0..20).any(|_| {
             source.send_to(b"hello", to).expect("sent");
             let mut text = [0; 8];
