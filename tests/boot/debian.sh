@@ -15,7 +15,7 @@ roots=${DEBIAN_ROOTS:-$run/roots}
 [ $# != 0 ] || set -- bookworm trixie
 
 # `version DAY` prints the version of the image of that day.
-version() { date -u -d "2027-01-01 + $1 days" +0.1.0-%Y%m%d.000000; }
+version() { date -u -d "2027-01-01 + $1 days" +0.2.0-%Y%m%d.000000; }
 
 # `build_on RELEASE DAY` builds $run/RELEASE in a minimal system of that release, so the build installs its own tools.
 build_on() {
