@@ -2,11 +2,13 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::duplicate_identity::Original;
-use crate::member::{Refusal, Status, Verified};
-use crate::roster::GRACE_SECS;
+use crate::member::{Original, Refusal, Status, Verified};
 use mesh::NodeId;
 use mesh::record::RecordError;
+
+/// A peer that gossip no longer shows, or shows with an invalid record, is kept for this many seconds. A restarted
+/// gossip daemon knows no member at first, and a tag may arrive incomplete: neither is a reason to close a tunnel.
+pub const GRACE_SECS: u64 = 600;
 
 /// A change since the last update. Each is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]

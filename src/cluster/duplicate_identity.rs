@@ -1,32 +1,9 @@
-//! Two machines with one identity: decides which of them is the copy, and what each does.
+//! Two machines with one identity: decides which of them is the copy.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Display, Formatter};
-use std::net::IpAddr;
 
-use crate::member::{LocalNode, Member, Refusal, Status};
-use crate::roster::Roster;
+use crate::member::{LocalNode, Member, Original, Refusal, Status};
 use mesh::Record;
-
-/// The node whose identity this node has copied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Original {
-    /// Its name in gossip.
-    pub name: String,
-    /// The address at which gossip reaches it.
-    pub addr: IpAddr,
-}
-
-impl Display for Original {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Original { name, addr } = self;
-        write!(
-            f,
-            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; 'node-agent \
-             status' says what to type"
-        )
-    }
-}
 
 /// The living member that has this node's identity and takes precedence over this node, which is then the copy; `None`
 /// if there is no such member.
@@ -48,7 +25,7 @@ pub(super) fn original(members: &[Member], refused: &BTreeMap<String, Refusal>, 
 
 /// The living members whose valid record has this node's identity. `named` returns whether a member was refused for
 /// that. A member that only has this node's WireGuard key is left out: that key is public.
-fn duplicates<'a>(
+pub(super) fn duplicates<'a>(
     members: &'a [Member],
     named: impl Fn(&str) -> bool,
     local: &LocalNode,
@@ -59,37 +36,11 @@ fn duplicates<'a>(
     records.filter(|(_, record)| record.node_id == local.record.node_id)
 }
 
-/// Tracks the highest generation of the records of this node's copies, while one of them is alive.
-#[derive(Debug, Default)]
-pub struct DuplicateTracker(Option<u64>);
-
-impl DuplicateTracker {
-    /// Updates the state from `members`, which `roster` has already verified. Returns the generation that this node's
-    /// record must exceed, or other nodes would prefer the record of a copy. If this node is settled and no copy is,
-    /// that is returned at once, otherwise when the last copy is gone.
-    pub fn follow(&mut self, members: &[Member], roster: &Roster, local: &LocalNode) -> Option<u64> {
-        let refused: Vec<&str> = roster
-            .refused()
-            .filter(|(_, refusal)| matches!(refusal, Refusal::Own { .. }))
-            .map(|(name, _)| name)
-            .collect();
-        let own = &local.record;
-        let copies: Vec<Record> =
-            duplicates(members, |name| refused.contains(&name), local).map(|(_, record)| record).collect();
-        let newest = copies.iter().map(|record| record.generation).max();
-        if newest.is_none() {
-            return self.0.take();
-        }
-        self.0 = self.0.max(newest);
-        let yields = own.settled && copies.iter().all(|record| !record.settled);
-        newest.filter(|newest| yields && *newest >= own.generation)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::sample_members::{identity, local, member, record};
+    use crate::{DuplicateTracker, Roster};
     use mesh::Psk;
     use mesh::peers::{Observed, ObservedPeer};
 

@@ -5,7 +5,6 @@ use std::fmt::{self, Display, Formatter};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use crate::duplicate_identity::Original;
 use mesh::endpoints::Announced;
 use mesh::keyring::{Fingerprint, format_fingerprints};
 use mesh::peers::{PeerSpec, WgKey};
@@ -418,6 +417,26 @@ pub(super) fn contributes(key: &WgKey) -> bool {
     let mut point = key.0;
     point[31] &= 0x7f;
     !LOW_ORDER.contains(&point)
+}
+
+/// The node whose identity this node has copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Original {
+    /// Its name in gossip.
+    pub name: String,
+    /// The address at which gossip reaches it.
+    pub addr: IpAddr,
+}
+
+impl Display for Original {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Original { name, addr } = self;
+        write!(
+            f,
+            "this node has the identity of {name}, which is up at {addr}, so it is a copy of that disk; 'node-agent \
+             status' says what to type"
+        )
+    }
 }
 
 #[cfg(test)]

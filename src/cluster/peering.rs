@@ -172,7 +172,7 @@ fn added(operation: &Operation) -> Option<WgKey> {
 #[cfg(test)]
 mod tests {
     use super::Peering;
-    use crate::roster::GRACE_SECS;
+    use crate::delta::GRACE_SECS;
     use crate::sample_members::{identity, local, member, record};
     use crate::{Member, Roster, Status};
     use mesh::device_cache::apply_operations;

@@ -5,9 +5,9 @@ use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::address_conflict::{self, Rival};
-use crate::delta::{Delta, push_deltas};
-use crate::duplicate_identity::{self, Original};
-use crate::member::{LocalNode, Member, Refusal, Status, Verified, verify};
+use crate::delta::{Delta, GRACE_SECS, push_deltas};
+use crate::duplicate_identity;
+use crate::member::{LocalNode, Member, Original, Refusal, Status, Verified, verify};
 use mesh::endpoints::Announced;
 use mesh::peers::{Observed, PeerSpec, WgKey};
 use mesh::record::RecordError;
@@ -15,10 +15,6 @@ use mesh::{Keyring, NodeId, Record};
 
 /// Maximum number of node ids whose newest generation is remembered. Beyond it, the nodes that are gone are forgotten.
 const MAX_GENERATIONS: usize = 4096;
-
-/// A peer that gossip no longer shows, or shows with an invalid record, is kept for this many seconds. A restarted
-/// gossip daemon knows no member at first, and a tag may arrive incomplete: neither is a reason to close a tunnel.
-pub const GRACE_SECS: u64 = 600;
 
 /// A node is settled after this many seconds with other members if none of them disputes its address. By then it has
 /// learned of every node with a better claim.

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
 
 use crate::identity::NodeId;
-use crate::ula;
 
 /// The IPv4 network of the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +34,7 @@ impl Subnet {
     pub fn contains(self, address: IpAddr) -> bool {
         match address.to_canonical() {
             IpAddr::V4(address) => (address.to_bits() ^ self.network) & self.mask() == 0,
-            IpAddr::V6(address) => ula::contains(self, address),
+            IpAddr::V6(address) => (ula_network(self).to_bits() ^ address.to_bits()) >> 64 == 0,
         }
     }
 
@@ -106,6 +105,25 @@ pub const MAX_ATTEMPTS: usize = 1000;
 pub fn next(id: &NodeId, subnet: Subnet, attempt: u32, taken: &BTreeSet<Ipv4Addr>) -> Option<(u32, Ipv4Addr)> {
     let later = (attempt.saturating_add(1)..).take(MAX_ATTEMPTS);
     later.map(|attempt| (attempt, address(id, subnet, attempt))).find(|(_, address)| !taken.contains(address))
+}
+
+/// The label that is hashed before the subnet, for the network part of an IPv6 address.
+const NETWORK_LABEL: &str = "clusteros-init mesh ula network 1\0";
+
+/// The mesh's IPv6 network, a /64: `fd`, 40 bits of the SHA-256 of the subnet's text, and 16 zeros. It does not depend
+/// on the cluster's key, so it stays when that changes.
+pub fn ula_network(subnet: Subnet) -> Ipv6Addr {
+    let bits = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
+    Ipv6Addr::from_bits(u128::from(0xfd << 40 | bits) << 80)
+}
+
+/// The first 64 bits of the SHA-256 of both texts.
+pub(super) fn hash64(label: &str, text: &str) -> u64 {
+    let mut hash = Sha256::new();
+    hash.update(label);
+    hash.update(text);
+    let digest: [u8; 32] = hash.finalize().into();
+    digest.iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte))
 }
 
 #[cfg(test)]

@@ -2,8 +2,7 @@
 //! keys, and its clock may be behind: WireGuard then refuses its handshakes until the peer is replaced (removed and
 //! added again).
 
-use crate::endpoints::has_live_session;
-use crate::peers::ObservedPeer;
+use crate::observed::{ObservedPeer, has_live_session};
 
 /// A peer is replaced at most once in this many seconds, however often its host reports a reboot.
 pub const MIN_REPLACE_INTERVAL_SECS: u64 = 60;
@@ -68,7 +67,8 @@ mod tests {
     use super::{BootTracker, HANDSHAKE_LEAD_SECS, MIN_REPLACE_INTERVAL_SECS};
     use crate::endpoints::SESSION_TIMEOUT_SECS;
     use crate::keyring::Psk;
-    use crate::peers::{ObservedPeer, WgKey};
+    use crate::observed::ObservedPeer;
+    use crate::wg_key::WgKey;
     use proptest::prelude::{Strategy, any, prop_assert, prop_oneof, proptest};
 
     const NOW: u64 = 1_800_000_000;

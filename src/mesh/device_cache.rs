@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::endpoints::has_live_session;
-use crate::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
+use crate::observed::{ObservedPeer, has_live_session};
+use crate::peers::{Observed, Operation, PeerSpec};
+use crate::wg_key::WgKey;
 
 /// Applies `operations` to the state of a device.
 pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
@@ -128,7 +129,9 @@ mod tests {
     use super::{apply_operations, carry_over_handshakes, force_keepalives, needs_fresh_read, restore_endpoints};
     use crate::endpoints::EndpointSelector;
     use crate::keyring::Psk;
-    use crate::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey, diff};
+    use crate::observed::ObservedPeer;
+    use crate::peers::{Observed, Operation, PeerSpec, diff};
+    use crate::wg_key::WgKey;
 
     const NOW: u64 = 1_800_000_000;
 

@@ -11,10 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use crate::boot_id::BootTracker;
-use crate::peers::{ObservedPeer, WgKey};
-
-/// A session is dead this many seconds after its last handshake (WireGuard's Reject-After-Time).
-pub const SESSION_TIMEOUT_SECS: u64 = 180;
+use crate::observed::ObservedPeer;
+pub use crate::observed::{SESSION_TIMEOUT_SECS, has_live_session};
+use crate::wg_key::WgKey;
 
 /// Duration of one attempt at an endpoint. It covers two handshakes: WireGuard sends one every five seconds.
 pub const ATTEMPT_SECS: u64 = 10;
@@ -246,11 +245,6 @@ impl PeerState {
     }
 }
 
-/// Whether `peer` has a live session at `now`, in seconds since 1970. A handshake in the far future does not count.
-pub fn has_live_session(peer: &ObservedPeer, now: u64) -> bool {
-    peer.handshake.is_some_and(|at| at.abs_diff(now) <= SESSION_TIMEOUT_SECS)
-}
-
 #[cfg(test)]
 mod tests {
     use super::{
@@ -258,7 +252,7 @@ mod tests {
         SLOW_ATTEMPT_SECS,
     };
     use crate::keyring::Psk;
-    use crate::peers::WgKey;
+    use crate::wg_key::WgKey;
     use std::net::SocketAddr;
 
     const NOW: u64 = 1_800_000_000;

@@ -8,6 +8,7 @@ use std::fmt::{self, Debug, Display, Formatter};
 use std::str::FromStr;
 use std::sync::OnceLock;
 
+use crate::wg_key::WgKey;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use blake2::Blake2b;
@@ -17,8 +18,6 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::Deserialize;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
-
-use crate::peers::WgKey;
 
 /// The label that is hashed before the seed to derive the WireGuard key, as in ClusterOS.
 const WIREGUARD_LABEL: &[u8] = b"wireguard-key-derivation";

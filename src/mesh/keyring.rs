@@ -11,7 +11,7 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::record::Record;
+use crate::wg_key::WgKey;
 
 /// Maximum number of keys of a node: the current one, the next one, the last one, and a spare.
 pub const MAX_KEYS: usize = 4;
@@ -76,22 +76,12 @@ impl Keyring {
         self.0.iter().any(|key| key.mac(message).verify_truncated_left(tag).is_ok())
     }
 
-    /// The preshared key of two nodes, the same on both: HKDF-SHA256 of a cluster key and both WireGuard keys. `None`
-    /// if the two have no suitable key in common, or if it is not in this keyring.
-    pub fn preshared_key(&self, one: &Record, other: &Record) -> Option<Psk> {
-        let common_key = common_key(one, other)?;
+    /// HKDF-SHA256 of the cluster key `common_key` and two WireGuard keys, in either order. `None` if this keyring
+    /// lacks that key.
+    pub(super) fn pair_key(&self, common_key: Fingerprint, one: WgKey, other: WgKey) -> Option<Psk> {
         let key = self.0.iter().find(|key| key.fingerprint == common_key)?;
-        Some(Psk(key.derive(&[PAIR_LABEL, &one.key.min(other.key).0, &one.key.max(other.key).0])))
+        Some(Psk(key.derive(&[PAIR_LABEL, &one.min(other).0, &one.max(other).0])))
     }
-}
-
-/// The cluster key that two nodes use between them: the primary key of the node with the smaller id if the other holds
-/// it, otherwise the other's primary key if the first holds that. Both nodes reach the same result, since it depends
-/// only on the two records.
-fn common_key(one: &Record, other: &Record) -> Option<Fingerprint> {
-    let (first, second) = if one.node_id <= other.node_id { (one, other) } else { (other, one) };
-    let primary_of = |of: &Record, held_by: &Record| of.keys.first().copied().filter(|key| held_by.keys.contains(key));
-    primary_of(first, second).or_else(|| primary_of(second, first))
 }
 
 /// Derives a secret from `key`, as 64 hexadecimal digits: HKDF-SHA256 (RFC 5869) without a salt. The label separates it

@@ -4,15 +4,14 @@
 //! its session is never interrupted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Debug, Display, Formatter};
+use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::str::FromStr;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-
-use crate::endpoints::{EndpointSelector, has_live_session};
+use crate::endpoints::EndpointSelector;
 use crate::keyring::Psk;
+use crate::observed::has_live_session;
+pub use crate::observed::{Observed, ObservedPeer};
+pub use crate::wg_key::{NotAKey, WgKey};
 
 /// Seconds between keepalives through NAT: most routers drop a mapping after 30.
 pub const NAT_KEEPALIVE_SECS: u16 = 25;
@@ -21,43 +20,6 @@ pub const NAT_KEEPALIVE_SECS: u16 = 25;
 /// kernel renews a session that has only carried keepalives. So a connected peer always has a live session, whose age
 /// shows that it is connected, and WireGuard learns the new address of a node that has moved.
 pub const IDLE_KEEPALIVE_SECS: u16 = 58;
-
-/// A WireGuard public key. It is displayed and parsed as base64.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WgKey(pub [u8; 32]);
-
-impl Display for WgKey {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str(&STANDARD.encode(self.0))
-    }
-}
-
-impl Debug for WgKey {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        Display::fmt(self, f)
-    }
-}
-
-/// Text that is not the base64 of 32 bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotAKey;
-
-impl Display for NotAKey {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str("not a WireGuard key (32 bytes in base64)")
-    }
-}
-
-impl std::error::Error for NotAKey {}
-
-impl FromStr for WgKey {
-    type Err = NotAKey;
-
-    fn from_str(text: &str) -> Result<Self, NotAKey> {
-        let bytes = STANDARD.decode(text).map_err(|_| NotAKey)?;
-        bytes.try_into().map(WgKey).map_err(|_| NotAKey)
-    }
-}
 
 /// The wanted state of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,46 +34,6 @@ pub struct PeerSpec {
     pub keepalive: u16,
     /// The preshared key.
     pub psk: Psk,
-}
-
-/// The state of a peer in the device.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ObservedPeer {
-    /// Its public key.
-    pub key: WgKey,
-    /// Its endpoint: the last source address, or the last one that was set.
-    pub endpoint: Option<SocketAddr>,
-    /// Its allowed addresses.
-    pub allowed: Vec<(IpAddr, u8)>,
-    /// Seconds between keepalives; 0: none.
-    pub keepalive: u16,
-    /// The preshared key.
-    pub psk: Psk,
-    /// The time of the last handshake in seconds since 1970; `None` if there was none.
-    pub handshake: Option<u64>,
-    /// Bytes received.
-    pub rx: u64,
-    /// Bytes sent.
-    pub tx: u64,
-}
-
-/// The state of a device.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
-    /// Its public key; `None` without a private key.
-    pub public_key: Option<WgKey>,
-    /// Its UDP port; 0 if none is set.
-    pub port: u16,
-    /// Its peers.
-    pub peers: Vec<ObservedPeer>,
-}
-
-impl Observed {
-    /// The same device with only the peers that have these keys.
-    pub fn of(&self, keys: &BTreeSet<WgKey>) -> Observed {
-        let peers = self.peers.iter().filter(|peer| keys.contains(&peer.key)).cloned().collect();
-        Observed { public_key: self.public_key, port: self.port, peers }
-    }
 }
 
 /// One change of a device.
@@ -264,10 +186,12 @@ pub fn network(address: IpAddr, prefix: u8) -> Option<(IpAddr, u8)> {
 #[cfg(test)]
 mod tests {
     use super::{
-        EndpointSelector, IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, NotAKey, Observed, ObservedPeer, Operation,
-        PeerSpec, Psk, WgKey, diff, network,
+        EndpointSelector, IDLE_KEEPALIVE_SECS, NAT_KEEPALIVE_SECS, NotAKey, Observed, Operation, PeerSpec, Psk, diff,
+        network,
     };
     use crate::endpoints::{ATTEMPT_SECS, Announced};
+    use crate::observed::ObservedPeer;
+    use crate::wg_key::WgKey;
     use std::net::{IpAddr, SocketAddr};
 
     const NOW: u64 = 1_800_000_000;

@@ -8,8 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use crate::identity::{Identity, NodeId};
-use crate::keyring::{self, Fingerprint, Keyring, format_fingerprints};
-use crate::peers::WgKey;
+use crate::keyring::{self, Fingerprint, Keyring, Psk, format_fingerprints};
+use crate::wg_key::WgKey;
 
 /// The version of the tags and of the signed bytes. A record of another version is refused.
 pub const VERSION: &str = "1";
@@ -308,6 +308,23 @@ impl std::error::Error for RecordError {}
 /// The first 16 characters: the text is from another node, and may be long.
 fn shorten(text: &str) -> String {
     text.chars().take(16).collect()
+}
+
+impl Keyring {
+    /// The preshared key of two nodes, the same on both. `None` if the two have no suitable key in common, or if it is
+    /// not in this keyring.
+    pub fn preshared_key(&self, one: &Record, other: &Record) -> Option<Psk> {
+        self.pair_key(common_key(one, other)?, one.key, other.key)
+    }
+}
+
+/// The cluster key that two nodes use between them: the primary key of the node with the smaller id if the other holds
+/// it, otherwise the other's primary key if the first holds that. Both nodes reach the same result, since it depends
+/// only on the two records.
+pub(super) fn common_key(one: &Record, other: &Record) -> Option<Fingerprint> {
+    let (first, second) = if one.node_id <= other.node_id { (one, other) } else { (other, one) };
+    let primary_of = |of: &Record, held_by: &Record| of.keys.first().copied().filter(|key| held_by.keys.contains(key));
+    primary_of(first, second).or_else(|| primary_of(second, first))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
 use crate::identity::Identity;
-use crate::peers::WgKey;
+use crate::wg_key::WgKey;
 
 const LABEL: &[u8] = b"clusteros-init sealed message 1";
 const PAIR_LABEL: &[u8] = b"clusteros-init pair key 1";

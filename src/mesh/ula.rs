@@ -3,9 +3,8 @@
 
 use std::net::Ipv6Addr;
 
-use sha2::{Digest, Sha256};
-
-use crate::address::Subnet;
+pub use crate::address::ula_network as network;
+use crate::address::{Subnet, hash64};
 use crate::identity::NodeId;
 
 /// The length of the mesh's IPv6 network in bits.
@@ -14,39 +13,17 @@ pub const PREFIX_LENGTH: u8 = 64;
 /// IPv6 needs interfaces with at least this MTU (RFC 8200).
 pub const MIN_MTU: u32 = 1280;
 
-/// The labels that are hashed before the subnet, for the network part, and before the node id, for the host part.
-const NETWORK_LABEL: &str = "clusteros-init mesh ula network 1\0";
+/// The label that is hashed before the node id, for the host part.
 const HOST_LABEL: &str = "clusteros-init mesh ula host 1\0";
-
-/// The mesh's IPv6 network, a /64: `fd`, 40 bits of the SHA-256 of the subnet's text, and 16 zeros. It does not depend
-/// on the cluster's key, so it stays when that changes.
-pub fn network(subnet: Subnet) -> Ipv6Addr {
-    let bits = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
-    Ipv6Addr::from_bits(u128::from(0xfd << 40 | bits) << 80)
-}
 
 /// The address of `id` in [`network`]: its last 64 bits are the first 64 bits of the SHA-256 of the id.
 pub fn address(id: &NodeId, subnet: Subnet) -> Ipv6Addr {
     Ipv6Addr::from_bits(network(subnet).to_bits() | u128::from(hash64(HOST_LABEL, id.as_str())))
 }
 
-/// Whether `address` is in the mesh's IPv6 network.
-pub fn contains(subnet: Subnet, address: Ipv6Addr) -> bool {
-    (network(subnet).to_bits() ^ address.to_bits()) >> 64 == 0
-}
-
-/// The first 64 bits of the SHA-256 of both texts.
-fn hash64(label: &str, text: &str) -> u64 {
-    let mut hash = Sha256::new();
-    hash.update(label);
-    hash.update(text);
-    let digest: [u8; 32] = hash.finalize().into();
-    digest.iter().take(8).fold(0, |bits, byte| bits << 8 | u64::from(*byte))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{address, contains, network};
+    use super::{address, network};
     use crate::address::Subnet;
     use crate::identity::Identity;
     use std::collections::BTreeSet;
@@ -66,7 +43,7 @@ mod tests {
         assert_eq!(address(&id(1), Subnet::DEFAULT).to_string(), "fde2:1b26:8c8:0:3b2d:f4f7:15fb:4474");
         let all: BTreeSet<_> = (0..=255).map(|seed| address(&id(seed), Subnet::DEFAULT)).collect();
         assert_eq!(all.len(), 256);
-        assert!(all.iter().all(|one| contains(Subnet::DEFAULT, *one)));
-        assert!(!contains("10.99.0.0/16".parse().unwrap(), address(&id(0), Subnet::DEFAULT)));
+        assert!(all.iter().all(|one| Subnet::DEFAULT.contains((*one).into())));
+        assert!(!"10.99.0.0/16".parse::<Subnet>().unwrap().contains(address(&id(0), Subnet::DEFAULT).into()));
     }
 }

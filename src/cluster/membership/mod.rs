@@ -36,6 +36,7 @@ mod command;
 mod contacts;
 mod event;
 mod exchange;
+mod execution;
 mod guests;
 mod ledger;
 mod legacy_nodes;
@@ -59,7 +60,7 @@ use log::Level;
 use zeroize::Zeroizing;
 
 use crate::Member;
-use crate::reconciler::Now;
+use crate::now::Now;
 pub use command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
 use contacts::Contacts;
 pub use event::{Action, Event, KeySet, KeyUse, NoResponse, Ticket};

@@ -21,41 +21,6 @@ const MAX_PONG_TIMEOUT_MS: u64 = 750;
 const MAX_ATTEMPTS: u32 = 3;
 const ATTEMPT_INTERVAL_MS: u64 = 300;
 
-/// What the counters of a tunnel have shown.
-#[derive(Debug, Default)]
-pub(super) struct Flow {
-    /// The bytes received and sent at the last read of the device.
-    counters: (u64, u64),
-    /// Whether it has sent since the last read at which it had received.
-    is_unanswered: bool,
-    /// When the relay was pinged for that reason.
-    pinged_ms: Option<u64>,
-    /// How often the standbys were asked since.
-    attempts: u32,
-}
-
-impl Flow {
-    /// Takes the counters of a read of the device.
-    pub fn count(&mut self, rx: u64, tx: u64) {
-        let (old_rx, old_tx) = std::mem::replace(&mut self.counters, (rx, tx));
-        if rx != old_rx {
-            self.answered();
-        } else if tx > old_tx {
-            self.is_unanswered = true;
-        }
-    }
-
-    /// Records that the peer has sent something.
-    pub fn answered(&mut self) {
-        *self = Flow { counters: self.counters, ..Flow::default() };
-    }
-
-    /// Whether the relay's paths are to move.
-    pub fn is_stalled(&self) -> bool {
-        self.attempts > 0
-    }
-}
-
 impl Pathfinder {
     /// Follows the tunnel to a relay, and asks the standbys if it has stalled.
     pub(super) fn watch_relay(&mut self, now_ms: u64, relay: Ipv4Addr) {

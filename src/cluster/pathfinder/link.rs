@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::failover::Flow;
 use super::message::{Heartbeat, Route};
 use crate::{Status, Verified};
 use mesh::sealed::PairKey;
@@ -219,4 +218,39 @@ impl Link {
 /// Whether the address is of a private network (RFC 1918) or of carrier-grade NAT (RFC 6598).
 pub fn is_private(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(v4) if v4.is_private() || v4.to_bits() >> 22 == Ipv4Addr::new(100, 64, 0, 0).to_bits() >> 22)
+}
+
+/// What the counters of a tunnel have shown.
+#[derive(Debug, Default)]
+pub(super) struct Flow {
+    /// The bytes received and sent at the last read of the device.
+    pub counters: (u64, u64),
+    /// Whether it has sent since the last read at which it had received.
+    pub is_unanswered: bool,
+    /// When the relay was pinged for that reason.
+    pub pinged_ms: Option<u64>,
+    /// How often the standbys were asked since.
+    pub attempts: u32,
+}
+
+impl Flow {
+    /// Takes the counters of a read of the device.
+    pub fn count(&mut self, rx: u64, tx: u64) {
+        let (old_rx, old_tx) = std::mem::replace(&mut self.counters, (rx, tx));
+        if rx != old_rx {
+            self.answered();
+        } else if tx > old_tx {
+            self.is_unanswered = true;
+        }
+    }
+
+    /// Records that the peer has sent something.
+    pub fn answered(&mut self) {
+        *self = Flow { counters: self.counters, ..Flow::default() };
+    }
+
+    /// Whether the relay's paths are to move.
+    pub fn is_stalled(&self) -> bool {
+        self.attempts > 0
+    }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::reconciler::Now;
+use crate::now::Now;
 use crate::{Member, Roster, membership};
 use link::Link;
 pub use link::is_private;

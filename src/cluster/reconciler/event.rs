@@ -10,27 +10,6 @@ use mesh::peers::{Observed, Operation};
 use mesh::record::Tags;
 use mesh::{Expelled, Keyring, Psk, WgKey};
 
-/// A moment on both clocks of the host.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
-    /// Milliseconds since boot, including suspend. Setting the clock has no effect on them.
-    pub boot_ms: u64,
-    /// Milliseconds since 1970. They jump when the clock is set.
-    pub unix_ms: u64,
-}
-
-impl Now {
-    /// Whole seconds since boot.
-    pub const fn boot_secs(self) -> u64 {
-        self.boot_ms / 1000
-    }
-
-    /// Whole seconds since 1970.
-    pub const fn unix_secs(self) -> u64 {
-        self.unix_ms / 1000
-    }
-}
-
 /// What has happened, or the answer to an [`Action`].
 #[derive(Debug)]
 pub enum Event {

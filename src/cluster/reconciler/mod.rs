@@ -27,11 +27,12 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::membership::{self, Membership};
+pub use crate::now::Now;
 use crate::pathfinder::Pathfinder;
 use crate::{DuplicateTracker, LocalNode, Member, Peering, Roster};
 use device::Device;
 pub use discovery::{Discovery, socket};
-pub use event::{Action, DeviceFailure, Event, Host, Now, Probe};
+pub use event::{Action, DeviceFailure, Event, Host, Probe};
 use guests::GuestPeers;
 pub use history::{History, Lost};
 use joins::Joins;

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::Node;
-use super::event::Action;
+use super::event::{Action, Network};
 use super::join::{Origin, host};
 use crate::rpc::Level;
 use crate::serf::{Member, Status};
@@ -33,29 +33,6 @@ const MAX_ACKS: usize = 16;
 /// This many responders are joined even if they are members already: gossip about this node may take half a minute to
 /// reach another one.
 const MIN_JOINS: usize = 3;
-
-/// A local network of this host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    /// This host's address in the network.
-    pub own: IpAddr,
-    /// The prefix length in bits.
-    pub length: u8,
-    /// The broadcast or all-nodes multicast address. The port is ignored.
-    pub all: SocketAddr,
-}
-
-impl Network {
-    /// Whether an address belongs to this network.
-    fn contains(&self, ip: IpAddr) -> bool {
-        let differ = match (self.own, ip) {
-            (IpAddr::V4(own), IpAddr::V4(ip)) => (u32::from(own) ^ u32::from(ip)).leading_zeros(),
-            (IpAddr::V6(own), IpAddr::V6(ip)) => (u128::from(own) ^ u128::from(ip)).leading_zeros(),
-            _ => return false,
-        };
-        differ >= self.length.into()
-    }
-}
 
 /// Returns the port for discovery if `target` is 255.255.255.255, or 0 if that has no port. `None` for any other
 /// target.
@@ -223,7 +200,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::{Network, discovery_port};
+    use super::discovery_port;
+    use crate::node::event::Network;
 
     #[test]
     fn the_broadcast_address_stands_for_every_host() {

@@ -1,10 +1,9 @@
 //! The events that the caller reports to the node, and the actions that the node requests from the caller.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use zeroize::Zeroizing;
 
-use super::discovery::Network;
 use crate::rpc::{Level, Line};
 use crate::serf;
 use crate::wire::tags::Tags;
@@ -135,4 +134,27 @@ pub enum Action {
         /// Whether the exit status is to report success.
         success: bool,
     },
+}
+
+/// A local network of this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    /// This host's address in the network.
+    pub own: IpAddr,
+    /// The prefix length in bits.
+    pub length: u8,
+    /// The broadcast or all-nodes multicast address. The port is ignored.
+    pub all: SocketAddr,
+}
+
+impl Network {
+    /// Whether an address belongs to this network.
+    pub(super) fn contains(&self, ip: IpAddr) -> bool {
+        let differ = match (self.own, ip) {
+            (IpAddr::V4(own), IpAddr::V4(ip)) => (u32::from(own) ^ u32::from(ip)).leading_zeros(),
+            (IpAddr::V6(own), IpAddr::V6(ip)) => (u128::from(own) ^ u128::from(ip)).leading_zeros(),
+            _ => return false,
+        };
+        differ >= self.length.into()
+    }
 }

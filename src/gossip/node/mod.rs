@@ -25,8 +25,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 pub use direct::DIRECT_QUERY;
-pub use discovery::{Network, discovery_port};
-pub use event::{Action, ConnectionId, Event};
+pub use discovery::discovery_port;
+pub use event::{Action, ConnectionId, Event, Network};
 pub use join::host;
 pub use streams::MAX_INBOUND_STREAMS;
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::identity::NodeId;
-use crate::peers::WgKey;
+use crate::wg_key::WgKey;
 
 /// Maximum number of expelled identities: each member is compared with all of them.
 pub const MAX_ENTRIES: usize = 1000;

@@ -9,8 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::command::GuestRefusal;
 use super::ledger::{Guest, MAX_ENTRIES};
+use super::request::GuestRefusal;
 use crate::membership::Membership;
 use mesh::peers::NAT_KEEPALIVE_SECS;
 use mesh::{NodeId, Subnet, WgKey};

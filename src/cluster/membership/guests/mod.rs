@@ -9,14 +9,14 @@ mod entries;
 mod ledger;
 mod overview;
 mod replication;
+mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::Membership;
 use super::statement::Digest;
-use crate::reconciler::Now;
-pub use command::{GuestRefusal, GuestRequest};
+use crate::now::Now;
 pub use entries::{EntryNode, Profile};
 pub(super) use ledger::GuestLedger;
 pub use ledger::{Guest, is_guest_name};
@@ -24,6 +24,7 @@ use mesh::{NodeId, WgKey};
 pub use overview::{Concern, GuestLine, Overview, Renewal, Review};
 pub(super) use replication::GuestReport;
 use replication::Peer;
+pub use request::{GuestRefusal, GuestRequest};
 
 /// The state derived from this node's [`GuestLedger`], and what the other members have reported of theirs.
 #[derive(Debug, Default)]

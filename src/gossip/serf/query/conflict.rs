@@ -3,35 +3,14 @@
 //! `serf agent` exits unless most responses name it, even if there is no response at all. So one forged datagram could
 //! stop a node that is alone. Here a node exits only if most responses name the other node.
 
-use super::{Purpose, QueryParams};
+use super::QueryParams;
+use super::purpose::{Purpose, Votes};
 use crate::serf::machine::Serf;
 use crate::serf::output::Output;
 use crate::serf::warning::WarningKind;
 use crate::wire::serf::SerfMessage;
 use crate::{Level, swim};
 use base::Time;
-
-/// The responses so far.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::serf) struct Votes {
-    responses: usize,
-    /// Responses that name this node.
-    matching: usize,
-    /// Responses that name another node.
-    against: usize,
-}
-
-impl Votes {
-    /// Whether most responses name this node.
-    fn majority(self) -> bool {
-        self.matching > self.responses / 2
-    }
-
-    /// Whether most responses name another node.
-    fn minority(self) -> bool {
-        self.against > self.responses / 2
-    }
-}
 
 impl Serf {
     /// Handles a name that memberlist has seen at two addresses. If it is this node's name, the members vote.
@@ -103,9 +82,9 @@ impl Serf {
 
 #[cfg(test)]
 mod tests {
-    use super::Votes;
     use crate::serf::config::Config;
     use crate::serf::machine::tests::{at, config, drain, known, lines, queued, receive, serf, serf_with};
+    use crate::serf::query::purpose::Votes;
     use crate::serf::{Output, Serf};
     use crate::swim::{Delegate, Notice};
     use crate::wire::message::Addr;

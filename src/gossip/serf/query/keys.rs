@@ -2,31 +2,13 @@
 
 use zeroize::Zeroizing;
 
-use super::{Purpose, QueryParams};
+use super::QueryParams;
+use super::purpose::{KeyResponses, Purpose};
 use crate::serf::machine::Serf;
 use crate::serf::output::{KeyOperation, KeyReport, Refusal};
 use crate::wire::serf::{KeyRequest, SerfMessage};
 use crate::{Level, Name};
 use base::Time;
-
-/// The responses so far.
-#[derive(Debug)]
-pub(in crate::serf) struct KeyResponses(KeyReport);
-
-impl KeyResponses {
-    /// The report with its summary of errors.
-    pub fn report(self) -> KeyReport {
-        let KeyReport { nodes, errors, responses, .. } = self.0;
-        let error = if errors > 0 {
-            format!("{errors}/{nodes} nodes reported failure")
-        } else if responses != nodes {
-            format!("{responses}/{nodes} nodes reported success")
-        } else {
-            String::new()
-        };
-        KeyReport { error, ..self.0 }
-    }
-}
 
 /// Decodes base64. The error is the offset of the first wrong byte, as Go counts it. Line breaks are ignored.
 pub fn base64(text: &[u8]) -> Result<Zeroizing<Vec<u8>>, usize> {

@@ -3,6 +3,7 @@
 pub(super) mod conflict;
 pub(super) mod internal;
 pub(super) mod keys;
+pub(super) mod purpose;
 pub(super) mod received;
 
 use std::collections::BTreeSet;
@@ -19,8 +20,7 @@ use crate::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag
 use crate::wire::tags::Tags;
 use base::Time;
 use base::rng::Rng;
-use conflict::Votes;
-use keys::KeyResponses;
+use purpose::Purpose;
 
 /// A query accepts at least this many responses, however small the cluster.
 const MIN_REPLY_LIMIT: usize = 256;
@@ -43,17 +43,6 @@ pub struct QueryParams {
     pub relay: u8,
     /// How long to wait for responses; zero: Serf's default.
     pub timeout: Duration,
-}
-
-/// The purpose of a query.
-#[derive(Debug)]
-pub(super) enum Purpose {
-    /// A client of this node requested it.
-    Client,
-    /// The vote on this node's name.
-    Conflict(Votes),
-    /// A cluster-wide key operation.
-    Keys(KeyResponses),
 }
 
 /// A pending query of this node.

@@ -2,7 +2,7 @@
 //! stored. So neither deep nesting nor a large announced count costs memory.
 
 use super::Malformed;
-use super::reader::{Head, head};
+use super::head::{Head, head};
 
 /// The search for the end of one value in a growing buffer.
 #[derive(Clone, Debug)]

@@ -5,63 +5,18 @@
 //! one list of its fields.
 
 mod extent;
+mod head;
 mod reader;
 mod writer;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use crate::Name;
 
 pub use extent::{Extent, Objects};
-pub use reader::Reader;
-pub use writer::{Flavour, Writer};
-
-/// The reason why bytes cannot be decoded, for a line in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Malformed(pub &'static str);
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for Malformed {}
-
-/// A type that can be encoded.
-pub trait Pack: Sync {
-    /// Encodes the value.
-    fn pack(&self, out: &mut Writer);
-
-    /// Encodes a list: as an array, or as bytes for `u8`.
-    fn pack_all(items: &[Self], out: &mut Writer)
-    where
-        Self: Sized,
-    {
-        out.array(items.len());
-        items.iter().for_each(|item| item.pack(out));
-    }
-}
-
-/// A type that can be decoded; its default stands for nil.
-pub trait Unpack: Default {
-    /// Decodes a value. The caller has checked that it is not nil.
-    fn unpack(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
-
-    /// Decodes a list: from an array, or from bytes for `u8`.
-    fn unpack_all(reader: &mut Reader<'_>) -> Result<Vec<Self>, Malformed> {
-        let count = reader.array()?;
-        // No memory is reserved, since the count is untrusted.
-        let mut items = Vec::new();
-        for _ in 0..count {
-            reader.item()?;
-            items.push(reader.get()?);
-        }
-        Ok(items)
-    }
-}
+pub use reader::{Reader, Unpack};
+pub use writer::{Flavour, Pack, Writer};
 
 /// Encodes `value` for other members.
 pub fn gossiped(value: &dyn Pack) -> Vec<u8> {
@@ -108,6 +63,7 @@ macro_rules! record {
         }
     };
 }
+pub use head::Malformed;
 pub use record;
 
 macro_rules! numbers {

@@ -1,7 +1,5 @@
 //! Encodes values, each in its smallest form.
 
-use super::Pack;
-
 /// The variant of msgpack, by the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavour {
@@ -9,6 +7,21 @@ pub enum Flavour {
     Gossip,
     /// For clients of the RPC: text with `d9`, bytes as `c4`, `c5`, `c6`.
     Rpc,
+}
+
+/// A type that can be encoded.
+pub trait Pack: Sync {
+    /// Encodes the value.
+    fn pack(&self, out: &mut Writer);
+
+    /// Encodes a list: as an array, or as bytes for `u8`.
+    fn pack_all(items: &[Self], out: &mut Writer)
+    where
+        Self: Sized,
+    {
+        out.array(items.len());
+        items.iter().for_each(|item| item.pack(out));
+    }
 }
 
 /// Encodes values into a buffer.

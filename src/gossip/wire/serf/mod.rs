@@ -2,6 +2,7 @@
 //! push/pull.
 
 mod key;
+mod kind;
 mod query;
 mod relay;
 mod state;
@@ -15,20 +16,6 @@ pub use key::{KeyRequest, KeyResponse};
 pub use query::{Filter, Filters, Query, QueryResponse, flag};
 pub use relay::Relay;
 pub use state::{PastEvent, RING_SLOTS, Ring, Slot, UserState};
-
-/// The type bytes of messages.
-mod kind {
-    pub const LEAVE: u8 = 0;
-    pub const JOIN: u8 = 1;
-    pub const STATE: u8 = 2;
-    pub const EVENT: u8 = 3;
-    pub const QUERY: u8 = 4;
-    pub const RESPONSE: u8 = 5;
-    pub const CONFLICT: u8 = 6;
-    pub const KEY_REQUEST: u8 = 7;
-    pub const KEY_RESPONSE: u8 = 8;
-    pub const RELAY: u8 = 9;
-}
 
 /// Announces that a node leaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

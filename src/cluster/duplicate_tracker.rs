@@ -1,0 +1,33 @@
+//! Keeps this node's record newer than those of its copies.
+
+use crate::duplicate_identity::duplicates;
+use crate::member::{LocalNode, Member, Refusal};
+use crate::roster::Roster;
+use mesh::Record;
+
+/// Tracks the highest generation of the records of this node's copies, while one of them is alive.
+#[derive(Debug, Default)]
+pub struct DuplicateTracker(Option<u64>);
+
+impl DuplicateTracker {
+    /// Updates the state from `members`, which `roster` has already verified. Returns the generation that this node's
+    /// record must exceed, or other nodes would prefer the record of a copy. If this node is settled and no copy is,
+    /// that is returned at once, otherwise when the last copy is gone.
+    pub fn follow(&mut self, members: &[Member], roster: &Roster, local: &LocalNode) -> Option<u64> {
+        let refused: Vec<&str> = roster
+            .refused()
+            .filter(|(_, refusal)| matches!(refusal, Refusal::Own { .. }))
+            .map(|(name, _)| name)
+            .collect();
+        let own = &local.record;
+        let copies: Vec<Record> =
+            duplicates(members, |name| refused.contains(&name), local).map(|(_, record)| record).collect();
+        let newest = copies.iter().map(|record| record.generation).max();
+        if newest.is_none() {
+            return self.0.take();
+        }
+        self.0 = self.0.max(newest);
+        let yields = own.settled && copies.iter().all(|record| !record.settled);
+        newest.filter(|newest| yields && *newest >= own.generation)
+    }
+}

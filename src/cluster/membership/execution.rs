@@ -1,0 +1,229 @@
+//! Executes the operator's commands. Each one only records a statement: the nodes complete the change even if the
+//! caller exits.
+
+use std::collections::BTreeSet;
+
+use super::command::{Command, NodeProgress, Progress, Reach, Recorded, Refused};
+use super::event::NoResponse;
+use super::observation::Observation;
+use super::statement::{Join, Reason, is_name};
+use super::status::Standing;
+use super::{Action, Membership};
+use mesh::{Expulsion, NodeId, WgKey, expelled, keyring};
+
+/// After first contact with its cluster, a node waits at most this long for a member's statements before it accepts
+/// commands. A barrier excludes every identity that its author does not know.
+const FIRST_SYNC_TIMEOUT_MS: u64 = 8_000;
+
+impl Membership {
+    /// Executes a command.
+    pub(super) fn execute(&mut self, command: Command) -> Result<Recorded, Refused> {
+        let replaced = self.ring().iter().map(super::Secret::fingerprint).collect();
+        let (mut expelled, mut guest) = (Vec::new(), None);
+        match command {
+            Command::Progress => {}
+            Command::Expel { node } => expelled = self.expel(&node)?,
+            Command::Rotate { serf_agents } => self.rotate(serf_agents)?,
+            Command::Stepped { removed } => self.stepped(removed)?,
+            Command::Probe { targets } => self.actions.extend(targets.into_iter().map(Action::Resolve)),
+            Command::AddGuest { request } => guest = Some(self.add_guest(request)?),
+            Command::RemoveGuest { name } => self.remove_guest(&name)?,
+            Command::SurveyGuests { before_change } => {
+                if before_change {
+                    self.check_authority()?;
+                }
+                self.survey_guests();
+            }
+        }
+        Ok(Recorded { expelled, replaced, guest })
+    }
+
+    /// Fails unless this node is a member and knows enough of the cluster to sign statements.
+    pub(super) fn check_authority(&mut self) -> Result<(), Refused> {
+        self.record_joins();
+        let standing = self.status().standing;
+        if standing != Standing::Member {
+            return Err(Refused::Outsider(standing));
+        }
+        let has_peers = self.live_peers().any(|(.., seen)| seen.direct);
+        let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_TIMEOUT_MS);
+        let is_synced = self.contacts.synced || !has_peers || !is_new;
+        let primary = self.primary().id();
+        let is_foreign = !self.own_keys().contains(primary) && !self.rollout.gossiped_keys.contains(primary);
+        let is_ready = self.connected_ms.is_some() && self.is_member() && is_synced && !is_foreign;
+        if is_ready { Ok(()) } else { Err(Refused::NotYet) }
+    }
+
+    fn expel(&mut self, wanted: &str) -> Result<Vec<Expulsion>, Refused> {
+        self.check_authority()?;
+        let joins = self.resolve(wanted)?;
+        let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
+        let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
+            seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
+        });
+        let (earlier, new): (Vec<&Join>, Vec<&Join>) =
+            joins.iter().partition(|join| self.ledger.is_expelled(&join.node));
+        let is_repeat = |one: &&Expulsion| {
+            earlier.iter().any(|join| join.node == one.node_id) || one.name == wanted || one.node_id.as_str() == wanted
+        };
+        let earlier: Vec<Expulsion> = self.ledger.expelled().iter().filter(is_repeat).cloned().collect();
+        let is_covered = self.ledger.leaks(self.stored.key.id()).next().is_none() || !self.is_settled();
+        if new.is_empty() && !is_stranger && (earlier.is_empty() || is_covered) {
+            return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
+        }
+        let expulsion = |join: &&Join| {
+            // A record can name any WireGuard key. The key of a remaining member must not be refused.
+            let is_shared =
+                self.ledger.members().any(|other| other.wireguard == join.wireguard && !joins.contains(other));
+            let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
+            Expulsion {
+                node_id: join.node.clone(),
+                key,
+                at: self.now.unix_secs(),
+                by: self.name.clone(),
+                name: join.name.clone(),
+            }
+        };
+        let mut expels: Vec<Expulsion> = new.iter().map(expulsion).collect();
+        if self.ledger.expelled().iter().count() + expels.len() > expelled::MAX_ENTRIES {
+            return Err(Refused::Full);
+        }
+        expels.extend(earlier.into_iter().filter(|_| !is_covered));
+        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
+        if signed { Ok(expels) } else { Err(Refused::Full) }
+    }
+
+    /// Resolves a node id or a name to identities, the one that joined last first. A name matches every identity whose
+    /// latest name it is, because an attacker with a stolen node can create new identities.
+    fn resolve(&self, wanted: &str) -> Result<Vec<Join>, Refused> {
+        if wanted == self.name || wanted == self.own_id().as_str() {
+            return Err(Refused::Own);
+        }
+        if let Some(join) = self.ledger.identities().find(|join| join.node.as_str() == wanted) {
+            return Ok(vec![join.clone()]);
+        }
+        let listed = self.observed.get(wanted).and_then(|seen| seen.node.as_ref());
+        let named: BTreeSet<&NodeId> =
+            self.ledger.joins().filter(|join| join.name == wanted).map(|join| &join.node).chain(listed).collect();
+        // An id in gossip is unauthenticated: an expelled node could announce a member's id under its own name.
+        let has_signed = |node: &NodeId| self.ledger.joins().any(|join| join.node == *node && join.name == wanted);
+        let (mut matched, mut renamed) = (Vec::new(), None);
+        let is_contested = listed.is_some_and(|node| !has_signed(node)) && named.len() > 1;
+        for join in named.into_iter().filter_map(|node| self.ledger.join_of(node)) {
+            let is_clone = |(name, seen): &(&String, &Observation)| {
+                *name != wanted && seen.is_alive() && seen.node.as_ref() == Some(&join.node)
+            };
+            let clone = self.observed.iter().find(is_clone).map(|(name, _)| name.clone());
+            match clone {
+                Some(clone) if listed == Some(&join.node) && !is_contested => {
+                    return Err(Refused::Copy(clone, join.node.clone()));
+                }
+                Some(clone) => renamed = Some(clone),
+                None if join.name != wanted && !(listed == Some(&join.node) && has_signed(&join.node)) => {
+                    renamed = Some(join.name.clone())
+                }
+                None if join.node == *self.own_id() => return Err(Refused::Own),
+                None => matched.push(join.clone()),
+            }
+        }
+        let generation =
+            |join: &Join| self.ledger.statement_of(&join.node).map(super::statement::Statement::generation);
+        matched.sort_by_key(|join| std::cmp::Reverse((listed == Some(&join.node), generation(join))));
+        match renamed {
+            Some(name) if matched.is_empty() && !self.observed.contains_key(wanted) => Err(Refused::Renamed(name)),
+            _ => Ok(matched),
+        }
+    }
+
+    fn rotate(&mut self, serf_agents: Vec<String>) -> Result<(), Refused> {
+        self.check_authority()?;
+        let is_excluded =
+            |name: &String| self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
+        let strangers: Vec<String> =
+            self.strangers().filter(|name| !serf_agents.contains(name) && !is_excluded(name)).cloned().collect();
+        if !strangers.is_empty() {
+            return Err(Refused::Strangers(strangers));
+        }
+        let is_legacy = |(name, seen): &(&String, &Observation)| {
+            let is_member = seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node));
+            is_member && !seen.direct || serf_agents.contains(name)
+        };
+        let (present, away): (Vec<_>, Vec<_>) =
+            self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
+        if !away.is_empty() {
+            return Err(Refused::OlderAway(away.into_iter().map(|(name, _)| name.clone()).collect()));
+        }
+        if !present.is_empty() && self.ring().len() >= keyring::MAX_KEYS {
+            return Err(Refused::TooManyKeys(self.ring().len()));
+        }
+        if self.contacts.met_ms.is_none() && self.ledger.members().any(|join| join.name != self.name) {
+            return Err(Refused::Isolated);
+        }
+        let signed = !self.is_full()
+            && self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None)
+            && self.sign_new_key();
+        if signed { Ok(()) } else { Err(Refused::Full) }
+    }
+
+    fn stepped(&mut self, removed: bool) -> Result<(), Refused> {
+        self.check_authority()?;
+        let key = self.primary().clone();
+        if !self.is_settled() || !self.exposure().is_empty() {
+            return Err(Refused::NotYet);
+        }
+        let is_last = removed && self.own_keys().iter().all(|other| other == key.id());
+        let is_open = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
+        let rekeys = is_last && self.ledger.keys().into_iter().any(is_open);
+        if rekeys && !self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None) {
+            return Err(Refused::Full);
+        }
+        if (rekeys || key != self.stored.key) && !self.sign_key(key, true) {
+            return Err(Refused::Full);
+        }
+        Ok(())
+    }
+
+    /// The progress of the key change on all members.
+    pub fn progress(&self) -> Progress {
+        let (listed, status) = (self.by_node(), self.status());
+        let target = if self.is_settled() { Some(self.primary()) } else { self.target_key() };
+        let node = |join: &Join| {
+            let (seen, contact) = (listed.get(&join.node), self.contacts.peers.get(&join.wireguard));
+            let report = contact.and_then(|contact| contact.report.as_ref());
+            let is_alive = seen.is_some_and(|seen| seen.is_alive());
+            let is_own = join.node == *self.own_id();
+            let reach = match contact.and_then(|contact| contact.outcome) {
+                _ if is_own => {
+                    if self.is_settled() {
+                        Reach::Current
+                    } else {
+                        Reach::Behind
+                    }
+                }
+                _ if is_alive && seen.zip(target).is_some_and(|(seen, key)| seen.uses(key)) => Reach::Current,
+                _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
+                Some(Err(NoResponse::NoAgent)) if seen.is_some_and(|seen| seen.direct) => Reach::NoAgent,
+                Some(Err(NoResponse::Unreachable)) if seen.is_some_and(|seen| seen.direct) => Reach::Away,
+                _ if is_alive || report.is_some() => Reach::Behind,
+                _ => Reach::Away,
+            };
+            let unsaved =
+                if is_own { status.unsaved.clone() } else { report.and_then(|report| report.unsaved.clone()) };
+            let older = seen.is_some_and(|seen| !seen.direct);
+            NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
+        };
+        let mut nodes: Vec<NodeProgress> = self.ledger.members().map(node).collect();
+        nodes.sort_by(|a, b| (&a.name, a.reach).cmp(&(&b.name, b.reach)));
+        let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
+        let outsiders =
+            self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.node.as_ref().is_some_and(is_excluded));
+        Progress {
+            target: target.map(super::Secret::fingerprint),
+            nodes,
+            strangers: self.strangers().cloned().collect(),
+            outsiders: outsiders.map(|(name, _)| name.clone()).collect(),
+            guests: self.guest_overview(),
+            status,
+        }
+    }
+}
