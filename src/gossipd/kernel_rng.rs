@@ -5,7 +5,10 @@ use base::rng::Rng;
 /// Number of random bytes that are read from the kernel at once.
 const BUFFER_BYTES: usize = 256;
 
-/// A source of random numbers that reads them from the kernel in advance.
+/// A source of random numbers that reads them from the kernel.
+///
+/// The numbers that pick members and delays are read in advance. The bytes of [`Rng::fill`] become nonces, and are read
+/// at each call: a virtual machine that is reverted to a snapshot would repeat a buffer.
 #[derive(Debug)]
 pub struct KernelRng {
     buffer: [u8; BUFFER_BYTES],
@@ -22,21 +25,27 @@ impl KernelRng {
 impl Rng for KernelRng {
     fn next(&mut self) -> u64 {
         if self.used + 8 > BUFFER_BYTES {
-            // Without random numbers, the nonces of the encryption would repeat. The call cannot fail after the kernel
-            // has seeded its generator at boot.
-            if getrandom::fill(&mut self.buffer).is_err() {
-                std::process::abort();
-            }
+            read(&mut self.buffer);
             self.used = 0;
         }
         let mut number = [0; 8];
-        if let Some(bytes) = self.buffer.get_mut(self.used..self.used + 8) {
+        if let Some(bytes) = self.buffer.get(self.used..self.used + 8) {
             number.copy_from_slice(bytes);
-            // Used bytes are zeroed, since they may be nonces.
-            bytes.fill(0);
         }
         self.used += 8;
         u64::from_le_bytes(number)
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) {
+        read(bytes);
+    }
+}
+
+fn read(bytes: &mut [u8]) {
+    // Without random numbers, the nonces of the encryption would repeat. The call cannot fail after the kernel has
+    // seeded its generator at boot.
+    if getrandom::fill(bytes).is_err() {
+        std::process::abort();
     }
 }
 
@@ -50,5 +59,16 @@ mod tests {
         let mut rng = KernelRng::new();
         let numbers: std::collections::BTreeSet<_> = (0..1000).map(|_| rng.next()).collect();
         assert_eq!(numbers.len(), 1000);
+    }
+
+    #[test]
+    fn a_copy_of_the_memory_gives_other_nonces() {
+        let mut original = KernelRng::new();
+        original.next();
+        let mut copy = KernelRng { ..original };
+        let (mut first, mut second) = ([0; 12], [0; 12]);
+        original.fill(&mut first);
+        copy.fill(&mut second);
+        assert_ne!(first, second);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clusteros_init::cluster::Reconciler;
-use clusteros_init::cluster::membership::{self, Configured, Reply, Secret, Setup, Stored};
+use clusteros_init::cluster::membership::{self, Configured, Generator, Reply, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
 use clusteros_init::gossip::wire::crypt::{self, Key};
 use clusteros_init::gossip::wire::tags;
@@ -14,7 +14,7 @@ use clusteros_init::gossip::{Name, node};
 use clusteros_init::mesh::peers::{NAT_KEEPALIVE_SECS, Operation};
 use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Subnet, WgKey, ula};
-use clusteros_init::rng::Rng;
+use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::Time;
 
 use super::client::Call;
@@ -129,15 +129,13 @@ impl Disk {
         (self.own.keyring, self.own.expelled) = (self.keyring.clone(), self.expelled.clone());
         self.own.renew(now.unix_secs());
         let parsed = self.stored.as_ref().map(|stored| Stored::parse(stored.text().as_bytes()).expect("a valid file"));
-        let mut seed = [0; 32];
-        rng.fill(&mut seed);
         let setup = Setup {
             identity: Arc::clone(&self.own.identity),
             name: self.own.name.clone(),
             port: GOSSIP_PORT,
             stored: parsed.unwrap_or_else(|| Stored::new(primary(&self.ring))),
             configured: vec![self.configured.fingerprint()],
-            seed: seed.into(),
+            generator: Generator::new(SplitMix64(rng.next())),
         };
         let discovery = Discovery { join: self.join.clone(), port: GOSSIP_PORT, ..Discovery::default() };
         let mut reconciler = Reconciler::new(now, self.own.clone(), Default::default(), discovery, setup);

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use log::{log, warn};
 use tokio::sync::mpsc;
-use zeroize::Zeroizing;
 
 use crate::gossip_client::{self, Own};
-use cluster::membership::{Action, Event, KeySet, KeyUse, Secret, Setup, Stored};
+use base::rng::Rng;
+use cluster::membership::{Action, Event, Generator, KeySet, KeyUse, Secret, Setup, Stored};
 use cluster::{KeyStep, reconciler};
 pub(super) use direct::resolve;
 use mailbox::Mailbox;
@@ -36,10 +36,28 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
     let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
     let configured = configured.filter_map(|key| Some(Secret::new(&key)?.fingerprint())).collect();
-    let mut seed = Zeroizing::new([0; 32]);
-    random(&mut seed)?;
+    // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
+    random(&mut [0; 32])?;
     let (identity, name, port) = (Arc::clone(&node.identity), node.name.clone(), node.config.discovery.bind_port);
-    Ok(Setup { identity, name, port, stored, configured, seed })
+    Ok(Setup { identity, name, port, stored, configured, generator: Generator::new(KernelRng) })
+}
+
+/// Asks the kernel for each value.
+struct KernelRng;
+
+impl Rng for KernelRng {
+    fn next(&mut self) -> u64 {
+        let mut number = [0; 8];
+        self.fill(&mut number);
+        u64::from_le_bytes(number)
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) {
+        // The agent must not continue with a predictable key. PID 1 restarts it, and `setup` then names the cause.
+        if getrandom::fill(bytes).is_err() {
+            std::process::abort();
+        }
+    }
 }
 
 /// The files and tasks with which the actions are performed.

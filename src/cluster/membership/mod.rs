@@ -57,7 +57,6 @@ use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
 
 use log::Level;
-use zeroize::Zeroizing;
 
 use crate::Member;
 use crate::now::Now;
@@ -76,8 +75,7 @@ use mesh::keyring::Fingerprint;
 use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
 use observation::Observation;
 use rollout::Rollout;
-use secret::Generator;
-pub use secret::{KeyId, Secret};
+pub use secret::{Generator, KeyId, Secret};
 pub use status::{Dispute, Standing, Status, Wait};
 pub use stored::{Configured, Stored};
 
@@ -100,8 +98,8 @@ pub struct Setup {
     pub stored: Stored,
     /// The keys in its configuration.
     pub configured: Vec<Fingerprint>,
-    /// The seed of the generator of new keys.
-    pub seed: Zeroizing<[u8; 32]>,
+    /// The source of keys, salts and nonces.
+    pub generator: Generator,
 }
 
 /// The state machine with which one node replicates the members and the key of the cluster.
@@ -149,7 +147,7 @@ struct Storage {
 impl Membership {
     /// Creates the state machine. It does nothing until it has a keyring and the members of gossip.
     pub fn new(now: Now, setup: Setup) -> Membership {
-        let Setup { identity, name, port, mut stored, configured, seed } = setup;
+        let Setup { identity, name, port, mut stored, configured, generator } = setup;
         let outdated = configured.iter().any(|key| !stored.former.contains(key));
         stored.former.extend(configured);
         let mut membership = Membership {
@@ -158,7 +156,7 @@ impl Membership {
             identity,
             name,
             port,
-            generator: Generator::new(&seed),
+            generator,
             ledger: Ledger::new(std::mem::take(&mut stored.statements)),
             saved_ring: vec![stored.key.clone()],
             stored,

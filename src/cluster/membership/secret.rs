@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
+use base::rng::Rng;
 use mesh::keyring::Fingerprint;
 use mesh::{Identity, Keyring, NodeId};
 
@@ -101,17 +102,25 @@ impl<'de> Deserialize<'de> for Secret {
     }
 }
 
-/// Expands a seed into keys and salts. Each draw replaces the seed, so the state does not reveal earlier draws.
-pub(super) struct Generator(Zeroizing<[u8; 32]>);
+/// The source of keys, salts and nonces. It asks its [`Rng`] for each value, and keeps no state of its own: a virtual
+/// machine that is reverted to a snapshot would repeat that state.
+pub struct Generator(Box<dyn Rng + Send>);
 
 impl Generator {
-    pub(super) fn new(seed: &[u8; 32]) -> Generator {
-        Generator(Zeroizing::new(*seed))
+    /// The generator that draws from `rng`. Outside simulations, that must be the kernel's.
+    pub fn new(rng: impl Rng + Send + 'static) -> Generator {
+        Generator(Box::new(rng))
     }
 
     pub(super) fn draw(&mut self) -> Zeroizing<[u8; 32]> {
-        let drawn = derive(&*self.0, &[b"output"]);
-        self.0 = derive(&*self.0, &[b"state"]);
+        let mut drawn = Zeroizing::new([0; 32]);
+        self.0.fill(&mut *drawn);
         drawn
+    }
+}
+
+impl Debug for Generator {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str("Generator")
     }
 }

@@ -5,17 +5,37 @@ mod guests;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use zeroize::Zeroizing;
-
 use super::ledger::{Ledger, MAX_ROUTINE_BYTES};
 use super::message::{Message, Probe, REQUEST, RESPONSE};
+use super::secret::derive;
 use super::statement::{Body, Bytes, Statement};
-use super::{Action, Command, Configured, Event, Membership, Now, Refused, Secret, Setup, Standing, Stored, TAG};
+use super::{
+    Action, Command, Configured, Event, Generator, Membership, Now, Refused, Secret, Setup, Standing, Stored, TAG,
+};
 use crate::sample_members::{identity, member, record};
 use crate::{Member, Status};
+use base::rng::Rng;
 use mesh::Record;
 
 const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
+
+/// The sequence from which the key in the golden `membership.json` was drawn.
+struct Chain([u8; 32]);
+
+impl Rng for Chain {
+    fn next(&mut self) -> u64 {
+        unreachable!("the generator asks only for bytes")
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) {
+        bytes.copy_from_slice(&*derive(&self.0, &[b"output"]));
+        self.0 = *derive(&self.0, &[b"state"]);
+    }
+}
+
+fn generator(seed: u8) -> Generator {
+    Generator::new(Chain([seed; 32]))
+}
 
 fn key(byte: u8) -> Secret {
     Secret::new(&[byte; 32]).unwrap()
@@ -36,8 +56,7 @@ impl Node {
     /// The node `seed` with the first key, which has seen the nodes `met` and has waited for their statements.
     fn new(seed: u8, met: &[u8]) -> Node {
         let (identity, name, stored) = (Arc::new(identity(seed)), format!("node{seed}"), Stored::new(key(7)));
-        let setup =
-            Setup { identity, name, port: 7946, stored, configured: Vec::new(), seed: Zeroizing::new([seed; 32]) };
+        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator: generator(seed) };
         let mut node = Node(Membership::new(START, setup));
         node.meet(&[&[seed], met].concat(), &key(7));
         node.at(10_000);

@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::{Action, DeviceFailure, Discovery, Event, Host, Notice, Now, OwnRecord, Reconciler};
-use crate::membership::{Secret, Setup, Stored};
+use crate::membership::{Generator, Secret, Setup, Stored};
 use crate::roster::SETTLE_SECS;
 use crate::sample_members::{identity, keyring, member, record};
 use crate::{Member, Status, k3s};
+use base::rng::SplitMix64;
 use mesh::device_cache::apply_operations;
 use mesh::peers::{Observed, Operation};
 use mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
@@ -64,9 +65,9 @@ impl FakeHost {
             version: Some("0.1.0-20270101.000000".to_owned()),
         };
         let join = join.iter().map(ToString::to_string).collect();
-        let (stored, seed) = (Stored::new(Secret::new(&[7; 32]).unwrap()), [1; 32].into());
+        let (stored, generator) = (Stored::new(Secret::new(&[7; 32]).unwrap()), Generator::new(SplitMix64(1)));
         let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
-        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), seed };
+        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator };
         let mut fake = FakeHost {
             reconciler: Reconciler::new(
                 START,

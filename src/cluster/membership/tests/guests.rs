@@ -378,8 +378,14 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
     assert_eq!(one.statements(), statements);
     let Some(Action::Store(stored)) = one.drain().into_iter().next() else { panic!("nothing is stored") };
     let (stored, identity) = (Stored::parse(stored.text().as_bytes()).unwrap(), one.0.identity.clone());
-    let setup =
-        Setup { identity, name: "node1".to_owned(), port: 1, stored, configured: Vec::new(), seed: [1; 32].into() };
+    let setup = Setup {
+        identity,
+        name: "node1".to_owned(),
+        port: 1,
+        stored,
+        configured: Vec::new(),
+        generator: super::generator(1),
+    };
     let restarted = Node(Membership::new(one.0.now, setup));
     assert_eq!(restarted.guests(), ["laptop"]);
     assert_eq!(restarted.0.progress().guests.guests[0].handshake, Some(1_800_000_000));
