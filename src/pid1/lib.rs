@@ -116,7 +116,7 @@ mod exit {
 /// Runs `clusteros-init`, and returns its exit status.
 pub fn run(version: &'static str) -> u8 {
     // This comes first: the kernel discards a signal to a PID 1 that neither blocks nor handles it.
-    let signal_state = signal::block_all();
+    let signal_state = sys::program::entry_point::block_all();
     descriptor::fill_stdio();
     // After a re-exec, the snapshot names the inherited descriptors.
     let is_reexec =

@@ -64,7 +64,7 @@ pub const FAULTS: SignalSet = SignalSet::of(&[
 ]);
 
 /// The size of a kernel signal set in bytes.
-const SIGSET_BYTES: usize = 8;
+pub(crate) const SIGSET_BYTES: usize = 8;
 
 /// The signal state with which this process was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,43 +85,14 @@ impl Record for SignalState {
 
 /// The kernel's `struct sigaction`.
 #[repr(C)]
-struct Disposition {
-    handler: libc::sighandler_t,
-    flags: libc::c_ulong,
-    restorer: usize,
-    mask: u64,
+pub(crate) struct Disposition {
+    pub handler: libc::sighandler_t,
+    pub flags: libc::c_ulong,
+    pub restorer: usize,
+    pub mask: u64,
 }
 
-/// Must be the first call of PID 1. Blocks every signal except the faults, so that the kernel keeps them: PID 1 loses a
-/// signal that is neither blocked nor handled. Also resets dispositions that would hide the exits of children or
-/// faults. Returns the former state.
-pub fn block_all() -> SignalState {
-    let blocked = set_mask(SignalSet(!FAULTS.0));
-    let mask = crate::program::entry_point::inherited_mask().unwrap_or(blocked);
-    let mut ignored = SignalSet::EMPTY;
-    // The dispositions matter only for new processes, and the only one has started. SIGCHLD was checked before that.
-    if crate::program::early_start::has_started() {
-        return SignalState { mask, ignored };
-    }
-    for signal in 1..=MAX_SIGNAL {
-        let mut found = Disposition { handler: libc::SIG_DFL, flags: 0, restorer: 0, mask: 0 };
-        // SAFETY: changes nothing; `found` is a kernel sigaction to write to.
-        let result = unsafe {
-            libc::syscall(libc::SYS_rt_sigaction, signal, std::ptr::null::<Disposition>(), &raw mut found, SIGSET_BYTES)
-        };
-        if result == 0 && found.handler == libc::SIG_IGN {
-            ignored.0 |= 1 << (signal - 1);
-        }
-    }
-    // An ignored SIGCHLD survives exec, and makes the kernel reap our children: every exit status would be lost.
-    set_default(libc::SIGCHLD);
-    for fault in FAULTS.iter().filter(|fault| ignored.has(*fault)) {
-        set_default(fault);
-    }
-    SignalState { mask, ignored }
-}
-
-/// Restores the signal mask from before [`block_all`].
+/// Restores the signal mask from before `block_all`.
 pub fn restore(state: SignalState) {
     set_mask(state.mask);
 }
@@ -136,7 +107,7 @@ pub fn enable_kernel_reaping() {
 }
 
 /// Ends [`enable_kernel_reaping`]: children that have exited stay until they are reaped, and SIGCHLD is blocked, as
-/// after [`block_all`].
+/// after `block_all`.
 pub fn disable_kernel_reaping() {
     set_mask(SignalSet(!FAULTS.0));
     set_default(libc::SIGCHLD);

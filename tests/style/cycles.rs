@@ -4,9 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::{Source, rust};
 
-/// The crates that are left out have state machines whose files all refer to one type, and that type to them.
-const CRATES: &[&str] =
-    &["agent", "appliance", "applianced", "base", "config", "initctl", "k3s", "logd", "node", "upgrade"];
+/// The state machines whose methods fill several files, as crate, defining module and type. A file with an `impl` block
+/// of one is a part of that type, so it may use the defining module. No other import is exempt.
+const MACHINES: &[(&str, &str, &str)] = &[
+    ("cluster", "crate::membership", "Membership"),
+    ("cluster", "crate::pathfinder", "Pathfinder"),
+    ("cluster", "crate::reconciler", "Reconciler"),
+    ("gossip", "crate::node", "Node"),
+    ("gossip", "crate::serf::machine", "Serf"),
+    ("gossip", "crate::swim::machine", "Swim"),
+    ("pid1", "crate::event_loop", "Node"),
+    ("units", "crate::unit::machine", "Machine"),
+];
 
 /// The paths that each module names, from the root of the crate, each with whether it is only re-exported.
 type Imports = BTreeMap<String, Vec<(String, bool)>>;
@@ -52,6 +61,17 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
             .filter(|used| used != module);
         edges.extend(used.map(|used| (module.as_str(), used)));
     }
+    for source in sources {
+        let module = source.module().join("::");
+        for (_, home, machine) in MACHINES.iter().filter(|(name, ..)| *name == source.crate_name()) {
+            let is_machine =
+                |path: &str| path.ends_with(&format!("::{machine}")) && definer(&imports, path) == Some(home);
+            let is_imported = imports.get(&module).is_some_and(|paths| paths.iter().any(|(path, _)| is_machine(path)));
+            if is_imported && source.product().contains(&format!("\nimpl {machine} {{")) {
+                edges.retain(|edge| *edge != (&module, home));
+            }
+        }
+    }
     loop {
         let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
         let before = edges.len();
@@ -64,8 +84,8 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
 
 #[test]
 fn files_import_each_other_in_one_direction() {
-    for name in CRATES {
-        let found = in_cycles(&rust(&format!("src/{name}")));
+    for sources in rust("src").chunk_by(|a, b| a.crate_name() == b.crate_name()) {
+        let (name, found) = (sources[0].crate_name(), in_cycles(sources));
         assert!(
             found.is_empty(),
             "{name} has a cycle; move what is shared into a file of its own:\n{}",
@@ -84,4 +104,18 @@ fn planted_breaches_are_found() {
     assert_eq!(cycles("pub use a::A;", "use crate::b; fn f() { b::g() }", "use crate::A;"), 2);
     assert_eq!(cycles("pub use a::A; fn f() {}", "use super::f;", ""), 0);
     assert_eq!(cycles("fn f() { a::g() }", "use super::f;", ""), 2);
+}
+
+#[test]
+fn only_the_methods_of_a_listed_machine_may_use_its_module() {
+    let cycles = |name: &str, a: &str, b: &str| {
+        let files = [("event_loop", "use crate::a::A;\nstruct Node;"), ("a", a), ("b", b)];
+        in_cycles(&files.map(|(file, text)| Source::planted(&format!("src/{name}/{file}.rs"), text))).len()
+    };
+    let methods = "use crate::event_loop::Node;\nimpl Node {}\n";
+    assert_eq!(cycles("pid1", methods, ""), 0);
+    assert_eq!(cycles("logd", methods, ""), 2);
+    assert_eq!(cycles("pid1", "use crate::event_loop::Node;\nfn f(node: Node) {}", ""), 2);
+    assert_eq!(cycles("pid1", "use crate::event_loop::f;\nstruct Node;\nimpl Node {}", ""), 2);
+    assert_eq!(cycles("pid1", &format!("{methods}use crate::b::B;"), &format!("{methods}use crate::a::A;")), 2);
 }

@@ -17,7 +17,8 @@ use units::boot::cgroup::{INIT_SCOPE, Reason, UNIT_SUFFIX, controllers, members}
 use units::control::Usage;
 use units::control::resource_usage::{entry, number};
 use units::unit::messages::errno_text;
-use units::unit::table::cgroup::{Knob, UnenforcedLimits, unenforced_limits};
+use units::unit::table::cgroup::Knob;
+use units::unit::table::{UnenforcedLimits, unenforced_limits};
 use units::unit::{Errno, Kill, Role, Table, Unit};
 
 /// The maximum depth of cgroups searched below a unit's cgroup. The kernel has no limit, but units do not nest deeper.

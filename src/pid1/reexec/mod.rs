@@ -15,8 +15,7 @@ use crate::children::sweep::ForeignChild;
 use crate::clock::time;
 use crate::event_loop::Node;
 use base::Time;
-use resume::spawn_key_of;
-use snapshot_writer::{LastSnapshot, SnapshotError};
+use saved_state::{SavedNode, spawn_key_of};
 use sys::Errno;
 use sys::program::reexec;
 use sys::program::snapshot_memfd::{SnapshotFile, SpawnRecord};
@@ -107,6 +106,25 @@ impl Reexec {
     }
 }
 
+/// The content of the last snapshot, for finding what has changed since.
+pub struct LastSnapshot {
+    /// The state machine's count of changes to the order of its units. If it changes, a full snapshot is written.
+    order: u64,
+    /// The change counters of the notify sockets and of the log pipes.
+    sockets_and_pipes: (u32, u32),
+    /// The state of the node without the state machine, processes, sockets and pipes.
+    node: SavedNode,
+    /// The size of the last full snapshot, and of the changes appended since, in bytes.
+    whole: usize,
+    added: usize,
+}
+
+/// Why the last snapshot could not be saved, and when to try again.
+pub struct SnapshotError {
+    pub errno: Errno,
+    pub retry_at: Time,
+}
+
 /// The trial run of a new program.
 pub(super) struct Candidate {
     trial: TrialRun,
@@ -175,7 +193,7 @@ impl Node {
         if let Some(snapshot_error) = &self.reexec.snapshot_error {
             return Err(format!("no snapshot can be kept: {}", snapshot_error.errno.desc()));
         }
-        let (files, mut whole) = (snapshot_writer::stable(&self.source), String::new());
+        let (files, mut whole) = (saved_state::stable(&self.source), String::new());
         self.write_whole(&mut whole);
         store.save(whole.as_bytes(), Some(files.as_bytes())).map_err(text)?;
         let call = &self.reexec.call;

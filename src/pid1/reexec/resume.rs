@@ -7,7 +7,7 @@ use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use super::saved_state::{self, SavedNode, SavedProcess, SocketsAndPipes};
+use super::saved_state::{self, SavedNode, SavedProcess, SocketsAndPipes, spawn_key_of};
 use super::{Invocation, PROGRAM, RESUME_OPTION, Reexec};
 use crate::children::cgroup::Cgroups;
 use crate::children::fd_limit;
@@ -34,7 +34,7 @@ use sys::signal::Signals;
 use units::control::WrapOptions;
 use units::control::reexec::{answer, too_many_faults};
 use units::unit::snapshot::codec::{Codec, Record};
-use units::unit::{Action, Event, ExitReason, Machine, Pid, Role, Snapshot, Table, UnitId, messages};
+use units::unit::{Action, Event, ExitReason, Machine, Pid, Snapshot, Table, UnitId, messages};
 
 /// The key under which the log throttle limits the message of a re-exec. It is not a signal number.
 const RESUME_THROTTLE_KEY: i32 = 0;
@@ -314,11 +314,6 @@ struct UnfinishedSpawn {
     /// 0 if it was not created.
     pid: i32,
     pidfd: Option<OwnedFd>,
-}
-
-/// Encodes the unit and the role of a process in one number, for [`SnapshotFile`].
-pub fn spawn_key_of(unit: UnitId, role: Role) -> u64 {
-    u64::from(unit.0) << 8 | role as u64
 }
 
 #[cfg(test)]

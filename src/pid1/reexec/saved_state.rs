@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
+use super::saved_state;
 use crate::logs::log_throttle::LogThrottle;
 use crate::startup::detect_container::Platform;
 use crate::table::table_files::TableFiles;
@@ -233,6 +234,18 @@ pub struct Announced {
     pub ready: bool,
     /// `STOPPING=1`.
     pub stopping: bool,
+}
+
+/// The section with the files of the unit table.
+pub fn stable(source: &TableFiles) -> String {
+    let mut out = String::new();
+    saved_state::write_section(FILES_SECTION, &mut source.clone(), &Table::default(), &mut out);
+    out
+}
+
+/// Encodes the unit and the role of a process in one number, for [`SnapshotFile`].
+pub fn spawn_key_of(unit: UnitId, role: Role) -> u64 {
+    u64::from(unit.0) << 8 | role as u64
 }
 
 #[cfg(test)]

@@ -3,45 +3,26 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use super::LastSnapshot;
+use super::SnapshotError;
 use super::saved_state::{
-    self, FILES_SECTION, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes,
+    self, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes, stable,
 };
 use super::{RESUME_OPTION, Reexec, fault_injection};
 use crate::children::ready_fd::ReadyFd;
 use crate::clock::time;
 use crate::event_loop::Node;
 use crate::logs::logger;
-use crate::table::table_files::TableFiles;
-use base::Time;
 use sys::Errno;
 use sys::program::snapshot_memfd::SnapshotFile;
 use sys::program::{own_limits, reexec};
-use units::unit::{Pid, Role, Table};
-
-/// The content of the last snapshot, for finding what has changed since.
-pub struct LastSnapshot {
-    /// The state machine's count of changes to the order of its units. If it changes, a full snapshot is written.
-    order: u64,
-    /// The change counters of the notify sockets and of the log pipes.
-    sockets_and_pipes: (u32, u32),
-    /// The state of the node without the state machine, processes, sockets and pipes.
-    node: SavedNode,
-    /// The size of the last full snapshot, and of the changes appended since, in bytes.
-    whole: usize,
-    added: usize,
-}
+use units::unit::{Pid, Role};
 
 /// A full snapshot is written when the changes appended to the last one exceed three times its size by this many bytes.
 /// A larger limit makes the recovery after a crash slower; a smaller one makes PID 1 write more for each event.
 const SNAPSHOT_SLACK_BYTES: usize = 16 << 10;
 /// The size of the text buffer that is kept for the next snapshot, in bytes. Most writes are small changes.
 const TEXT_BUFFER_BYTES: usize = 2 << 10;
-
-/// Why the last snapshot could not be saved, and when to try again.
-pub struct SnapshotError {
-    pub errno: Errno,
-    pub retry_at: Time,
-}
 
 /// The pause before a failed snapshot is tried again: memory may be free by then.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -232,11 +213,4 @@ impl Node {
             ignored: log_throttle.clone(),
         }
     }
-}
-
-/// The section with the files of the unit table.
-pub fn stable(source: &TableFiles) -> String {
-    let mut out = String::new();
-    saved_state::write_section(FILES_SECTION, &mut source.clone(), &Table::default(), &mut out);
-    out
 }

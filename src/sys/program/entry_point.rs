@@ -7,11 +7,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::signal::SignalSet;
+use crate::signal::{Disposition, FAULTS, MAX_SIGNAL, SIGSET_BYTES, SignalSet, SignalState, set_default, set_mask};
 
 /// The signals to block.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
-static BLOCKED_SIGNALS: u64 = !crate::signal::FAULTS.0;
+static BLOCKED_SIGNALS: u64 = !FAULTS.0;
 
 /// The signal mask that this process was given, or [`UNTOUCHED`].
 static INHERITED_MASK: AtomicU64 = AtomicU64::new(UNTOUCHED);
@@ -20,7 +20,7 @@ static INHERITED_MASK: AtomicU64 = AtomicU64::new(UNTOUCHED);
 const UNTOUCHED: u64 = u64::MAX;
 
 /// The signal mask that this process was given; `None` if this entry point was not used.
-pub(crate) fn inherited_mask() -> Option<SignalSet> {
+fn inherited_mask() -> Option<SignalSet> {
     let before = INHERITED_MASK.load(Ordering::Relaxed);
     (before != UNTOUCHED).then_some(SignalSet(before))
 }
@@ -68,3 +68,32 @@ std::arch::global_asm!(
     all = sym BLOCKED_SIGNALS,
     before = sym INHERITED_MASK,
 );
+
+/// Must be the first call of PID 1. Blocks every signal except the faults, so that the kernel keeps them: PID 1 loses a
+/// signal that is neither blocked nor handled. Also resets dispositions that would hide the exits of children or
+/// faults. Returns the former state.
+pub fn block_all() -> SignalState {
+    let blocked = set_mask(SignalSet(!FAULTS.0));
+    let mask = inherited_mask().unwrap_or(blocked);
+    let mut ignored = SignalSet::EMPTY;
+    // The dispositions matter only for new processes, and the only one has started. SIGCHLD was checked before that.
+    if super::early_start::has_started() {
+        return SignalState { mask, ignored };
+    }
+    for signal in 1..=MAX_SIGNAL {
+        let mut found = Disposition { handler: libc::SIG_DFL, flags: 0, restorer: 0, mask: 0 };
+        // SAFETY: changes nothing; `found` is a kernel sigaction to write to.
+        let result = unsafe {
+            libc::syscall(libc::SYS_rt_sigaction, signal, std::ptr::null::<Disposition>(), &raw mut found, SIGSET_BYTES)
+        };
+        if result == 0 && found.handler == libc::SIG_IGN {
+            ignored.0 |= 1 << (signal - 1);
+        }
+    }
+    // An ignored SIGCHLD survives exec, and makes the kernel reap our children: every exit status would be lost.
+    set_default(libc::SIGCHLD);
+    for fault in FAULTS.iter().filter(|fault| ignored.has(*fault)) {
+        set_default(fault);
+    }
+    SignalState { mask, ignored }
+}

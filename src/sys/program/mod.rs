@@ -2,7 +2,7 @@
 
 #[cfg(target_arch = "x86_64")]
 pub mod early_start;
-pub(crate) mod entry_point;
+pub mod entry_point;
 pub mod inherited;
 #[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only its assembly for x86-64 calls its functions"))]
 pub(crate) mod libc_stubs;

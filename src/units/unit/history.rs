@@ -1,7 +1,7 @@
 //! The history of a unit: its last transitions, and when it first reached each stage.
 
 use super::event::Pid;
-use super::machine::state::UnitState;
+use super::unit_state::UnitState;
 use base::Time;
 
 /// The number of transitions that are kept: two full rounds of waiting, starting, up and backoff.
@@ -98,7 +98,7 @@ fn shortened(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unit::machine::state::UnitState;
+    use crate::unit::unit_state::UnitState;
     use base::Time;
 
     fn at(second: u64) -> Time {

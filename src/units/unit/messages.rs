@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use super::env_file;
 use super::event::{Errno, ExitReason, Goal, Operation, Pid, Role, SpawnError};
-use super::machine::notify_handling::Reloading;
-use super::machine::state::{DownReason, State, StopStep, UnitRuntime};
-use super::machine::transitions::SLOW_START_THRESHOLD;
+use super::machine::state::{DownReason, Reloading, SLOW_START_THRESHOLD, State, StopStep, UnitRuntime};
 use super::machine::{Machine, daemon_detection};
 use super::table::attributes::{DeniedAttribute, RESOURCES, Stage, UNLIMITED, UserOrGroup};
 use super::table::give_up::{GiveUpAction, IN_A_ROW};

@@ -17,19 +17,20 @@ mod reason;
 pub mod snapshot;
 pub mod stop_env;
 pub mod table;
+mod unit_state;
+mod view;
 
 pub use base::Time;
 pub use base::signal::Signal;
 pub use event::{
     Action, Errno, Event, ExitReason, Goal, Level, NewMainProcess, Notice, Operation, Pid, Request, RequestCounts,
-    Role, SignalScope, SpawnError, Target, UnitView, Verdict,
+    Role, SignalScope, SpawnError, Target, Verdict,
 };
 pub use history::{History, Milestones, Transition};
 pub use machine::backoff::RECOVERED_AFTER;
 pub use machine::daemon_detection::{Evidence, Leftover, advice};
-pub use machine::finish::ServiceResult;
 pub use machine::reload::{IdMap, ReloadResult};
-pub use machine::state::{UnitState, status as shell_status};
+pub use machine::state::{ServiceResult, status as shell_status};
 pub use machine::{Machine, Options};
 pub use parser::diagnostic::{Diagnostic, literal};
 pub use parser::{is_valid_name, parse_table};
@@ -42,5 +43,6 @@ pub use table::difference::{Difference, ReloadEffect, difference};
 pub use table::give_up::{GiveUp, GiveUpAction};
 pub use table::log::Log;
 pub use table::readiness::{Health, Probe, Ready};
-pub use table::signal_forwarding::Rewrite;
-pub use table::{Backoff, ExitRule, Kill, Kind, Need, NotifyFrom, Restart, Table, Unit, UnitId, When};
+pub use table::{Backoff, ExitRule, Kill, Kind, Need, NotifyFrom, Restart, Rewrite, Table, Unit, UnitId, When};
+pub use unit_state::UnitState;
+pub use view::UnitView;

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use super::machine::Machine;
-use super::machine::restart_policy::Policy;
 use super::machine::shutdown::NodePhase;
-use super::machine::state::State;
+use super::machine::state::{Policy, State};
 use super::table::UnitId;
 use base::Time;
 pub use base::stop_env::Reason;

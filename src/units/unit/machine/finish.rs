@@ -1,36 +1,13 @@
 //! `finish`: the command that runs after each exit of a unit's main process, and the variables that describe this exit.
 
+use super::Machine;
 use super::shutdown::NodePhase;
-use super::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
-use super::{Machine, SIGKILL};
+use super::state::{AfterStop, DownReason, ServiceResult, State, Stop, StopStep, UnitRuntime};
 use crate::unit::event::{Action, Errno, ExitReason, Level, Pid, Role, SignalScope};
 use crate::unit::messages;
-use crate::unit::named_enum::named;
 use crate::unit::table::{Unit, UnitId};
-use base::{Time, signal};
-
-named! {
-    /// The result of a main process, for its `finish` command. `SERVICE_RESULT` has the same words as in systemd's
-    /// `ExecStopPost=`.
-    #[derive(Default)]
-    pub enum ServiceResult {
-        /// It exited successfully, or as requested.
-        #[default]
-        Success = "success",
-        /// It exited with a status that does not count as success.
-        ExitCode = "exit-code",
-        /// A signal ended it.
-        Signal = "signal",
-        /// A signal ended it, with a core dump.
-        CoreDump = "core-dump",
-        /// The OOM killer killed it.
-        OutOfMemory = "oom-kill",
-        /// Its start or its stop took too long.
-        Timeout = "timeout",
-        /// It missed its watchdog, or its `health` failed.
-        Watchdog = "watchdog",
-    }
-}
+use base::Time;
+use base::signal::{self, Signal};
 
 /// The variables for the `finish` command: the unit, its result, and `EXIT_CODE` (`exited`, `killed`, `dumped`) with
 /// `EXIT_STATUS` (a number, or the name of a signal without SIG).
@@ -57,7 +34,7 @@ fn service_result(unit: &Unit, how: ExitReason, stop: Option<(&Stop, bool)>) -> 
     match (how, stop.map(|(stop, _)| stop.step)) {
         (ExitReason::OutOfMemory, _) => ServiceResult::OutOfMemory,
         (_, Some(StopStep::Killed(_) | StopStep::GroupLeftovers { killed: true, .. })) => ServiceResult::Timeout,
-        (ExitReason::Signal { signal: SIGKILL, .. }, Some(_)) if !asked => ServiceResult::Timeout,
+        (ExitReason::Signal { signal: Signal::KILL, .. }, Some(_)) if !asked => ServiceResult::Timeout,
         (_, Some(_)) if matches!(why, Some(DownReason::StartTimeout(_))) => ServiceResult::Timeout,
         (_, Some(_)) if matches!(why, Some(DownReason::Watchdog(_) | DownReason::Unhealthy(_))) => {
             ServiceResult::Watchdog
@@ -167,7 +144,7 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::unit::event::ExitReason;
-    use crate::unit::machine::restart_policy::Policy;
+    use crate::unit::machine::state::Policy;
     use crate::unit::machine::state::{DownReason, StopStep};
     use crate::unit::table::Unit;
     use base::Time;

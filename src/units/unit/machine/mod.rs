@@ -27,25 +27,21 @@ use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use super::event::{Action, Event, Goal, Level, Pid, RequestCounts, Role, UnitView};
+use super::event::{Action, Event, Goal, Level, Pid, RequestCounts, Role};
 use super::messages;
 use super::table::dependency_index::{DependencyIndex, numbered};
 use super::table::dependency_names::DependencyNames;
 use super::table::readiness::Ready;
 use super::table::{Table, Unit, UnitId};
+use super::unit_state::UnitState;
+use super::view::UnitView;
 use agenda::Agenda;
 use base::Time;
 use base::signal::Signal;
 use pid_index::PidIndex;
 use runtimes::Runtimes;
 use shutdown::NodePhase;
-use state::{DownReason, State, Stop, StopStep, UnitRuntime, UnitState};
-
-pub(super) const SIGHUP: Signal = Signal(1);
-pub(super) const SIGABRT: Signal = Signal(6);
-pub(super) const SIGKILL: Signal = Signal(9);
-pub(super) const SIGTERM: Signal = Signal(15);
-pub(super) const SIGCONT: Signal = Signal(18);
+use state::{DownReason, State, Stop, StopStep, UnitRuntime};
 
 /// The settings of the state machine beside the unit table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

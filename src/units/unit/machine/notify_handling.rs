@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Machine;
 use super::shutdown::NodePhase;
-use super::state::{State, Stop, StopStep, UnitRuntime};
+use super::state::{Reloading, State, Stop, StopStep, UnitRuntime};
 use crate::unit::event::{Action, Level, Notice, Pid, Target};
 use crate::unit::messages;
 use crate::unit::table::readiness::Ready;
@@ -13,17 +13,6 @@ use base::Time;
 
 /// Timeout for `RELOADING=1` after the `reload-signal`. A unit that does not send it counts as reloaded.
 const RELOADING_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The progress of a unit's reload of its configuration.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Reloading {
-    #[default]
-    No,
-    /// It got its `reload-signal`, and may send `RELOADING=1` until this time.
-    Asked(Time),
-    /// It sent `RELOADING=1` at this time, and has not sent `READY=1` since.
-    Runs(Time),
-}
 
 impl UnitRuntime {
     /// Records that the main process got its `reload-signal`.

@@ -4,30 +4,16 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use super::Machine;
 use super::shutdown::NodePhase;
-use super::state::{DownReason, State, UnitRuntime};
+use super::state::{DownReason, Probing, State, UnitRuntime};
 use super::transitions::Decision;
-use super::{Machine, SIGKILL};
 use crate::unit::event::{Action, Errno, ExitReason, Level, Pid, Role, SpawnError, Target};
 use crate::unit::messages;
 use crate::unit::table::readiness::{Probe, Ready};
 use crate::unit::table::{Kind, Unit, UnitId};
 use base::Time;
-
-/// The progress of the probes of a unit.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) enum Probing {
-    #[default]
-    None,
-    /// The next probe starts at this time, if the unit still needs one.
-    Due(Time),
-    /// The process was requested, and the caller has not answered yet.
-    Asked,
-    /// A probe runs, and is killed at `until`.
-    Runs { pid: Pid, until: Time },
-    /// The probe got SIGKILL and has not exited yet. `again`: another one follows.
-    Killed { pid: Pid, again: bool },
-}
+use base::signal::Signal;
 
 impl Unit {
     /// The unit's probe, if that decides when the unit is ready.
@@ -63,7 +49,7 @@ impl UnitRuntime {
         Machine::reset_probing(self);
         if let Some(pid) = self.probe_pid() {
             self.probing = Probing::Killed { pid, again: true };
-            return Some(Action::Signal { target: Target::Group(pid), signal: SIGKILL });
+            return Some(Action::Signal { target: Target::Group(pid), signal: Signal::KILL });
         }
         if self.probing != Probing::Asked {
             self.probing = next(unit, self, now);
@@ -131,7 +117,7 @@ impl Machine {
         if matches!(runtime.state, State::Up { .. }) {
             runtime.failed_probes = runtime.failed_probes.saturating_add(1);
         }
-        self.queue.push_back(Action::Signal { target: Target::Group(pid), signal: SIGKILL });
+        self.queue.push_back(Action::Signal { target: Target::Group(pid), signal: Signal::KILL });
         if let Some(text) = hangs {
             self.log_probe_error(id, text);
         }

@@ -3,16 +3,17 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use super::Machine;
 use super::backoff::{MIN_SUCCESSFUL_RUN, RECOVERED_AFTER};
-use super::restart_policy::{Policy, is_resource_shortage, needs_operator, policy};
+use super::restart_policy::{is_resource_shortage, needs_operator, policy};
 use super::shutdown::NodePhase;
-use super::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime, status};
-use super::{Machine, SIGKILL};
+use super::state::{AfterStop, DownReason, Policy, State, Stop, StopStep, UnitRuntime, status};
 use crate::unit::event::{Action, Errno, ExitReason, Goal, Level, Pid, Role, SignalScope, SpawnError};
 use crate::unit::messages;
 use crate::unit::table::give_up::{GiveUp, GiveUpAction, IN_A_ROW};
 use crate::unit::table::{Backoff, Kill, Kind, UnitId};
 use base::Time;
+use base::signal::Signal;
 
 /// For EACCES and ENOEXEC a shell exits with 126, for a missing program with 127.
 const EACCES: Errno = Errno(13);
@@ -129,7 +130,7 @@ impl Machine {
             });
         }
         if kills {
-            self.queue.push_back(Action::Signal { target, signal: SIGKILL });
+            self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
             self.kill_cgroup(id);
         }
         match self.runtime(id).map(|runtime| runtime.state.clone()) {

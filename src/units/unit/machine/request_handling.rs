@@ -1,8 +1,8 @@
 //! Handles start, stop, restart and reload requests, and forwards signals to units.
 
+use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{State, Stop, UnitRuntime};
-use super::{Machine, SIGHUP};
 use crate::unit::event::{Action, Level, Operation, Request, Target};
 use crate::unit::messages;
 use crate::unit::table::{Unit, UnitId};
@@ -21,7 +21,7 @@ impl Machine {
                 && let Some(passed) = unit.passes(signal)
             {
                 // SIGHUP makes a service read its files again. It could kill the other processes of the group.
-                let target = if signal == SIGHUP { Target::Process(pid) } else { runtime.target(unit, pid) };
+                let target = if signal == Signal::HUP { Target::Process(pid) } else { runtime.target(unit, pid) };
                 self.queue.push_back(Action::Signal { target, signal: passed });
             }
         }

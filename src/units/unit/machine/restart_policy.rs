@@ -1,8 +1,7 @@
 //! The restart policy: decides what follows when a unit exits without a stop request.
 
-use super::state::DownReason;
+use super::state::{DownReason, Policy};
 use crate::unit::event::{Errno, ExitReason, SpawnError};
-use crate::unit::named_enum::named;
 use crate::unit::table::attributes::Stage;
 use crate::unit::table::readiness::Ready;
 use crate::unit::table::{Kind, Restart, Unit};
@@ -35,20 +34,6 @@ pub(crate) fn is_resource_shortage(why: &DownReason) -> bool {
         | DownReason::Lingered(_)
         | DownReason::Unhealthy(_)
         | DownReason::GaveUp { .. } => false,
-    }
-}
-
-named! {
-    /// What follows the exit of a unit.
-    #[derive(Default)]
-    pub(crate) enum Policy {
-        /// It enters `done`.
-        Done = "done",
-        /// It starts again.
-        #[default]
-        Retry = "retry",
-        /// It enters `failed`.
-        Fail = "fail",
     }
 }
 

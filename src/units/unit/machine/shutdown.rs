@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::Machine;
 use super::state::{State, Stop, StopStep, UnitRuntime};
-use super::{Machine, SIGKILL, SIGTERM};
 use crate::unit::event::{Action, Goal, Level, Target, Verdict};
 use crate::unit::messages;
 use crate::unit::table::dependency_index::{edges, numbered};
@@ -284,7 +284,7 @@ impl Machine {
                 let back = |runtime: &UnitRuntime| !matches!(runtime.state, State::Waiting | State::Stopping(_));
                 let down = self.others_are_down() && (progress.forced || self.own().all(back));
                 if down {
-                    let signal = if progress.forced { SIGKILL } else { SIGTERM };
+                    let signal = if progress.forced { Signal::KILL } else { Signal::TERM };
                     if progress.forced {
                         self.kill_cgroups();
                     }
@@ -303,15 +303,19 @@ impl Machine {
                 true
             }
             NodePhase::Sweeping { progress, signal, due: false, until }
-                if now >= until || (progress.forced && signal != SIGKILL) =>
+                if now >= until || (progress.forced && signal != Signal::KILL) =>
             {
-                if signal == SIGKILL {
+                if signal == Signal::KILL {
                     self.close_logs(now);
                 } else {
                     self.killed = true;
                     self.log(Level::Warning, messages::KILLING_ORPHANS.to_owned());
-                    self.phase =
-                        NodePhase::Sweeping { progress, signal: SIGKILL, due: true, until: now + FINAL_KILL_TIMEOUT };
+                    self.phase = NodePhase::Sweeping {
+                        progress,
+                        signal: Signal::KILL,
+                        due: true,
+                        until: now + FINAL_KILL_TIMEOUT,
+                    };
                     self.kill_cgroups();
                 }
                 true
@@ -325,7 +329,7 @@ impl Machine {
                 self.phase = NodePhase::Logs { progress, killed: true, until: now + FINAL_KILL_TIMEOUT };
                 let pids: Vec<_> = self.last_units().collect();
                 for pid in pids {
-                    self.queue.push_back(Action::Signal { target: Target::Process(pid), signal: SIGKILL });
+                    self.queue.push_back(Action::Signal { target: Target::Process(pid), signal: Signal::KILL });
                 }
                 true
             }

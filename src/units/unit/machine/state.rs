@@ -1,52 +1,23 @@
 //! The state of one unit, and everything that the state machine remembers about it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::SIGKILL;
-use super::finish::ServiceResult;
-use super::notify_handling::Reloading;
-use super::probing::Probing;
-use super::restart_policy::Policy;
-use super::stop_settings::StopSettings;
-use super::watchdog::Watchdog;
 use crate::unit::event::{Errno, ExitReason, Operation, Pid, RequestCounts, Role, SignalScope, SpawnError};
 use crate::unit::history::History;
 use crate::unit::named_enum::named;
 use crate::unit::reason::Reason;
+use crate::unit::table::attributes::Attributes;
 use crate::unit::table::give_up::Failures;
 use crate::unit::table::readiness::Ready;
 use crate::unit::table::{CLEAN_EXIT_SIGNALS, Kind, Unit};
+use crate::unit::unit_state::UnitState;
 use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
 use base::Time;
 use base::signal::Signal;
 
-named! {
-    /// The state of a unit. The status, the logs, the documentation and the snapshot use the same words.
-    #[derive(Default)]
-    pub enum UnitState {
-        /// Not wanted; nothing runs.
-        #[default]
-        Off = "off",
-        /// Its `when` does not hold.
-        Skipped = "skipped",
-        /// Wanted; waits for the units that it depends on. Never a failure.
-        Waiting = "waiting",
-        /// Wanted; starts again after a delay.
-        Backoff = "backoff",
-        /// Its process was requested, but is not ready yet.
-        Starting = "starting",
-        /// Ready.
-        Up = "up",
-        /// Exited successfully. Its dependents treat it as `up`.
-        Done = "done",
-        /// It is being stopped.
-        Stopping = "stopping",
-        /// SIGKILL did not help: the process is in an uninterruptible sleep.
-        Stuck = "stuck",
-        /// Exited, and is not restarted.
-        Failed = "failed",
-    }
-}
+/// After this time PID 1 logs once that a unit is still starting.
+pub(crate) const SLOW_START_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// A [`UnitState`] with its data.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -166,6 +137,148 @@ pub(crate) enum DownReason {
 impl Default for DownReason {
     fn default() -> DownReason {
         DownReason::Ended(ExitReason::Lost)
+    }
+}
+
+named! {
+    /// What follows the exit of a unit.
+    #[derive(Default)]
+    pub(crate) enum Policy {
+        /// It enters `done`.
+        Done = "done",
+        /// It starts again.
+        #[default]
+        Retry = "retry",
+        /// It enters `failed`.
+        Fail = "fail",
+    }
+}
+
+named! {
+    /// The result of a main process, for its `finish` command. `SERVICE_RESULT` has the same words as in systemd's
+    /// `ExecStopPost=`.
+    #[derive(Default)]
+    pub enum ServiceResult {
+        /// It exited successfully, or as requested.
+        #[default]
+        Success = "success",
+        /// It exited with a status that does not count as success.
+        ExitCode = "exit-code",
+        /// A signal ended it.
+        Signal = "signal",
+        /// A signal ended it, with a core dump.
+        CoreDump = "core-dump",
+        /// The OOM killer killed it.
+        OutOfMemory = "oom-kill",
+        /// Its start or its stop took too long.
+        Timeout = "timeout",
+        /// It missed its watchdog, or its `health` failed.
+        Watchdog = "watchdog",
+    }
+}
+
+/// The progress of a unit's reload of its configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Reloading {
+    #[default]
+    No,
+    /// It got its `reload-signal`, and may send `RELOADING=1` until this time.
+    Asked(Time),
+    /// It sent `RELOADING=1` at this time, and has not sent `READY=1` since.
+    Runs(Time),
+}
+
+/// The progress of the probes of a unit.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Probing {
+    #[default]
+    None,
+    /// The next probe starts at this time, if the unit still needs one.
+    Due(Time),
+    /// The process was requested, and the caller has not answered yet.
+    Asked,
+    /// A probe runs, and is killed at `until`.
+    Runs { pid: Pid, until: Time },
+    /// The probe got SIGKILL and has not exited yet. `again`: another one follows.
+    Killed { pid: Pid, again: bool },
+}
+
+/// The keys that define how a unit is stopped, and the environment of the processes that do it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct StopSettings {
+    pub stop: Option<Vec<String>>,
+    pub stop_signal: Signal,
+    pub finish: Option<Vec<String>>,
+    pub env: BTreeMap<String, String>,
+    pub attributes: Attributes,
+}
+
+impl StopSettings {
+    pub fn of(unit: &Unit) -> StopSettings {
+        let Unit { stop, stop_signal, finish, env, attributes, .. } = unit.clone();
+        StopSettings { stop, stop_signal, finish, env, attributes }
+    }
+}
+
+/// The watchdog of a unit since its last start.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Watchdog {
+    /// The maximum time without a message; `None`: no limit. It is the table's, unless the unit has set another.
+    pub span: Option<Duration>,
+    /// The deadline for the next message.
+    pub until: Option<Time>,
+    /// The unit has sent `WATCHDOG=trigger`.
+    pub triggered: bool,
+    /// Its deadline was extended once since the last message: see [`Machine::extend_deadlines_after_suspend`].
+    pub extended: bool,
+}
+
+impl Watchdog {
+    /// The watchdog for a new start. It begins when the unit is ready.
+    pub fn new(span: Option<Duration>) -> Watchdog {
+        Watchdog { span, until: None, triggered: false, extended: false }
+    }
+
+    /// Resets the timer, when the unit becomes ready or sends `WATCHDOG=1`.
+    pub fn feed(&mut self, now: Time) {
+        self.extended = false;
+        if !self.triggered {
+            self.until = self.span.map(|span| now + span);
+        }
+    }
+
+    /// Handles `WATCHDOG_USEC=`: sets the interval to `span`, from now. Zero disables the watchdog. `up`: the unit is
+    /// ready already.
+    pub fn set(&mut self, now: Time, span: Duration, up: bool) {
+        self.span = (!span.is_zero()).then_some(span);
+        if up {
+            self.feed(now);
+        }
+    }
+
+    /// Raises the interval to at least `span`, because a unit that is stopping sends no more messages.
+    pub fn relax(&mut self, now: Time, span: Duration) {
+        self.span = self.span.map(|known| known.max(span));
+        if self.until.is_some() {
+            self.feed(now);
+        }
+    }
+
+    /// Handles `WATCHDOG=trigger`: the watchdog expires now.
+    pub fn trigger(&mut self, now: Time) {
+        self.triggered = true;
+        self.until = Some(now);
+    }
+
+    /// Whether its deadline can be extended: that was not done since the last message.
+    pub(super) fn can_extend(&self) -> bool {
+        self.until.is_some() && !self.triggered && !self.extended
+    }
+
+    /// The failure if the watchdog has expired at `now`.
+    pub fn expired(&self, now: Time) -> Option<DownReason> {
+        let span = if self.triggered { None } else { self.span };
+        self.until.filter(|until| now >= *until).map(|_| DownReason::Watchdog(span))
     }
 }
 
@@ -447,7 +560,7 @@ impl crate::unit::table::ExitRule {
         match (self, how) {
             (Self::Code(code), ExitReason::Code(exited)) => code == exited,
             (Self::Signal(signal), ExitReason::Signal { signal: by, .. }) => signal == by,
-            (Self::Signal(signal), ExitReason::OutOfMemory) => signal == SIGKILL,
+            (Self::Signal(signal), ExitReason::OutOfMemory) => signal == Signal::KILL,
             (Self::Code(_), ExitReason::Signal { .. } | ExitReason::OutOfMemory | ExitReason::Lost)
             | (Self::Signal(_), ExitReason::Code(_) | ExitReason::Lost) => false,
         }

@@ -2,31 +2,12 @@
 //! `stop` command cannot undo a mount that the old `exec` made.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use super::Machine;
-use super::state::UnitRuntime;
-use super::state::UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
-use crate::unit::table::attributes::Attributes;
+use super::state::{StopSettings, UnitRuntime};
+use crate::unit::UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
 use crate::unit::table::{Unit, UnitId};
 use base::signal::Signal;
-
-/// The keys that define how a unit is stopped, and the environment of the processes that do it.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct StopSettings {
-    pub stop: Option<Vec<String>>,
-    pub stop_signal: Signal,
-    pub finish: Option<Vec<String>>,
-    pub env: BTreeMap<String, String>,
-    pub attributes: Attributes,
-}
-
-impl StopSettings {
-    pub fn of(unit: &Unit) -> StopSettings {
-        let Unit { stop, stop_signal, finish, env, attributes, .. } = unit.clone();
-        StopSettings { stop, stop_signal, finish, env, attributes }
-    }
-}
 
 impl UnitRuntime {
     /// Keeps the keys of `old` for the stop, if the unit still has to be stopped and `new` has other keys.

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use super::notify_handling::Reloading;
-use super::probing::Probing;
-use super::restart_policy::Policy;
+use super::Machine;
 use super::shutdown::NodePhase;
-use super::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
-use super::watchdog::Watchdog;
-use super::{Machine, SIGABRT, SIGCONT, SIGKILL};
+use super::state::{
+    AfterStop, DownReason, Policy, Probing, Reloading, SLOW_START_THRESHOLD, State, Stop, StopStep, UnitRuntime,
+    Watchdog,
+};
 use crate::unit::event::{Action, Level, Pid, Role, SignalScope, Target};
 use crate::unit::messages;
 use crate::unit::table::readiness::Ready;
@@ -18,8 +17,6 @@ use base::signal::Signal;
 
 /// How long a unit waits for its `wants`: they set an order, and are not a condition.
 pub(crate) const WANTS_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this time PID 1 logs once that a unit is still starting.
-pub(crate) const SLOW_START_THRESHOLD: Duration = Duration::from_secs(30);
 /// How long a killed process may take to end before its unit counts as stuck. SIGKILL acts at once, unless the process
 /// is in uninterruptible sleep.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -344,7 +341,7 @@ impl Machine {
         }
         match (command, main) {
             (true, _) => self.queue.push_back(Action::Spawn { unit: id, role: Role::Stop }),
-            (false, Some(pid)) if silent => self.signal_both(Target::Process(pid), SIGABRT),
+            (false, Some(pid)) if silent => self.signal_both(Target::Process(pid), Signal::ABRT),
             (false, Some(pid)) => self.signal_stop(now, id, pid),
             (false, None) if background => self.stop_background(now, id),
             (false, None) => self.finish_stop(now, id),
@@ -366,7 +363,7 @@ impl Machine {
 
     /// Sends `signal`, then SIGCONT.
     fn signal_both(&mut self, target: Target, signal: Signal) {
-        for signal in [signal, SIGCONT] {
+        for signal in [signal, Signal::CONT] {
             self.queue.push_back(Action::Signal { target, signal });
         }
     }
@@ -385,7 +382,7 @@ impl Machine {
                 stop.step = StopStep::Signalled(Some(command));
                 let text = messages::stop_command_failed(unit, messages::TOO_LONG);
                 self.log(Level::Warning, text);
-                self.queue.push_back(Action::Signal { target: Target::Group(command), signal: SIGKILL });
+                self.queue.push_back(Action::Signal { target: Target::Group(command), signal: Signal::KILL });
                 return self.signal_stop(now, id, main);
             }
             (StopStep::Command(pid) | StopStep::Signalled(pid) | StopStep::Killed(pid), _) => {
@@ -417,7 +414,7 @@ impl Machine {
         self.killed |= in_shutdown;
         self.log(Level::Warning, text);
         for target in targets.into_iter().flatten() {
-            self.queue.push_back(Action::Signal { target, signal: SIGKILL });
+            self.queue.push_back(Action::Signal { target, signal: Signal::KILL });
         }
         if all && forced {
             self.queue.push_back(Action::KillCgroup { unit: id });

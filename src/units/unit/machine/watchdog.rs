@@ -3,76 +3,13 @@
 use std::time::Duration;
 
 use super::Machine;
-use super::probing::Probing;
 use super::shutdown::NodePhase;
-use super::state::{DownReason, State, UnitRuntime};
+use super::state::{Probing, State, UnitRuntime};
 use crate::unit::table::UnitId;
 use base::Time;
 
 /// A wakeup this long after a deadline means that the process was suspended.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(250);
-
-/// The watchdog of a unit since its last start.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Watchdog {
-    /// The maximum time without a message; `None`: no limit. It is the table's, unless the unit has set another.
-    pub span: Option<Duration>,
-    /// The deadline for the next message.
-    pub until: Option<Time>,
-    /// The unit has sent `WATCHDOG=trigger`.
-    pub triggered: bool,
-    /// Its deadline was extended once since the last message: see [`Machine::extend_deadlines_after_suspend`].
-    pub extended: bool,
-}
-
-impl Watchdog {
-    /// The watchdog for a new start. It begins when the unit is ready.
-    pub fn new(span: Option<Duration>) -> Watchdog {
-        Watchdog { span, until: None, triggered: false, extended: false }
-    }
-
-    /// Resets the timer, when the unit becomes ready or sends `WATCHDOG=1`.
-    pub fn feed(&mut self, now: Time) {
-        self.extended = false;
-        if !self.triggered {
-            self.until = self.span.map(|span| now + span);
-        }
-    }
-
-    /// Handles `WATCHDOG_USEC=`: sets the interval to `span`, from now. Zero disables the watchdog. `up`: the unit is
-    /// ready already.
-    pub fn set(&mut self, now: Time, span: Duration, up: bool) {
-        self.span = (!span.is_zero()).then_some(span);
-        if up {
-            self.feed(now);
-        }
-    }
-
-    /// Raises the interval to at least `span`, because a unit that is stopping sends no more messages.
-    pub fn relax(&mut self, now: Time, span: Duration) {
-        self.span = self.span.map(|known| known.max(span));
-        if self.until.is_some() {
-            self.feed(now);
-        }
-    }
-
-    /// Handles `WATCHDOG=trigger`: the watchdog expires now.
-    pub fn trigger(&mut self, now: Time) {
-        self.triggered = true;
-        self.until = Some(now);
-    }
-
-    /// Whether its deadline can be extended: that was not done since the last message.
-    fn can_extend(&self) -> bool {
-        self.until.is_some() && !self.triggered && !self.extended
-    }
-
-    /// The failure if the watchdog has expired at `now`.
-    pub fn expired(&self, now: Time) -> Option<DownReason> {
-        let span = if self.triggered { None } else { self.span };
-        self.until.filter(|until| now >= *until).map(|_| DownReason::Watchdog(span))
-    }
-}
 
 impl Machine {
     /// Extends deadlines after a suspension. PID 1 waited from `began` until `now`. If that is long after its deadline,

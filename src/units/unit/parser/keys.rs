@@ -1,28 +1,10 @@
 //! The keys of a unit, in one table for the parser and for `initctl help units`.
 
 use super::attribute_keys::{self, absolute, user_or_group};
-use super::draft::Draft;
 use super::service_keys::{self, exit_rules, optional_timeout, references, timeout};
-use super::value::Field;
+pub use super::value::Key;
 use super::{cgroup_keys, probe_keys, signal_keys};
 use crate::unit::table::cgroup::Knob;
-
-/// One key of a unit.
-#[derive(Debug)]
-pub struct Key {
-    /// Its name.
-    pub name: &'static str,
-    /// The accepted values, as they follow "write" in a message.
-    pub values: &'static str,
-    /// The default, in words.
-    pub default: &'static str,
-    /// Its purpose.
-    pub what: &'static str,
-    /// Names of this key in other programs, for suggestions.
-    pub(crate) aliases: &'static [&'static str],
-    /// Parses the value and stores it in the draft.
-    pub(crate) parse: fn(&mut Field<'_>, &mut Draft),
-}
 
 /// Every key, in the order of the help.
 pub const KEYS: &[Key] = &[

@@ -6,7 +6,7 @@ use super::diagnostic::quoted;
 use super::draft::Draft;
 use super::service_keys::signal_named;
 use super::value::Field;
-use crate::unit::table::signal_forwarding::Rewrite;
+use crate::unit::table::Rewrite;
 use base::signal;
 
 /// Parses the key `forward`.

@@ -4,7 +4,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 use super::diagnostic::{Position, RawDiagnostic, literal, quoted};
-use super::keys::Key;
+use super::draft::Draft;
 use crate::unit::snapshot::codec::Scalar;
 use base::suggest;
 
@@ -18,6 +18,23 @@ const SHELL_BUILTINS: [&str; 16] = [
 
 /// A value from the TOML parser, with its position.
 pub type Value<'a> = Spanned<DeValue<'a>>;
+
+/// One key of a unit.
+#[derive(Debug)]
+pub struct Key {
+    /// Its name.
+    pub name: &'static str,
+    /// The accepted values, as they follow "write" in a message.
+    pub values: &'static str,
+    /// The default, in words.
+    pub default: &'static str,
+    /// Its purpose.
+    pub what: &'static str,
+    /// Names of this key in other programs, for suggestions.
+    pub(crate) aliases: &'static [&'static str],
+    /// Parses the value and stores it in the draft.
+    pub(crate) parse: fn(&mut Field<'_>, &mut Draft),
+}
 
 /// The value of `key` in `unit`, and the list to which its errors are added.
 pub(crate) struct Field<'a> {

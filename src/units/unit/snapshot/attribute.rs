@@ -1,7 +1,7 @@
 //! The keys for the attributes of a process, in one table: how a snapshot stores each, and how two tables are compared.
 
 use super::codec::{Codec, Record, record};
-use crate::unit::machine::stop_settings::StopSettings;
+use crate::unit::machine::state::StopSettings;
 use crate::unit::table::attributes::{Attributes, Directory, EnvFile, Limit, UserOrGroup};
 use crate::unit::table::cgroup::Setting;
 
@@ -87,7 +87,7 @@ impl Record for Vec<UserOrGroup> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::unit::machine::stop_settings::StopSettings;
+    use crate::unit::machine::state::StopSettings;
     use crate::unit::parse_table;
     use crate::unit::snapshot::codec::{Codec, parse};
 

@@ -6,6 +6,7 @@
 //! changes are appended as deltas.
 
 pub mod codec;
+mod scalar;
 
 mod action;
 mod attribute;
@@ -16,9 +17,8 @@ use toml::de::{DeTable, DeValue};
 
 use super::event::{Action, Role};
 use super::machine::pid_index::PidIndex;
-use super::machine::probing::Probing;
 use super::machine::shutdown::{NodePhase, ShutdownProgress};
-use super::machine::state::{State, Stop, StopStep, UnitRuntime};
+use super::machine::state::{Probing, State, Stop, StopStep, UnitRuntime};
 use super::machine::{Machine, Options};
 use super::table::dependency_index::{DependencyIndex, numbered};
 use super::table::{Table, UnitId};

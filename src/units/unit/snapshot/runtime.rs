@@ -3,11 +3,9 @@
 use super::codec::{Codec, Record, choice, record};
 use crate::unit::event::{Pid, RequestCounts, SignalScope, SpawnError};
 use crate::unit::history::{History, Milestones, Transition};
-use crate::unit::machine::finish::ServiceResult;
-use crate::unit::machine::notify_handling::Reloading;
-use crate::unit::machine::probing::Probing;
-use crate::unit::machine::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime};
-use crate::unit::machine::watchdog::Watchdog;
+use crate::unit::machine::state::{
+    AfterStop, DownReason, Probing, Reloading, ServiceResult, State, Stop, StopStep, UnitRuntime, Watchdog,
+};
 use crate::unit::table::give_up::Failures;
 
 record! {

@@ -1,8 +1,5 @@
 //! The resource limits of a unit: the knobs of its cgroup, and the values written to them.
 
-use std::collections::BTreeSet;
-
-use super::{Table, Unit};
 use crate::unit::named_enum::named;
 
 named! {
@@ -55,28 +52,4 @@ pub struct Setting {
     pub knob: Knob,
     /// The value in the syntax of the kernel.
     pub text: String,
-}
-
-/// Limits in the table that the system cannot enforce.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnenforcedLimits {
-    /// The units with such limits: `web, db`.
-    pub units: String,
-    /// Their keys: `memory-max, pids-max`.
-    pub keys: String,
-}
-
-/// The limits of enabled units in `table` whose knobs are missing in `knobs`; `None` if there are none.
-pub fn unenforced_limits(table: &Table, knobs: &[Knob]) -> Option<UnenforcedLimits> {
-    let missing = |setting: &&Setting| !knobs.contains(&setting.knob);
-    let units =
-        table.units.iter().filter(|unit| unit.enabled && unit.attributes.cgroup.iter().any(|one| missing(&one)));
-    let units: Vec<&Unit> = units.collect();
-    let keys = units.iter().flat_map(|unit| unit.attributes.cgroup.iter().filter(missing)).map(|setting| setting.knob);
-    let keys: BTreeSet<Knob> = keys.collect();
-    let joined = |names: Vec<&str>| names.join(", ");
-    (!units.is_empty()).then(|| UnenforcedLimits {
-        units: joined(units.iter().map(|unit| unit.name.as_str()).collect()),
-        keys: joined(keys.into_iter().map(Knob::word).collect()),
-    })
 }

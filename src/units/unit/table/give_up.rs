@@ -1,10 +1,26 @@
-//! `give-up`: after how many failures a unit is not restarted any more, and what the node does then.
+//! `backoff` and `give-up`: how long a failed unit waits, after how many failures it is not restarted any more, and
+//! what the node does then.
 
 use std::time::Duration;
 
-use super::Backoff;
 use crate::unit::named_enum::named;
 use base::Time;
+
+/// `backoff`: delays between starts, doubling from `first` to `cap`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    /// The first delay.
+    pub first: Duration,
+    /// The longest delay.
+    pub cap: Duration,
+}
+
+impl Default for Backoff {
+    /// 250 ms to 30 s: short for a person, long for a computer. The upper limit is that of OpenRC.
+    fn default() -> Backoff {
+        Backoff { first: Duration::from_millis(250), cap: Duration::from_secs(30) }
+    }
+}
 
 /// `give-up`: the unit is not restarted after this many failures within this time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

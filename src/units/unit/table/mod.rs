@@ -12,16 +12,17 @@ pub(crate) mod log;
 pub(crate) mod readiness;
 pub(crate) mod signal_forwarding;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::named_enum::named;
 use attributes::Attributes;
 use base::signal::Signal;
+use cgroup::{Knob, Setting};
+pub use give_up::Backoff;
 use give_up::GiveUp;
 use log::Log;
 use readiness::{Health, Ready};
-use signal_forwarding::Rewrite;
 
 /// The unit table of a node of a cluster, for nodes that have no table of their own.
 pub const SHIPPED_TABLE: &str = include_str!("../../../../rootfs/etc/cluster-os/units.toml");
@@ -228,22 +229,6 @@ named! {
     }
 }
 
-/// `backoff`: delays between starts, doubling from `first` to `cap`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Backoff {
-    /// The first delay.
-    pub first: Duration,
-    /// The longest delay.
-    pub cap: Duration,
-}
-
-impl Default for Backoff {
-    /// 250 ms to 30 s: short for a person, long for a computer. The upper limit is that of OpenRC.
-    fn default() -> Backoff {
-        Backoff { first: Duration::from_millis(250), cap: Duration::from_secs(30) }
-    }
-}
-
 named! {
     /// `kill`: the processes that a stop ends.
     pub enum Kill {
@@ -293,4 +278,37 @@ pub struct When {
     pub path: Option<String>,
     /// PID 1 runs in a container (`true`) or on a machine of its own (`false`).
     pub container: Option<bool>,
+}
+
+/// One entry of `rewrite`: it replaces or drops a signal that is forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rewrite {
+    /// The signal that PID 1 gets.
+    pub from: Signal,
+    /// The signal that the unit gets; `None` if it gets nothing.
+    pub to: Option<Signal>,
+}
+
+/// Limits in the table that the system cannot enforce.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnenforcedLimits {
+    /// The units with such limits: `web, db`.
+    pub units: String,
+    /// Their keys: `memory-max, pids-max`.
+    pub keys: String,
+}
+
+/// The limits of enabled units in `table` whose knobs are missing in `knobs`; `None` if there are none.
+pub fn unenforced_limits(table: &Table, knobs: &[Knob]) -> Option<UnenforcedLimits> {
+    let missing = |setting: &&Setting| !knobs.contains(&setting.knob);
+    let units =
+        table.units.iter().filter(|unit| unit.enabled && unit.attributes.cgroup.iter().any(|one| missing(&one)));
+    let units: Vec<&Unit> = units.collect();
+    let keys = units.iter().flat_map(|unit| unit.attributes.cgroup.iter().filter(missing)).map(|setting| setting.knob);
+    let keys: BTreeSet<Knob> = keys.collect();
+    let joined = |names: Vec<&str>| names.join(", ");
+    (!units.is_empty()).then(|| UnenforcedLimits {
+        units: joined(units.iter().map(|unit| unit.name.as_str()).collect()),
+        keys: joined(keys.into_iter().map(Knob::word).collect()),
+    })
 }

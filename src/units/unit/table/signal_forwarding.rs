@@ -3,15 +3,6 @@
 use super::Unit;
 use base::signal::{self, Signal};
 
-/// One entry of `rewrite`: it replaces or drops a signal that is forwarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rewrite {
-    /// The signal that PID 1 gets.
-    pub from: Signal,
-    /// The signal that the unit gets; `None` if it gets nothing.
-    pub to: Option<Signal>,
-}
-
 impl Unit {
     /// The signal that this unit gets when PID 1 gets `signal`; `None` if that is not in `forward`, or is dropped.
     pub fn passes(&self, signal: Signal) -> Option<Signal> {
