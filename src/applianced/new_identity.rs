@@ -88,7 +88,7 @@ fn set_aside(file: &Path, backup: &Path) -> io::Result<()> {
     let first = backup.join(file.file_name().unwrap_or_default());
     let names = [first.clone()].into_iter().chain((2..u32::MAX).map(|number| first.with_extension(number.to_string())));
     let free = names.into_iter().find(|name| !name.exists()).ok_or(ErrorKind::AlreadyExists)?;
-    fs::rename(file, free).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    files::ignore_missing(fs::rename(file, free))
 }
 
 #[cfg(test)]

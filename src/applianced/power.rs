@@ -17,7 +17,7 @@ use nix::sys::reboot::RebootMode;
 use appliance::power::{self, INPUT_EVENT_BYTES, Urgency};
 use base::logging::reason;
 use base::signal::RTMIN;
-use node::{EXIT_USAGE, Failure, print_text};
+use node::{EXIT_USAGE, Failure, files, print_text};
 use sys::Errno;
 use units::unit::Goal;
 
@@ -72,7 +72,7 @@ pub struct Buttons {
 impl Buttons {
     /// Opens the devices that have appeared since the last call.
     pub fn scan(&mut self) {
-        for entry in fs::read_dir("/sys/class/input").into_iter().flatten().flatten() {
+        for entry in files::entries("/sys/class/input") {
             let name = entry.file_name();
             let keys = fs::read_to_string(entry.path().join("device/capabilities/key")).unwrap_or_default();
             let is_event_device = name.as_encoded_bytes().starts_with(b"event");

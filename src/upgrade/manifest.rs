@@ -99,13 +99,11 @@ impl Manifest {
         if system != split_product(product).0 {
             return Err(format!("it is for {}, and this is {product}; build it for this one", printable(for_product)));
         }
-        let byte = |at: usize| u8::from_str_radix(sum.get(at..at + 2)?, 16).ok();
-        let sha256: Option<Vec<u8>> = (0..sum.len()).step_by(2).map(byte).collect();
         Ok(Manifest {
             version: version.parse().map_err(str::to_owned)?,
             architecture,
             size: size.parse().map_err(|_| damaged())?,
-            sha256: sha256.and_then(|bytes| bytes.try_into().ok()).ok_or_else(damaged)?,
+            sha256: base::text::from_hex(sum).ok_or_else(damaged)?,
             length: start.len() - rest.len(),
         })
     }

@@ -1,28 +1,21 @@
 //! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
 //! the expelled node does not get.
 
-use std::time::Duration;
-
 use log::{info, warn};
 use serde::Serialize;
-use tokio::time::timeout;
 
+use super::invite::members;
 use super::keys::key_change::{self, INVITE_HINT, KeyChange};
 use base::text::printable;
-use cluster::Member;
 use cluster::k3s::exposure::Exposure;
 use cluster::membership::{Command, Review};
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
-use node::rpc::Client;
 use node::state::config_file;
-use node::state::serf_config::Gossip;
-use node::{Failure, Paths, firewall, print_json, print_text, runtime};
+use node::{Failure, Paths, firewall, print_json, print_text};
 
 /// The port of Kubernetes's API.
 const API_PORT: u16 = 6443;
-/// Timeout for the member list from gossip, which is only needed to find the node's role in k3s.
-const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of `expel`, as printed by `--json`.
 #[derive(Serialize)]
@@ -97,12 +90,6 @@ pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failu
     };
     if json { print_json(&done) } else { print_text(&done.text()) }?;
     deleted.map(drop)
-}
-
-fn members(paths: &Paths) -> Option<Vec<Member>> {
-    let gossip = Gossip::read(paths).ok()?;
-    let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.members().await };
-    runtime().ok()?.block_on(async { timeout(GOSSIP_TIMEOUT, asked).await }).ok()?.ok()
 }
 
 /// Whether this node's firewall closes Kubernetes's API on the external interfaces.

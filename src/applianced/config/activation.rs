@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ fn put(path: &Path, content: &[u8], location: Location) -> io::Result<()> {
     if !content.is_empty() {
         return files::replace_bytes(path, content, true, location);
     }
-    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    files::ignore_missing(fs::remove_file(path))
 }
 
 /// The name that the first boot has generated.

@@ -19,6 +19,7 @@ use appliance::config::store::Write;
 use appliance::status::Severity;
 use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
+use node::clock;
 use node::files::{self, Location};
 use node::machine::appliance_status;
 use node::state::config_summary;
@@ -73,7 +74,7 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     if !mistakes.is_empty() {
         return Err(Failure::configuration(Platform::Machine.unusable(&paths.node_yaml(), &mistakes)));
     }
-    let note = match state.deadline().map(|deadline| deadline.saturating_sub(state::now())) {
+    let note = match state.deadline().map(|deadline| deadline.saturating_sub(clock::since_boot())) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
         None if Difference::between(state.wanted(), &content).lines.is_empty() => String::new(),
         None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
@@ -116,7 +117,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
             set_untried_aside(&partition, &state).map_err(unwritable)?;
             way_back::record(paths, state.confirmed(), content);
             drop(files::replace(&paths.resolve(Path::new(TRIAL_MARKER)), "", false, Location::State));
-            state.begin_trial(content, state::now().saturating_add(timeout));
+            state.begin_trial(content, clock::since_boot().saturating_add(timeout));
         }
     }
     lock.publish(paths, &state).map_err(failure)?;
@@ -176,8 +177,8 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
 
 /// Waits until the unit `node-yaml` has put the wanted file in force.
 fn await_activation(paths: &Paths) -> Result<State, Failure> {
-    let deadline = state::now() + ACTIVATION_TIMEOUT_SECONDS;
-    while state::now() < deadline {
+    let deadline = clock::since_boot() + ACTIVATION_TIMEOUT_SECONDS;
+    while clock::since_boot() < deadline {
         let (_, state) = lock_state(paths)?;
         if state.is_converged() {
             return Ok(state);
@@ -193,20 +194,21 @@ fn await_activation(paths: &Paths) -> Result<State, Failure> {
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
-    if lock_state(paths)?.1.confirm(state::now(), connection) == Err(NoTrial::NotActive) {
+    if lock_state(paths)?.1.confirm(clock::since_boot(), connection) == Err(NoTrial::NotActive) {
         await_activation(paths)?;
     }
     let (lock, mut state) = lock_state(paths)?;
-    let content = Zeroizing::new(state.confirm(state::now(), connection).map(<[u8]>::to_vec).map_err(|why| {
-        let cause = match why {
-            NoTrial::None => "none is on trial; nothing was changed",
-            NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
-            NoTrial::NotActive => "it is not in force yet; try again",
-            NoTrial::NotApplied => "the unit dhcp or node-agent has not applied it yet; see 'initctl status'",
-            NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
-        };
-        refusal(format!("unable to confirm a change: {cause}"))
-    })?);
+    let content =
+        Zeroizing::new(state.confirm(clock::since_boot(), connection).map(<[u8]>::to_vec).map_err(|why| {
+            let cause = match why {
+                NoTrial::None => "none is on trial; nothing was changed",
+                NoTrial::RolledBack => "it has timed out, and is rolled back; apply it again",
+                NoTrial::NotActive => "it is not in force yet; try again",
+                NoTrial::NotApplied => "the unit dhcp or node-agent has not applied it yet; see 'initctl status'",
+                NoTrial::OldLogin => "this SSH connection is older than the change; confirm from a new one",
+            };
+            refusal(format!("unable to confirm a change: {cause}"))
+        })?);
     store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);

@@ -11,7 +11,6 @@ use zeroize::Zeroizing;
 use super::partition::{Partition, explain};
 use super::state::Lock;
 use crate::data::pod_files::files_below;
-use crate::data::publish;
 use appliance::data::k3s_files::{
     self, IMAGE_DIRECTORY, IMAGE_PREFIX, MANIFEST_DIRECTORY, REGISTRIES, REGISTRY_DIRECTORY,
 };
@@ -20,7 +19,7 @@ use base::logging::reason;
 use base::text::printable;
 use node::Paths;
 use node::files::{self, Location};
-use node::machine::appliance_status;
+use node::machine::appliance_status::{self, publish};
 
 /// The directory in which k3s looks for `registries.yaml`.
 const K3S_CONFIG_DIRECTORY: &str = "/etc/rancher/k3s";

@@ -82,7 +82,7 @@ impl Partition {
             let modified = entry.metadata().ok().filter(fs::Metadata::is_file)?.mtime();
             Some(Listed { name: entry.file_name().into_string().ok()?, modified })
         };
-        fs::read_dir(self.path("")).into_iter().flatten().flatten().filter_map(listed).collect()
+        files::entries(self.path("")).filter_map(listed).collect()
     }
 
     /// The journal of an interrupted store; empty if there is none, or if it cannot be read.

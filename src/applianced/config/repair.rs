@@ -14,8 +14,8 @@ use appliance::config::store::Write;
 use appliance::status::{Problem, Subsystem};
 use base::text::printable;
 use config::NodeYaml;
-use node::Paths;
 use node::state::keyring;
+use node::{Paths, files};
 
 /// The name under which a repair keeps the file that it replaces.
 const REPLACED: &str = "before-repair.yaml";
@@ -85,14 +85,14 @@ pub type Medium = (String, String);
 
 /// The attached media.
 pub fn media() -> BTreeSet<Medium> {
-    let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let disks = files::entries("/sys/block");
     let sequence = |disk: &fs::DirEntry| fs::read_to_string(disk.path().join("diskseq")).unwrap_or_default();
     disks.map(|disk| (disk.file_name().to_string_lossy().into_owned(), sequence(&disk))).collect()
 }
 
 /// The devices of the partitions of a medium that the GPT names `config`.
 pub fn config_partitions((disk, _): &Medium) -> Vec<PathBuf> {
-    let entries = fs::read_dir(Path::new("/sys/block").join(disk)).into_iter().flatten().flatten();
+    let entries = files::entries(Path::new("/sys/block").join(disk));
     let is_config = |entry: &fs::DirEntry| {
         let properties = fs::read_to_string(entry.path().join("uevent")).unwrap_or_default();
         properties.lines().any(|line| line == "PARTNAME=config")

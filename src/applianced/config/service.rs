@@ -18,7 +18,7 @@ use super::state::{self, Lock, TRIAL_MARKER};
 use appliance::config::change::{State, Step};
 use base::logging::reason;
 use node::machine::appliance_status;
-use node::{Failure, Paths};
+use node::{Failure, Paths, clock};
 
 /// The time that the kernel gets to read the partition table of a new disk.
 const PARTITION_SCAN_TIME: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
                 record_activation(paths, true)?;
             }
             Step::Wait(deadline) => {
-                let left = deadline.map(|deadline| Duration::from_secs(deadline.saturating_sub(state::now())));
+                let left = deadline.map(|deadline| Duration::from_secs(deadline.saturating_sub(clock::since_boot())));
                 let left = if pending.is_some() { Some(EFFECT_POLL_INTERVAL) } else { left };
                 let timeout = left.map_or(PollTimeout::NONE, |left| left.try_into().unwrap_or(PollTimeout::MAX));
                 match poll(&mut [PollFd::new(events.as_fd(), PollFlags::POLLIN)], timeout) {
@@ -81,7 +81,7 @@ fn next_step(paths: &Paths) -> io::Result<Step> {
     let mut state = before.clone();
     search_new_media(paths, &lock, &mut state);
     let was_on_trial = state.deadline().is_some();
-    let step = state.next(state::now());
+    let step = state.next(clock::since_boot());
     if was_on_trial && state.deadline().is_none() {
         warn!("the change of node.yaml was not confirmed in time; rolling it back");
     }

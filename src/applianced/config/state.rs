@@ -71,11 +71,6 @@ pub fn failure(error: io::Error) -> Failure {
     Failure::internal(format!("unable to use /run/appliance/config: {}; {remedy}", reason(&error)))
 }
 
-/// Seconds since boot. Setting the clock has no effect.
-pub fn now() -> u64 {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |time| time.tv_sec().try_into().unwrap_or(0))
-}
-
 /// The time since boot in the unit of `/proc/PID/stat`, which is 10 ms.
 pub fn now_ticks() -> u64 {
     let elapsed = clock_gettime(ClockId::CLOCK_BOOTTIME).map(std::time::Duration::from).unwrap_or_default();

@@ -12,7 +12,6 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use log::warn;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
@@ -22,7 +21,7 @@ use base::logging::reason;
 use config::NodeYaml;
 use config::disks::WantedDisks;
 pub use iscsi::iscsid;
-use node::machine::appliance_status;
+use node::machine::appliance_status::{self, publish};
 use node::{Failure, Paths, files, notify};
 
 /// How long k3s waits for a missing disk. A disk on USB may need 10 s to spin up.
@@ -93,17 +92,5 @@ fn watch(paths: &Paths, mut mounter: disks::Mounter, runs_k3s: bool) -> io::Resu
             Ok(_) => std::thread::sleep(PARTITION_SCAN_TIME),
             Err(errno) => return Err(errno.into()),
         }
-    }
-}
-
-/// Replaces the problems of a subsystem in the status, and logs the new ones.
-pub fn publish(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) {
-    let known = appliance_status::read(paths).unwrap_or_default().problems;
-    if known.iter().filter(|problem| problem.subsystem == subsystem).eq(&problems) {
-        return;
-    }
-    problems.iter().filter(|problem| !known.contains(problem)).for_each(|problem| warn!("{}", problem.text));
-    if let Err(error) = appliance_status::update(paths, |status| status.set_problems(subsystem, problems)) {
-        warn!("unable to write the status: {}; only this log has the problems", reason(&error));
     }
 }

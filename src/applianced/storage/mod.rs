@@ -6,7 +6,7 @@ mod progress;
 pub(crate) mod tools;
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use appliance::facts::{Facts, Marker};
 use appliance::layout::{Guid, NewGuids};
 use base::logging::reason;
 pub use data::{INSTALLED, used_bytes};
+use node::files;
 pub use progress::Display;
 use tools::{check, mount_ext4, succeed, tool};
 
@@ -107,10 +108,7 @@ impl Storage {
                 file.sync_all()?;
             }
             Action::RenameMarker(from, to) => fs::rename(marker(from), marker(to))?,
-            Action::RemoveMarker(name) => match fs::remove_file(marker(name)) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed?,
-            },
+            Action::RemoveMarker(name) => files::ignore_missing(fs::remove_file(marker(name)))?,
             Action::OverwriteSecrets => data::overwrite_secrets(&self.data)?,
             Action::DeleteData => data::delete(&self.data)?,
             Action::Sync => nix::unistd::syncfs(File::open(&self.data)?)?,

@@ -1,6 +1,5 @@
 //! Observes the health of the machine, and stores the baseline with which a trial boot is compared.
 
-use std::fs;
 use std::net::IpAddr;
 
 use log::warn;
@@ -14,7 +13,7 @@ use upgrade::trial::Health;
 
 /// The health of the machine now.
 pub(super) fn current(paths: &Paths) -> Health {
-    let links = fs::read_dir("/sys/class/net").into_iter().flatten().flatten();
+    let links = files::entries("/sys/class/net");
     let cards = links.filter(|link| link.path().join("device").exists()).count();
     let has_address = addresses().iter().any(|(name, address)| {
         let is_local = match address {

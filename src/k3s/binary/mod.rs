@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use log::{info, warn};
+use log::info;
 
 use crate::drain::own::{drain_for_upgrade, uncordon};
 use appliance::k3s_binary::supply::{Demand, Supply};
 use appliance::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service};
-use appliance::status::{Problem, Subsystem};
+use appliance::status::Subsystem;
 use base::logging::reason;
 use config::k3s_binary::{Binary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
@@ -87,24 +87,12 @@ pub fn fetch(paths: &Paths) -> Result<(), Failure> {
             Action::Wait(seconds) if !is_served => Action::Wait(seconds.min(MESH_POLL_SECS)),
             action => action,
         };
-        publish(paths, keeper.problem(&facts));
+        appliance_status::publish(paths, Subsystem::K3sBinary, Vec::from_iter(keeper.problem(&facts)));
         if action == Action::Exit {
             return Ok(());
         }
         let result = host.perform(action);
         keeper.record(action, result, host.began.elapsed().as_secs());
-    }
-}
-
-/// Shows the problem in the status, and logs a new one.
-fn publish(paths: &Paths, problem: Option<Problem>) {
-    let known = appliance_status::read(paths).unwrap_or_default().problems;
-    if known.iter().find(|known| known.subsystem == Subsystem::K3sBinary) == problem.as_ref() {
-        return;
-    }
-    problem.iter().for_each(|problem| warn!("{}", problem.text));
-    if let Err(error) = appliance_status::update(paths, |status| status.set_problems(Subsystem::K3sBinary, problem)) {
-        warn!("unable to write the status: {}; only this log has the problems", reason(&error));
     }
 }
 

@@ -160,8 +160,7 @@ impl Store {
 
 /// The entries of a directory whose names are checksums.
 fn checksums_in(directory: &Path) -> impl Iterator<Item = Checksum> + use<> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Checksum::parse(entry.file_name().to_str()?))
+    files::entries(directory).filter_map(|entry| Checksum::parse(entry.file_name().to_str()?))
 }
 
 /// The checksum by which the target of a link is named.

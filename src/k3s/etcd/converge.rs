@@ -15,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::api;
-use super::data::{Data, ignore_missing, staged_snapshot};
+use super::data::{Data, staged_snapshot};
 use super::state::{cluster, open_lock, present_view, runs_etcd, store};
 use crate::plan::Plan;
 use crate::{address, configure, subprocess, token};
@@ -84,7 +84,7 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
             Step::GiveUp(cause) => unit.give_up(view, cause)?,
             Step::Finish => {
                 for path in [staged_snapshot(paths), paths.k3s_restore()] {
-                    ignore_missing(fs::remove_file(&path)).map_err(|error| unwritable(&path, &error))?;
+                    files::ignore_missing(fs::remove_file(&path)).map_err(|error| unwritable(&path, &error))?;
                 }
             }
             Step::Hold(why) => unit.wait(&format!("waiting: {why}")),

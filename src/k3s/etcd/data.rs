@@ -1,11 +1,11 @@
 //! Sets the data of a server aside, and puts it back. Each function may be interrupted anywhere, and called again.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use cluster::k3s::restore::{Epoch, Source};
-use node::Paths;
+use node::{Paths, files};
 
 const SERVER_DIR: &str = "/var/lib/rancher/k3s/server";
 const ETCD: &str = "db/etcd";
@@ -71,7 +71,7 @@ impl Data {
                 copy_tree(&self.aside(directory), &self.server.join(directory))?;
             }
         }
-        ignore_missing(fs::remove_file(self.reset_flag()))
+        files::ignore_missing(fs::remove_file(self.reset_flag()))
     }
 
     /// Undoes [`Data::set_aside`] and all resets since.
@@ -80,14 +80,14 @@ impl Data {
             self.remove_copy(directory)?;
             fs::rename(self.aside(directory), self.server.join(directory))?;
         }
-        ignore_missing(fs::remove_file(self.reset_flag()))?;
+        files::ignore_missing(fs::remove_file(self.reset_flag()))?;
         self.sync()
     }
 
     /// Removes a directory, but only if its original is aside.
     fn remove_copy(&self, directory: &str) -> io::Result<()> {
         fs::metadata(self.aside(directory))?;
-        ignore_missing(fs::remove_dir_all(self.server.join(directory)))
+        files::ignore_missing(fs::remove_dir_all(self.server.join(directory)))
     }
 
     /// Makes all changes durable. `db` may be a file system of its own.
@@ -97,10 +97,6 @@ impl Data {
         }
         Ok(())
     }
-}
-
-pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Copies a directory with its modes and the times of its files. k3s refuses keys that are newer than those in etcd.

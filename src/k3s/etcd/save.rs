@@ -14,7 +14,7 @@ use base::text::printable;
 use cluster::k3s::snapshot::{Defect, Verifier};
 use cluster::k3s::token::Token;
 use config::Config;
-use node::{Failure, Paths, clock, print_text};
+use node::{Failure, Paths, clock, files, print_text};
 
 const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -73,7 +73,7 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, Str
     let output = subprocess::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)
         .map_err(|error| format!("{}: {}", binary.display(), reason(&error)))?
         .ok_or_else(|| format!("k3s did not finish in {} s; {advice}", SAVE_TIMEOUT.as_secs()))?;
-    let mut entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+    let mut entries = files::entries(&directory);
     let saved = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}-")));
     saved.filter(|_| output.status.success()).map(|entry| entry.path()).ok_or_else(|| {
         format!("{}; {advice}", printable(output.err.lines().last().unwrap_or("k3s has written no file")))

@@ -25,7 +25,7 @@ use cluster::k3s::facts::{
     cgroup_path, in_user_namespace,
 };
 use cluster::k3s::{environment, mounts};
-use node::Paths;
+use node::{Paths, files};
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// `CGROUP2_SUPER_MAGIC` (linux/magic.h).
@@ -160,8 +160,7 @@ fn modules() -> BTreeSet<String> {
     let mut found: BTreeSet<String> = BTreeSet::new();
     let loaded = fs::read_to_string("/proc/modules").unwrap_or_default();
     found.extend(loaded.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned));
-    let entries = fs::read_dir("/sys/module").into_iter().flatten().flatten();
-    found.extend(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
+    found.extend(files::entries("/sys/module").map(|entry| entry.file_name().to_string_lossy().into_owned()));
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let builtin = fs::read_to_string(format!("/lib/modules/{}/modules.builtin", release.trim())).unwrap_or_default();
     let name = |line: &str| Some(line.rsplit('/').next()?.split('.').next()?.replace('-', "_"));
@@ -228,7 +227,7 @@ fn is_routed(address: Ipv4Addr) -> bool {
 fn machine_id(id: &str) -> String {
     let mut hash = Sha256::new();
     hash.update(format!("clusteros-init machine-id 1 {id}"));
-    hash.finalize().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    base::text::to_hex(&hash.finalize()[..16])
 }
 
 fn clock() -> i64 {

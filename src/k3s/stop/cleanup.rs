@@ -22,7 +22,7 @@ use cluster::k3s::leftovers::{LEASES, LINKS, NAMESPACES, is_k3s, is_k3s_name, is
 use cluster::k3s::stop_budget::StopBudget;
 use cluster::k3s::{cgroups, environment};
 use node::wg::Links;
-use node::{Failure, Paths};
+use node::{Failure, Paths, files};
 
 /// The tools for the pods' packet filter rules. Each has a `-save` and a `-restore` command.
 const IPTABLES_TOOLS: [&str; 2] = ["iptables", "ip6tables"];
@@ -144,7 +144,7 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
         info!("unmounted {} mounts of pods", points.len());
     }
     let directory = paths.resolve(Path::new(NAMESPACES.0));
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+    for entry in files::entries(directory) {
         if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1) {
             left.extend(
                 fs::remove_file(entry.path()).err().map(|error| format!("{}: {error}", entry.path().display())),
@@ -152,7 +152,7 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
         }
     }
     for (directory, known) in LEASES {
-        let entries = fs::read_dir(paths.resolve(Path::new(directory))).into_iter().flatten().flatten();
+        let entries = files::entries(paths.resolve(Path::new(directory)));
         for entry in entries.filter(|entry| is_lease(&entry.file_name().to_string_lossy(), known)) {
             let path = entry.path();
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());

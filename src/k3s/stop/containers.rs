@@ -19,7 +19,7 @@ use cluster::k3s::containers::{Container, Hook, first_share};
 use cluster::k3s::drain::outcome::names;
 use cluster::k3s::environment;
 use node::state::config_file;
-use node::{Node, Paths};
+use node::{Node, Paths, files};
 use sys::signal;
 use units::boot::proc_stat::ProcStat;
 
@@ -49,7 +49,7 @@ struct Running {
 /// running container or sandbox.
 pub(super) fn stop_all(paths: &Paths, within: Duration) -> bool {
     let started = Instant::now();
-    let bundles = fs::read_dir(paths.resolve(Path::new(BUNDLES))).into_iter().flatten().flatten();
+    let bundles = files::entries(paths.resolve(Path::new(BUNDLES)));
     let mut all: Vec<Running> = bundles.filter_map(|entry| Running::find(entry.path())).collect();
     if all.is_empty() {
         return false;

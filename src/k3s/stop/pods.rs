@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use base::mounts::read;
 use cluster::k3s::leftovers::{K3S_OWN_CGROUP, PODS_CGROUP, PODS_SLICE, descendants, is_shim, trees};
-use node::Paths;
+use node::{Paths, files};
 use units::boot::proc_stat::ProcStat;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -124,8 +124,7 @@ pub(super) fn processes(is: impl Fn(&str) -> bool) -> Vec<i32> {
 }
 
 fn pids() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
+    files::entries("/proc").filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
 }
 
 /// The parent of each process, without those that have ended and wait for their parent.
@@ -204,7 +203,7 @@ fn remove(cgroup: &Path, left: &mut Vec<String>) {
 
 /// Calls `act` for each direct child of the cgroup.
 fn for_each_child(cgroup: &Path, mut act: impl FnMut(&Path)) {
-    let entries = fs::read_dir(cgroup).into_iter().flatten().flatten();
+    let entries = files::entries(cgroup);
     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| act(&entry.path()));
 }
 

@@ -237,8 +237,7 @@ fn remove_stale_temps(path: &Path) {
         let written = entry.metadata().and_then(|known| known.modified());
         written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
     };
-    for entry in fs::read_dir(parent(path)).into_iter().flatten().flatten().filter(|entry| is_temp(entry) && old(entry))
-    {
+    for entry in entries(parent(path)).filter(|entry| is_temp(entry) && old(entry)) {
         drop(fs::remove_file(entry.path()));
     }
 }
@@ -275,6 +274,16 @@ pub type FileStamp = (u64, i64, i64);
 /// The stamp of a file; `None` if it is missing.
 pub fn stamp(path: &Path) -> Option<FileStamp> {
     fs::metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
+}
+
+/// The entries of a directory; none if it is missing or unreadable.
+pub fn entries(directory: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+/// Turns the error for a missing file into success.
+pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]

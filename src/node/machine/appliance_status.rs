@@ -5,7 +5,8 @@ use std::io;
 
 use crate::Paths;
 use crate::files::{self, Location};
-use appliance::status::ApplianceStatus;
+use appliance::status::{ApplianceStatus, Problem, Subsystem};
+use base::logging::reason;
 
 /// The document; `None` if this node is not a disk appliance.
 pub fn read(paths: &Paths) -> Option<ApplianceStatus> {
@@ -25,4 +26,16 @@ pub fn update(paths: &Paths, change: impl FnOnce(&mut ApplianceStatus)) -> io::R
         return Ok(());
     }
     files::replace(&path, &serde_json::to_string_pretty(&status)?, false, Location::Run)
+}
+
+/// Replaces the problems of a subsystem in the status, and logs the new ones.
+pub fn publish(paths: &Paths, subsystem: Subsystem, problems: Vec<Problem>) {
+    let known = read(paths).unwrap_or_default().problems;
+    if known.iter().filter(|problem| problem.subsystem == subsystem).eq(&problems) {
+        return;
+    }
+    problems.iter().filter(|problem| !known.contains(problem)).for_each(|problem| log::warn!("{}", problem.text));
+    if let Err(error) = update(paths, |status| status.set_problems(subsystem, problems)) {
+        log::warn!("unable to write the status: {}; only this log has the problems", reason(&error));
+    }
 }

@@ -166,7 +166,7 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
 }
 
 /// The members of gossip; `None` if it does not answer.
-fn members(paths: &Paths) -> Option<Vec<Member>> {
+pub(super) fn members(paths: &Paths) -> Option<Vec<Member>> {
     let gossip = Gossip::read(paths).ok()?;
     let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.members().await };
     runtime().ok()?.block_on(async { timeout(GOSSIP_TIMEOUT, asked).await }).ok()?.ok()

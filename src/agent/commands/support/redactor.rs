@@ -66,7 +66,7 @@ impl Redactor {
         if secret.len() < MIN_SECRET_BYTES {
             return;
         }
-        let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = base::text::to_hex(secret);
         let list = format!("{secret:?}");
         let mut forms = vec![hex.to_uppercase(), hex, list.replace(' ', ""), list, bs58::encode(secret).into_string()];
         forms.push(String::from_utf8_lossy(secret).into_owned());

@@ -51,7 +51,7 @@ pub struct Verifier {
 impl Verifier {
     /// A verifier for a cluster with this token.
     pub fn new(token: &Token) -> Verifier {
-        let hash: String = Sha256::digest(token.as_str()).iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+        let hash = base::text::to_hex(&Sha256::digest(token.as_str())[..6]);
         let key = format!("/bootstrap/{hash}").into_bytes();
         Verifier { key, has_key: false, head: Vec::new(), tail: Vec::new(), hash: Sha256::new() }
     }
