@@ -3,14 +3,15 @@
 use base::stop_env::{REASON_VARIABLE, Reason};
 use config::Networking;
 use mesh::overlap;
-use node::state::hosts;
+use node::state::{config_file, hosts};
 use node::wg::Presence;
 use node::wg::link_settings::Settings;
 use node::{Failure, Node, Paths, clock, firewall, runtime};
 
 /// `node-agent wg0`; if `down`, `node-agent wg0 --down`. `userspace`: WireGuard in user space is requested.
 pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure> {
-    let node = Node::load(paths)?;
+    let (file, _) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
+    let node = Node::with_config(paths, &file.config)?;
     let settings = Settings::of(&node);
     if down {
         node::wg::down(&settings)?;
@@ -35,7 +36,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     clock::restore(paths);
     // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
     if runtime()?.block_on(node::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
-        firewall::load(paths, &node);
+        firewall::load(paths, &node, &file);
     }
     node::wg::up(&settings, userspace)
 }

@@ -22,6 +22,7 @@ use config::NodeYaml;
 use config::disks::WantedDisks;
 pub use iscsi::iscsid;
 use node::machine::appliance_status::{self, publish};
+use node::state::config_file;
 use node::{Failure, Paths, files, notify};
 
 /// How long k3s waits for a missing disk. A disk on USB may need 10 s to spin up.
@@ -37,11 +38,12 @@ const PARTITION_SCAN_TIME: Duration = Duration::from_millis(500);
 /// the mount points of disks.
 pub fn prepare(paths: &Paths, is_on_disk: bool) -> Vec<Problem> {
     let problems = if is_on_disk { mount_points::bind_kept_directories() } else { Vec::new() };
+    let file = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default();
     if is_on_disk {
-        k3s::binary::select_at_boot(paths);
+        k3s::binary::select_at_boot(paths, &file);
     }
     // The unit `data-disks` tries again, and reports a failure.
-    wanted(paths).unwrap_or_default().keys().for_each(|point| drop(mount_points::guard(point)));
+    file.config.disks.keys().for_each(|point| drop(mount_points::guard(point)));
     problems
 }
 

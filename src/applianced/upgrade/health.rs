@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use log::warn;
 
+use appliance::k3s_binary::supply::Demand;
 use k3s::binary;
 use node::files::{self, Location};
 use node::{Paths, supervisor};
@@ -12,7 +13,7 @@ use upgrade::Baseline;
 use upgrade::trial::Health;
 
 /// The health of the machine now.
-pub(super) fn current(paths: &Paths) -> Health {
+pub(super) fn current(paths: &Paths, demand: Demand) -> Health {
     let links = files::entries("/sys/class/net");
     let cards = links.filter(|link| link.path().join("device").exists()).count();
     let has_address = addresses().iter().any(|(name, address)| {
@@ -22,7 +23,7 @@ pub(super) fn current(paths: &Paths) -> Health {
         };
         !is_local && name != "lo"
     });
-    let k3s_shortfall = binary::supply(paths).shortfall(binary::demand(paths));
+    let k3s_shortfall = binary::supply(paths).shortfall(demand);
     Health { units: supervisor::fresh_status().unwrap_or_default().units, cards, has_address, k3s_shortfall }
 }
 

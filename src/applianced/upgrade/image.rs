@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use sha2::{Digest, Sha256, Sha512};
 
 use super::{health, signature};
-use appliance::k3s_binary::supply::Supply;
+use appliance::k3s_binary::supply::{Demand, Supply};
 use base::logging::reason;
 use k3s::binary;
 use node::Paths;
@@ -22,6 +22,8 @@ pub(super) const CHUNK_BYTES: usize = 4 << 20;
 pub(super) struct NewImage<'a> {
     pub manifest: Manifest,
     paths: &'a Paths,
+    /// What the configuration needs of the image for k3s.
+    demand: Demand,
     file: &'a File,
     progress: &'a dyn Fn(Transfer),
 }
@@ -49,7 +51,7 @@ impl<'a> NewImage<'a> {
         // The digest has the manifest as it was parsed, since the file may have changed.
         let mut whole =
             appended.map(|text| (text, Sha512::new_with_prefix(start.get(..manifest.length).unwrap_or_default())));
-        let image = NewImage { manifest, paths, file, progress };
+        let image = NewImage { manifest, paths, demand: binary::demand(paths), file, progress };
         let digest = |chunk: &[u8]| {
             whole.iter_mut().for_each(|(_, digest)| digest.update(chunk));
             Ok(())
@@ -71,20 +73,19 @@ impl<'a> NewImage<'a> {
 
     /// Fails with cause and remedy if the machine would lose its k3s. If the image does not tell, its trial boot decides.
     pub fn check_k3s(&self) -> Result<(), String> {
-        let demand = binary::demand(self.paths);
-        if binary::supply(self.paths).shortfall(demand).is_some() {
+        if binary::supply(self.paths).shortfall(self.demand).is_some() {
             return Ok(());
         }
         let mut start = vec![0; CHUNK_BYTES];
         let count = self.file.read_at(&mut start, self.manifest.length as u64).unwrap_or_default();
         start.truncate(count);
         let supply = uki::os_release(&start).and_then(Supply::from_os_release);
-        supply.and_then(|supply| supply.shortfall(demand)).map_or(Ok(()), Err)
+        supply.and_then(|supply| supply.shortfall(self.demand)).map_or(Ok(()), Err)
     }
 
     /// Stores the present health of the machine as the baseline for the trial boot of this image.
     pub fn store_baseline(&self) {
-        let health = health::current(self.paths);
+        let health = health::current(self.paths, self.demand);
         let baseline = Baseline::new(self.manifest.version.to_string(), &health.units, health.cards);
         health::store_baseline(self.paths, &Baseline { lacked_k3s: health.k3s_shortfall.is_some(), ..baseline });
     }

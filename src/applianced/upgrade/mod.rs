@@ -276,7 +276,7 @@ mod tests {
         // A machine that has lost its k3s already still takes upgrades.
         write(machine.paths.node_yaml(), "roles: {k3s: true}");
         fs::remove_file(program).unwrap();
-        assert!(health::current(&machine.paths).k3s_shortfall.is_some());
+        assert!(health::current(&machine.paths, k3s::binary::demand(&machine.paths)).k3s_shortfall.is_some());
         assert_eq!(install("tools"), Ok(()));
         assert!(health::stored_baseline(&machine.paths).unwrap().lacked_k3s);
     }

@@ -90,7 +90,7 @@ fn change(
 fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(), String> {
     let began = Instant::now();
     loop {
-        for action in trial.poll(began.elapsed(), &health::current(paths)) {
+        for action in trial.poll(began.elapsed(), &health::current(paths, k3s::binary::demand(paths))) {
             match action {
                 TrialAction::StoreBaseline(baseline) => health::store_baseline(paths, &baseline),
                 TrialAction::MarkGood { lacks_address } => {

@@ -40,11 +40,9 @@ const MESH_POLL_SECS: u64 = 5;
 const TOOL: &str = "/usr/bin/conntrack";
 
 /// Before PID 1 looks for the program `k3s`: links the stored binary that is to run. The unit reports what is missing.
-pub fn select_at_boot(paths: &Paths) {
-    let named = config_file::or_warn(config_file::read(paths)).flatten().unwrap_or_default().k3s_binary;
-    let store = Store::new(paths);
-    if let Some(binary) = k3s_binary::select_at_boot(&named, &store.list(), store.last_selected(), store.has_program())
-    {
+pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
+    let (named, store) = (&file.k3s_binary, Store::new(paths));
+    if let Some(binary) = k3s_binary::select_at_boot(named, &store.list(), store.last_selected(), store.has_program()) {
         store.remove_unpacked();
         drop(store.record(binary));
         drop(store.link(binary));

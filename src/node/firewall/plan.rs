@@ -8,8 +8,8 @@ use super::nftables::{Nftables, cause, is_transient};
 use super::status::{Mesh, Status};
 use crate::Paths;
 use crate::state::config_file;
-use config::Part;
 use config::firewall::Firewall;
+use config::{NodeYaml, Part};
 use mesh::firewall::rule::Chain;
 use mesh::firewall::{self, Host, Policy};
 
@@ -100,8 +100,13 @@ pub(crate) struct Outcome {
 pub(crate) fn configured(paths: &Paths) -> Option<Section> {
     let file = config_file::or_warn(config_file::read(paths))??;
     let (file, _) = config_file::or_warn(config_file::effective(paths, file))?;
+    section(&file)
+}
+
+/// The section of `file`; `None` if the file is empty.
+pub(crate) fn section(file: &NodeYaml) -> Option<Section> {
     let mistakes = file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect();
-    (!file.is_empty).then_some(Section { firewall: file.firewall, mistakes, is_partial: file.is_partial })
+    (!file.is_empty).then_some(Section { firewall: file.firewall.clone(), mistakes, is_partial: file.is_partial })
 }
 
 pub(crate) fn delete(nftables: &Nftables) -> io::Result<()> {

@@ -3,17 +3,18 @@
 use super::guests;
 use super::host::host;
 use super::nftables::Nftables;
-use super::plan::{Plan, configured, delete};
+use super::plan::{Plan, delete, section};
 use super::status::{Mesh, Status};
 use crate::{Node, Paths, wg};
 use base::logging::reason;
+use config::NodeYaml;
 use mesh::firewall::Host;
 
 /// Loads the tables for `node-agent wg0`. If the kernel refuses, the mesh works without them, and the status says so.
-pub fn load(paths: &Paths, node: &Node) {
+pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
     let host =
         Host { host_networks: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
-    let plan = Plan::new(&configured(paths).unwrap_or_default(), &host);
+    let plan = Plan::new(&section(file).unwrap_or_default(), &host);
     let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
         Ok(nftables) => plan.apply(&nftables),
         // Without CAP_NET_ADMIN the interface cannot be created either, and that error names the remedy.
