@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use appliance::aliases::Aliases;
-use node::files;
 
 /// Device classes whose members have an alias, but no bus.
 const CLASSES: [&str; 2] = ["/sys/class/dmi", "/sys/class/input"];
@@ -69,5 +68,5 @@ fn present_aliases() -> impl Iterator<Item = String> {
 
 /// The paths in a directory; none if it cannot be read.
 pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    files::entries(directory).map(|entry| entry.path())
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }

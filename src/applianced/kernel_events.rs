@@ -16,8 +16,7 @@ use crate::power::Buttons;
 use appliance::kernel_log::{Filter, Record};
 use base::logging::reason;
 use node::{Failure, supervisor};
-use sys::Errno;
-use sys::poll::Wait;
+use sys::{Errno, Wait};
 
 /// The sequence number of the next record to log. `/run` is empty at each boot, when the numbers start anew.
 const CURSOR_FILE: &str = "/run/cluster-os/kernel-log.cursor";

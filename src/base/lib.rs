@@ -14,4 +14,6 @@ pub mod text;
 mod time;
 pub mod url;
 
+pub use rng::{Rng, SplitMix64};
+pub use signal::Signal;
 pub use time::Time;

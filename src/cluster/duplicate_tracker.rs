@@ -1,8 +1,7 @@
 //! Keeps this node's record newer than those of its copies.
 
 use crate::duplicate_identity::duplicates;
-use crate::member::{LocalNode, Member, Refusal};
-use crate::roster::Roster;
+use crate::{LocalNode, Member, Refusal, Roster};
 use mesh::Record;
 
 /// Tracks the highest generation of the records of this node's copies, while one of them is alive.

@@ -6,8 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use crate::address_conflict::{self, Rival};
 use crate::delta::{Delta, GRACE_SECS, push_deltas};
-use crate::duplicate_identity;
-use crate::member::{LocalNode, Member, Original, Refusal, Status, Verified, verify};
+use crate::{LocalNode, Member, Original, Refusal, Status, Verified, duplicate_identity, verify};
 use mesh::endpoints::Announced;
 use mesh::peers::{Observed, PeerSpec, WgKey};
 use mesh::record::RecordError;

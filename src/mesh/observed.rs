@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::keyring::Psk;
-use crate::wg_key::WgKey;
+use crate::{Psk, WgKey};
 
 /// The state of a peer in the device.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,7 @@ use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use crate::identity::Identity;
-use crate::wg_key::WgKey;
+use crate::{Identity, WgKey};
 
 const LABEL: &[u8] = b"clusteros-init sealed message 1";
 const PAIR_LABEL: &[u8] = b"clusteros-init pair key 1";

@@ -23,12 +23,9 @@ use crate::reexec::saved_state::Announced;
 use crate::startup::detect_container::Platform;
 use crate::table::table_files::TableFiles;
 use crate::table::table_reader::Reader;
-use base::signal::Signal;
-use base::text;
-use sys::poll::Wait;
-use sys::signal::Signals;
+use base::{Signal, text};
 use sys::spawn::Spawned;
-use sys::{Errno, memory};
+use sys::{Errno, Signals, Wait, memory};
 use units::control::{Mode, Reload, WrapOptions, status};
 use units::unit::{
     self, Action, Event, Goal, Level, Machine, Options, Pid, SignalScope, Table, Target, UnitId, Verdict,

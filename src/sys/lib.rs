@@ -52,3 +52,7 @@ pub mod terminal;
 mod skip;
 
 pub use nix::errno::Errno;
+
+pub use pidfd::Pidfd;
+pub use poll::Wait;
+pub use signal::{SignalSet, SignalState, Signals};

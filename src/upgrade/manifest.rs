@@ -14,8 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::Signature;
 
-use crate::signers::TrustedKeys;
-use crate::{Architecture, Version};
+use crate::{Architecture, TrustedKeys, Version};
 use base::text::printable;
 
 /// The first line, which also makes the signature invalid for any other purpose.

@@ -11,8 +11,7 @@ use super::facts::{self, Inputs};
 use super::{has_login, log_in, open_terminal};
 use appliance::console::{Facts, Size, shutdown_page};
 use node::{Failure, Paths, supervisor};
-use sys::poll::Wait;
-use sys::terminal;
+use sys::{Wait, terminal};
 
 const TERMINAL: &str = "tty1";
 

@@ -39,7 +39,7 @@ pub fn iscsid(paths: &Paths) -> Result<(), Failure> {
 /// Targets grant access by this name, so it follows from the node's id alone, and must never change. An IQN has no
 /// upper case, which the id needs.
 fn initiator_name(node_id: &str) -> String {
-    let digits = base::text::to_hex(&Sha256::digest(node_id)[..8]);
+    let digits = base::text::to_hex(Sha256::digest(node_id).get(..8).unwrap_or_default());
     format!("iqn.2016-04.com.open-iscsi:{digits}")
 }
 

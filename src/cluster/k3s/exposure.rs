@@ -8,9 +8,8 @@ use std::fmt::{self, Display, Formatter};
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
-use super::role::Role;
 use super::settings::configuration::API_PORT;
-use super::tags::TAG;
+use super::{Role, TAG};
 use mesh::record::Tags;
 
 /// The line of node.yaml that closes the API on the outer interfaces.

@@ -1,8 +1,7 @@
 //! Performs the requests of RPC clients, and answers them.
 
-use super::Node;
-use super::event::{Action, ConnectionId};
 use super::join::Origin;
+use super::{Action, ConnectionId, Node};
 use crate::rpc::{ForceLeave, Join, Level, NewEvent, NodeRequest, NodeResponse, Session, Stats, TagChange};
 use crate::serf::Refusal;
 use crate::wire::coordinate::Coordinate;

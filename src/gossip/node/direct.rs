@@ -4,9 +4,8 @@
 //! for one identity. So two agents can communicate while their nodes have different keys, and need no port of their
 //! own.
 
-use super::Node;
-use super::event::ConnectionId;
 use super::peer_connection::Awaiting;
+use super::{ConnectionId, Node};
 use crate::rpc::NodeResponse;
 use crate::wire::stream::direct;
 use crate::{Name, serf};

@@ -8,16 +8,14 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use super::Node;
-use super::event::{Action, Network};
 use super::join::{Origin, host};
+use super::{Action, Network, Node};
 use crate::rpc::Level;
 use crate::serf::{Member, Status};
 use crate::wire::crypt::AuthTag;
 use crate::wire::message::{Message, Ping, PingSource};
 use crate::wire::{Layers, packet};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// The delays after the first pings, which are sent at 0, 1, 3, 9 and 33 s. The last ping is for `serf agent`, which
 /// accepts a failed member at a new address only after 30 s.

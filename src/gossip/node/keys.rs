@@ -1,7 +1,6 @@
 //! Changes this node's keyring, and reports the results of cluster-wide key operations to the requesting clients.
 
-use super::Node;
-use super::event::{Action, ConnectionId};
+use super::{Action, ConnectionId, Node};
 use crate::Name;
 use crate::rpc::{Level, NodeResponse, OwnKey};
 use crate::serf::{KeyChange, KeyOutcome, KeyReport};

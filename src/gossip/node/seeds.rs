@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use super::Node;
-use super::event::Action;
 use super::join::{JoinId, Origin, Outcome};
 use super::peer_connection::Purpose;
 use super::problems::MAX_JOIN_PROBLEMS;
+use super::{Action, Node};
 use crate::problem::Problem;
 use crate::rpc::{Level, NodeResponse};
 use crate::serf::{Event, MemberEventKind, Status};

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::event::{Action, ConnectionId};
 use super::join::{Attempt, StreamError};
 use super::peer_connection::{Awaiting, PeerConnection, Purpose};
-use super::{Node, swim_event};
+use super::{Action, ConnectionId, Node, swim_event};
 use crate::problem::{Cause, Problem};
 use crate::rpc::Level;
 use crate::swim::{Delegate, Outcome, ProbeId};
@@ -16,8 +15,7 @@ use crate::wire::message::{Ack, Ping};
 use crate::wire::push_pull::PushPull;
 use crate::wire::stream::{Incoming, Reply, Request};
 use crate::wire::{Layers, Refusal};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// Maximum number of concurrent inbound streams; memberlist's limit for push/pulls.
 pub const MAX_INBOUND_STREAMS: usize = 128;

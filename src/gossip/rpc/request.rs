@@ -6,10 +6,9 @@ use zeroize::Zeroizing;
 
 use super::filter::MemberFilter;
 use crate::serf::{KeyOperation, QueryParams};
-use crate::wire::crypt::Key;
 use crate::wire::msgpack::{Malformed, Objects, Reader, Unpack, read, record};
 use crate::wire::stream::MAX_DIRECT_BYTES;
-use crate::wire::tags::Tags;
+use crate::wire::{Key, Tags};
 use crate::{Detours, Name};
 
 /// Size limit of one msgpack object from a client. The largest response to a direct request fits.

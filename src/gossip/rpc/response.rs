@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Line;
-use super::stats::Stats;
+use super::{Line, Stats};
 use crate::Name;
 use crate::problem::{JoinFailure, Problem};
 use crate::serf::{KeyReport, Member};

@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use super::filter::{EventFilter, MemberFilter};
 use super::outbox::Outbox;
 use super::request::{Command, Header, NodeRequest, RequestBuffer, Response};
-use super::response::{self, NodeResponse};
-use super::{Level, Line, record};
+use super::{EventFilter, Level, Line, MemberFilter, NodeResponse, record, response};
 use crate::problem::Problem;
 use crate::serf::{Event, KeyReport, Reply};
 use base::Time;

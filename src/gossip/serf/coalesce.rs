@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::event::{Event, MemberEventKind};
-use super::member::Member;
+use super::{Event, Member, MemberEventKind};
 use crate::Name;
 use crate::swim::Record;
 use base::Time;

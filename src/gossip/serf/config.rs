@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::Name;
-use crate::wire::message::Addr;
-use crate::wire::tags::Tags;
+use crate::wire::{Addr, Tags};
 
 /// The timeout of each step of a leave: the broadcast of the intent, then memberlist's leave.
 pub const BROADCAST_TIMEOUT: Duration = Duration::from_secs(5);

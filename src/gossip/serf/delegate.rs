@@ -3,15 +3,13 @@
 
 use std::time::Duration;
 
-use super::coordinate::Coordinate;
-use super::machine::Serf;
 use super::queues::push;
 use super::warning::WarningKind;
+use super::{Coordinate, Serf};
 use crate::Name;
 use crate::swim::{Delegate, Notice};
-use crate::wire::Malformed;
 use crate::wire::coordinate::Coordinate as Payload;
-use crate::wire::serf::SerfMessage;
+use crate::wire::{Malformed, SerfMessage};
 use base::Time;
 
 /// Size limit of a received message. Serf sends its messages as datagrams, but a stream can carry longer ones.

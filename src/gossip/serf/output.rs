@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 
 use zeroize::Zeroizing;
 
-use super::event::Event;
-use super::snapshot::SnapshotWrite;
+use super::{Event, SnapshotWrite};
 use crate::wire::message::Addr;
 use crate::{Level, Name};
 

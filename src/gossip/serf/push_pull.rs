@@ -1,9 +1,8 @@
 //! Serf's part of the state that two nodes exchange in a push/pull of memberlist.
 
-use super::machine::Serf;
-use super::member::Status;
 use super::ring::SLOT_COUNT;
 use super::warning::WarningKind;
+use super::{Serf, Status};
 use crate::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, Slot, UserEvent, UserState};
 use crate::{Name, wire};
 use base::Time;

@@ -1,12 +1,10 @@
 //! Sends and receives user events, which every member reports once.
 
 use super::config::MAX_EVENT_BYTES;
-use super::event::Event;
-use super::machine::Serf;
-use super::output::Refusal;
 use super::queues::push;
 use super::ring::Admission;
 use super::warning::WarningKind;
+use super::{Event, Refusal, Serf};
 use crate::wire::serf::{SerfMessage, UserEvent};
 use crate::{Level, Name};
 use base::Time;

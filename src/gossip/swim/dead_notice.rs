@@ -13,8 +13,7 @@ use super::member::{Member, State};
 use super::member_table::{MemberTable, Slot};
 use crate::Name;
 use crate::wire::message::{Dead, Message};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// Number of dead notices that all nodes together send to a failed member in one probe interval.
 const NOTICES_PER_INTERVAL: f64 = 3.0;

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use super::machine::Swim;
-use super::member::State;
 use super::probe::ping::source_of;
+use super::{State, Swim};
 use crate::Name;
 use crate::wire::message::{Message, Ping, PingSource, Suspect};
 

@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::broadcast::Ticket;
-use super::event::Notice;
 use super::machine::{Context, Swim};
-use super::member::Record;
 use super::member_table::ME;
+use super::{Notice, Record};
 use crate::wire::message::{Addr, Dead, Message};
 use base::Time;
 

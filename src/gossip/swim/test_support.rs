@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::{Action, Config, Delegate, Event, Local, Notice, State, Swim, Warning};
 use crate::Name;
 use crate::wire::message::{Addr, Alive, Dead, Message, Suspect, VSN};
-use base::Time;
-use base::rng::SplitMix64;
+use base::{SplitMix64, Time};
 
 /// The port of all nodes.
 pub const PORT: u16 = 7946;

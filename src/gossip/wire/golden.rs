@@ -2,12 +2,10 @@
 
 use super::coordinate::Coordinate;
 use super::crypt::{Key, Keyring, Version};
-use super::layers::Layers;
 use super::message::{Ack, Message, kind};
 use super::push_pull::PushPull;
-use super::serf::SerfMessage;
 use super::stream::{Incoming, Reply, Request};
-use super::{lzw, packet, tags};
+use super::{Layers, SerfMessage, lzw, packet, tags};
 use base::rng::SplitMix64;
 
 /// The parts whose bytes differ when they are encoded again. Go writes maps with several keys in random order; here

@@ -17,5 +17,9 @@ pub mod serf;
 pub mod stream;
 pub mod tags;
 
+pub use crypt::{Key, Keyring};
 pub use layers::{Layers, Refusal};
+pub use message::{Addr, Message};
 pub use msgpack::Malformed;
+pub use serf::SerfMessage;
+pub use tags::Tags;

@@ -2,8 +2,7 @@
 
 use super::layers::{Layers, Refusal, sealed};
 use super::message::{Message, kind};
-use super::msgpack::Malformed;
-use super::{crypt, lzw};
+use super::{Malformed, crypt, lzw};
 use base::rng::Rng;
 
 /// Size limit of a datagram before compression. The headers of memberlist and Serf are included.

@@ -22,9 +22,7 @@ use crate::terminal::Terminal;
 use base::logging::reason;
 use base::suggest;
 use base::text::printable;
-use sys::Errno;
-use sys::pidfd::Pidfd;
-use sys::poll::Wait;
+use sys::{Errno, Pidfd, Wait};
 use units::logs::line::{escape, escape_keeping_colours, text_after_time};
 
 /// The size at which the output buffer is flushed.

@@ -24,8 +24,7 @@ use crate::target::Target;
 use crate::terminal::Terminal;
 use base::suggest;
 use base::text::printable;
-use units::control::Status;
-use units::control::status::UnitStatus;
+use units::control::{Status, UnitStatus};
 use units::logs::line::escape;
 use units::unit::{Operation, UnitState};
 

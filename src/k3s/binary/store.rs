@@ -159,7 +159,7 @@ impl Store {
 }
 
 /// The entries of a directory whose names are checksums.
-fn checksums_in(directory: &Path) -> impl Iterator<Item = Checksum> + use<> {
+fn checksums_in(directory: &Path) -> impl Iterator<Item = Checksum> {
     files::entries(directory).filter_map(|entry| Checksum::parse(entry.file_name().to_str()?))
 }
 

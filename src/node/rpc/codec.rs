@@ -9,9 +9,8 @@ use base::text::replace_control;
 use cluster::{Member, Status};
 use gossip::problem::JoinFailure;
 use gossip::serf::Coordinate;
-use gossip::wire::coordinate;
-use gossip::wire::message::Addr;
 use gossip::wire::msgpack::{Extent, Flavour, Malformed, Pack, Reader, Writer, read, record};
+use gossip::wire::{Addr, coordinate};
 use mesh::record::Tags;
 
 /// Maximum size of one object: enough for 10,000 members.

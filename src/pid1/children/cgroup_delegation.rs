@@ -14,8 +14,7 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use crate::startup::boot::{MOUNTINFO, is_mounted};
 use crate::table::table_files::retry_once;
 use sys::file::kernel_files;
-use sys::poll::Wait;
-use sys::{Errno, process};
+use sys::{Errno, Wait, process};
 use units::boot::cgroup::{Facts, INIT_SCOPE, MOUNT_POINT, Reason, Verdict, controllers, members, verdict};
 use units::boot::proc_stat::ProcStat;
 

@@ -14,12 +14,11 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::table::table_files::retry_once;
 use base::Time;
-use sys::pidfd::{self, Pidfd};
 use sys::program::own_limits;
 use sys::program::snapshot_memfd::SpawnRecord;
 use sys::spawn::request::Program;
 use sys::spawn::{Spawned, spawn};
-use sys::{Errno, process, signal};
+use sys::{Errno, Pidfd, pidfd, process, signal};
 use units::unit::ExitReason;
 
 /// `CLUSTEROS_REAP=loop` makes the loop reap, even if the kernel can.

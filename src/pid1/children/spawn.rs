@@ -14,13 +14,12 @@ use nix::libc::{O_DIRECTORY, O_PATH};
 
 use crate::startup::detect_container::Platform;
 use base::stop_env;
-use sys::signal::SignalState;
 use sys::spawn::cgroup::Membership;
 use sys::spawn::exec_attributes::{EnvironmentFile, ExecAttributes, Groups, UserOrGroup};
 use sys::spawn::log_pipe::LogPipe;
 use sys::spawn::pid_file::Daemon;
 use sys::spawn::request::{Group, OwnPid, Program, Setup};
-use sys::{Errno, descriptor, process, terminal};
+use sys::{Errno, SignalState, descriptor, process, terminal};
 use units::unit::table::attributes::{AUTH_KEY_VARIABLE, Directory};
 use units::unit::{self, Log, Role, Unit};
 

@@ -16,9 +16,8 @@ use crate::event_loop::Node;
 use crate::table::table_loader;
 use base::text;
 use sys::file::kernel_files;
-use sys::pidfd::Pidfd;
 use sys::spawn::pid_file;
-use sys::{Errno, process, signal};
+use sys::{Errno, Pidfd, process, signal};
 use units::boot::proc_stat::ProcStat;
 use units::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
 

@@ -13,11 +13,9 @@ use crate::children::sweep::{self, ForeignChild, Sweep};
 use crate::startup::detect_container::Platform;
 use base::signal::RTMIN;
 use sys::machine::power;
-use sys::poll::Wait;
 use sys::process::{self, exit};
 use sys::program::reexec;
-use sys::signal::{self, Signals};
-use sys::{clock, descriptor};
+use sys::{Signals, Wait, clock, descriptor, signal};
 
 /// The time from SIGTERM to SIGKILL: within the 10 s that container managers give.
 const TERM_GRACE: Duration = Duration::from_secs(9);

@@ -3,12 +3,10 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use super::LastSnapshot;
-use super::SnapshotError;
 use super::saved_state::{
     self, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes, stable,
 };
-use super::{RESUME_OPTION, Reexec, fault_injection};
+use super::{LastSnapshot, RESUME_OPTION, Reexec, SnapshotError, fault_injection};
 use crate::children::ready_fd::ReadyFd;
 use crate::clock::time;
 use crate::event_loop::Node;

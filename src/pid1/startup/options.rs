@@ -11,11 +11,8 @@ use log::LevelFilter;
 
 use super::detect_container::Platform;
 use crate::children::sweep::ForeignChild;
-use base::duration;
-use base::signal::Signal;
-use units::control::CompatInit;
-use units::control::init_compat::Recipient;
-use units::control::wrap_options::{self, WrapOptions};
+use base::{Signal, duration};
+use units::control::{CompatInit, Recipient, WrapOptions, wrap_options};
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]

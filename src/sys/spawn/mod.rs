@@ -27,9 +27,8 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::pidfd::Pidfd;
 use crate::program::snapshot_memfd::SpawnRecord;
-use crate::{Errno, descriptor, raw_syscall};
+use crate::{Errno, Pidfd, descriptor, raw_syscall};
 use child_setup::{CStringList, ChildSetup, REPORT_BYTES, Report, child_main, error, parse_report};
 use child_stack::Stack;
 use exec_attributes::Scratch;

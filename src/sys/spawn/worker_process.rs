@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use crate::errno::check;
 use crate::raw_syscall::call;
-use crate::signal::SignalSet;
-use crate::{Errno, descriptor};
+use crate::{Errno, SignalSet, descriptor};
 
 /// Why the work has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

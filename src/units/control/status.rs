@@ -6,10 +6,7 @@
 use serde::{Deserialize, Deserializer};
 
 use super::json::{Json, list, name, objects};
-use super::legacy_reason;
-use super::reexec::ReexecCounts;
-use super::reload_report::Reload;
-use super::resource_usage::Usage;
+use super::{ReexecCounts, Reload, Usage, legacy_reason};
 use crate::unit::{ExitReason, Goal, Operation, Reason, RequestCounts, Transition, UnitState, UnitView};
 use base::Time;
 

@@ -3,9 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::next_run::Offset;
-use super::run::Run;
-use super::schedule::Schedule;
+use super::{Offset, Run, Schedule};
 
 /// A job that is later than this, in seconds, has missed its time. A busy host may be late by less.
 const MAX_DELAY_SECS: i64 = 60;

@@ -5,8 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::named_enum::named;
-use super::table::UnitId;
-use super::table::attributes::Stage;
+use super::{Stage, UnitId};
 use base::signal::Signal;
 
 /// A process id.

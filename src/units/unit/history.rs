@@ -1,7 +1,6 @@
 //! The history of a unit: its last transitions, and when it first reached each stage.
 
-use super::event::Pid;
-use super::unit_state::UnitState;
+use super::{Pid, UnitState};
 use base::Time;
 
 /// The number of transitions that are kept: two full rounds of waiting, starting, up and backoff.

@@ -3,17 +3,14 @@
 
 use std::time::Duration;
 
-use super::env_file;
 use super::event::{Errno, ExitReason, Goal, Operation, Pid, Role, SpawnError};
 use super::machine::state::{DownReason, Reloading, SLOW_START_THRESHOLD, State, StopStep, UnitRuntime};
 use super::machine::{Machine, daemon_detection};
 use super::table::attributes::{DeniedAttribute, RESOURCES, Stage, UNLIMITED, UserOrGroup};
 use super::table::give_up::{GiveUpAction, IN_A_ROW};
-use super::table::readiness::Ready;
-use super::table::{Kind, NotifyFrom, Unit, UnitId};
-use base::Time;
+use super::{Kind, NotifyFrom, Ready, Unit, UnitId, env_file};
 use base::duration::short;
-use base::signal::{self, Signal};
+use base::{Signal, Time, signal};
 
 pub(super) const HURRIED: &str = "asked again to shut down; no timeout lasts longer than a second now";
 pub(super) const FORCED: &str = "asked a third time to shut down; killing what is left";

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::machine::Machine;
 use super::machine::shutdown::NodePhase;
 use super::machine::state::{Policy, State};
-use super::table::UnitId;
+use super::{Machine, UnitId};
 use base::Time;
 pub use base::stop_env::Reason;
 use base::stop_env::{REASON_VARIABLE, TIMEOUT_VARIABLE};

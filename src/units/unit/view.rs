@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use super::event::{ExitReason, Operation, Pid, RequestCounts};
-use super::history::History;
-use super::reason::Reason;
-use super::table::dependency_names::DependencyNames;
-use super::unit_state::UnitState;
+use super::{DependencyNames, ExitReason, History, Operation, Pid, Reason, RequestCounts, UnitState};
 use base::Time;
 
 /// The status of one unit.

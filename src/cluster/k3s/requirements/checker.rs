@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::advice::Lack;
-use super::facts::Facts;
-use super::finding::{Finding, Fix, Need, State};
+use crate::k3s::{Facts, Finding, Fix, Need, State};
 
 /// Fixes that have failed, with their errors. They are not tried again.
 pub type Failures = BTreeMap<Fix, String>;

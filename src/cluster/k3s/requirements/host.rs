@@ -2,9 +2,7 @@
 
 use super::advice::Lack;
 use super::checker::{Check, Checker};
-use super::containerd;
-use super::facts::Facts;
-use super::finding::{Finding, Fix, Need};
+use crate::k3s::{Facts, Finding, Fix, Need, containerd};
 use mesh::hosts::is_hostname;
 
 /// The `RLIMIT_NOFILE` of k3s's own systemd unit.

@@ -4,10 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::advice::Lack;
 use super::checker::{Check, Checker};
-use super::facts::Facts;
-use super::finding::{Finding, Fix, Need};
 use super::kernel::differing;
 use crate::k3s::address_change::{ETCD_WAL_DIR, Relocation, relocation, remedy};
+use crate::k3s::{Facts, Finding, Fix, Need};
 
 /// The file for the name servers that pods can reach.
 const RESOLV_CONF: &str = "/run/cluster-os/resolv.conf";

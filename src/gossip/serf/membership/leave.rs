@@ -2,9 +2,8 @@
 
 use crate::Level;
 use crate::serf::config::LEAVE_PROPAGATE_DELAY;
-use crate::serf::machine::Serf;
-use crate::serf::output::Output;
 use crate::serf::queues::push;
+use crate::serf::{Output, Serf};
 use crate::swim::broadcast::Ticket;
 use crate::wire::serf::{LeaveIntent, SerfMessage};
 use base::Time;

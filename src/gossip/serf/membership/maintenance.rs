@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use crate::serf::config::{MAX_QUEUE_DEPTH, QUEUE_CHECK_INTERVAL, QUEUE_DEPTH_WARNING, REAP_INTERVAL};
-use crate::serf::machine::Serf;
-use crate::serf::member::Status;
-use crate::serf::output::Output;
+use crate::serf::{Output, Serf, Status};
 use crate::{Level, Name};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// The times of the periodic work. If there is nothing to do, it sets no deadline.
 #[derive(Debug)]

@@ -5,15 +5,13 @@ pub(super) mod leave;
 pub(super) mod maintenance;
 
 use super::config::LEAVE_PROPAGATE_DELAY;
-use super::event::MemberEventKind;
-use super::machine::Serf;
 use super::member::{Member, MemberEntry, Status};
 use super::queues::push;
 use super::warning::WarningKind;
+use super::{MemberEventKind, Serf};
 use crate::wire::serf::{JoinIntent, LeaveIntent, SerfMessage};
 use crate::{Level, Name, swim};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 use intent::IntentKind;
 use leave::Leave;
 

@@ -3,11 +3,9 @@
 //! `serf agent` exits unless most responses name it, even if there is no response at all. So one forged datagram could
 //! stop a node that is alone. Here a node exits only if most responses name the other node.
 
-use super::QueryParams;
 use super::purpose::{Purpose, Votes};
-use crate::serf::machine::Serf;
-use crate::serf::output::Output;
 use crate::serf::warning::WarningKind;
+use crate::serf::{Output, QueryParams, Serf};
 use crate::wire::serf::SerfMessage;
 use crate::{Level, swim};
 use base::Time;

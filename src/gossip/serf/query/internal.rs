@@ -2,10 +2,8 @@
 
 use super::received::ReceivedQuery;
 use crate::serf::config::MAX_RESPONSE_BYTES;
-use crate::serf::machine::Serf;
-use crate::serf::member::Member;
-use crate::serf::output::{KeyChange, Output};
 use crate::serf::warning::WarningKind;
+use crate::serf::{KeyChange, Member, Output, Serf};
 use crate::wire::serf::{ConflictMember, KeyResponse, QueryResponse, SerfMessage};
 use crate::{Level, Name};
 use base::Time;

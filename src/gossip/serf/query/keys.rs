@@ -2,10 +2,8 @@
 
 use zeroize::Zeroizing;
 
-use super::QueryParams;
 use super::purpose::{KeyResponses, Purpose};
-use crate::serf::machine::Serf;
-use crate::serf::output::{KeyOperation, KeyReport, Refusal};
+use crate::serf::{KeyOperation, KeyReport, QueryParams, Refusal, Serf};
 use crate::wire::serf::{KeyRequest, SerfMessage};
 use crate::{Level, Name};
 use base::Time;

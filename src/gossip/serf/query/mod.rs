@@ -10,16 +10,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES, QUERY_TIMEOUT_MULTIPLIER};
-use super::machine::Serf;
-use super::output::{Output, Refusal, Reply};
 use super::queues::push;
 use super::warning::WarningKind;
+use super::{Output, Refusal, Reply, Serf};
 use crate::Name;
 use crate::swim::broadcast::digits;
 use crate::wire::serf::{Filter, Filters, Query, QueryResponse, SerfMessage, flag};
 use crate::wire::tags::Tags;
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 use purpose::Purpose;
 
 /// A query accepts at least this many responses, however small the cluster.

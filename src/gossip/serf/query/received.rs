@@ -3,17 +3,13 @@
 use std::net::SocketAddr;
 
 use crate::serf::config::{INTERNAL_QUERY_PREFIX, MAX_PENDING_QUERIES};
-use crate::serf::event::Event;
-use crate::serf::machine::Serf;
-use crate::serf::member::Status;
-use crate::serf::output::{Output, Refusal};
 use crate::serf::ring::Admission;
 use crate::serf::warning::WarningKind;
+use crate::serf::{Event, Output, Refusal, Serf, Status};
 use crate::wire::message::Addr;
 use crate::wire::serf::{Filter, Query, QueryResponse, Relay, SerfMessage, flag};
 use crate::{Level, Name, go_regex};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// Size limit of a compiled regular expression: the cost of matching grows with it.
 const MAX_REGEX_BYTES: usize = 64 * 1024;

@@ -7,8 +7,7 @@ use crate::Name;
 use crate::swim::event::Warning;
 use crate::swim::machine::{Context, Swim};
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, PingSource};
-use base::Time;
-use base::rng::Rng;
+use base::{Rng, Time};
 
 /// Maximum number of pending indirect pings that this node relays.
 const MAX_PENDING_RELAYS: usize = 1024;

@@ -5,10 +5,9 @@ use std::fmt;
 use super::body::Body;
 use super::{Content, MAX_ENCRYPTED_BYTES, MAX_STREAM_BYTES, Reply, Request, direct_payload, head};
 use crate::wire::crypt::{self, AuthTag};
-use crate::wire::layers::{Layers, Refusal};
-use crate::wire::lzw;
 use crate::wire::message::kind;
 use crate::wire::msgpack::{Extent, Malformed};
+use crate::wire::{Layers, Refusal, lzw};
 
 /// Compressed bytes may expand to this many times their length, plus [`EXPANSION_SLACK_BYTES`]. Legitimate messages
 /// rarely compress that well.

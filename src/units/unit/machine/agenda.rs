@@ -1,11 +1,10 @@
 //! The units that the state machine has to evaluate: those that changed, those that refer to them or that they refer
 //! to, and those whose deadline has passed. So the cost does not depend on the number of units.
 
-use super::Machine;
 use super::runtimes::BitSet;
 use super::state::UnitRuntime;
-use crate::unit::table::UnitId;
 use crate::unit::table::dependency_index::edges;
+use crate::unit::{Machine, UnitId};
 use base::Time;
 
 /// The order of the units and the phase of the shutdown. If either changes, every unit is evaluated.

@@ -3,12 +3,9 @@
 
 use std::time::Duration;
 
-use super::Machine;
 use super::backoff::MIN_SUCCESSFUL_RUN;
 use super::state::{AfterStop, DownReason, State, Stop, UnitRuntime};
-use crate::unit::event::ExitReason;
-use crate::unit::table::readiness::Ready;
-use crate::unit::table::{Kind, NotifyFrom, Unit, UnitId};
+use crate::unit::{ExitReason, Kind, Machine, NotifyFrom, Ready, Unit, UnitId};
 
 /// The name of a program, and the words of `exec` that keep it in the foreground.
 const FOREGROUND_OPTIONS: &[(&str, &str)] = &[

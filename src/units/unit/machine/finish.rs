@@ -1,13 +1,9 @@
 //! `finish`: the command that runs after each exit of a unit's main process, and the variables that describe this exit.
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{AfterStop, DownReason, ServiceResult, State, Stop, StopStep, UnitRuntime};
-use crate::unit::event::{Action, Errno, ExitReason, Level, Pid, Role, SignalScope};
-use crate::unit::messages;
-use crate::unit::table::{Unit, UnitId};
-use base::Time;
-use base::signal::{self, Signal};
+use crate::unit::{Action, Errno, ExitReason, Level, Machine, Pid, Role, SignalScope, Unit, UnitId, messages};
+use base::{Signal, Time, signal};
 
 /// The variables for the `finish` command: the unit, its result, and `EXIT_CODE` (`exited`, `killed`, `dumped`) with
 /// `EXIT_STATUS` (a number, or the name of a signal without SIG).

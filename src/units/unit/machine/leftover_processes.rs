@@ -8,9 +8,7 @@ use std::time::Duration;
 use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{AfterStop, DownReason, State, Stop, StopStep, UnitRuntime, status};
-use crate::unit::event::{Action, ExitReason, Level, NewMainProcess, Pid, SignalScope};
-use crate::unit::messages;
-use crate::unit::table::{Kill, Kind, Unit, UnitId};
+use crate::unit::{Action, ExitReason, Kill, Kind, Level, NewMainProcess, Pid, SignalScope, Unit, UnitId, messages};
 use base::Time;
 
 /// The poll interval is 1/8 of the elapsed stop time, clamped to `POLL_INTERVAL_BOUNDS`.

@@ -28,16 +28,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use super::event::{Action, Event, Goal, Level, Pid, RequestCounts, Role};
-use super::messages;
 use super::table::dependency_index::{DependencyIndex, numbered};
-use super::table::dependency_names::DependencyNames;
-use super::table::readiness::Ready;
-use super::table::{Table, Unit, UnitId};
-use super::unit_state::UnitState;
-use super::view::UnitView;
+use super::{DependencyNames, Ready, Table, Unit, UnitId, UnitState, UnitView, messages};
 use agenda::Agenda;
-use base::Time;
-use base::signal::Signal;
+use base::{Signal, Time};
 use pid_index::PidIndex;
 use runtimes::Runtimes;
 use shutdown::NodePhase;

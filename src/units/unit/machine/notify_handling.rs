@@ -2,13 +2,9 @@
 
 use std::time::Duration;
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{Reloading, State, Stop, StopStep, UnitRuntime};
-use crate::unit::event::{Action, Level, Notice, Pid, Target};
-use crate::unit::messages;
-use crate::unit::table::readiness::Ready;
-use crate::unit::table::{NotifyFrom, Unit, UnitId};
+use crate::unit::{Action, Level, Machine, Notice, NotifyFrom, Pid, Ready, Target, Unit, UnitId, messages};
 use base::Time;
 
 /// Timeout for `RELOADING=1` after the `reload-signal`. A unit that does not send it counts as reloaded.

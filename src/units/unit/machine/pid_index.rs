@@ -1,10 +1,8 @@
 //! An index that finds the unit of a process, and the units that still rely on the id of a process group.
 
-use super::Machine;
 use super::state::UnitRuntime;
-use crate::unit::event::{Pid, Role};
-use crate::unit::table::UnitId;
 use crate::unit::table::dependency_index::numbered;
+use crate::unit::{Machine, Pid, Role, UnitId};
 
 #[derive(Debug, Default)]
 pub(crate) struct PidIndex {

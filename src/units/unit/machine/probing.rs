@@ -4,16 +4,12 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{DownReason, Probing, State, UnitRuntime};
 use super::transitions::Decision;
 use crate::unit::event::{Action, Errno, ExitReason, Level, Pid, Role, SpawnError, Target};
-use crate::unit::messages;
-use crate::unit::table::readiness::{Probe, Ready};
-use crate::unit::table::{Kind, Unit, UnitId};
-use base::Time;
-use base::signal::Signal;
+use crate::unit::{Kind, Machine, Probe, Ready, Unit, UnitId, messages};
+use base::{Signal, Time};
 
 impl Unit {
     /// The unit's probe, if that decides when the unit is ready.

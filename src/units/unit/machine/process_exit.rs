@@ -9,11 +9,9 @@ use super::restart_policy::{is_resource_shortage, needs_operator, policy};
 use super::shutdown::NodePhase;
 use super::state::{AfterStop, DownReason, Policy, State, Stop, StopStep, UnitRuntime, status};
 use crate::unit::event::{Action, Errno, ExitReason, Goal, Level, Pid, Role, SignalScope, SpawnError};
-use crate::unit::messages;
 use crate::unit::table::give_up::{GiveUp, GiveUpAction, IN_A_ROW};
-use crate::unit::table::{Backoff, Kill, Kind, UnitId};
-use base::Time;
-use base::signal::Signal;
+use crate::unit::{Backoff, Kill, Kind, UnitId, messages};
+use base::{Signal, Time};
 
 /// For EACCES and ENOEXEC a shell exits with 126, for a missing program with 127.
 const EACCES: Errno = Errno(13);

@@ -3,15 +3,11 @@
 //! Every unit that is in both tables keeps its state and its process, but may get another id. A removed unit stays at
 //! the end of the table until it is down, and then forgotten.
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{AfterStop, State, Stop, UnitRuntime};
-use crate::unit::event::Action;
-use crate::unit::messages;
 use crate::unit::parser::MAX_UNITS;
 use crate::unit::table::dependency_index::DependencyIndex;
-use crate::unit::table::difference::{Difference, ReloadEffect, difference};
-use crate::unit::table::{Table, Unit, UnitId};
+use crate::unit::{Action, Difference, Machine, ReloadEffect, Table, Unit, UnitId, difference, messages};
 use base::Time;
 
 /// The new id of each unit of the old table. Everything else that is stored by [`UnitId`] must be renumbered by it.

@@ -1,13 +1,9 @@
 //! Handles start, stop, restart and reload requests, and forwards signals to units.
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{State, Stop, UnitRuntime};
-use crate::unit::event::{Action, Level, Operation, Request, Target};
-use crate::unit::messages;
-use crate::unit::table::{Unit, UnitId};
-use base::Time;
-use base::signal::Signal;
+use crate::unit::{Action, Level, Machine, Operation, Request, Target, Unit, UnitId, messages};
+use base::{Signal, Time};
 
 /// `when` is only evaluated when the table is read, because PID 1 itself reads no files.
 const SKIPPED: &str = "its `when` did not hold when the table was read; `initctl reload` evaluates it again";

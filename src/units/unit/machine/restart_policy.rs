@@ -1,10 +1,7 @@
 //! The restart policy: decides what follows when a unit exits without a stop request.
 
 use super::state::{DownReason, Policy};
-use crate::unit::event::{Errno, ExitReason, SpawnError};
-use crate::unit::table::attributes::Stage;
-use crate::unit::table::readiness::Ready;
-use crate::unit::table::{Kind, Restart, Unit};
+use crate::unit::{Errno, ExitReason, Kind, Ready, Restart, SpawnError, Stage, Unit};
 
 /// ENOENT, EACCES, ENOTDIR: the program is missing, but its disk may be mounted later. Retries use the longest delay.
 const MISSING_PROGRAM_ERRNOS: [Errno; 3] = [Errno(2), Errno(13), Errno(20)];

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use super::Machine;
 use super::state::{State, Stop, StopStep, UnitRuntime};
-use crate::unit::event::{Action, Goal, Level, Target, Verdict};
-use crate::unit::messages;
 use crate::unit::table::dependency_index::{edges, numbered};
 use crate::unit::table::{DEFAULT_STOP_TIMEOUT, Kind, Unit, UnitId};
-use base::Time;
-use base::signal::Signal;
+use crate::unit::{Action, Goal, Level, Machine, Target, Verdict, messages};
+use base::{Signal, Time};
 
 /// The limit of every timeout after a second shutdown request.
 const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);

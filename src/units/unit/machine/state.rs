@@ -4,17 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::unit::event::{Errno, ExitReason, Operation, Pid, RequestCounts, Role, SignalScope, SpawnError};
-use crate::unit::history::History;
 use crate::unit::named_enum::named;
-use crate::unit::reason::Reason;
-use crate::unit::table::attributes::Attributes;
 use crate::unit::table::give_up::Failures;
-use crate::unit::table::readiness::Ready;
 use crate::unit::table::{CLEAN_EXIT_SIGNALS, Kind, Unit};
-use crate::unit::unit_state::UnitState;
+use crate::unit::{Attributes, History, Ready, Reason, UnitState};
 use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
-use base::Time;
-use base::signal::Signal;
+use base::{Signal, Time};
 
 /// After this time PID 1 logs once that a unit is still starting.
 pub(crate) const SLOW_START_THRESHOLD: Duration = Duration::from_secs(30);

@@ -3,10 +3,9 @@
 
 use std::borrow::Cow;
 
-use super::Machine;
 use super::state::{StopSettings, UnitRuntime};
 use crate::unit::UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
-use crate::unit::table::{Unit, UnitId};
+use crate::unit::{Machine, Unit, UnitId};
 use base::signal::Signal;
 
 impl UnitRuntime {

@@ -2,18 +2,14 @@
 
 use std::time::Duration;
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{
     AfterStop, DownReason, Policy, Probing, Reloading, SLOW_START_THRESHOLD, State, Stop, StopStep, UnitRuntime,
     Watchdog,
 };
 use crate::unit::event::{Action, Level, Pid, Role, SignalScope, Target};
-use crate::unit::messages;
-use crate::unit::table::readiness::Ready;
-use crate::unit::table::{Kill, Kind, Need, Restart, Unit, UnitId};
-use base::Time;
-use base::signal::Signal;
+use crate::unit::{Kill, Kind, Machine, Need, Ready, Restart, Unit, UnitId, messages};
+use base::{Signal, Time};
 
 /// How long a unit waits for its `wants`: they set an order, and are not a condition.
 pub(crate) const WANTS_TIMEOUT: Duration = Duration::from_secs(30);

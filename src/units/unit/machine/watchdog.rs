@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::Machine;
 use super::shutdown::NodePhase;
 use super::state::{Probing, State, UnitRuntime};
-use crate::unit::table::UnitId;
+use crate::unit::{Machine, UnitId};
 use base::Time;
 
 /// A wakeup this long after a deadline means that the process was suspended.

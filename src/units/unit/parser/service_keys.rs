@@ -11,11 +11,8 @@ use super::draft::{Draft, Reference};
 use super::size;
 use super::value::{Field, Value, integer};
 use crate::jobs::Schedule;
-use crate::unit::table::give_up::{GiveUp, GiveUpAction};
-use crate::unit::table::log::Log;
-use crate::unit::table::{Backoff, ExitRule, When};
-use base::signal::{self, Signal};
-use base::{duration, suggest};
+use crate::unit::{Backoff, ExitRule, GiveUp, GiveUpAction, Log, When};
+use base::{Signal, duration, signal, suggest};
 
 /// Parses a list of unit names. After a wrong name, the others are still checked.
 pub fn references(field: &mut Field<'_>, may_be_optional: bool) -> Option<Vec<Reference>> {

@@ -1,8 +1,7 @@
 //! The pending actions in a snapshot.
 
 use super::codec::{Codec, Record, record};
-use crate::unit::event::{Action, Level, Pid, Role, SignalScope, Target, Verdict};
-use crate::unit::table::UnitId;
+use crate::unit::{Action, Level, Pid, Role, SignalScope, Target, UnitId, Verdict};
 use base::signal::Signal;
 
 record! {

@@ -8,9 +8,7 @@ use std::fmt::Write;
 
 use toml::de::{DeTable, DeValue};
 
-use crate::unit::event::{Errno, ExitReason, Pid};
-use crate::unit::table::attributes::Stage;
-use crate::unit::table::{Table, UnitId};
+use crate::unit::{Errno, ExitReason, Pid, Stage, Table, UnitId};
 use base::signal::Signal;
 
 /// The encoder or decoder of one TOML table.

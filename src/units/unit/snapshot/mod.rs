@@ -15,13 +15,11 @@ mod runtime;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::event::{Action, Role};
 use super::machine::pid_index::PidIndex;
 use super::machine::shutdown::{NodePhase, ShutdownProgress};
 use super::machine::state::{Probing, State, Stop, StopStep, UnitRuntime};
-use super::machine::{Machine, Options};
 use super::table::dependency_index::{DependencyIndex, numbered};
-use super::table::{Table, UnitId};
+use super::{Action, Machine, Options, Role, Table, UnitId};
 pub(super) use attribute::ATTRIBUTES;
 use base::Time;
 use codec::{Codec, Record, choice, quote, record};

@@ -1,12 +1,11 @@
 //! The state of one unit in a snapshot.
 
 use super::codec::{Codec, Record, choice, record};
-use crate::unit::event::{Pid, RequestCounts, SignalScope, SpawnError};
-use crate::unit::history::{History, Milestones, Transition};
 use crate::unit::machine::state::{
     AfterStop, DownReason, Probing, Reloading, ServiceResult, State, Stop, StopStep, UnitRuntime, Watchdog,
 };
 use crate::unit::table::give_up::Failures;
+use crate::unit::{History, Milestones, Pid, RequestCounts, SignalScope, SpawnError, Transition};
 
 record! {
     UnitRuntime {

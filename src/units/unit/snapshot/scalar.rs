@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use base::Time;
-use base::signal::Signal;
+use base::{Signal, Time};
 
 /// A value that is stored as a single TOML value.
 pub trait Scalar: Sized {

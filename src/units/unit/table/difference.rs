@@ -1,11 +1,9 @@
 //! Compares two unit tables: finds for each unit whether a reload leaves it alone, changes it in place or restarts it.
 
-use super::attributes::Attributes;
 use super::cgroup::{Knob, Setting};
-use super::log::Log;
-use super::{Need, Table, Unit, UnitId};
 use crate::unit::named_enum::named;
 use crate::unit::snapshot::ATTRIBUTES;
+use crate::unit::{Attributes, Log, Need, Table, Unit, UnitId};
 
 named! {
     /// The effect of a reload on a unit.

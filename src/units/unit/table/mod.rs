@@ -16,13 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::named_enum::named;
-use attributes::Attributes;
+use super::{Attributes, GiveUp, Health, Log, Ready};
 use base::signal::Signal;
 use cgroup::{Knob, Setting};
 pub use give_up::Backoff;
-use give_up::GiveUp;
-use log::Log;
-use readiness::{Health, Ready};
 
 /// The unit table of a node of a cluster, for nodes that have no table of their own.
 pub const SHIPPED_TABLE: &str = include_str!("../../../../rootfs/etc/cluster-os/units.toml");
