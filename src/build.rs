@@ -27,6 +27,9 @@ fn main() -> io::Result<()> {
     if let Some(time) = source_time(commit.is_some(), &mut out)? {
         writeln!(out, "cargo:rustc-env=SOURCE_TIME={time}")?;
     }
+    if let Some(commit) = &commit {
+        writeln!(out, "cargo:rustc-env=SOURCE_COMMIT={commit}")?;
+    }
     let features = env::var("CARGO_CFG_TARGET_FEATURE").unwrap_or_default();
     let linked = if features.split(',').any(|feature| feature == "crt-static") { "static" } else { "dynamic" };
     let build = commit.map_or_else(|| linked.to_owned(), |commit| format!("{commit}, {linked}"));

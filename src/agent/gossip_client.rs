@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use cluster::reconciler::{Event, socket};
 use cluster::{Member, k3s, membership};
 use mesh::expelled;
-use mesh::record::{FIRST_TAG, SOFTWARE_TAG, TAGS, Tags};
+use mesh::record::{COMMIT_TAG, FIRST_TAG, SOFTWARE_TAG, TAGS, Tags};
 use node::rpc::{Client, Error};
 use node::supervisor;
 
@@ -145,7 +145,7 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
     let tags = own.tags.borrow().clone();
     let gone: Vec<&str> = TAGS
         .into_iter()
-        .chain([FIRST_TAG, SOFTWARE_TAG, k3s::TAG, k3s::restore::TAG, membership::TAG, expelled::TAG])
+        .chain([FIRST_TAG, SOFTWARE_TAG, COMMIT_TAG, k3s::TAG, k3s::restore::TAG, membership::TAG, expelled::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {

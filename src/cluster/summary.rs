@@ -38,6 +38,8 @@ pub struct Summary {
     pub problem: Option<String>,
     /// The version of its image if it is a disk appliance, otherwise that of its programs.
     pub version: Option<String>,
+    /// The commit from which its programs were built. Debug builds and nodes of 0.1.0 name none.
+    pub commit: Option<String>,
     /// Seconds since its PID 1 started.
     pub uptime_seconds: Option<u64>,
     /// The load average of the last minute.
@@ -109,6 +111,7 @@ impl Summary {
         Summary {
             problem: short(self.problem, MAX_PROBLEM_CHARS),
             version: short(self.version, MAX_VERSION_CHARS),
+            commit: short(self.commit, MAX_VERSION_CHARS),
             ..self
         }
     }
@@ -167,7 +170,11 @@ mod tests {
     #[test]
     fn a_reply_is_bounded_and_its_text_stays_text() {
         let long = Some("🚀".repeat(9000));
-        let datagram = reply([7; 16], true, &Summary { problem: long.clone(), version: long, ..Summary::default() });
+        let datagram = reply(
+            [7; 16],
+            true,
+            &Summary { problem: long.clone(), version: long.clone(), commit: long, ..Summary::default() },
+        );
         assert!(datagram.len() < MAX_DATAGRAM_BYTES - 400 && parse_reply([7; 16], &datagram).is_some());
         assert_eq!(parse_reply([8; 16], &datagram), None);
         let json = br#"{"problem":"a\n\u001b[2J\u202e","kubernetes":"later","more":1}"#;

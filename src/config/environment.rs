@@ -22,7 +22,7 @@ pub const VARIABLES: [(&str, &str); 12] = [
 ];
 
 /// The variables that set no key of node.yaml.
-const OTHER_VARIABLES: [&str; 4] = ["NODE_ADDRESS", "NODE_GATEWAY", "NODE_INTERFACE", "NODE_K3S_IGNORE"];
+pub const OTHER_VARIABLES: [&str; 4] = ["NODE_ADDRESS", "NODE_GATEWAY", "NODE_INTERFACE", "NODE_K3S_IGNORE"];
 
 /// The key that the word `lan` in `NODE_JOIN` sets.
 const LAN_KEY: &str = "discovery.lan";

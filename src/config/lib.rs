@@ -20,6 +20,7 @@ mod reader;
 mod ssh_keys;
 pub mod tree;
 pub mod value;
+pub mod warnings;
 
 pub use advertise::Advertise;
 pub use mistake::{Invalid, Mistake, Part, joined};
@@ -49,6 +50,8 @@ pub struct NodeYaml {
     pub k3s_binary: K3sBinary,
     /// Every mistake, in the order of the lines.
     pub mistakes: Vec<Mistake>,
+    /// What is accepted although it has no effect, or not the intended one. It makes no part invalid.
+    pub warnings: Vec<Mistake>,
     /// Whether a section is left out for a syntax error, so that [`Config::text`] would lose it.
     pub is_partial: bool,
     /// Whether the file has no key at all.
@@ -80,6 +83,7 @@ impl NodeYaml {
             is_empty: root.entries().is_empty(),
             auth_key_line: sections.get("cluster").child("auth_key").line,
             mistakes: reader.finish(),
+            warnings: warnings::find(&reader::Field::root(&root)),
         }
     }
 

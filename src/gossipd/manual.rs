@@ -7,7 +7,7 @@ use base::render::roff::Roff;
 const EXTRA_OPTIONS: [(&str, &str); 3] = [
     ("-config-file=PATH", "a JSON file, or a directory; may be repeated"),
     ("-config-dir=PATH", "the same: reads every .json file of a directory"),
-    ("-retry-join=255.255.255.255", "find the nodes of this host's networks by the key"),
+    ("-retry-join=255.255.255.255", "search the local networks for nodes with this key"),
 ];
 
 /// The signals and their effects.

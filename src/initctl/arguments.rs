@@ -28,32 +28,31 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 pub(crate) enum Command {
     /// Show the units, their states and the reasons.
     ///
-    /// Has PID 1 write a new status document (USR1), and shows a line for each unit, or the details of each UNIT: its
-    /// last transitions and the last lines of its log. Without the permission to signal PID 1 it shows the last
-    /// document, with a warning.
+    /// Asks PID 1 for its status, and shows a line for each unit. For a UNIT that you name, it shows the last changes
+    /// of state and the end of the log. A user who may not signal PID 1 sees the last status that was written, with a
+    /// warning.
     ///
     /// Lines fit the terminal. In a pipe or a file they are whole. States are coloured on a terminal, unless NO_COLOR
     /// is set.
     Status(StatusOptions),
     /// Start units.
     ///
-    /// Requests this from PID 1 by a queued signal, and returns when PID 1 has accepted or refused the requests. A unit
-    /// does not wait for the end of its backoff. If a UNIT does not exist, nothing is requested.
+    /// Returns as soon as PID 1 has accepted or refused the request. A unit that is waiting to be restarted starts at
+    /// once. If one UNIT does not exist, none is started.
     Start(RequestArgs),
     /// Stop units.
     ///
-    /// The units stay stopped. The request is made as by `start`.
+    /// The units stay stopped. Like `start`, the command does not wait unless you add --wait.
     Stop(RequestArgs),
     /// Restart units.
     ///
-    /// The request is made as by `start`.
+    /// Like `start`, the command does not wait unless you add --wait.
     Restart(RequestArgs),
     /// Read the unit table again, or reload units.
     ///
-    /// Without UNIT: has PID 1 read the unit table again (HUP), waits for the result and shows what changed. An
-    /// unchanged unit keeps its process. A changed policy applies at once. If the process of a unit changed, the unit
-    /// restarts, with the units that are bound to it. A removed unit is stopped. A table with a mistake changes
-    /// nothing.
+    /// Without UNIT, PID 1 reads the unit table again, and the command shows what has changed. A unit restarts only if
+    /// a key of its process has changed, such as `exec` or `env`. The units that bind to it then restart too. Other
+    /// keys, such as `restart`, apply at once. A removed unit is stopped. A table with a mistake changes nothing.
     Reload {
         /// A unit that gets its reload-signal.
         #[arg(value_name = "UNIT", value_parser = unit_name())]
@@ -61,7 +60,7 @@ pub(crate) enum Command {
         /// Only show what a reload of the table would change.
         #[arg(long, conflicts_with_all = ["units", "wait"])]
         plan: bool,
-        /// With UNIT: wait until the units are up; at most SECONDS (60).
+        /// With UNIT: wait until the units are up; at most SECONDS; default: 60.
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
         #[arg(requires = "units", value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
         wait: Option<Duration>,
@@ -70,11 +69,11 @@ pub(crate) enum Command {
     },
     /// Upgrade PID 1 in place.
     ///
-    /// Has PID 1 (USR2) execute the program that is now at the path of its own, under the same pid. PID 1 first checks
-    /// that this program can continue. Processes, timers, sockets, log pipes and queued requests stay. If it cannot
-    /// continue, nothing changes. Returns when the upgrade is done or refused.
+    /// Run this after you have replaced the file of clusteros-init. PID 1 checks that the new program can take over,
+    /// and then executes it. All units keep running. If the check fails, nothing changes. Returns when the upgrade is
+    /// done or refused.
     Reexec {
-        /// Wait for the result at most SECONDS (15).
+        /// Wait for the result at most SECONDS; default: 15.
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
         #[arg(value_parser = |text: &str| seconds_or(text, reexec::DEFAULT_TIMEOUT))]
         wait: Option<Duration>,
@@ -84,7 +83,7 @@ pub(crate) enum Command {
     /// Shut the node down.
     ///
     /// Requests an orderly shutdown from PID 1 by RTMIN+4, and does not wait for it. A machine powers off, and a
-    /// container ends. After a second request no timeout is longer than a second. A third one kills all units.
+    /// container ends. If you repeat the request, every timeout is cut to 1 s. A third one kills all units.
     Shutdown(Recipient),
     /// The same as shutdown.
     Poweroff(Recipient),
@@ -106,7 +105,7 @@ pub(crate) enum Command {
     /// Draws the units of the node, coloured by state. An arrow leads from a unit to each one that it needs, wants or
     /// is bound to.
     Graph {
-        /// Draw the table that is read from each FILE in turn instead.
+        /// Draw the unit table in these files, not that of the node.
         #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
         #[arg(conflicts_with_all = ["pid", "root"])]
         files: Vec<PathBuf>,
@@ -140,7 +139,7 @@ pub(crate) enum Command {
     /// Reads the table of the node (/etc/cluster-os/units.toml, then /etc/cluster-os/units.d/*.toml), and its
     /// env-files. Prints every mistake, and warns of probable ones.
     Check {
-        /// Read each FILE in turn as one unit table instead.
+        /// Check these files as one unit table, not that of the node.
         #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
         files: Vec<PathBuf>,
         /// Use DIR as the root of the node.
@@ -153,8 +152,8 @@ pub(crate) enum Command {
     /// Print the unit table of a node.
     ///
     /// Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its
-    /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first: without that file, those of
-    /// /etc/cluster-os/units.d are the whole table.
+    /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first. If you only add a file to
+    /// /etc/cluster-os/units.d, that file replaces the built-in table.
     Table,
     /// List the names of the units.
     ///
@@ -215,7 +214,7 @@ pub(crate) struct RequestArgs {
     /// The name of a unit.
     #[arg(required = true, value_name = "UNIT", value_parser = unit_name())]
     pub units: Vec<String>,
-    /// Wait until the units are up, done or off; at most SECONDS (60).
+    /// Wait until the units are up, done or off; at most SECONDS; default: 60.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
     pub wait: Option<Duration>,

@@ -22,7 +22,7 @@ pub(super) const UNAVAILABLE: u8 = 111;
 /// Every exit code and what it means.
 pub(super) const CODES: &[(u8, &str)] = &[
     (OK, "done as asked; all is well"),
-    (FAILURE, "refused, failed or not done in time; not everything is up; it cannot be shown"),
+    (FAILURE, "refused, failed or not done in time; or a unit is not up"),
     (UNIT_DOWN, "a unit that was asked for is not up, done or skipped"),
     (USAGE, "the command line is wrong, or there is no such unit"),
     (CONFIGURATION, "the unit table is wrong"),

@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[group(skip)]
 pub(super) struct Target {
-    /// The node whose PID 1 is process PID on this host, such as a container.
+    /// Act on the container whose init has this PID on the host.
     #[arg(long, value_parser = parse_pid, value_hint = ValueHint::Other, allow_hyphen_values = true)]
     pub pid: Option<i32>,
     /// Use DIR as the root of the node; without --pid no PID 1 is contacted.

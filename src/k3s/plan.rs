@@ -6,12 +6,10 @@ use std::path::Path;
 
 use crate::installation::extra;
 use crate::{subprocess, token};
-use base::suggest::nearest;
-use cluster::k3s::Role;
 use cluster::k3s::configuration::{self, ExtraConfig};
-use cluster::k3s::plan::NAMES;
 use cluster::k3s::ranges::Ranges;
 use cluster::k3s::version::Version;
+use cluster::k3s::{Role, catalog};
 use config::Config;
 use node::state::local_node;
 use node::{Failure, Node, Paths};
@@ -52,12 +50,10 @@ impl Plan {
         let ranges = Ranges::choose(mesh, text("cluster-cidr"), text("service-cidr"));
         let ignored = ignored(&config);
         mistakes.extend(ranges.as_ref().err().map(|cause| format!("k3s.{}.{cause}", role.word())));
-        mistakes.extend(ignored.iter().filter(|name| !NAMES.contains(&name.as_str())).map(|name| {
-            match nearest(name, NAMES.iter().copied()) {
-                Some(near) => format!("{IGNORE_VARIABLE}: {name} is not a finding; did you mean {near}?"),
-                None => format!("{IGNORE_VARIABLE}: {name} is not a finding; 'node-agent k3s --check' names them"),
-            }
-        }));
+        for name in &ignored {
+            let place = if config.k3s.ignore.contains(name) { "k3s.ignore in node.yaml" } else { IGNORE_VARIABLE };
+            mistakes.extend(catalog::validate(name).err().map(|cause| format!("{place}: {cause}")));
+        }
         let ranges = match ranges {
             Ok(ranges) if mistakes.is_empty() => ranges,
             _ => {

@@ -27,6 +27,8 @@ pub const FIRST_TAG: &str = "first";
 /// The tag with the version of a node's software. It is only shown to people, and is not signed, because older nodes
 /// would refuse a signature that covers it.
 pub const SOFTWARE_TAG: &str = "ver";
+/// The tag with the commit from which that software was built. It is not signed either.
+pub const COMMIT_TAG: &str = "rev";
 
 /// The value of the tag `st` of a settled node.
 const SETTLED: &str = "1";
@@ -73,10 +75,10 @@ pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
     encoded_size(tags) + header + string_size(key) + string_size(value) < 512
 }
 
-/// The value of [`SOFTWARE_TAG`], if it looks like a version.
-pub fn announced_version(tags: &Tags) -> Option<String> {
+/// The value of [`SOFTWARE_TAG`] or [`COMMIT_TAG`], if it looks like a version or a commit.
+pub fn announced(tags: &Tags, tag: &str) -> Option<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-+~".contains(&byte);
-    tags.get(SOFTWARE_TAG).filter(|text| (1..=64).contains(&text.len()) && text.bytes().all(is_plain)).cloned()
+    tags.get(tag).filter(|text| (1..=64).contains(&text.len()) && text.bytes().all(is_plain)).cloned()
 }
 
 /// The size of `tags` in Serf's encoding: one byte for the type of the message, and a map with a header of one byte.

@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod clock;
+pub mod commit;
 pub mod failure;
 pub mod files;
 pub mod firewall;

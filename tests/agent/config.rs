@@ -26,6 +26,24 @@ fn any_file_is_checked_and_needs_a_key() {
 }
 
 #[test]
+fn what_has_no_effect_causes_a_warning() {
+    let node = Node::new("config-warnings");
+    let text = "networking:\n  wifi: {key: secret}\nlogging:\nroles:\n  enabled: [Worker, sever]\n  capabilities:\n    \
+                k3s_binray: {source: k3s}\nk3s:\n  ignore: [dns, kmgs]\n";
+    node.write(YAML, &format!("{text}cluster: {{auth_key: {KEY}}}\n"));
+    let expected = "\
+/etc/cluster-os/node.yaml: no mistakes
+warning: line 2: networking.wifi: ignored, because a node cannot connect to Wi-Fi by itself; remove it
+warning: line 5: roles.enabled: sever is ignored, because it is no role of k3s; write server or agent
+warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary has an effect here; write k3s_binary if that is meant
+warning: line 9: k3s.ignore: k3s will not start, because kmgs is not a finding; did you mean kmsg?
+";
+    for result in [node.run(&["config"], &[]), node.run(&["config", &node.path(YAML).to_string_lossy()], &[])] {
+        assert_eq!((result.code, result.out.as_str()), (Some(0), expected));
+    }
+}
+
+#[test]
 fn the_options_print_the_valid_values_of_a_file_with_mistakes() {
     let node = Node::new("config-values");
     let hash = format!("\"$6$rounds=1:x\\nother$salt${}\"", "0".repeat(86));

@@ -1,43 +1,24 @@
-//! Tests that the reference of k3s's findings has exactly the names that `NODE_K3S_IGNORE` accepts, with their levels.
+//! Generates the tables of k3s's findings, and fails if their page is out of date.
 
-use std::fs;
-
-use clusteros_init::cluster::k3s::plan::NAMES;
+use clusteros_init::cluster::k3s::catalog::{self, TOPICS};
 use clusteros_init::config::{NodeYaml, joined};
 
-use crate::page::{assert_same, examples, rows};
+use crate::golden::assert_generated;
+use crate::page::examples;
 
 const PAGE: &str = include_str!("../../src/docs/reference/k3s-findings.md");
 
 #[test]
-fn the_page_has_every_finding() {
-    assert_same(rows(PAGE, "finding", "").iter().map(|row| row[0].trim_matches('`')), NAMES.iter().copied());
-}
-
-/// The levels are read from the sources, because the checks return them only for the facts of a whole host.
-#[test]
-fn the_page_has_the_level_of_every_finding() {
-    let directory = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/k3s/requirements"));
-    let read = |entry: std::io::Result<fs::DirEntry>| fs::read_to_string(entry.expect("an entry").path());
-    let sources: Vec<String> = directory.expect("the checks").map(|entry| read(entry).expect("a source")).collect();
-    let mut known = Vec::new();
-    for source in &sources {
-        for (at, _) in source.match_indices("Check(") {
-            let (before, rest) = source.split_at(at);
-            let arguments: Vec<&str> = rest.split(')').next().expect("arguments").split(", ").collect();
-            let [_, name, level] = arguments[..] else { continue };
-            // A level that depends on the host is chosen just before the check.
-            let levels = if level == "need" { before.rsplit("let need =").next().expect("a choice") } else { level };
-            for level in levels.split("Need::").skip(1).filter_map(|rest| rest.split(' ').next()) {
-                known.push((name.trim_matches('"'), level.to_lowercase()));
-            }
+fn the_page_is_current() {
+    let mut tables = String::new();
+    for (topic, findings) in TOPICS {
+        tables += &format!("\n## {topic}\n\n| finding | level | requirement | repair |\n|---|---|---|---|\n");
+        for (name, need, requirement, repair) in *findings {
+            assert_eq!(catalog::validate(name), Ok(()));
+            tables += &format!("| `{name}` | {} | {requirement} | {repair} |\n", format!("{need:?}").to_lowercase());
         }
     }
-    let listed = rows(PAGE, "finding", "").into_iter().flat_map(|row| {
-        let (name, levels) = (row[0].trim_matches('`'), row[1].split("; "));
-        levels.filter_map(|level| level.split(' ').next()).map(move |level| (name, level.to_owned()))
-    });
-    assert_same(listed, known);
+    assert_generated("k3s-findings", "src/cluster/k3s/requirements/catalog.rs", &tables);
 }
 
 #[test]
@@ -45,7 +26,6 @@ fn the_examples_ignore_findings_that_exist() {
     assert!(examples(PAGE).next().is_some());
     for example in examples(PAGE) {
         let file = NodeYaml::parse(example.as_bytes());
-        assert_eq!(joined(&file.mistakes), "", "{example}");
-        assert!(file.config.k3s.ignore.iter().all(|name| NAMES.contains(&name.as_str())), "{example}");
+        assert_eq!(joined(&[file.mistakes, file.warnings].concat()), "", "{example}");
     }
 }

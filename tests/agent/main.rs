@@ -2,6 +2,8 @@
 
 mod config;
 mod findings_docs;
+#[path = "../kit/golden.rs"]
+mod golden;
 mod host;
 mod invite;
 mod metrics_docs;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::slice;
 
-use clusteros_init::config::environment::VARIABLES;
+use clusteros_init::config::environment::{OTHER_VARIABLES, VARIABLES};
+use clusteros_init::config::warnings::IGNORED_KEYS;
 use clusteros_init::config::{Config, NodeYaml, joined, k3s_binary, tree};
 use serde_json::{Value, json};
 
@@ -77,11 +78,8 @@ fn the_page_has_every_variable() {
     let listed = keys.iter().flat_map(|row| quoted(row[3]).into_iter().map(move |variable| (variable, key(row))));
     assert_same(listed, VARIABLES.map(|(variable, key)| (variable, key.to_owned())));
 
-    // The list of the other variables is private, so it is read from the source.
-    let (_, rest) = include_str!("../../src/config/environment.rs").split_once("const OTHER_VARIABLES").expect("it");
-    let (list, _) = rest.split_once("];").expect("its end");
     let listed = rows(PAGE, "variable", "").into_iter().map(|row| row[0].trim_matches('`'));
-    assert_same(listed, list.split('"').skip(1).step_by(2));
+    assert_same(listed, OTHER_VARIABLES);
 }
 
 /// A default that is decided where the key is used, such as that of `networking.ipv6`, is not in [`Config`].
@@ -111,4 +109,12 @@ fn the_examples_are_valid_and_show_every_key() {
         unshown.retain(|key| !has(&file, &key.split('.').collect::<Vec<_>>()));
     }
     assert!(unshown.is_empty(), "no example has {unshown:?}");
+}
+
+#[test]
+fn exactly_the_ignored_keys_cause_warnings() {
+    let ignored = IGNORED_KEYS.map(|(key, _)| key.to_owned());
+    assert_same(key_rows().iter().filter(|row| row[4].starts_with("Ignored")).map(|row| key(row)), ignored.clone());
+    let warnings = examples(PAGE).flat_map(|example| NodeYaml::parse(example.as_bytes()).warnings);
+    assert_same(warnings.map(|warning| warning.key), ignored);
 }

@@ -76,13 +76,14 @@ fn a_misspelt_key_in_node_yaml() {
     let yaml = sandbox.text("etc/cluster-os/node.yaml");
     sandbox.write(
         "etc/cluster-os/node.yaml",
-        &format!("{yaml}k3s:\n  server:\n    disabel: [traefik]\n    cluster-cidr: 10.42.0.0/17\n"),
+        &format!("{yaml}k3s:\n  server:\n    disabel: [traefik]\n    cluster-cidr: 10.42.0.0/17\n  ignore: [kmgs]\n"),
     );
     assert_eq!(
         refused(&sandbox),
         [
             "unable to start k3s: k3s.server.disabel: k3s has no such key; did you mean disable?; k3s.server.cluster-cidr: \
-             10.42.0.0/17 overlaps the mesh, 10.42.0.0/16; correct it and start the node again"
+             10.42.0.0/17 overlaps the mesh, 10.42.0.0/16; k3s.ignore in node.yaml: kmgs is not a finding; did you mean \
+             kmsg?; correct it and start the node again"
         ]
     );
 }

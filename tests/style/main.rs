@@ -7,6 +7,7 @@ mod crates;
 mod cycles;
 mod licences;
 mod links;
+mod manual;
 mod package;
 mod shape;
 #[path = "../kit/skip.rs"]

@@ -81,11 +81,16 @@ impl Source {
 
     /// The same, without the tests at the end of the file.
     pub fn product(&self) -> String {
+        code(self.before_tests())
+    }
+
+    /// The text before the tests at the end of the file, with its comments and literals.
+    pub fn before_tests(&self) -> &str {
         // A declaration such as `#[cfg(test)] mod tests;` may stand before the product's code.
         let is_inline =
             |(at, _): &(usize, &str)| self.text[*at..].lines().nth(1).is_some_and(|line| line.contains('{'));
         let tests = self.text.match_indices("\n#[cfg(test)]\n").map(|(at, text)| (at + 1, text)).find(is_inline);
-        code(&self.text[..tests.map_or(self.text.len(), |(at, _)| at)])
+        &self.text[..tests.map_or(self.text.len(), |(at, _)| at)]
     }
 
     /// The path of its module from the root of its crate.

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use clusteros_init::unit::duration::SYNTAX_HINT;
 use clusteros_init::unit::keys::KEYS;
 
-const REWRITE: &str = "BLESS=1 cargo test --test table reference";
+use crate::golden::assert_generated;
 
 /// A program, with what its page says beyond its help.
 struct Program {
@@ -16,7 +16,6 @@ struct Program {
     path: &'static str,
     /// The directory with the definition of its command line.
     source: &'static str,
-    introduction: &'static str,
     /// The options that the help leaves out: the command, the option, and its meaning.
     hidden: &'static [(&'static str, &'static str, &'static str)],
 }
@@ -25,9 +24,6 @@ const INITCTL: Program = Program {
     name: "initctl",
     path: env!("CARGO_BIN_EXE_initctl"),
     source: "src/initctl",
-    introduction: "\
-`initctl` shows and controls the units of PID 1, and checks unit tables. This page lists every command and option.
-[Status and control](control.md) explains how they work, and covers `systemctl` and `journalctl`.",
     hidden: &[(
         "check",
         "--json",
@@ -36,16 +32,8 @@ const INITCTL: Program = Program {
 };
 
 #[cfg(feature = "agent")]
-const NODE_AGENT: Program = Program {
-    name: "node-agent",
-    path: env!("CARGO_BIN_EXE_node-agent"),
-    source: "src/agent",
-    introduction: "\
-`node-agent` manages a node of a cluster: its identity, its WireGuard interface `wg0`, and its peers. This page lists
-every command and option. [A node](cluster.md) explains the configuration and the status, and the
-[glossary](glossary.md) explains the terms.",
-    hidden: &[],
-};
+const NODE_AGENT: Program =
+    Program { name: "node-agent", path: env!("CARGO_BIN_EXE_node-agent"), source: "src/agent", hidden: &[] };
 
 /// The groups of the unit keys: the first key of each in [`KEYS`], and the title.
 const GROUPS: &[(&str, &str)] = &[
@@ -161,7 +149,22 @@ fn sentence(text: &str) -> String {
     }
     let mut text = markdown(text);
     // A value or a command keeps its case, because the reader may type it.
-    let is_literal = ["true", "false", "k3s"].iter().any(|word| text.starts_with(word));
+    let literals = [
+        "true",
+        "false",
+        "k3s",
+        "initctl",
+        "systemctl",
+        "list-",
+        "is-",
+        "show:",
+        "status:",
+        "cat",
+        "start,",
+        "enable,",
+        "poweroff",
+    ];
+    let is_literal = literals.iter().any(|word| text.starts_with(word));
     if let Some(first) = text.get_mut(..1).filter(|_| !is_literal) {
         first.make_ascii_uppercase();
     }
@@ -185,16 +188,10 @@ fn link(name: &str) -> String {
     format!("[`{name}`](#{name})")
 }
 
-fn head(title: &str, source: &str) -> String {
-    format!("# {title}\n\n<!-- Generated from {source} by tests/table/reference.rs. To update: {REWRITE} -->\n\n")
-}
-
 fn commands_page(program: &Program) -> String {
     let (name, top) = (program.name, Help::of(program, None));
     assert!(top.commands.len() > 10, "the commands of {name} were not found in its help");
-    let mut page = head(&format!("The commands of {name}"), "the program's help");
-    page += &format!("{}\n\n`{name} help COMMAND` prints the same text on a node.\n", program.introduction);
-    page += &format!("\n## Commands\n{}", table("command", &top.commands, link));
+    let mut page = format!("\n## Commands\n{}", table("command", &top.commands, link));
     // The programs handle this option before clap does, so it is in no list of the help.
     let version = ("-V, --version".to_owned(), "Print the version".to_owned());
     let common = [top.options.as_slice(), &[version]].concat();
@@ -231,38 +228,18 @@ fn keys_page() -> String {
         }
     }
     format!(
-        "{}\
-This page lists every key of a unit. [The unit table](units.md) explains how the keys work together, with examples.
-`initctl help units` prints the same list on a node, and `initctl check` finds the mistakes in a table.
-
-A unit is a table `[unit.NAME]` in `/etc/cluster-os/units.toml`. The files `/etc/cluster-os/units.d/*.toml` are read
-after it, in the order of their names. If a later file names a unit again, it changes only the keys that it contains.
-
+        "
 A duration is {}.
 
 | topic | keys |
 |---|---|
 {index}{sections}",
-        head("The keys of a unit", "src/units/unit/parser/keys.rs"),
         markdown(SYNTAX_HINT)
     )
 }
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-/// Fails unless `text` equals the reference page `name`. With `BLESS=1` in the environment it writes that page instead.
-fn assert_current(name: &str, text: &str) {
-    let page = format!("src/docs/reference/{name}.md");
-    let path = repository().join(&page);
-    if std::env::var_os("BLESS").is_some() {
-        fs::write(&path, text).unwrap_or_else(|e| panic!("unable to write {page}: {e}"));
-    }
-    let kept = fs::read_to_string(&path).unwrap_or_else(|e| panic!("unable to read {page}: {e}"));
-    let same = kept.lines().zip(text.lines()).take_while(|(old, new)| old == new).count();
-    let [old, new] = [kept.as_str(), text].map(|text| text.lines().nth(same).unwrap_or("(the end)"));
-    assert!(kept == text, "{page}:{} is out of date; run `{REWRITE}`\nthe page: {old}\nthe code: {new}", same + 1);
 }
 
 /// Counts the options and commands that the source in `path` hides from the help.
@@ -284,7 +261,7 @@ fn assert_complete(program: &Program) {
     // A program does not print what it hides, so only its source can show that the list of those is complete.
     let (hidden, name) = (hidden_in(repository().join(program.source)), program.name);
     assert_eq!(hidden, program.hidden.len(), "list what {name} hides from its help in tests/table/reference.rs");
-    assert_current(name, &commands_page(program));
+    assert_generated(name, "the program's help", &commands_page(program));
 }
 
 #[test]
@@ -300,5 +277,55 @@ fn the_page_of_node_agent_is_current() {
 
 #[test]
 fn the_page_of_the_unit_keys_is_current() {
-    assert_current("unit-keys", &keys_page());
+    assert_generated("unit-keys", "src/units/unit/parser/keys.rs", &keys_page());
+}
+
+/// A line of roff without its escapes. `bold` replaces the beginning and the end of bold text.
+fn unescaped(line: &str, bold: &str) -> String {
+    let escapes = [("\\fB", bold), ("\\fR", bold), ("\\fI", bold), ("\\-", "-"), ("\\(aq", "'"), ("\\&", "")];
+    let text = escapes.iter().fold(line.to_owned(), |text, (escape, letter)| text.replace(escape, letter));
+    assert!(!text.contains('\\'), "the reference does not know an escape in {line}");
+    text
+}
+
+/// The man page that the program at `path` prints with these `arguments`, as Markdown.
+fn man_page(path: &str, arguments: &[&str]) -> String {
+    let roff = String::from_utf8(Command::new(path).args(arguments).output().expect("it runs").stdout).expect("UTF-8");
+    let mut page = String::new();
+    for section in roff.split("\n.SH ").skip(1) {
+        let mut lines = section.lines().filter(|line| *line != ".PP").peekable();
+        let title = lines.next().expect("a title").trim_matches('"');
+        if ["NAME", "SEE ALSO"].contains(&title) {
+            continue;
+        }
+        page += &format!("\n## {}{}\n", &title[..1], title[1..].to_lowercase());
+        loop {
+            let mut rows = Vec::new();
+            while lines.next_if_eq(&".TP").is_some() {
+                rows.push(["", "`"].map(|bold| unescaped(lines.next().expect("an item"), bold)).into());
+            }
+            page += &table(if title == "EXIT STATUS" { "status" } else { "name" }, &rows, code);
+            page += &match lines.next() {
+                None => break,
+                Some(".nf") => {
+                    let example = lines.by_ref().take_while(|line| *line != ".fi");
+                    let example: String = example.map(|line| format!("{}\n", unescaped(line, "").trim())).collect();
+                    format!("\n```text\n{example}```\n")
+                }
+                Some(line) if title == "SYNOPSIS" => format!("\n```text\n{}\n```\n", unescaped(line, "")),
+                Some(line) => format!("\n{}\n", markdown(&unescaped(line, "`"))),
+            };
+        }
+    }
+    assert!(page.contains("\n## Options\n"), "{path} {arguments:?}: {roff}");
+    page
+}
+
+#[test]
+fn the_pages_of_the_other_programs_are_current() {
+    for name in ["clusteros-init", "logd", "systemctl", "journalctl"] {
+        assert_generated(name, "the man page", &man_page(INITCTL.path, &["man", name]));
+    }
+    #[cfg(feature = "gossip")]
+    assert_generated("gossipd", "the man page", &man_page(env!("CARGO_BIN_EXE_gossipd"), &["-man"]));
 }

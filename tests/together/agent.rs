@@ -103,6 +103,7 @@ impl Disk {
             keyring: keyring(&ring),
             expelled: Expelled::default(),
             version: None,
+            commit: None,
         };
         let (configured, expelled) = (primary(&ring), Expelled::default());
         let (keyring, seeds, join) = (own.keyring.clone(), Vec::new(), Vec::new());

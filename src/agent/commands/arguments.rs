@@ -61,9 +61,9 @@ pub(super) enum Command {
     },
     /// Check node.yaml, or change it on a machine.
     ///
-    /// Prints every mistake of FILE with its line, and then exits with 78. Shows which logins the file allows, without
-    /// the hash of the password. Without FILE it checks this node's own file: on a machine, the one that the next boot
-    /// reads. '-' is standard input.
+    /// Prints every mistake of FILE with its line, and then exits with 78. Warns of keys that have no effect. Shows
+    /// which logins the file allows, without the hash of the password. Without FILE it checks this node's own file: on
+    /// a machine, the one that the next boot reads. '-' is standard input.
     ///
     /// On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and put it in force.
     /// A change that can cut you off is rolled back after two minutes, or by a reboot, unless you type `config
@@ -77,7 +77,7 @@ pub(super) enum Command {
         /// The disk, such as /dev/sda; without it the command lists the disks.
         #[arg(value_hint = ValueHint::FilePath)]
         disk: Option<OsString>,
-        /// Also if the disk has data, which is lost.
+        /// Install even if the disk has data. That data is lost.
         #[arg(long, requires = "disk")]
         erase: bool,
     },
@@ -95,7 +95,7 @@ pub(super) enum Command {
     /// Prepare the host for k3s, then execute k3s.
     ///
     /// Checks the requirements of k3s, repairs what it can, writes the configuration of k3s, and executes k3s.
-    /// NODE_K3S_IGNORE=NAME,... overrides requirements.
+    /// NODE_K3S_IGNORE=NAME,... names requirements to ignore.
     K3s(K3sArgs),
     /// Print a kubeconfig for another computer.
     ///
@@ -116,7 +116,8 @@ pub(super) enum Command {
     Etcd(EtcdArgs),
     /// Leave the cluster, and end gossip.
     ///
-    /// As the stop command of the unit gossip it does so only when the node shuts down.
+    /// The unit gossip runs this as its stop command. There it leaves only at a shutdown, not when the unit is stopped
+    /// or restarted.
     Leave(Format),
     /// Show the identity of this node.
     ///
@@ -124,7 +125,7 @@ pub(super) enum Command {
     Info(Format),
     /// Show the peers and their tunnels.
     ///
-    /// Prints a line for each member: its addresses, and whether its tunnel is connected, or why not.
+    /// Prints a line for each member: its addresses, its version, and whether its tunnel is connected, or why not.
     Peers(Format),
     /// Show this node, gossip and the peers.
     ///
@@ -163,8 +164,8 @@ pub(super) enum Command {
     /// Write an archive for a bug report.
     ///
     /// Writes a tar file with the status, the ends of the logs, and the configuration, and prints its path. Keys,
-    /// tokens and passwords are removed, also from the logs, and so is every word that looks like a key. Names and
-    /// addresses stay, and so does all else that your services log: read it before you publish it.
+    /// tokens and passwords are removed, also from the logs, and so is every word that looks like a key. Names,
+    /// addresses and the other lines of your services stay, so read the archive before you publish it.
     Support {
         /// A new file, or '-' for standard output; default: clusteros-support-TIME.tar.
         #[arg(value_hint = ValueHint::FilePath)]
@@ -172,9 +173,9 @@ pub(super) enum Command {
     },
     /// Print the configuration of a new node.
     ///
-    /// Prints a node.yaml with which a new node joins this cluster now, as an agent if the cluster runs k3s. Its one
-    /// secret is cluster.auth_key: the configured key, or a join key once the cluster's key or the token of k3s has
-    /// changed. It is valid for any number of nodes, until the next such change. Keep it readable by root alone.
+    /// Prints a node.yaml with which a new node joins this cluster. If the cluster runs k3s, the node becomes a k3s
+    /// agent. The file contains the cluster key, so keep it readable by root alone. Any number of nodes can use it,
+    /// until the cluster key or the token of k3s changes.
     Invite {
         /// Print variables instead, for `docker run --env-file` or a shell.
         #[arg(long)]
@@ -193,12 +194,12 @@ pub(super) enum Command {
     },
     /// Manage the keys of the cluster.
     ///
-    /// `list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` has every member
-    /// change to a new key, and waits for those that are up. The change goes on if the command ends, and a member that
-    /// is away fetches the key when it is back. No tunnel is lost.
+    /// `list` shows the fingerprint of each key, how many nodes have it, and how many use it. `rotate` gives every
+    /// member a new key, and waits for the members that are up. The change goes on if the command ends, and a member
+    /// that is away fetches the key when it is back. No tunnel is lost.
     ///
     /// `install`, `use` and `remove` change to a key of your own step by step, on every node that answers. A step is
-    /// refused if it would split the cluster, or if an expelled node could read or has the key.
+    /// refused if it would split the cluster, or if an expelled node has the key or could learn it.
     Keys(KeysArgs),
     /// Expel a node that was stolen, lost or sold.
     ///
@@ -216,24 +217,26 @@ pub(super) enum Command {
     },
     /// Let a laptop with stock WireGuard into the mesh.
     ///
-    /// `add NAME` prints a file for wg-quick, and on a terminal a QR code for a phone. The guest reaches the mesh address
-    /// of every node through one of them, its gateway. It is no member, and never gets the cluster's key. With its name
-    /// and its --public-key, `add` prints a new file for an existing guest.
+    /// `add NAME` prints a file for wg-quick, and on a terminal a QR code for a phone. The guest reaches the mesh
+    /// address of every node through one of them, its gateway. It is no member, and never gets the cluster's key. To
+    /// renew a guest's file, repeat `add` with the same NAME and --public-key.
     ///
-    /// `list` shows the last handshake of each guest, and those to review after an expulsion. `remove NAME` locks one
-    /// out on every node. `hosts` prints the names of the nodes for a guest's /etc/hosts or ~/.ssh/config.
+    /// `list` shows the last handshake of each guest. After an expulsion it also marks the guests that you should
+    /// review. `remove NAME` locks one out on every node. `hosts` prints the names of the nodes for a guest's
+    /// /etc/hosts or ~/.ssh/config.
     Guest(GuestArgs),
     /// Install a new image on a machine that boots from a disk.
     ///
     /// The image must be signed with the key of the running one, and be newer. The next boot tries it. If its units are
     /// not up in three trial boots, the machine rolls back, and `status` says why.
     ///
-    /// The keys in upgrade.pub on the partition config are trusted too, or alone if it has the line `only`. To sign a
-    /// file with an ed25519 key of SSH: `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
+    /// The keys in upgrade.pub on the partition config are trusted too. If that file has the line `only`, no other key
+    /// is trusted. To sign a file with an ed25519 key of SSH: `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat
+    /// FILE.sig >>FILE`
     ///
-    /// With `--all` every machine of the cluster installs it and reboots, one after another. The next one begins when
-    /// the one before is healthy again; with k3s it is drained first. This node is the last one. The first failure
-    /// stops the run; the same command goes on from there.
+    /// With `--all` every machine of the cluster installs it and reboots, one after another. A machine begins when the
+    /// one before is healthy again. A machine with k3s is drained before it reboots. This node is the last one. The
+    /// first failure stops the run; the same command goes on from there.
     Upgrade(UpgradeArgs),
     /// Print a completion script for a shell.
     ///
@@ -431,7 +434,7 @@ pub(super) struct UpgradeArgs {
 pub(super) const EXIT_CODES: ExitCodes = &[
     (0, "done"),
     (1, "not done, or not in the mesh"),
-    (k3s::EXIT_PODS_TERMINATING, "k3s --drain: the pods were moved, and some still end here"),
+    (k3s::EXIT_PODS_TERMINATING, "k3s --drain: the pods were evicted, but some are still terminating"),
     (node::EXIT_USAGE, "the command line is wrong"),
     (node::EXIT_INTERNAL, "an internal fault, or a lack of resources; trying again may help"),
     (node::EXIT_CONFIG, "the configuration is wrong: trying again would not help"),

@@ -30,6 +30,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     let mut summary = Summary {
         problem: Some("its health check has not finished: 'node-agent status' there waits for it".to_owned()),
         version: Some(image::version(paths)),
+        commit: node::commit::own(),
         uptime_seconds: Some(uptime()),
         load: read("/proc/loadavg").split(' ').next().and_then(|load| load.parse().ok()),
         cpus: thread::available_parallelism().ok().map(usize::from),

@@ -158,7 +158,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if file.config.is_k3s_enabled() != status.runs_k3s && status.in_memory.is_none() {
         lines.push("roles.k3s takes effect only after a reboot".to_owned());
     }
-    lines.extend(config_summary::closed_ssh_port(&file).map(str::to_owned));
+    lines.extend(config_summary::warnings(&file));
     if procedure == Procedure::Try {
         lines.push(format!("This change can cut you off, so it is rolled back after {timeout} s, or by a reboot."));
         lines.push("To keep it, log in anew and type: node-agent config confirm".to_owned());

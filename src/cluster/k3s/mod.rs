@@ -24,7 +24,7 @@ pub use renewal::certificates;
 pub use requirements::facts::Facts;
 pub use requirements::finding::{Finding, Fix, Need, State};
 pub use requirements::plan::plan;
-pub use requirements::{advice, cgroups, checker, containerd, facts, finding, plan, table};
+pub use requirements::{advice, catalog, cgroups, checker, containerd, facts, finding, plan, table};
 pub use role::Role;
 pub use settings::{cluster_settings, configuration, disabled_components, environment, ranges};
 pub use stop::{containers, leftovers, stop_budget};

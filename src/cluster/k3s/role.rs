@@ -27,6 +27,11 @@ impl Role {
 const SERVER_ROLES: &[&str] = &["server", "k3s-server", "control-plane", "master"];
 const AGENT_ROLES: &[&str] = &["agent", "k3s-agent", "worker"];
 
+/// Whether a word of NODE_ROLES has a meaning for k3s.
+pub fn is_known(word: &str) -> bool {
+    SERVER_ROLES.iter().chain(AGENT_ROLES).any(|known| known.eq_ignore_ascii_case(word))
+}
+
 /// The role of a node; `None` if k3s is not to run there. `expect`: whether NODE_EXPECT is set. `roles` are the words
 /// of NODE_ROLES; those without a meaning for k3s are ignored.
 pub fn role(enabled: Option<bool>, bootstrap: bool, expect: bool, roles: &[String]) -> Result<Option<Role>, String> {

@@ -40,6 +40,8 @@ pub struct OwnRecord {
     pub expelled: Expelled,
     /// The version of the software to announce.
     pub version: Option<String>,
+    /// The commit of that software.
+    pub commit: Option<String>,
 }
 
 impl OwnRecord {
@@ -62,7 +64,7 @@ impl OwnRecord {
     }
 
     /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, the digest of the expelled
-    /// identities, and the version. The later ones are left out if there is no space.
+    /// identities, the version and the commit. The later ones are left out if there is no space.
     pub fn tags(&self, k3s_tags: &k3s::TagValues) -> Tags {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
@@ -77,8 +79,9 @@ impl OwnRecord {
             tags.insert(expelled::TAG.to_owned(), digest);
         }
         record.add_first(&mut tags);
-        if let Some(version) = self.version.as_ref().filter(|text| record::fits(&tags, record::SOFTWARE_TAG, text)) {
-            tags.insert(record::SOFTWARE_TAG.to_owned(), version.clone());
+        for (tag, text) in [(record::SOFTWARE_TAG, &self.version), (record::COMMIT_TAG, &self.commit)] {
+            let text = text.clone().filter(|text| record::fits(&tags, tag, text));
+            tags.extend(text.map(|text| (tag.to_owned(), text)));
         }
         tags
     }

@@ -63,6 +63,7 @@ impl FakeHost {
             keyring: keyring(),
             expelled: Expelled::default(),
             version: Some("0.1.0-20270101.000000".to_owned()),
+            commit: Some("1a2b3c4".to_owned()),
         };
         let join = join.iter().map(ToString::to_string).collect();
         let (stored, generator) = (Stored::new(Secret::new(&[7; 32]).unwrap()), Generator::new(SplitMix64(1)));
@@ -342,15 +343,16 @@ fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
 
 #[test]
 fn the_version_is_announced_outside_the_signature_if_there_is_space() {
-    use mesh::record::{Record, SOFTWARE_TAG, announced_version};
+    use mesh::record::{COMMIT_TAG, Record, SOFTWARE_TAG, announced};
 
     let fake = FakeHost::start(&[], Observed::default());
     let own = fake.reconciler.own();
     let mut tags = own.tags(&k3s::TagValues::default());
-    assert_eq!(announced_version(&tags).as_deref(), Some("0.1.0-20270101.000000"));
+    assert_eq!(announced(&tags, COMMIT_TAG).as_deref(), Some("1a2b3c4"));
+    assert_eq!(announced(&tags, SOFTWARE_TAG).as_deref(), Some("0.1.0-20270101.000000"));
     let record = Record::decode("node1", &tags, &keyring()).unwrap();
     tags.insert(SOFTWARE_TAG.to_owned(), "\x1b[2J".to_owned());
-    assert_eq!((Record::decode("node1", &tags, &keyring()), announced_version(&tags)), (Ok(record), None));
+    assert_eq!((Record::decode("node1", &tags, &keyring()), announced(&tags, SOFTWARE_TAG)), (Ok(record), None));
     // The version displaces no other tag.
     let (large, without) =
         (OwnRecord { version: Some("1".repeat(300)), ..own.clone() }, OwnRecord { version: None, ..own.clone() });

@@ -4,15 +4,16 @@ use units::control::{Status, UnitStatus, Usage};
 use units::unit::{ExitReason, UnitState, shell_status};
 
 /// A metric with a sample for each unit that has a value.
-struct Metric {
+pub struct Metric {
     /// Its name after the prefix `clusteros_unit_`. That of a counter ends in `_total`.
-    name: &'static str,
+    pub name: &'static str,
     kind: &'static str,
     help: &'static str,
     value: fn(&UnitStatus) -> Option<String>,
 }
 
-const METRICS: &[Metric] = &[
+/// The metrics of a unit.
+pub const METRICS: &[Metric] = &[
     Metric {
         name: "up",
         kind: "gauge",

@@ -113,6 +113,7 @@ impl Document {
         let alive = |member: &Member| member.name != record.name && member.status == Status::Alive;
         let tags: BTreeMap<&str, &Tags> = members.iter().map(|member| (member.name.as_str(), &*member.tags)).collect();
         let tag = |name: &str, key: &str| tags.get(name)?.get(key).cloned();
+        let announced = |name: &str, key: &str| record::announced(tags.get(name)?, key);
         let mut peers: Vec<Peer> = roster
             .verified()
             .map(|peer| Peer {
@@ -124,7 +125,8 @@ impl Document {
                 verified: true,
                 k3s: tag(&peer.record().name, k3s::TAG),
                 etcd: tag(&peer.record().name, k3s::restore::TAG),
-                version: tags.get(peer.record().name.as_str()).and_then(|tags| record::announced_version(tags)),
+                version: announced(&peer.record().name, record::SOFTWARE_TAG),
+                commit: announced(&peer.record().name, record::COMMIT_TAG),
                 ..Peer::new(&peer.record().name, peer.status())
             })
             .collect();

@@ -100,6 +100,9 @@ pub struct Peer {
     /// The version of its image if it is a disk appliance, otherwise that of its programs. Older nodes announce none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// The commit from which its programs were built. Debug builds and nodes of 0.1.0 name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// The MTU of the path to it, if that is smaller than the interface's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u32>,

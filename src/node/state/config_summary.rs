@@ -27,13 +27,19 @@ pub fn summary(name: &str, file: &NodeYaml) -> String {
         Some(Policy { allow: Some(allow), .. }) => format!("firewall: {}\n", firewall::open_ports(allow)),
         Some(Policy { allow: None, .. }) => String::new(),
     };
-    let closed = closed_ssh_port(file).map(|text| format!("{text}\n")).unwrap_or_default();
-    format!("{name}: no mistakes\n{}{firewall}{closed}", file.login.described())
+    let warnings: String = warnings(file).map(|line| line + "\n").collect();
+    format!("{name}: no mistakes\n{}{firewall}{warnings}", file.login.described())
+}
+
+/// A line for each setting that is valid, but probably not what the owner intends.
+pub fn warnings(file: &NodeYaml) -> impl Iterator<Item = String> {
+    let all = file.warnings.iter().map(ToString::to_string).chain(closed_ssh_port(file).map(str::to_owned));
+    all.map(|text| format!("warning: {text}"))
 }
 
 /// A warning if the file has SSH keys, and its firewall closes the port of SSH.
-pub fn closed_ssh_port(file: &NodeYaml) -> Option<&'static str> {
+fn closed_ssh_port(file: &NodeYaml) -> Option<&'static str> {
     let allow = file.firewall.policy.as_ref()?.allow.as_ref()?;
     let is_closed = !file.login.keys.is_empty() && !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp));
-    is_closed.then_some("warning: firewall.allow lacks 22, so SSH works only from the mesh and trusted interfaces")
+    is_closed.then_some("firewall.allow lacks 22, so SSH works only from the mesh and trusted interfaces")
 }

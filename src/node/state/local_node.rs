@@ -188,6 +188,7 @@ impl Node {
             keyring: self.keyring.clone(),
             expelled: self.expelled.clone(),
             version: Some(self.version.clone()),
+            commit: crate::commit::own(),
         }
     }
 

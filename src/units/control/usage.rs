@@ -15,10 +15,10 @@ With neither, it runs the built-in table of a node, if node-agent is installed."
 pub const OPTIONS: &[(&str, &str)] = &[
     ("--units FILE", "use this unit table"),
     ("--check", "print every mistake in the unit table, and start nothing"),
-    ("--mode MODE", "container or appliance; by default detected"),
+    ("--mode MODE", "either container or appliance; detected by default"),
     ("--budget TIME", "time limit for a shutdown; 9s in a container, else 60s"),
-    ("-v, --verbose", "log more; twice: every signal and orphan, too"),
-    ("-s", "adopt orphans; the default, except as tini and dumb-init"),
+    ("-v, --verbose", "log more; if given twice, log every signal and orphan"),
+    ("-s", "adopt orphans; on by default, unless named tini or dumb-init"),
     ("-l, -L", "print the licence"),
     ("-V, --version", "print the version"),
     ("-h, --help", "print this text"),
@@ -31,7 +31,7 @@ pub const WRAP_HEADING: &str = "With a command and no unit table, as in tini, du
 pub const WRAP_OPTIONS: &[(&str, &str)] = &[
     ("-g", "forward signals to the command's process group (default)"),
     ("-c, --single-child", "forward signals to the command only"),
-    ("-r, --rewrite FROM:TO", "forward signal FROM as TO; 0 for TO drops it"),
+    ("-r, --rewrite FROM:TO", "forward signal FROM as TO; if TO is 0, drop it"),
     ("-e STATUS", "exit with 0 when the command exits with STATUS"),
     ("--kill-after TIME", "kill a command that still runs TIME after a TERM"),
     ("-p SIGNAL", "get SIGNAL when the parent of clusteros-init ends"),

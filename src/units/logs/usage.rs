@@ -5,7 +5,7 @@ pub const USAGE: &str = "logd --dir DIR [--stdout] [--stage=FD] FD=NAME[:SIZE:KE
 
 /// Every argument and its description.
 pub const OPTIONS: &[(&str, &str)] = &[
-    ("--dir DIR", "The folder of the files."),
+    ("--dir DIR", "The directory of the log files."),
     ("--stdout", "Show the lines on standard output, too, each after the name of its unit."),
     ("--stage=FD", "The memory that PID 1 keeps."),
     (
@@ -13,7 +13,7 @@ pub const OPTIONS: &[(&str, &str)] = &[
         "A pipe to read, the name of its unit, how large its file may be in bytes, and how many older files are kept. With :bare its lines are shown without the name.",
     ),
     ("-V, --version", "Print the version."),
-    ("-h, --help", "Print how it is called."),
+    ("-h, --help", "Print the usage."),
 ];
 
 /// The text of `--help`.

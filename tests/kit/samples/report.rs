@@ -27,6 +27,7 @@ pub fn document() -> Document {
         k3s: None,
         etcd: None,
         version: None,
+        commit: None,
         mtu: None,
         via: None,
         nat: false,

@@ -24,7 +24,7 @@ pub(crate) struct GuestArgs {
     /// For add: the gateway; default: a node with a public address, else this one.
     #[arg(long, value_name = "NODE", value_parser = lossy_text())]
     pub via: Option<String>,
-    /// For add: where the guest reaches the gateway, which is then this node unless --via names one.
+    /// For add: the gateway's address as the guest sees it. Without --via, this node becomes the gateway.
     #[arg(long, value_name = "HOST[:PORT]", value_hint = ValueHint::Hostname, value_parser = endpoint)]
     pub endpoint: Option<Endpoint>,
     /// For hosts: print lines for ~/.ssh/config instead.

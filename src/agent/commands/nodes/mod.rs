@@ -97,7 +97,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
     let expelled = stored.as_ref().map(Stored::expelled_ids).unwrap_or_default();
     for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !expelled.contains(id))) {
-        let silent = Summary { problem: Some(silence(peer)), version: peer.version.clone(), ..Summary::default() };
+        let (version, commit) = (peer.version.clone(), peer.commit.clone());
+        let silent = Summary { problem: Some(silence(peer)), version, commit, ..Summary::default() };
         nodes.push(row(&peer.name, peer.address, silent));
     }
     // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.

@@ -33,7 +33,7 @@ fn row(Row { name, answered, summary, .. }: &Row) -> [String; 8] {
     [
         Some(name.clone()),
         Some(health.to_owned()),
-        summary.version.clone(),
+        node::commit::with_version(summary.version.as_deref(), summary.commit.as_deref()),
         summary.uptime_seconds.map(format_secs),
         summary.load.filter(|load| (0.0..1e6).contains(load)).map(|load| format!("{load:.2}")),
         summary.memory.and_then(usage),
@@ -76,7 +76,8 @@ mod tests {
         let healthy = Summary {
             healthy: Some(true),
             problem: None,
-            version: Some("0.1.0".to_owned()),
+            version: Some("0.2.0".to_owned()),
+            commit: Some("1a2b3c4".to_owned()),
             uptime_seconds: Some(7200),
             load: Some(0.5),
             cpus: Some(2),
@@ -87,15 +88,19 @@ mod tests {
         let problem = |text: &str| Summary { problem: Some(text.to_owned()), ..Summary::default() };
         let nodes = [
             row("one", true, healthy),
-            row("two", true, Summary { healthy: Some(false), ..problem("a full disk") }),
+            row(
+                "two",
+                true,
+                Summary { healthy: Some(false), version: Some("0.1.0".to_owned()), ..problem("a full disk") },
+            ),
             row("three", false, problem("gossip shows it as failed")),
         ];
         assert_eq!(
-            text(&nodes, 80),
-            "NAME   HEALTH     VERSION  UPTIME  LOAD  MEMORY     DISK        KUBERNETES\n\
-             one    healthy    0.1.0    2h      0.50  25% of 4G  90% of 30G  Ready\n\
-             two    UNHEALTHY  -        -       -     -          -           -\n\
-             three  no answer  -        -       -     -          -           -\n\
+            text(&nodes, 90),
+            "NAME   HEALTH     VERSION        UPTIME  LOAD  MEMORY     DISK        KUBERNETES\n\
+             one    healthy    0.2.0+1a2b3c4  2h      0.50  25% of 4G  90% of 30G  Ready\n\
+             two    UNHEALTHY  0.1.0          -       -     -          -           -\n\
+             three  no answer  -              -       -     -          -           -\n\
              \n\
              two: a full disk\n\
              three did not answer: gossip shows it as failed\n"

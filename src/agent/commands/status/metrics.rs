@@ -31,43 +31,44 @@ pub(crate) fn print(paths: &Paths, config: &Config) -> Result<(), Failure> {
     let document = readiness::with_kubernetes(paths, Some(config), clock::now(), true)
         .inspect_err(|failure| warn!("{}", failure.text));
     let is_healthy = document.as_ref().is_ok_and(|document| health::assess(paths, Ok(config), document).is_ok());
-    print_text(&text(document.ok().as_ref(), is_healthy, &image::version(paths), clock::since_boot()))
+    print_text(&families(document.ok().as_ref(), is_healthy, &image::version(paths), clock::since_boot()).concat())
 }
 
-fn text(document: Option<&Document>, is_healthy: bool, version: &str, since_boot: u64) -> String {
+/// The text of each metric; empty for one without a value.
+fn families(document: Option<&Document>, is_healthy: bool, version: &str, since_boot: u64) -> Vec<String> {
     let single = |name, help, value: Option<f64>| family(name, help, value.map(|value| (String::new(), value)));
-    let mut text = single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy)));
-    let Some(document) = document else { return text };
+    let mut all = vec![single("healthy", "Whether 'node-agent status --check' succeeds.", Some(flag(is_healthy)))];
+    let Some(document) = document else { return all };
     let own = &document.own;
     let address = own.address.to_string();
     let info = labels(&[("node", &own.name), ("address", &address), ("wireguard", &own.mode), ("version", version)]);
-    text += &family("info", "This node, and its implementation of WireGuard.", [(info, 1.0)]);
+    all.push(family("info", "This node, and its implementation of WireGuard.", [(info, 1.0)]));
     let age = document.news.heard.map(|at| since_boot.saturating_sub(at) as f64);
-    text += &single("membership_age_seconds", "Time since the agent last read the members from gossip.", age);
-    text += &single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from));
-    text += &single("warnings", "Problems that leave the node healthy.", Some(document.warnings.len() as f64));
+    all.push(single("membership_age_seconds", "Time since the agent last read the members from gossip.", age));
+    all.push(single("mtu_bytes", "MTU of the WireGuard interface.", own.mtu.map(f64::from)));
+    all.push(single("warnings", "Problems that leave the node healthy.", Some(document.warnings.len() as f64)));
     let is_closed = document.firewall.as_ref().map(|status| flag(status.mesh == firewall::Mesh::Closed));
-    text += &single("firewall_closed", "Whether the firewall closes the mesh to outer interfaces.", is_closed);
+    all.push(single("firewall_closed", "Whether the firewall closes the mesh to outer interfaces.", is_closed));
     let is_ready = document.kubernetes.as_ref().map(|condition| flag(condition.ready == Some(true)));
-    text += &single("kubernetes_ready", "Whether this node is Ready in Kubernetes.", is_ready);
+    all.push(single("kubernetes_ready", "Whether this node is Ready in Kubernetes.", is_ready));
 
     let members = [Status::Alive, Status::Leaving, Status::Left, Status::Failed].map(|status| {
         (labels(&[("status", status.word())]), document.gossip.get(status.word()).copied().unwrap_or(0) as f64)
     });
-    text += &family("members", "Members of gossip, including this node.", members);
+    all.push(family("members", "Members of gossip, including this node.", members));
     let peers = State::ALL.map(|state| {
         let count = document.peers.iter().filter(|peer| State::of(peer) == state).count();
         (labels(&[("state", state.word())]), count as f64)
     });
-    text += &family("peers", "Other members, by the state of their tunnel.", peers);
+    all.push(family("peers", "Other members, by the state of their tunnel.", peers));
     for (name, help, value) in PEER_METRICS {
         // The address keeps two peers apart whose names differ only in control characters.
         let sample = |peer: &Peer| {
             Some((labels(&[("peer", &peer.name), ("address", &peer.address?.to_string())]), value(peer)?))
         };
-        text += &family(&format!("peer_{name}"), help, document.peers.iter().filter_map(sample));
+        all.push(family(&format!("peer_{name}"), help, document.peers.iter().filter_map(sample)));
     }
-    text
+    all
 }
 
 /// A metric with its help and type; nothing if it has no sample.
@@ -92,7 +93,7 @@ mod tests {
     use std::io::Write;
     use std::process::{Command, Stdio};
 
-    use super::text;
+    use super::{families, firewall};
     use crate::golden::assert_golden;
     use crate::sample_report::document;
     use cluster::k3s::condition::Condition;
@@ -103,9 +104,20 @@ mod tests {
         document.peers[1].name = "a\"} 1\n\\".to_owned();
         (document.peers[0].mtu, document.news.heard) = (Some(1392), Some(90));
         document.kubernetes = Condition::parse("True|");
-        let metrics = text(Some(&document), true, "0.1.0", 100);
+        document.firewall = Some(firewall::Status {
+            mesh: firewall::Mesh::Closed,
+            allow: None,
+            ports_closed: false,
+            cause: None,
+            mistakes: Vec::new(),
+            rules: 1,
+        });
+        let all = families(Some(&document), true, "0.1.0", 100);
+        // The manual's table is generated from the golden file.
+        assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
+        let metrics = all.concat();
         assert_golden("node-agent-metrics.txt", &metrics);
-        assert!(text(None, false, "0.1.0", 100).ends_with("\nclusteros_mesh_healthy 0\n"));
+        assert!(families(None, false, "0.1.0", 100).concat().ends_with("\nclusteros_mesh_healthy 0\n"));
         // Debian has promtool only in the package of the server, so the tests use it where it is installed.
         if let Ok(mut promtool) = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn() {
             promtool.stdin.take().unwrap().write_all(metrics.as_bytes()).unwrap();

@@ -2,6 +2,7 @@
 //! names the fixes that meet its requirement.
 
 pub mod advice;
+pub mod catalog;
 pub mod cgroups;
 pub mod checker;
 pub mod containerd;

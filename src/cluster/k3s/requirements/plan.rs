@@ -17,47 +17,11 @@ pub fn plan(facts: &Facts, failed: &Failures) -> Vec<Finding> {
     all
 }
 
-/// The names of all findings, to detect an override with an unknown name.
-pub const NAMES: &[&str] = &[
-    "kmsg",
-    "user-namespace",
-    "kernel-sysctls",
-    "controllers",
-    "evacuated",
-    "init-scope",
-    "cgroup-namespace",
-    "environment",
-    "cgroup-v2",
-    "propagation",
-    "data-dir",
-    "snapshotter",
-    "mounts",
-    "modules",
-    "forwarding",
-    "default-route",
-    "inotify",
-    "open-files",
-    "pids",
-    "oom-score",
-    "dns",
-    "iptables",
-    "wg0",
-    "node-ip",
-    "ranges",
-    "node-name",
-    "node-password",
-    "machine-id",
-    "clock",
-    "files",
-    "disk",
-    "block-devices",
-    "reaper",
-];
-
 #[cfg(test)]
 mod tests {
-    use super::{NAMES, plan};
+    use super::plan;
     use crate::k3s::requirements::advice::NodeKind;
+    use crate::k3s::requirements::catalog;
     use crate::k3s::requirements::cgroups::accept_v1;
     use crate::k3s::requirements::checker::Failures;
     use crate::k3s::requirements::containerd::{DROP_IN, OLD_TEMPLATE, TEMPLATE};
@@ -180,9 +144,9 @@ mod tests {
     #[test]
     fn everything_is_fine_where_everything_is_there() {
         let all = plan(&facts(), &Failures::new());
-        let names: std::collections::BTreeSet<_> = all.iter().map(|finding| finding.name).collect();
-        assert_eq!(names, NAMES.iter().copied().collect());
-        assert_eq!(all.len(), NAMES.len(), "a name twice");
+        let names: std::collections::BTreeSet<_> = all.iter().map(|finding| (finding.name, finding.need)).collect();
+        assert_eq!(names, catalog::all().map(|(name, need, ..)| (*name, *need)).collect());
+        assert_eq!(all.len(), catalog::all().count(), "a name twice");
         let items: std::collections::BTreeSet<_> = all.iter().map(|finding| finding.item).collect();
         assert_eq!(items, (1..=24).collect());
         for finding in all {

@@ -1,0 +1,40 @@
+//! Finds what node.yaml accepts although it has no effect, or not the intended one.
+//!
+//! These are no mistakes: released versions accept them, and a machine does not boot with a file that has a mistake.
+
+use crate::reader::{Field, Reader};
+use crate::{Invalid, Mistake};
+use cluster::k3s::{catalog, role};
+
+/// The keys that exist only so that a file of ClusterOS stays valid, each with the reason why it has no effect.
+pub const IGNORED_KEYS: [(&str, &str); 6] = [
+    ("networking.wifi", "a node cannot connect to Wi-Fi by itself"),
+    ("logging", "the unit table configures the logs"),
+    ("cluster.name", "the key alone decides to which cluster a node belongs"),
+    ("cluster.region", "nodes are not grouped by place"),
+    ("cluster.datacenter", "nodes are not grouped by place"),
+    ("cluster.election_mode", "discovery.bootstrap or discovery.expect chooses the first server"),
+];
+
+/// The warnings of a file, in the order of the lines.
+pub(super) fn find(root: &Field) -> Vec<Mistake> {
+    let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
+    let mut reader = Reader::new(Vec::new());
+    reader.fields(&at("roles.capabilities"), &["k3s_binary"]);
+    let mut capabilities = reader.finish();
+    for warning in &mut capabilities {
+        warning.invalid.cause = "ignored, because only k3s_binary has an effect here".to_owned();
+    }
+    let mut reader = Reader::new(capabilities);
+    for (key, reason) in IGNORED_KEYS.into_iter().filter(|(key, _)| at(key).node.is_some()) {
+        reader.report(&at(key), Invalid::new(format!("ignored, because {reason}"), "remove it"));
+    }
+    reader.list(&at("roles.enabled"), |word| match role::is_known(word) {
+        true => Ok(()),
+        false => Err(Invalid::new(format!("{word} is ignored, because it is no role of k3s"), "write server or agent")),
+    });
+    reader.list(&at("k3s.ignore"), |name| {
+        catalog::validate(name).map_err(|cause| format!("k3s will not start, because {cause}").into())
+    });
+    reader.finish()
+}

@@ -1,0 +1,81 @@
+//! Checks that the manual has the names that the programs know without a table: environment variables, and the options
+//! of PID 1 and `logd`. Any line of code can read a variable, so only the source shows that a list is complete.
+
+use std::collections::BTreeSet;
+
+use crate::none;
+use crate::source::{Finding, Source, files, finding, rust};
+
+/// The beginnings of names that look like variables, but are capabilities, fields of os-release, of blkid or of
+/// sd_notify, or variables of the build.
+const NO_VARIABLES: &[&str] =
+    &["CAP_", "VERSION_ID", "CLUSTEROS_GRUB", "CLUSTEROS_K3S", "ID_", "EXTEND_TIMEOUT_USEC", "CARGO_", "SOURCE_"];
+/// The ends of the paths of files that are no part of a program, or that list capabilities.
+const OTHER_FILES: &[&str] = &["build.rs", "tests.rs", "units/unit/table/attributes.rs"];
+
+/// The variables in a line: each literal `"A_B"` or `"A_B=..."`, and any name in a call that reads or sets one.
+fn variables(line: &str) -> Vec<String> {
+    let name = |(at, _)| {
+        let (before, rest): (&str, &str) = (&line[..at], &line[at + 1..]);
+        let name = &rest[..rest.find(['"', '='])?];
+        let is_capitals = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
+        let is_accessed = ["var(", "var_os(", ".env("].iter().any(|call| before.ends_with(call));
+        let is_variable = is_accessed || is_capitals && name.trim_matches('_').contains('_');
+        (is_variable && !NO_VARIABLES.iter().any(|other| name.starts_with(other))).then(|| name.to_owned())
+    };
+    line.match_indices('"').filter_map(name).collect()
+}
+
+/// The options in the pattern of a match arm: `"--name"`, `"name"` or `'n'`.
+fn options(line: &str) -> Vec<String> {
+    let pattern = line.trim().split_once(" =>").map(|(pattern, _)| pattern).unwrap_or_default();
+    let option = |choice: &str| {
+        let name = choice.strip_prefix(['"', '\''])?.split(['"', '\'']).next()?.trim_start_matches('-');
+        Some(format!("{}{name}", if name.len() == 1 { "-" } else { "--" }))
+    };
+    // PID 1 passes `--kill-after` on as this letter, but does not accept it as an option.
+    pattern.split(" | ").filter(|choice| *choice != "'k'").filter_map(option).collect()
+}
+
+/// The words in backquotes on these reference pages.
+fn documented(pages: &[&str]) -> BTreeSet<String> {
+    let pages = pages.iter().flat_map(|page| files(&format!("src/docs/reference/{page}.md")));
+    let text: String = pages.map(|page| page.text).collect();
+    text.split('`').skip(1).step_by(2).flat_map(|code| code.split([' ', ',', '='])).map(str::to_owned).collect()
+}
+
+/// The `names` in the lines of `sources` that none of the `pages` has.
+fn undocumented(sources: &[Source], names: fn(&str) -> Vec<String>, pages: &[&str]) -> Vec<Finding> {
+    let (known, mut found, mut count) = (documented(pages), Vec::new(), 0);
+    for source in sources {
+        for (line, number) in source.before_tests().lines().zip(1..) {
+            for name in names(line).iter().inspect(|_| count += 1).filter(|name| !known.contains(*name)) {
+                found.push(finding(source, number, &format!("{name} is not in src/docs/reference/{}.md", pages[0])));
+            }
+        }
+    }
+    assert!(count > 0, "the test finds no name for {pages:?}");
+    found
+}
+
+#[test]
+fn the_manual_has_every_variable() {
+    let mut sources = rust("src");
+    sources
+        .retain(|Source { path, .. }| !path.contains("/tests/") && !OTHER_FILES.iter().any(|end| path.ends_with(end)));
+    none(&undocumented(&sources, variables, &["environment", "node-yaml"]));
+}
+
+#[test]
+fn the_manual_has_every_option_of_pid_1_and_logd() {
+    none(&undocumented(&rust("src/pid1/startup/options.rs"), options, &["clusteros-init"]));
+    none(&undocumented(&rust("src/logd/lib.rs"), options, &["logd"]));
+}
+
+#[test]
+fn planted_breaches_are_found() {
+    let text = "const A: &str = \"CLUSTEROS_NEW\";\nvar(\"TZ\").or(var_os(\"PAGER\"));\n\"new\" | 'N' | 'v' => (),\n";
+    let planted = [Source::planted("src/x.rs", text)];
+    assert_eq!(undocumented(&planted, variables, &["environment"]).len(), 2);
+    assert_eq!(undocumented(&planted, options, &["clusteros-init"]).len(), 2);
+}
