@@ -39,7 +39,7 @@ declare -A packages=(
     [kubernetes]="$network jq:jq $static_busybox runc:runc openssl:openssl iptables:iptables conntrack:conntrack ipset:ipset
         update-ca-certificates:ca-certificates dnsmasq:dnsmasq-base curl:curl"
     [image]="$network jq:jq $static_busybox dockerd:docker.io docker:^docker(\.io|-cli)$ podman:podman runc:runc
-        debootstrap:debootstrap"
+        debootstrap:debootstrap iptables:iptables pgrep:procps"
     [services]="$network jq:jq podman:podman runc:runc debootstrap:debootstrap"
     [packages]="$network jq:jq ps:procps debootstrap:debootstrap dh:debhelper lintian:lintian"
     [upgrade]=$uefi
@@ -177,6 +177,9 @@ group_image() {
     script clone tests/image/clone.sh
     release_programs || return
     K3S=${K3S:-$(command -v k3s)} script docker tests/image/run.sh
+    # These copy the root of Debian that the step before has made.
+    script guide-services tests/guides/services.sh
+    script guide-cluster tests/guides/cluster.sh
 }
 
 group_kubernetes() { release_programs && script kubernetes tests/kubernetes/run.sh; }

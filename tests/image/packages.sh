@@ -11,6 +11,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/debian.sh
+. "$repo/tests/kit/debian.sh"
 
 leave() {
     skip packages "$*"
@@ -24,25 +26,10 @@ done
 scratch=${SCRATCH:-$(mktemp -d /var/tmp/clusteros-packages-XXXXXX)}
 root=${PACKAGES_ROOT:-$scratch/root}
 packages=(systemd systemd-sysv dbus iproute2 iputils-ping)
-make_root() {
-    local kept=$repo/target/images/debian
-    if [ ! -e "$kept/usr/bin/apt-get" ]; then
-        debootstrap --variant=minbase --include="$(IFS=, && echo "${packages[*]}")" bookworm "$root"
-        return
-    fi
-    # images/build has left a Debian root file system, without apt's lists and logs. Copying it takes a tenth of
-    # debootstrap's time.
-    cp -a "$kept/." "$root" && cp -L /etc/resolv.conf "$root/etc/" || return
-    mkdir -p "$root"/var/{cache/apt/archives,lib/apt/lists}/partial "$root/var/log/apt"
-    # shellcheck disable=SC2016 # the inner shell expands the variables
-    unshare --mount --pid --fork --kill-child chroot "$root" sh -c '
-        export PATH=/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive
-        mount -t proc proc /proc && apt-get update && apt-get install -y --no-install-recommends "$@"' sh "${packages[@]}"
-}
 if [ "${IN_NAMESPACE:-}" != yes ]; then
     mkdir -p "$root"
     if [ ! -e "$root/usr/bin/systemctl" ]; then
-        make_root >"$scratch/root.log" 2>&1 || {
+        debian_root "$root" "${packages[@]}" >"$scratch/root.log" 2>&1 || {
             tail -n 20 "$scratch/root.log"
             check root because "unable to make a root of Debian: see above"
             summary

@@ -1,0 +1,47 @@
+# Boots hosts with Debian's systemd and sshd, each in its own namespaces and cgroup. They share the /usr of $root. It needs
+# check.sh, $scratch, and $cgroup, which is a directory of cgroup v2.
+# shellcheck shell=bash disable=SC2154
+
+# `boot NAME BRIDGE ADDRESS` starts a host. Its default route leads to the first address of its network.
+boot() {
+    local name=$1 disk=$scratch/$1
+    mkdir -p "$cgroup/$name" "$disk"/{usr,proc,sys,dev,run,mnt,var/{lib,log}} && mkdir -m 1777 "$disk/tmp" &&
+        cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" && ln -s /run "$disk/var/run" || return
+    echo "$name" >"$disk/etc/hostname"
+    echo "127.0.0.1 localhost $name" >"$disk/etc/hosts"
+    ip netns add "$name" && ip link add "to-$name" up master "$2" type veth peer name eth0 netns "$name" &&
+        printf '%s\n' 'link set eth0 up' "address add $3/24 dev eth0" "route add default via ${3%.*}.1" | ip -n "$name" -batch - || return
+    (
+        echo 0 >"$cgroup/$name/cgroup.procs" || exit
+        # As in a container, the settings of the kernel are read-only, except those of the host's own network.
+        # shellcheck disable=SC2016 # the inner shell expands the variables
+        exec ip netns exec "$name" unshare --pid --mount --uts --ipc --cgroup --fork --kill-child sh -ec '
+            mount --bind "$1" "$1"; cd "$1"; mount --bind -o ro "$2/usr" usr
+            mount -t proc proc proc; mount --bind proc/sys/net proc/sys/net; mount --rbind proc/sys proc/sys
+            mount -o remount,bind,ro proc/sys; mount --bind -o ro /sys sys; mount -t cgroup2 cgroup sys/fs/cgroup
+            mount -t tmpfs -o mode=755 dev dev; mkdir dev/net dev/pts
+            mount -t devpts -o ptmxmode=666 devpts dev/pts; ln -s pts/ptmx dev/ptmx
+            for device in null zero full random urandom tty net/tun; do cp -a "/dev/$device" "dev/$device"; done
+            pivot_root . mnt; umount -l /mnt
+            exec env -i container=test setpriv --bounding-set -sys_time,-sys_module /lib/systemd/systemd --unit=ssh.service
+        ' sh "$disk" "$root"
+    ) >"$disk.log" 2>&1 </dev/null &
+    echo $! >"$disk.pid"
+    within 120 is_booted "$name" || because "$name does not boot: $(<"$disk.log")"
+}
+
+# A host's PID 1 is the only child of its unshare.
+init_of() { pgrep -x systemd -P "$(<"$scratch/$1.pid")"; }
+is_booted() { init_of "$1" >/dev/null && on "$1" systemctl --quiet is-active ssh 2>/dev/null; }
+
+# `on NAME COMMAND...` runs COMMAND as root on that host.
+on() { nsenter --target "$(init_of "$1")" --all env -i -C /root HOME=/root PATH=/usr/sbin:/usr/bin "${@:2}"; }
+
+# Cuts the power of all hosts.
+power_off() {
+    local file
+    for file in "$scratch"/*.pid; do
+        [ ! -e "$file" ] || { kill -KILL "$(<"$file")" && wait "$(<"$file")"; } 2>/dev/null
+        rm -f "$file"
+    done
+}

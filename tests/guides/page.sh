@@ -1,0 +1,75 @@
+# Takes the commands from a guide, runs them, and compares their output with the page. It needs check.sh and $repo.
+#
+# A command is an `sh` block, or code in the text that has several words. A `text` block directly behind an `sh` block is
+# its output. A test must run each command, or give the reason why it does not.
+# shellcheck shell=bash disable=SC2154
+
+# `read_guide NAME` sets `commands` and `outputs`. Their index is the place on the page: 100 times the line, plus a count.
+read_guide() {
+    # shellcheck disable=SC2016 # the backquotes are Markdown
+    local line number=0 fence='' block='' at code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
+    guide=$1.md commands=() outputs=()
+    while IFS= read -r line; do
+        at=$((++number * 100))
+        case $fence:$line in
+        :*'```sh' | :*'```bash' | :*'```console' | :*'```') fence='sh' block=$at ;;
+        :*'```'*) fence=${line##*\`} ;;
+        *:*'```') fence='' ;;
+        sh:*) commands[block]+=$line$'\n' ;;
+        text:*) [ -z "$block" ] || outputs[block]+=$line$'\n' ;;
+        :?*)
+            block=''
+            while [[ $line =~ $code ]]; do
+                line=${BASH_REMATCH[2]}
+                set -- "${BASH_REMATCH[1]}"
+                if [[ $1 =~ $command ]]; then commands[at++]=$1; fi
+            done
+            ;;
+        esac
+    done <"$repo/src/docs/guide/$guide"
+}
+
+# `take PART` removes the first remaining command that contains PART, and sets `typed`, `shown` and `place`.
+take() {
+    local at
+    for at in "${!commands[@]}"; do
+        [[ ${commands[at]} == *"$1"* ]] || continue
+        typed=${commands[at]} shown=${outputs[at]:-} place=$guide:$((at / 100))
+        unset 'commands[at]'
+        return
+    done
+    because "$guide has no further command with: $1"
+}
+
+# Replaces what differs between runs: keys, mesh addresses, versions, pids, times, load, sizes and the width of columns.
+generalized() {
+    sed -E 's,[[:space:]]+, ,g; s, $,,; s,[A-Za-z0-9+/]{42\,}=*,KEY,g; s,\b[0-9a-f]{8}\b,KEY,g; s,10\.42\.[0-9.]+,MESH,g
+        s, [0-9]+\.[0-9]+\.[0-9]+(\+[0-9a-f]{7})? , VERSION ,; s,\b(pid|up) [0-9]+,\1 PID,; s,( ([0-9.]+(ms|s|m|h))+)+\b, TIME,g
+        s, [0-9.]+( [0-9]+% of [0-9.]+[KMGT]){2}, USAGE,'
+}
+
+# `attempt RUNNER...` runs the command that was taken last. It must succeed, and print each line that the page shows.
+attempt() {
+    local lacking status=0
+    # A daemon that the command leaves would hold a pipe open.
+    "$@" timeout 300 bash -e -o pipefail -c "$typed" >"$checks/printed" 2>&1 </dev/null || status=$?
+    printed=$(<"$checks/printed")
+    printf '$ %s\n%s\n' "${typed%$'\n'}" "$printed"
+    [ "$status" = 0 ] || because "$place exits with $status" || return
+    lacking=$(printf %s "$shown" | generalized | grep -vxFf <(generalized <<<"$printed"))
+    [ -z "$lacking" ] || because "$place does not print: $lacking" || return
+    # shellcheck disable=SC2034 # check.sh must not report the reason of an earlier attempt
+    why=''
+}
+
+# `follow PART RUNNER...` runs the next command that contains PART, behind the words RUNNER.
+follow() { take "$1" && attempt "${@:2}"; }
+
+# `await PART RUNNER...` is `follow` for a check, which a reader repeats until the nodes have converged.
+await() { take "$1" && within 120 attempt "${@:2}"; }
+
+# `not_run CODE REASON` accounts for code on the page that this test does not run.
+not_run() { take "$1" && { [ "${typed%$'\n'}" = "$1" ] || because "$place is no longer '$1', which is not run because $2"; }; }
+
+# Fails if the page has a command that was neither run nor accounted for.
+nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands that the test lacks: ${commands[*]}"; }
