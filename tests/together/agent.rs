@@ -257,7 +257,9 @@ impl Cluster {
             None => Configured::New,
         };
         if verdict == Configured::New {
-            if disk.stored.take().is_some_and(|stored| stored.contested) {
+            let former = disk.stored.take();
+            disk.stored = former.as_ref().map(|former| Stored::arriving(key.clone(), &former.ledger()));
+            if former.is_some_and(|stored| stored.contested) {
                 disk.expelled = Expelled::default();
             }
             disk.store_ring(&ring_of(key));

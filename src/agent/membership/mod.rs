@@ -26,7 +26,10 @@ use node::{Failure, Node, Paths, random};
 pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let stored = match (membership_file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
         (Some(stored), _) => stored,
-        (None, Some(key)) => Stored::new(key),
+        (None, Some(key)) => match membership_file::read(&paths.previous_membership())? {
+            Some(previous) => Stored::arriving(key, &previous.ledger()),
+            None => Stored::new(key),
+        },
         (None, None) => {
             let cause = serf_config::gossip_key(&node.config).err().unwrap_or_default();
             return Err(Failure::configuration(format!("unable to start: {cause}")));

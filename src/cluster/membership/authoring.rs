@@ -12,22 +12,29 @@ use super::verdict::Anchors;
 use mesh::{Expulsion, NodeId};
 
 impl Membership {
-    /// Signs a barrier. False if the ledger is full.
+    /// Signs a barrier, after a summary if one is due. False if the ledger is full.
     pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
-        self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
+        // A summary needs a new key, even if the ledger is still full.
+        let has_summarized = reason != Reason::Import && self.summarize();
+        let has_room = has_summarized || !self.is_full() || !matches!(reason, Reason::Rotation { .. });
+        has_room && self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
     }
 
-    fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
+    /// Whether a valid statement, also one on a guest, depends on the authority of `node`.
+    pub(super) fn has_signed(&self, node: &NodeId) -> bool {
+        self.ledger.statements().any(|(_, one)| one.body.signers().contains(&node))
+            || !self.guests_by(|author| author == node).is_empty()
+    }
+
+    /// A barrier that comes after all valid ones.
+    pub(super) fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
         let is_expelled = |node: &NodeId| expels.iter().any(|one| one.node_id == *node);
-        let accepts = self.ledger.statements().filter(|(_, statement)| match &statement.body {
-            Body::Barrier(barrier) => barrier.authorities().any(is_expelled),
-            Body::Key(new) => is_expelled(&new.author),
-            Body::Join(_) => false,
-        });
+        let accepts = self.ledger.statements().filter(|(_, one)| one.body.signers().into_iter().any(is_expelled));
         let accepts = accepts.map(|(digest, _)| digest).chain(self.guests_by(is_expelled)).collect();
         let knows =
             self.ledger.identities().filter(|_| reason != Reason::Import).map(|join| join.node.clone()).collect();
-        let (author, at_ms, after) = (self.own_id().clone(), self.now.unix_ms, self.ledger.latest());
+        let (author, at_ms) = (self.own_id().clone(), self.now.unix_ms);
+        let after = self.ledger.latest().into_iter().chain(self.ledger.omitting(&author)).collect();
         let ring = self.ring().iter().filter(|_| matches!(reason, Reason::Expulsion { .. }));
         let (origin, exposes) = (self.origin(), ring.map(|key| key.id().clone()).collect());
         let (upholds, lacks) = Default::default();
@@ -77,7 +84,7 @@ impl Membership {
     fn sign(&mut self, body: Body) -> bool {
         let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
         if merged.changed {
-            self.log_new_barriers(&merged);
+            self.log_expulsions(&merged);
             self.ledger_changed();
             self.push_to_all();
         }
@@ -93,7 +100,7 @@ impl Membership {
         }
         let merged = self.ledger.merge(statements, anchors, self.now.unix_ms);
         if merged.changed {
-            self.log_new_barriers(&merged);
+            self.log_expulsions(&merged);
             self.ledger_changed();
             for digest in &merged.invalidated {
                 self.uphold(digest);
@@ -135,25 +142,25 @@ impl Membership {
     /// time at which it accepted a statement.
     fn uphold(&mut self, digest: &Digest) {
         let (Some(entry), Some(invalidated)) = (self.ledger.entry(digest), self.ledger.barrier(digest)) else { return };
-        let signers = invalidated.authorities().map(|node| (node.clone(), entry.accepted_ms));
-        let upholds: Vec<(NodeId, u64)> = invalidated.upholds.iter().cloned().chain(signers).collect();
-        let is_late = upholds.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms));
+        let signers = |witnessed_ms: u64| -> Vec<(NodeId, u64)> {
+            let signers = invalidated.authorities().map(|node| (node.clone(), witnessed_ms));
+            invalidated.upholds.iter().cloned().chain(signers).collect()
+        };
+        let is_timely = |one: &Expulsion| {
+            let signers = signers(entry.witnessed_ms(&one.node_id));
+            self.is_member() && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
+        };
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
-        let (reason, expels): (_, Vec<Expulsion>) =
-            (invalidated.reason.clone(), invalidated.expels.iter().filter(is_open).cloned().collect());
-        if expels.is_empty() {
-            return;
+        let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);
+        if let Some((witnessed_ms, name)) =
+            timely.iter().map(|one| (entry.witnessed_ms(&one.node_id), one.name.clone())).max()
+        {
+            let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
+            let (upholds, lacks) = (signers(witnessed_ms), self.missing_barriers());
+            self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely, None) }));
         }
-        if is_late || !self.is_member() {
-            for Expulsion { by, name, .. } in expels {
-                self.log(
-                    Level::Warn,
-                    format!("the expulsion of {name} does not count: {by} was shut out itself by then"),
-                );
-            }
-        } else {
-            let lacks = self.missing_barriers();
-            self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, expels, None) }));
+        for Expulsion { by, name, .. } in late {
+            self.log(Level::Warn, format!("the expulsion of {name} does not count: {by} was shut out itself by then"));
         }
     }
 
@@ -166,16 +173,11 @@ impl Membership {
         earlier.any(|(_, barrier)| barrier.expels(node) || supersedes(barrier))
     }
 
-    /// Logs the barriers that have taken effect.
-    fn log_new_barriers(&mut self, merged: &Merged) {
-        let mut lines = Vec::new();
-        for barrier in merged.new.iter().filter_map(|digest| self.ledger.barrier(digest)) {
-            for Expulsion { by, name, node_id, .. } in &barrier.expels {
-                lines.push(format!("{by} expels {name} from the cluster: its identity {node_id} is refused for good"));
-            }
-        }
-        for line in lines {
-            self.log(Level::Info, line);
+    /// Logs the expulsions that have taken effect.
+    fn log_expulsions(&mut self, merged: &Merged) {
+        for Expulsion { by, name, node_id, .. } in &merged.expelled {
+            let text = format!("{by} expels {name} from the cluster: its identity {node_id} is refused for good");
+            self.log(Level::Info, text);
         }
     }
 

@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use super::guests::{GuestRefusal, GuestRequest, Overview, Profile};
-use super::status::{Standing, Status};
+use super::status::{FULL, Standing, Status};
 use mesh::keyring::{self, Fingerprint};
 use mesh::{Expulsion, NodeId};
 
@@ -191,9 +191,7 @@ impl Display for Refused {
                 )
             }
             Refused::Guest(refusal) => refusal.fmt(f),
-            Refused::Full => {
-                f.write_str("the record of this cluster's members is full; give every node a new CLUSTER_AUTH_KEY")
-            }
+            Refused::Full => f.write_str(FULL),
         }
     }
 }

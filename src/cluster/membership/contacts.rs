@@ -84,6 +84,10 @@ pub(super) struct Contact {
     pub outcome: Option<Result<(), NoResponse>>,
     /// The dispute that the last merge of its statements detected, and when.
     pub dispute: Option<(Dispute, u64)>,
+    /// Whether an exchange was scheduled to give it this node's mark.
+    pub was_sent_mark: bool,
+    /// When an exchange was scheduled to learn its age.
+    pub age_asked_ms: Option<u64>,
 }
 
 /// A request that waits for its response.

@@ -10,6 +10,7 @@ use log::Level;
 
 use super::contacts::Request;
 use super::event::{NoResponse, Ticket};
+use super::mark::Marks;
 use super::message::{Message, PROBE, Probe, REQUEST, RESPONSE, Report};
 use super::statement::{Barrier, Body, Bytes, Digest, Statement};
 use super::status::Dispute;
@@ -46,11 +47,16 @@ impl Membership {
             return (!in_use && self.is_member()).then(|| probe.answer(self.wireguard));
         }
         let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
-        let Message { nonce, have: theirs, statements, report } = request;
+        let Message { nonce, have: theirs, mut statements, report } = request;
+        let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
+        let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
         let response = if self.ledger.member_with(from).is_some() {
-            let (have, statements) = (self.ledger.valid().clone(), self.missing(&theirs));
-            Message { nonce, have, statements, report: self.report_for(from) }
+            // Version 0.1.0 would keep statements that a summary replaces. Its second request may bring that summary.
+            let waits = is_first_by_older && !theirs.is_subset(self.ledger.valid());
+            let statements = if waits { Vec::new() } else { self.missing(&theirs) };
+            let report = self.report_for(from).map(|report| Report { forgotten, ..report });
+            Message { nonce, have: self.ledger.valid().clone(), statements, report }
         } else {
             Message { nonce, have: BTreeSet::new(), statements: self.exclusion_proof(from, &joins), report: None }
         };
@@ -96,7 +102,8 @@ impl Membership {
     }
 
     fn answered(&mut self, from: WgKey, address: SocketAddr, response: Message, follow_up: bool) {
-        let Message { have: theirs, statements, report, .. } = response;
+        let Message { have: theirs, mut statements, report, .. } = response;
+        self.strip_forgotten(&mut statements, report.as_ref());
         let same_key = report.as_ref().is_some_and(|report| report.uses == *self.primary().id());
         self.contacts.synced |= report.is_some();
         self.merge_message(from, statements, report);
@@ -131,6 +138,7 @@ impl Membership {
         self.follow_target();
         if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
             self.merge_guest_report(from, report.guests.take());
+            self.merge_marks(report);
         }
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
@@ -186,6 +194,9 @@ impl Membership {
             holding: self.is_holding(),
             unsaved: self.unsaved_cause().map(str::to_owned),
             guests: Some(self.guest_report(to)),
+            age_ms: Some(self.age_ms()),
+            marks: self.member_marks(),
+            forgotten: Marks::new(),
         })
     }
 

@@ -9,7 +9,7 @@ use super::observation::Observation;
 use super::statement::{Join, Reason, is_name};
 use super::status::Standing;
 use super::{Action, Membership};
-use mesh::{Expulsion, NodeId, WgKey, expelled, keyring};
+use mesh::{Expulsion, NodeId, WgKey, keyring};
 
 /// After first contact with its cluster, a node waits at most this long for a member's statements before it accepts
 /// commands. A barrier excludes every identity that its author does not know.
@@ -85,9 +85,6 @@ impl Membership {
             }
         };
         let mut expels: Vec<Expulsion> = new.iter().map(expulsion).collect();
-        if self.ledger.expelled().iter().count() + expels.len() > expelled::MAX_ENTRIES {
-            return Err(Refused::Full);
-        }
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
@@ -159,9 +156,7 @@ impl Membership {
         if self.contacts.met_ms.is_none() && self.ledger.members().any(|join| join.name != self.name) {
             return Err(Refused::Isolated);
         }
-        let signed = !self.is_full()
-            && self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None)
-            && self.sign_new_key();
+        let signed = self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None) && self.sign_new_key();
         if signed { Ok(()) } else { Err(Refused::Full) }
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::secret::KeyId;
 use super::statement::{Barrier, Body, Digest, Join, NewKey, Statement};
 use super::verdict::{self, Anchors, Bodies};
-use mesh::{Expelled, NodeId, WgKey};
+use mesh::{Expelled, Expulsion, NodeId, WgKey};
 
 /// Size limit of all statements in bytes. They fit into one message, together with their digests.
 pub const MAX_LEDGER_BYTES: usize = 3 << 20;
@@ -23,10 +23,20 @@ pub struct Entry {
     pub statement: Statement,
     /// Milliseconds since 1970, by this node's clock.
     pub accepted_ms: u64,
+    /// For a summary: when this node accepted each expulsion in the barriers that it has replaced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    witnessed_ms: BTreeMap<NodeId, u64>,
+}
+
+impl Entry {
+    /// When this node first accepted that the author of this barrier expels `node`.
+    pub(super) fn witnessed_ms(&self, node: &NodeId) -> u64 {
+        self.witnessed_ms.get(node).copied().unwrap_or(self.accepted_ms)
+    }
 }
 
 /// The statements of one node. A statement is added only if it is valid at that moment. It stays stored if a later one
-/// invalidates it.
+/// invalidates it, but not if a summary replaces it.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     entries: BTreeMap<Digest, Entry>,
@@ -44,8 +54,8 @@ pub struct Ledger {
 /// The result of [`Ledger::merge`].
 #[derive(Debug, Default)]
 pub struct Merged {
-    /// The barriers and key statements that have become valid.
-    pub new: Vec<Digest>,
+    /// The identities that were not expelled before.
+    pub expelled: Vec<Expulsion>,
     /// The barriers that have become invalid.
     pub invalidated: Vec<Digest>,
     /// The offered barriers that are invalid.
@@ -79,31 +89,101 @@ impl Ledger {
                 })
                 .collect();
         offered.retain(|digest, _| !self.entries.contains_key(digest));
-        let (before, mut changed) = (self.valid.clone(), false);
+        let (before, held) = (self.valid.clone(), Vec::from_iter(self.entries.keys().copied()));
+        let expelled = (!offered.is_empty()).then(|| self.refused.clone());
         let mut anchors = anchors.cloned();
         // A new barrier may invalidate one that was in force, and so make further statements valid.
         while !offered.is_empty() {
             anchors.iter_mut().for_each(|anchors| anchors.keys.extend(self.lineage().cloned()));
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
-            let admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+            let mut admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+            let refused = offered.keys().filter(|digest| !admitted.contains(digest) && !self.is_accepted(digest));
+            let mut foreign = verdict::admitted_after(&bodies, &refused.copied().collect());
+            foreign.retain(|digest| offered.contains_key(digest));
+            if !foreign.is_empty() {
+                bodies.retain(|digest, _| !foreign.contains(digest));
+                admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+            }
             let admitted: Vec<(Digest, Statement)> =
                 offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
             if !self.insert(admitted, now_ms) {
                 break;
             }
-            changed = true;
+            self.drop_replaced();
         }
-        let is_join = |digest: &&Digest| matches!(self.body(digest), Some(Body::Join(_)));
+        self.drop_unneeded_joins();
+        let is_new = |one: &&Expulsion| expelled.as_ref().is_some_and(|before| !before.contains(&one.node_id));
         Merged {
-            new: self.valid.difference(&before).filter(|digest| !is_join(digest)).copied().collect(),
+            expelled: self.expelled.iter().filter(is_new).cloned().collect(),
             invalidated: before
                 .difference(&self.valid)
                 .filter(|digest| self.barrier(digest).is_some())
                 .copied()
                 .collect(),
-            refused: barriers.into_iter().filter(|(digest, _)| !self.is_valid(digest)).map(|(_, one)| one).collect(),
-            changed,
+            refused: barriers.into_iter().filter(|(digest, _)| !self.is_accepted(digest)).map(|(_, one)| one).collect(),
+            changed: self.entries.keys().ne(&held),
+        }
+    }
+
+    /// Drops the statements that valid summaries replace. That can make further summaries valid.
+    fn drop_replaced(&mut self) {
+        loop {
+            let mut all = self.summaries().map(|(digest, summary)| (digest, self.replaced_by(summary)));
+            let Some((summary, replaced)) = all.find(|(_, replaced)| !replaced.is_empty()) else { return };
+            drop(all);
+            let mut witnessed = Vec::new();
+            for (entry, barrier) in replaced.iter().filter_map(|digest| self.entry(digest).zip(self.barrier(digest))) {
+                witnessed
+                    .extend(barrier.expels.iter().map(|one| (one.node_id.clone(), entry.witnessed_ms(&one.node_id))));
+            }
+            if let Some(entry) = self.entries.get_mut(&summary) {
+                for (node, at_ms) in witnessed {
+                    if at_ms < entry.witnessed_ms(&node) {
+                        entry.witnessed_ms.insert(node, at_ms);
+                    }
+                }
+            }
+            self.remove(&replaced);
+        }
+    }
+
+    fn replaced_by(&self, summary: &Barrier) -> Vec<Digest> {
+        let replaced = self.entries.iter().filter(|(digest, entry)| summary.replaces(digest, &entry.statement.body));
+        replaced.map(|(digest, _)| *digest).collect()
+    }
+
+    /// Drops the joins of the identities that a summary expels and omits, and the spare joins by replaced keys.
+    fn drop_unneeded_joins(&mut self) {
+        let summaries: Vec<&Barrier> = self.summaries().map(|(_, summary)| summary).collect();
+        if summaries.is_empty() {
+            return;
+        }
+        let origins = summaries.iter().map(|summary| &summary.origin);
+        let named: BTreeSet<&KeyId> = self.new_keys().map(|(_, new)| &new.key).chain(origins).collect();
+        let is_replaced = |key: &KeyId| !named.contains(key) && summaries.iter().any(|one| one.exposes.contains(key));
+        let unneeded = self.find_joins(|digest, join| match self.joined.get(&join.node) {
+            Some(latest) => latest != digest && is_replaced(&join.key),
+            None => summaries.iter().any(|one| one.omits(&join.node) && one.expels(&join.node)),
+        });
+        self.remove(&unneeded);
+    }
+
+    /// Removes an identity that has signed nothing.
+    pub(super) fn remove_joins(&mut self, node: &NodeId) {
+        self.remove(&self.find_joins(|_, join| join.node == *node));
+    }
+
+    fn find_joins(&self, select: impl Fn(&Digest, &Join) -> bool) -> Vec<Digest> {
+        let joins = self.entries.iter().filter_map(|(digest, entry)| Some((digest, entry.statement.body.join()?)));
+        joins.filter(|(digest, join)| select(digest, join)).map(|(digest, _)| *digest).collect()
+    }
+
+    fn remove(&mut self, digests: &[Digest]) {
+        if !digests.is_empty() {
+            let removed = digests.iter().filter_map(|digest| self.entries.remove(digest));
+            self.bytes -= removed.map(|entry| entry.statement.size()).sum::<usize>();
+            self.evaluate();
         }
     }
 
@@ -114,13 +194,20 @@ impl Ledger {
             let invalid = self.entries.extract_if(.., |digest, _| !self.valid.contains(digest));
             self.bytes -= invalid.map(|(_, entry)| entry.statement.size()).sum::<usize>();
         }
+        // A summary fits into a full ledger if it frees enough.
+        let replaced = statements.iter().flat_map(|(_, one)| match &one.body {
+            Body::Barrier(summary) if summary.is_summary() => self.replaced_by(summary),
+            Body::Barrier(_) | Body::Join(_) | Body::Key(_) => Vec::new(),
+        });
+        let replaced: BTreeSet<Digest> = replaced.collect();
+        let freed: usize = replaced.iter().filter_map(|digest| Some(self.entry(digest)?.statement.size())).sum();
         let before = self.entries.len();
         for (digest, statement) in statements {
             let limit = if matches!(statement.body, Body::Join(_)) { MAX_ROUTINE_BYTES } else { MAX_LEDGER_BYTES };
             let bytes = self.bytes + statement.size();
-            if bytes <= limit {
+            if bytes <= limit + freed {
                 self.bytes = bytes;
-                self.entries.insert(digest, Entry { statement, accepted_ms });
+                self.entries.insert(digest, Entry { statement, accepted_ms, witnessed_ms: BTreeMap::new() });
             }
         }
         let added = self.entries.len() > before;
@@ -143,10 +230,8 @@ impl Ledger {
         let mut expulsions: Vec<_> = self.barriers().flat_map(|(_, barrier)| barrier.expels.clone()).collect();
         expulsions.sort_by_key(|one| one.at);
         self.refused = expulsions.iter().map(|one| one.node_id.clone()).collect();
-        self.expelled = Expelled::default();
-        for one in expulsions {
-            self.expelled.add(one);
-        }
+        // An identity without a join gets no tunnel in any case, so a full list leaves those out first.
+        self.expelled = Expelled::latest(expulsions, |one| self.joined.contains_key(&one.node_id));
         let rekeying: Vec<Digest> = self.rekeying().map(|(digest, _)| digest).collect();
         self.basis = (!rekeying.is_empty()).then(|| Digest::of(rekeying.iter().map(|digest| &digest.0[..])));
         let basis = self.basis();
@@ -212,7 +297,30 @@ impl Ledger {
         self.barriers().filter(|(_, barrier)| barrier.rekeys())
     }
 
-    fn new_keys(&self) -> impl Iterator<Item = (Digest, &NewKey)> {
+    fn summaries(&self) -> impl Iterator<Item = (Digest, &Barrier)> {
+        self.barriers().filter(|(_, barrier)| barrier.is_summary())
+    }
+
+    /// Whether the statement is valid, or a summary has replaced it.
+    fn is_accepted(&self, digest: &Digest) -> bool {
+        self.is_valid(digest) || self.summaries().any(|(_, summary)| summary.accepts.contains(digest))
+    }
+
+    /// The last barrier of each author that omits `node`, summaries aside.
+    pub(super) fn omitting(&self, node: &NodeId) -> Vec<Digest> {
+        let mut all: Vec<_> = self.barriers().filter(|(_, one)| one.omits(node) && !one.is_summary()).collect();
+        all.sort_by_key(|(_, one)| (&one.author, std::cmp::Reverse(one.at_ms)));
+        all.dedup_by_key(|(_, one)| &one.author);
+        all.into_iter().map(|(digest, _)| digest).collect()
+    }
+
+    /// The barriers after which `key` was chosen.
+    pub(super) fn before_key(&self, key: &KeyId) -> BTreeSet<Digest> {
+        verdict::known_to(&self.bodies(), self.new_keys().map(|(_, new)| new).filter(|new| new.key == *key))
+    }
+
+    /// The valid key statements.
+    pub(super) fn new_keys(&self) -> impl Iterator<Item = (Digest, &NewKey)> {
         self.statements().filter_map(|(at, one)| if let Body::Key(new) = &one.body { Some((at, new)) } else { None })
     }
 
@@ -278,21 +386,26 @@ impl Ledger {
         if !self.is_rekeyed() {
             return Vec::new();
         }
-        let before =
-            verdict::known_to(&self.bodies(), self.new_keys().map(|(_, new)| new).filter(|new| new.key == *key));
+        let before = self.before_key(key);
         self.rekeying().filter(|(digest, _)| !before.contains(digest)).map(|(_, barrier)| barrier).collect()
     }
 
     /// Whether `key` is a superseded key of this node's own history. That excludes a key of the other side of a
     /// dispute, which was chosen after a barrier that is invalid here.
     pub fn has_retired(&self, key: &KeyId) -> bool {
-        let is_ours = self.new_keys().any(|(_, new)| new.key == *key && new.after.is_subset(&self.valid));
+        let is_ours =
+            self.new_keys().any(|(_, new)| new.key == *key && new.after.iter().all(|one| self.is_accepted(one)))
+                || self.summaries().any(|(_, summary)| summary.exposes.contains(key));
         (is_ours || self.origin() == Some(key)) && !self.superseding(key).is_empty()
     }
 
     /// The names of the expelled nodes that may know `key`: it predates their expulsion, or they have joined with it.
+    /// A summary contributes only its last expulsion.
     pub fn exposed_to(&self, key: &KeyId) -> BTreeSet<&str> {
-        let later = self.superseding(key).into_iter().filter_map(Barrier::expelled_name).map(String::as_str);
+        let later = self.superseding(key).into_iter().filter_map(|barrier| {
+            let last = || barrier.expels.iter().max_by_key(|one| one.at).map(|one| &one.name);
+            barrier.expelled_name().or_else(last).map(String::as_str)
+        });
         later.chain(self.leaks(key).map(|join| join.name.as_str())).collect()
     }
 
@@ -301,7 +414,12 @@ impl Ledger {
         self.joins().filter(move |join| join.key == *key && self.refused.contains(&join.node))
     }
 
-    /// The expelled identities, in the order of their expulsion.
+    /// The ids of all expelled identities.
+    pub(super) fn refused(&self) -> &BTreeSet<NodeId> {
+        &self.refused
+    }
+
+    /// The expelled identities, in the order of their expulsion, as far as they fit into the list.
     pub fn expelled(&self) -> &Expelled {
         &self.expelled
     }
@@ -368,16 +486,22 @@ impl Ledger {
     }
 
     /// `barrier` and the statements that its validity depends on. They prove to a node that it is excluded, and reveal
-    /// no later change.
+    /// no change after it or after the last summary.
     pub fn proof(&self, barrier: &Barrier) -> Vec<Statement> {
-        let before = verdict::history(&self.bodies(), &barrier.after);
+        // The history has gaps, which only the summaries and their restated keys close.
+        let summaries: BTreeSet<Digest> = self.summaries().map(|(digest, _)| digest).collect();
+        let restated =
+            self.new_keys().filter(|(_, new)| summaries.contains(&new.basis)).flat_map(|(_, new)| &new.after);
+        let before = verdict::history(&self.bodies(), &restated.chain(&barrier.after).copied().collect());
         let earlier = before.iter().filter_map(|digest| self.barrier(digest));
         let known: BTreeSet<&NodeId> =
             earlier.chain([barrier]).flat_map(|one| one.knows.iter().chain(one.authorities())).collect();
         let needed = self.statements().filter(|(digest, one)| match &one.body {
             Body::Join(join) => known.contains(&join.node),
             Body::Barrier(other) => other == barrier || before.contains(digest),
-            Body::Key(new) => new.after.is_subset(&before),
+            Body::Key(new) => {
+                new.after.iter().all(|one| before.contains(one) || !self.is_valid(one) && self.is_accepted(one))
+            }
         });
         needed.map(|(_, one)| one.clone()).collect()
     }

@@ -14,6 +14,7 @@ use super::observation::Observation;
 use super::secret::{KeyId, Secret};
 use super::statement::{Reason, is_name};
 use super::status::Wait;
+use super::stored::Arrival;
 use super::{Action, Membership, RETRY_MS};
 use crate::KeyStep;
 use mesh::{Expelled, Expulsion, NodeId, WgKey, sealed};
@@ -55,7 +56,7 @@ pub(super) struct LegacyState {
 pub(super) struct Import {
     pub expulsion: Expulsion,
     /// The node that has reported it; `None` for this node's own file.
-    source: Option<NodeId>,
+    pub source: Option<NodeId>,
 }
 
 /// The orders to one node.
@@ -270,7 +271,9 @@ impl Membership {
     /// Imports the lines that an older version has added to the file `expelled`.
     pub(super) fn read_expelled_file(&mut self, listed: Expelled) {
         (self.legacy.file, self.legacy.written) = (Some(listed.clone()), None);
-        self.queue_imports(listed, None);
+        if self.stored.arrival != Some(Arrival::Invited) {
+            self.queue_imports(listed, None);
+        }
     }
 
     /// Imports the list of expelled identities of the legacy member `name`.
@@ -294,6 +297,9 @@ impl Membership {
     /// entries from an expelled node whose expulsion it has missed. `foreign`: the entry is not from this node's own
     /// file.
     fn is_importable(&self, line: &Expulsion, foreign: bool) -> bool {
+        if self.ledger.is_expelled(&line.node_id) {
+            return false;
+        }
         let mut barriers = self.ledger.entries().filter_map(|(digest, _)| self.ledger.barrier(digest));
         let is_signed = barriers.any(|barrier| barrier.expels(&line.node_id));
         let author = self.ledger.expelled().iter().find(|one| one.name == line.by && one.at <= line.at);
@@ -327,7 +333,13 @@ impl Membership {
             return;
         }
         let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();
-        for Import { expulsion, source } in std::mem::take(&mut self.legacy.imports) {
+        let is_due = |import: &mut Import| {
+            import.source.is_some()
+                || self.stored.arrival.is_none()
+                || self.ledger.is_expelled(&import.expulsion.node_id)
+        };
+        let due: Vec<Import> = self.legacy.imports.extract_if(.., is_due).collect();
+        for Import { expulsion, source } in due {
             if self.is_importable(&expulsion, source.is_some()) {
                 by_source.entry(source).or_default().push(expulsion);
             } else if !self.ledger.is_expelled(&expulsion.node_id) {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::guests::GuestReport;
+use super::mark::Marks;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Bytes, Digest, Statement};
 use mesh::{Identity, WgKey, sealed};
@@ -50,6 +51,14 @@ pub(super) struct Report {
     pub unsaved: Option<String>,
     /// Its guests; `None` if its version has none.
     pub guests: Option<GuestReport>,
+    /// For how long it has had its ledger, in milliseconds; `None` from version 0.1.0.
+    pub age_ms: Option<u64>,
+    /// The marks of the members.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    pub marks: Marks,
+    /// In a response: the identities in the request that it has forgotten.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    pub forgotten: Marks,
 }
 
 impl Message {

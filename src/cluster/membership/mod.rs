@@ -13,6 +13,14 @@
 //! step depends on the node that ran the command. A statement is stored before it is sent, and before gossip saves its
 //! key. It names its cluster's first key, and is invalid in any other cluster.
 //!
+//! A node brings nothing into a cluster. Two clusters can have the same first key, so a barrier must also come after
+//! its author's admission (`verdict`). A node's list of expelled identities follows it to another key only if its
+//! cluster does (`arrival`).
+//!
+//! The ledger stays small. Each author replaces its own old statements by a summary (`summary`), and each node drops
+//! the joins of ephemeral members that are gone (`forgetting`). Version 0.1.0 serializes a statement again to verify
+//! it, so a statement can get no new field, and there can be no new kind.
+//!
 //! The exchange is encrypted for the identities of the two nodes, and `gossipd` only relays it through its TCP port. So
 //! it works between nodes with different cluster keys. `docs/reference/keys.md` has the rules for users.
 //!
@@ -24,6 +32,7 @@
 //! | excluded | an identity that a barrier expels, or that it omits and that has only a superseded key |
 //! | target key, settled key | the key that the ledger selects; the last target to which this node has fully switched |
 //! | uphold | to sign an invalidated expulsion again, as a witness that it predates its signer's exclusion |
+//! | summary | a barrier that replaces earlier statements of its author, and repeats their expulsions |
 //! | dispute | two partitions have each excluded a signer of the other's barriers |
 //! | legacy node | one that exchanges no statements: version 4729dd7 or 7fafa6c, or with a `serf agent` |
 //!
@@ -31,16 +40,19 @@
 //! passes facts and events, performs every action of [`Membership::next`], and calls that again at
 //! [`Membership::deadline`].
 
+mod arrival;
 mod authoring;
 mod command;
 mod contacts;
 mod event;
 mod exchange;
 mod execution;
+mod forgetting;
 mod guests;
 mod ledger;
 mod legacy_nodes;
 mod legacy_order;
+mod mark;
 mod message;
 mod observation;
 mod rollout;
@@ -48,6 +60,7 @@ mod secret;
 mod statement;
 mod status;
 mod stored;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -76,11 +89,9 @@ use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
 use observation::Observation;
 use rollout::Rollout;
 pub use secret::{Generator, KeyId, Secret};
+pub use statement::{TAG, TAG_VALUE};
 pub use status::{Dispute, Standing, Status, Wait};
 pub use stored::{Configured, Stored};
-
-/// The gossip tag of a node that accepts direct requests. A node without it is a legacy node.
-pub const TAG: &str = "m";
 
 /// Interval between attempts after a write or a request to gossip has failed.
 const RETRY_MS: u64 = 3_000;
@@ -118,6 +129,8 @@ pub struct Membership {
     saved_ring: Vec<Secret>,
     /// Whether this node's gossip relays direct requests.
     direct: bool,
+    /// Whether the other members may forget this node.
+    ephemeral: bool,
     /// Since when gossip's RPC has been answering without interruption.
     connected_ms: Option<u64>,
     /// The members of gossip, by name.
@@ -162,6 +175,7 @@ impl Membership {
             stored,
             storage: Storage { outdated, failure: None },
             direct: true,
+            ephemeral: false,
             connected_ms: None,
             observed: BTreeMap::new(),
             barred: BTreeMap::new(),
@@ -314,6 +328,9 @@ impl Membership {
             return;
         }
         self.record_joins();
+        self.record_versions();
+        self.announce_mark();
+        self.settle_arrival();
         self.import();
         self.roll_out();
         self.contact();
@@ -350,7 +367,7 @@ impl Membership {
             Level::Info,
             format!("key {} is not of this node's cluster: it begins anew with it", key.fingerprint()),
         );
-        (self.stored, self.ledger) = (Stored::new(key), Ledger::default());
+        (self.stored, self.ledger) = (Stored::arriving(key, &self.ledger), Ledger::default());
         (self.rollout, self.legacy.imports) = (Rollout::default(), Vec::new());
         self.contacts.clear();
         self.queue_imports(refused, None);
@@ -385,8 +402,9 @@ impl Membership {
     fn ledger_changed(&mut self) {
         self.observed.values_mut().for_each(Observation::recheck);
         self.drop_outdated_reports();
+        self.drop_departed();
         self.evaluate_guests();
-        self.stored.contested |= self.ledger.join_of(self.own_id()).is_some() && !self.is_member();
+        self.stored.contested |= self.ledger.is_expelled(self.identity.node_id());
         self.stored.contested |= self.ledger.omitted().any(|join| join.node == *self.identity.node_id());
         (self.storage.outdated, self.changed) = (true, true);
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::secret::Secret;
-use super::statement::{Statement, is_name};
+use super::statement::{Statement, is_name, takes_summaries};
 use super::{Action, Membership, TAG};
 use crate::member::claimed_id;
 use crate::{Member, Status};
@@ -27,6 +27,8 @@ pub(super) struct Observation {
     pub status: Status,
     /// Whether it announces that it accepts direct requests.
     pub direct: bool,
+    /// Whether it announces that it drops the statements that a summary replaces.
+    pub takes_summaries: bool,
     /// The keys that its record names, the primary first.
     pub keys: Vec<Fingerprint>,
     tags: Arc<Tags>,
@@ -45,6 +47,7 @@ impl Observation {
             address: SocketAddr::new(member.addr.to_canonical(), member.port),
             status: Status::Unknown,
             direct: member.tags.contains_key(TAG),
+            takes_summaries: takes_summaries(&member.tags),
             keys: member.tags.get("keys").and_then(|text| record::keys(text)).unwrap_or_default(),
             tags: Arc::clone(&member.tags),
             record: None,
@@ -97,6 +100,7 @@ impl Membership {
             if seen.is_alive() && !was_alive && member.name != self.name {
                 self.contacts.met(self.now.boot_ms);
                 seen.pruned = false;
+                seen.checked &= !seen.node.as_ref().is_some_and(|node| self.stored.is_forgotten(node));
             }
             self.observed.insert(member.name.clone(), seen);
         }
@@ -117,7 +121,8 @@ impl Membership {
             };
             let present: BTreeSet<NodeId> = self.observed.iter().filter_map(is_original).collect();
             for (name, seen) in &mut self.observed {
-                let Some(node) = seen.node.as_ref().filter(|_| is_name(name)) else {
+                let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
+                let Some(node) = seen.node.as_ref().filter(may_join) else {
                     seen.checked = true;
                     continue;
                 };

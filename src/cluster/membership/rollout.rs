@@ -182,7 +182,9 @@ impl Membership {
 
     /// Whether it is this node's turn to perform a task that any member could, and that arose at `since_ms`.
     pub(super) fn is_turn(&mut self, since_ms: u64) -> bool {
-        let before = self.live_peers().filter(|(_, node, seen)| seen.direct && *node < self.own_id());
+        // An ephemeral node comes last, because it cannot be forgotten once it has signed.
+        let place = |node| (self.is_ephemeral(node), node);
+        let before = self.live_peers().filter(|(_, node, seen)| seen.direct && place(*node) < place(self.own_id()));
         let rank = before.take(LAST_RANK).count() as u64;
         self.has_started() && self.reached(since_ms + FIRST_TURN_MS + rank * TURN_MS)
     }

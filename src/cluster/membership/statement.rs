@@ -16,6 +16,11 @@ use mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
 /// The prefix of the signed bytes, for domain separation.
 const LABEL: &[u8] = b"clusteros-init membership statement 1\0";
 
+/// The gossip tag of a node that accepts direct requests. A node without it is a legacy node.
+pub const TAG: &str = "m";
+/// The value of [`TAG`] on a node that takes summaries. Version 0.1.0 announces 1.
+pub const TAG_VALUE: &str = "2";
+
 /// Size limit of a node name in bytes, as in Serf.
 const NAME_BYTES: usize = 128;
 
@@ -89,13 +94,14 @@ pub struct Barrier {
     /// The identities that are permanently refused.
     pub expels: Vec<Expulsion>,
     /// The statements by the expelled identities that the author had accepted. Their other statements become invalid.
+    /// A summary also lists the statements that it replaces.
     pub accepts: BTreeSet<Digest>,
     /// For an expulsion: the keys in the author's keyring, which the expelled node may know. A key that was installed
-    /// but never used appears in no other statement.
+    /// but never used appears in no other statement. For a summary: the keys in the replaced statements.
     pub exposes: BTreeSet<KeyId>,
     /// The identities that had joined, expelled ones included.
     pub knows: BTreeSet<NodeId>,
-    /// The latest barriers that the author had accepted.
+    /// The latest barriers that the author had accepted, and the last ones that omit it.
     pub after: BTreeSet<Digest>,
     /// If the author upholds an invalidated expulsion: its earlier signers, each with the time at which a witness
     /// accepted that signer's statement. This barrier is invalid if a signer was already excluded at that time.
@@ -178,6 +184,29 @@ impl Barrier {
         self.reason != Reason::Import
     }
 
+    /// Whether it replaces earlier statements of its author. No other rotation accepts a statement.
+    pub fn is_summary(&self) -> bool {
+        matches!(self.reason, Reason::Rotation { .. }) && !self.accepts.is_empty()
+    }
+
+    /// Whether a summary can express it: it depends on no other signer, and expels no name without an identity.
+    pub(super) fn is_replaceable(&self) -> bool {
+        self.orderer.is_none() && self.upholds.is_empty() && (self.expelled_name().is_none() || !self.expels.is_empty())
+    }
+
+    /// Whether this summary replaces the statement `digest`. It cannot withdraw an expulsion.
+    pub(super) fn replaces(&self, digest: &Digest, body: &Body) -> bool {
+        self.accepts.contains(digest)
+            && match body {
+                Body::Barrier(old) if old.author == self.author && old.is_replaceable() => {
+                    let repeated: BTreeSet<&NodeId> = self.expels.iter().map(|one| &one.node_id).collect();
+                    old.expels.iter().all(|one| repeated.contains(&one.node_id))
+                }
+                Body::Key(old) => old.author == self.author,
+                Body::Barrier(_) | Body::Join(_) => false,
+            }
+    }
+
     /// Whether it expels this identity.
     pub fn expels(&self, node: &NodeId) -> bool {
         self.expels.iter().any(|expelled| expelled.node_id == *node)
@@ -195,6 +224,10 @@ impl Barrier {
 
     /// Whether it is an expulsion, signed at or before `at_ms`, that expels or omits `node`.
     pub fn excludes_at(&self, node: &NodeId, at_ms: u64) -> bool {
+        if self.is_summary() {
+            let is_omitted = self.omits(node) && !self.expels(node);
+            return self.expels.iter().any(|one| one.at <= at_ms / 1000 && (is_omitted || one.node_id == *node));
+        }
         let is_expulsion = !matches!(self.reason, Reason::Rotation { .. });
         is_expulsion && self.at_ms <= at_ms && (self.expels(node) || self.omits(node))
     }
@@ -206,6 +239,20 @@ impl Barrier {
 }
 
 impl Body {
+    /// The join, if it is one.
+    pub(super) fn join(&self) -> Option<&Join> {
+        if let Body::Join(join) = self { Some(join) } else { None }
+    }
+
+    /// The nodes on whose authority it depends.
+    pub(super) fn signers(&self) -> Vec<&NodeId> {
+        match self {
+            Body::Join(_) => Vec::new(),
+            Body::Barrier(barrier) => barrier.authorities().collect(),
+            Body::Key(new) => vec![&new.author],
+        }
+    }
+
     /// The id of the statement with this body.
     pub fn digest(&self) -> Digest {
         Digest::of([self.signed_bytes().as_slice()])
@@ -222,7 +269,8 @@ impl Statement {
     pub fn join(key: &Secret, record: &Record, tags: &Tags) -> Statement {
         let (node, name) = (record.node_id.clone(), record.name.clone());
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
-        let record = tags.iter().filter(|(tag, _)| TAGS.contains(&tag.as_str()));
+        let record =
+            tags.iter().filter(|(tag, value)| TAGS.contains(&tag.as_str()) || *tag == TAG && *value == TAG_VALUE);
         let record = record.map(|(tag, value)| (tag.clone(), value.clone())).collect();
         Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
     }
@@ -249,6 +297,11 @@ impl Statement {
         self.record.get("gen").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
+    /// Whether the node of a [`Join`] took summaries when it joined.
+    pub(super) fn takes_summaries(&self) -> bool {
+        takes_summaries(&self.record)
+    }
+
     /// Whether its signatures verify, and its names fit into a line of the file `expelled`.
     pub fn is_authentic(&self) -> bool {
         let signer = match &self.body {
@@ -266,6 +319,11 @@ impl Statement {
     pub(super) fn size(&self) -> usize {
         serde_json::to_vec(self).map_or(0, |bytes| bytes.len())
     }
+}
+
+/// Whether the node with these gossip tags drops the statements that a summary replaces.
+pub(super) fn takes_summaries(tags: &Tags) -> bool {
+    tags.get(TAG).is_some_and(|value| value == TAG_VALUE)
 }
 
 /// Whether `text` is one word of limited length.

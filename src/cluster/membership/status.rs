@@ -18,6 +18,11 @@ const INVALID_EXPULSION_TTL_MS: u64 = 86_400_000;
 /// The ledger is reported as full when less than this is left for joins and rotations.
 const RESERVE_BYTES: usize = 64 << 10;
 
+/// The message for a full ledger. A node compacts only its own statements.
+pub(super) const FULL: &str = "the record of this cluster's members is full: upgrade every node, expel those that are \
+                               gone, and run 'node-agent keys rotate' on each node; if it stays full, give every node \
+                               a new CLUSTER_AUTH_KEY (with k3s, first follow 'Replace CLUSTER_AUTH_KEY' in the manual)";
+
 /// Advice for a node that needs the present key.
 const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give this node the key that it prints, and \
                       restart this node";
@@ -183,7 +188,7 @@ impl Status {
         }
         all.extend(self.unsaved.iter().map(|cause| format!("{cause}; repair the disk, and it is tried again")));
         if self.full {
-            all.push("the record of this cluster's members is full: give every node a new CLUSTER_AUTH_KEY".to_owned());
+            all.push(FULL.to_owned());
         }
         all
     }

@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 
 use super::guests::GuestLedger;
 use super::ledger::{Entry, Ledger};
+use super::mark::Marks;
 use super::secret::Secret;
 use super::statement::Digest;
 use mesh::NodeId;
@@ -36,6 +37,28 @@ pub struct Stored {
     /// A version without guests ignores this field, and drops it at its next write.
     #[serde(default, skip_serializing_if = "GuestLedger::is_empty")]
     pub(super) guests: GuestLedger,
+    /// The marks of the members, and of the identities in `forgotten`.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    pub(super) marks: Marks,
+    /// The ephemeral members that were forgotten recently, the earliest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) forgotten: Vec<NodeId>,
+    /// Whether a member takes summaries, if that has changed since its join.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) takes_summaries: BTreeMap<NodeId, bool>,
+    /// Set while the file `expelled` may have lines of a former cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) arrival: Option<Arrival>,
+}
+
+/// What a node that has started over knows about its new cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Arrival {
+    /// It may be the former cluster with another key. `familiar` has the members of that one.
+    Undecided { familiar: BTreeSet<NodeId> },
+    /// It existed before this node came.
+    Invited,
 }
 
 /// What to do with the stored state when the configured key has changed to one that is not in the keyring.
@@ -65,7 +88,37 @@ impl Stored {
     pub fn new(key: Secret) -> Stored {
         let (former, addresses) = (BTreeSet::from([key.fingerprint()]), BTreeMap::new());
         let (settled, next, statements, guests) = (None, None, Vec::new(), GuestLedger::default());
-        Stored { version: VERSION, key, settled, next, former, contested: false, addresses, statements, guests }
+        Stored {
+            version: VERSION,
+            key,
+            settled,
+            next,
+            former,
+            contested: false,
+            addresses,
+            statements,
+            guests,
+            marks: Marks::new(),
+            forgotten: Vec::new(),
+            takes_summaries: BTreeMap::new(),
+            arrival: None,
+        }
+    }
+
+    /// The state of a node that starts over with this key. `former` is its last ledger, which may be empty.
+    pub fn arriving(key: Secret, former: &Ledger) -> Stored {
+        let familiar = former.members().map(|join| join.node.clone()).collect();
+        Stored { arrival: Some(Arrival::Undecided { familiar }), ..Stored::new(key) }
+    }
+
+    /// Whether this identity has declared itself ephemeral.
+    pub fn is_ephemeral(&self, node: &NodeId) -> bool {
+        self.marks.get(node).is_some_and(|mark| mark.ephemeral)
+    }
+
+    /// Whether this identity was forgotten recently. That includes every forgotten one that gossip still lists.
+    pub fn is_forgotten(&self, node: &NodeId) -> bool {
+        self.forgotten.contains(node)
     }
 
     /// Parses the file. The error never contains a value, which may be a key.

@@ -3,6 +3,8 @@
 //! - A join is valid if its key was chosen after every barrier that omits the identity.
 //! - A barrier or a new key is valid if its author has a valid join, and every barrier that expels the author lists the
 //!   statement in `accepts`.
+//! - A barrier must come after the barriers that omit its author. Otherwise the author signed it before it was
+//!   admitted: in another cluster, or while it was left out.
 //! - A barrier that upholds an expulsion is invalid if another barrier, unknown to its author, had excluded the
 //!   original signer before the witness accepted that expulsion.
 //!
@@ -59,8 +61,13 @@ pub(super) fn supported(
     in_force: &BTreeSet<Digest>,
     anchors: Option<&Anchors>,
 ) -> BTreeSet<Digest> {
-    let barriers = in_force.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))).collect();
-    let mut support = Support { bodies, barriers, anchors: anchors.cloned(), ..Support::empty(bodies) };
+    let mut support = Support { anchors: anchors.cloned(), ..Support::empty(bodies) };
+    for (digest, barrier) in in_force.iter().filter_map(|digest| Some((*digest, barrier(bodies, digest)?))) {
+        support.barriers.push((digest, barrier));
+        for one in &barrier.expels {
+            support.expelling.entry(&one.node_id).or_default().push((digest, barrier));
+        }
+    }
     let mut supported = BTreeSet::new();
     let mut open: Vec<(&Digest, &&Body)> = bodies.iter().collect();
     loop {
@@ -74,6 +81,21 @@ pub(super) fn supported(
             return supported;
         }
     }
+}
+
+/// The statements whose signers were admitted after one of the `refused` barriers. A member that has moved to another
+/// cluster with the same first key has signed them there.
+pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
+    let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
+    let is_foreign = |body: &Body| {
+        let (Body::Barrier(Barrier { author, after, .. }) | Body::Key(NewKey { author, after, .. })) = body else {
+            return false;
+        };
+        let omitting = refused.iter().filter(|(_, one)| one.omits(author));
+        let omitting: BTreeSet<Digest> = omitting.map(|(digest, _)| **digest).collect();
+        !omitting.is_empty() && !history(bodies, after).is_disjoint(&omitting)
+    };
+    bodies.iter().filter(|(_, body)| is_foreign(body)).map(|(digest, _)| *digest).collect()
 }
 
 /// The barriers in `latest`, and all their predecessors.
@@ -105,6 +127,8 @@ struct Support<'a> {
     bodies: &'a Bodies<'a>,
     /// The barriers that are in force.
     barriers: Vec<(Digest, &'a Barrier)>,
+    /// The same barriers, by the identities that they expel.
+    expelling: BTreeMap<&'a NodeId, Vec<(Digest, &'a Barrier)>>,
     anchors: Option<Anchors>,
     /// The identities that a supported barrier lists. It is filled only if there are anchors.
     known: BTreeSet<&'a NodeId>,
@@ -115,8 +139,8 @@ struct Support<'a> {
 
 impl<'a> Support<'a> {
     fn empty(bodies: &'a Bodies<'a>) -> Support<'a> {
-        let (known, joined) = Default::default();
-        Support { bodies, barriers: Vec::new(), anchors: None, known, joined, chosen: BTreeMap::new() }
+        let (expelling, known, joined) = Default::default();
+        Support { bodies, barriers: Vec::new(), expelling, anchors: None, known, joined, chosen: BTreeMap::new() }
     }
 
     /// Whether the statement is supported. If so, its facts are recorded for the next statements.
@@ -129,7 +153,9 @@ impl<'a> Support<'a> {
                 self.joined.insert(&join.node);
             }
             Body::Barrier(barrier)
-                if barrier.authorities().all(|node| self.may_sign(node, digest)) && !self.is_late(digest, barrier) =>
+                if barrier.authorities().all(|node| self.may_sign(node, digest))
+                    && !self.is_late(digest, barrier)
+                    && self.follows_admission(digest, barrier) =>
             {
                 if self.anchors.is_some() {
                     self.known.extend(&barrier.knows);
@@ -170,6 +196,32 @@ impl<'a> Support<'a> {
         omitting.all(|(digest, _)| before.contains(digest))
     }
 
+    /// Whether `signed` comes after every barrier that omits its author.
+    fn follows_admission(&self, digest: &Digest, signed: &Barrier) -> bool {
+        let omitting = || self.barriers.iter().filter(|(_, other)| other.omits(&signed.author));
+        if omitting().next().is_none() {
+            return true;
+        }
+        // Summaries leave gaps in the history, so an author's last barrier stands for its earlier ones.
+        let covers = |before: &BTreeSet<Digest>| {
+            let mut last: BTreeMap<&NodeId, u64> = BTreeMap::new();
+            for one in before.iter().filter_map(|one| barrier(self.bodies, one)).filter(|one| one.omits(&signed.author))
+            {
+                last.entry(&one.author).and_modify(|at_ms| *at_ms = one.at_ms.max(*at_ms)).or_insert(one.at_ms);
+            }
+            omitting().all(|(_, other)| last.get(&other.author).is_some_and(|at_ms| other.at_ms <= *at_ms))
+        };
+        // A barrier stays valid once a member has chosen a key after both. That bridges the gaps behind a barrier of
+        // version 0.1.0, and keeps the verdict equal to that of such nodes, which do not know this rule.
+        let is_confirmed = |new: &&NewKey| {
+            let before = history_without(self.bodies, &new.after, &new.lacks);
+            before.contains(digest) && covers(&before)
+        };
+        covers(&signed.after)
+            || covers(&history(self.bodies, &signed.after))
+            || self.chosen.values().flatten().any(is_confirmed)
+    }
+
     /// Whether `barrier` upholds an expulsion whose signer was already excluded. Only barriers unknown to its author
     /// are checked here: the author has checked the others.
     fn is_late(&self, digest: &Digest, barrier: &Barrier) -> bool {
@@ -183,9 +235,7 @@ impl<'a> Support<'a> {
 
     /// Whether `node` is authorized to sign the statement `digest`.
     fn may_sign(&self, node: &NodeId, digest: &Digest) -> bool {
-        let allows = |(own, barrier): &(Digest, &Barrier)| {
-            own == digest || !barrier.expels(node) || barrier.accepts.contains(digest)
-        };
-        self.joined.contains(node) && self.barriers.iter().all(allows)
+        let allows = |(own, barrier): &(Digest, &Barrier)| own == digest || barrier.accepts.contains(digest);
+        self.joined.contains(node) && self.expelling.get(node).into_iter().flatten().all(allows)
     }
 }

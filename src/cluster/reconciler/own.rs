@@ -69,8 +69,8 @@ impl OwnRecord {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
         tags.extend(k3s_tags.role.clone().map(|tag| (k3s::TAG.to_owned(), tag)));
-        if record::fits(&tags, membership::TAG, "1") {
-            tags.insert(membership::TAG.to_owned(), "1".to_owned());
+        if record::fits(&tags, membership::TAG, membership::TAG_VALUE) {
+            tags.insert(membership::TAG.to_owned(), membership::TAG_VALUE.to_owned());
         }
         if let Some(mark) = k3s_tags.etcd.clone().filter(|mark| record::fits(&tags, k3s::restore::TAG, mark)) {
             tags.insert(k3s::restore::TAG.to_owned(), mark);

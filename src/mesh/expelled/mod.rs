@@ -6,6 +6,7 @@
 
 mod legacy_sync;
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
@@ -15,7 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::identity::NodeId;
 use crate::wg_key::WgKey;
 
-/// Maximum number of expelled identities: each member is compared with all of them.
+/// Maximum number of identities in the list: each member is compared with all of them.
 pub const MAX_ENTRIES: usize = 1000;
 
 /// The gossip tag with the digest of the identities that a node refuses.
@@ -86,9 +87,14 @@ impl Expelled {
         new
     }
 
-    /// Whether no further identity can be added.
-    pub fn is_full(&self) -> bool {
-        self.0.len() >= MAX_ENTRIES
+    /// The list of `all`, in that order. Beyond [`MAX_ENTRIES`] it leaves out the earliest, and first those that are not
+    /// needed.
+    pub fn latest(mut all: Vec<Expulsion>, is_needed: impl Fn(&Expulsion) -> bool) -> Expelled {
+        let mut seen = BTreeSet::new();
+        all.retain(|one| seen.insert(one.node_id.clone()));
+        let excess = all.len().saturating_sub(MAX_ENTRIES);
+        all.extract_if(.., |one| !is_needed(one)).take(excess).for_each(drop);
+        Expelled(all.split_off(all.len().saturating_sub(MAX_ENTRIES)))
     }
 
     /// The entry of the node with this id.
@@ -173,6 +179,8 @@ mod tests {
             let id = crate::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }
-        assert!(all.is_full() && !all.add(other));
+        assert!(!all.add(other.clone()));
+        let latest = Expelled::latest([all.0.clone(), vec![other.clone(); 2]].concat(), |one| *one == all.0[0]);
+        assert_eq!(latest.0, [&all.0[..1], &all.0[2..], &[other]].concat());
     }
 }

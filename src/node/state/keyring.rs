@@ -110,6 +110,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
             info!("made {shown} from the last key of the cluster, {}", stored.key.fingerprint());
         }
         (_, None, None) => {
+            membership_file::start_over(paths, &key)?;
             write(&path, &key)?;
             info!("made {shown} from the configured key: gossip keeps it from now on");
         }

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
-use cluster::membership::Stored;
+use cluster::membership::{Ledger, Secret, Stored};
 
 /// Reads the file at `path`; `None` if there is none. A damaged file is renamed, and counts as none: the other members
 /// have the statements, and the key is also in the keyring.
@@ -44,6 +44,14 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     }
     let moved = if stored.has_peers() || !previous.exists() { fs::rename(&path, &previous) } else { remove(&path) };
     moved.map_err(|error| failure::unwritable(&path, &error))
+}
+
+/// Records that the file `expelled` may be of another cluster, if the owner has removed all other traces of that one.
+pub fn start_over(paths: &Paths, key: &[u8]) -> Result<(), Failure> {
+    let is_left_over = paths.expelled().exists() && !paths.previous_membership().exists();
+    let Some(key) = Secret::new(key).filter(|_| is_left_over) else { return Ok(()) };
+    let (path, stored) = (paths.membership(), Stored::arriving(key, &Ledger::default()));
+    files::replace(&path, &stored.text(), true, Location::State).map_err(|error| failure::unwritable(&path, &error))
 }
 
 /// Restores the state that [`set_aside`] has preserved.

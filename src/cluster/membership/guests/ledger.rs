@@ -86,7 +86,7 @@ pub struct GuestLedger {
 }
 
 impl Change {
-    fn author(&self) -> &NodeId {
+    pub fn author(&self) -> &NodeId {
         let (Change::Add(Guest { author, .. }) | Change::Remove { author, .. }) = self;
         author
     }
@@ -152,6 +152,11 @@ impl GuestLedger {
     pub(super) fn additions(&self) -> impl Iterator<Item = (&Digest, &Guest)> {
         let all = self.statements.iter();
         all.filter_map(|(digest, one)| if let Change::Add(guest) = &one.change { Some((digest, guest)) } else { None })
+    }
+
+    /// The cluster keys in the joins that the additions depend on.
+    pub(in crate::membership) fn joined_keys(&self) -> impl Iterator<Item = &KeyId> {
+        self.additions().map(|(_, guest)| &guest.joined_with)
     }
 
     /// The key in each statement.

@@ -48,6 +48,13 @@ pub(super) struct Guests {
     checked_ms: Option<u64>,
 }
 
+impl Guests {
+    /// Drops the reports of all nodes but those with these keys.
+    pub fn retain_peers(&mut self, keys: &BTreeSet<WgKey>) {
+        self.peers.retain(|key, _| keys.contains(key));
+    }
+}
+
 /// The state of the guests on this node's device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestDevice {

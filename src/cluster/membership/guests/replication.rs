@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::{Change, Signed, state_of};
 use crate::membership::Membership;
 use crate::membership::statement::Digest;
-use mesh::WgKey;
+use mesh::{NodeId, WgKey};
 
 /// A handshake this far in the future comes from a wrong clock, and would hide all later ones.
 const MAX_CLOCK_LEAD_SECS: u64 = 300;
@@ -31,6 +31,13 @@ pub struct GuestReport {
     checked_ago_ms: Option<u64>,
     /// Why the sender admits no guest, or would forget a change at its next start.
     failure: Option<String>,
+}
+
+impl GuestReport {
+    /// The author of each statement, unverified.
+    pub(in crate::membership) fn authors(&self) -> impl Iterator<Item = &NodeId> {
+        self.statements.values().map(|one| one.change.author())
+    }
 }
 
 /// What this node knows of the guests on another member.

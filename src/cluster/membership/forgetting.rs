@@ -1,0 +1,126 @@
+//! Replicates the marks of ephemeral members, and removes such members from the ledger.
+//!
+//! Each node forgets by itself, without a statement or a new key. It then ignores that identity's joins from other
+//! nodes, and tells them to forget it, too. A forgotten node that is alive in gossip with the present key joins again.
+
+use std::collections::BTreeSet;
+
+use log::Level;
+
+use super::mark::{Mark, Marks};
+use super::message::Report;
+use super::statement::{Body, Statement};
+use super::{Action, Membership};
+use crate::Status;
+use mesh::NodeId;
+
+/// A node remembers this many forgotten identities, and those that gossip still lists. An earlier one that a returning
+/// member brings back is forgotten a second time.
+const MAX_FORGOTTEN: usize = 256;
+
+impl Membership {
+    /// Sets whether the other members may forget this node.
+    pub fn set_ephemeral(&mut self, ephemeral: bool) {
+        (self.ephemeral, self.changed) = (ephemeral, true);
+    }
+
+    /// Whether this identity has declared itself ephemeral.
+    pub fn is_ephemeral(&self, node: &NodeId) -> bool {
+        self.stored.is_ephemeral(node)
+    }
+
+    /// Whether this identity was forgotten recently.
+    pub fn is_forgotten(&self, node: &NodeId) -> bool {
+        self.stored.is_forgotten(node)
+    }
+
+    /// Removes an ephemeral member that is not alive in gossip, and returns whether it did. A member that has signed a
+    /// statement stays: the statement needs its join, and only an expulsion ends the authority of a join.
+    pub(super) fn forget(&mut self, node: &NodeId) -> bool {
+        let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
+        let is_gone = node != self.own_id() && !listed().any(|(_, seen)| seen.is_alive());
+        if !is_gone || !self.is_ephemeral(node) || !self.ledger.is_member(node) || self.has_signed(node) {
+            return false;
+        }
+        // A name that has left may be restarting, and gossip can lose a pruned live member permanently.
+        let failed = listed().filter(|(_, seen)| seen.status == Status::Failed);
+        self.actions.extend(failed.map(|(name, _)| Action::Forget(name.clone())));
+        self.log(Level::Info, format!("the ephemeral node {} is forgotten", self.name_of(node)));
+        self.ledger.remove_joins(node);
+        self.stored.forgotten.push(node.clone());
+        let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
+        let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
+        self.stored.forgotten.extract_if(..excess, |node| !in_gossip.contains(node)).for_each(drop);
+        self.ledger_changed();
+        true
+    }
+
+    /// Keeps this node's mark equal to its setting, and sends it to each live member: the node may leave soon.
+    pub(super) fn announce_mark(&mut self) {
+        let own = self.own_id().clone();
+        if self.is_ephemeral(&own) != self.ephemeral {
+            let next = self.stored.marks.get(&own).map_or(0, |mark| mark.number.saturating_add(1));
+            let mark = Mark::sign(&self.identity, next.max(self.now.unix_ms), self.ephemeral);
+            self.stored.marks.insert(own.clone(), mark);
+            self.contacts.peers.values_mut().for_each(|contact| contact.was_sent_mark = false);
+            self.storage.outdated = true;
+        }
+        if self.stored.marks.contains_key(&own) {
+            let live = self.live_peers().filter_map(|(_, node, _)| Some(self.ledger.join_of(node)?.wireguard));
+            for wireguard in live.collect::<Vec<_>>() {
+                let contact = self.contacts.peers.entry(wireguard).or_default();
+                contact.push |= !std::mem::replace(&mut contact.was_sent_mark, true);
+            }
+        }
+    }
+
+    /// The marks of the members.
+    pub(super) fn member_marks(&self) -> Marks {
+        let marks = self.stored.marks.iter().filter(|(node, _)| self.ledger.is_member(node));
+        marks.map(|(node, mark)| (node.clone(), *mark)).collect()
+    }
+
+    /// Merges the marks in a member's report, and forgets the nodes that the member has forgotten.
+    pub(super) fn merge_marks(&mut self, report: &Report) {
+        for (node, mark) in report.marks.iter().chain(&report.forgotten) {
+            let is_newer = self.stored.marks.get(node).is_none_or(|known| known.number < mark.number);
+            if is_newer && self.ledger.is_member(node) && mark.is_signed_by(node) {
+                self.stored.marks.insert(node.clone(), *mark);
+                self.storage.outdated = true;
+            }
+        }
+        for node in report.forgotten.keys() {
+            self.forget(node);
+        }
+    }
+
+    /// Removes the joins of forgotten identities from a message, unless it has something that they have signed. Returns
+    /// the marks of these identities.
+    pub(super) fn strip_forgotten(&self, statements: &mut Vec<Statement>, report: Option<&Report>) -> Marks {
+        let of_guests = report.and_then(|report| report.guests.as_ref()).into_iter().flat_map(|one| one.authors());
+        let signers: BTreeSet<NodeId> =
+            statements.iter().flat_map(|one| one.body.signers()).chain(of_guests).cloned().collect();
+        let mut marks = Marks::new();
+        statements.retain(|one| match &one.body {
+            Body::Join(join) if self.is_forgotten(&join.node) && !signers.contains(&join.node) => {
+                marks.extend(self.stored.marks.get(&join.node).map(|mark| (join.node.clone(), *mark)));
+                false
+            }
+            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => true,
+        });
+        marks
+    }
+
+    /// Drops what this node knows of identities that are no longer in the ledger.
+    pub(super) fn drop_departed(&mut self) {
+        let all = self.ledger.identities().chain(self.ledger.omitted());
+        let (mut nodes, keys): (BTreeSet<_>, BTreeSet<_>) = all.map(|join| (&join.node, join.wireguard)).unzip();
+        self.contacts.peers.retain(|key, _| keys.contains(key));
+        self.guests.retain_peers(&keys);
+        self.stored.addresses.retain(|node, _| nodes.contains(node));
+        self.stored.takes_summaries.retain(|node, _| nodes.contains(node));
+        self.stored.forgotten.retain(|node| !nodes.contains(node));
+        nodes.extend(self.stored.forgotten.iter().chain([self.identity.node_id()]));
+        self.stored.marks.retain(|node, _| nodes.contains(node));
+    }
+}

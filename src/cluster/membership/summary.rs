@@ -1,0 +1,122 @@
+//! Compacts the ledger: before a command, a node replaces its own earlier barriers and keys by one summary.
+//!
+//! A summary is an ordinary barrier, so version 0.1.0 can evaluate a compacted ledger. It repeats its author's
+//! expulsions, and lists the digests and keys that it replaces. It replaces no statement of another node. So it gives
+//! its author no new authority, needs no agreement, and a node that was offline verifies it like any other barrier.
+//!
+//! Replaced barriers leave gaps in the history by which a join proves that its key was late enough. The author
+//! therefore *restates* each key that a join still needs, with an explicit list of the barriers before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use log::Level;
+
+use super::Membership;
+use super::ledger::Ledger;
+use super::secret::KeyId;
+use super::statement::{Barrier, Body, Digest, NewKey, Reason, Statement};
+use mesh::{Expulsion, NodeId};
+
+/// A summary is due when it would replace this many barriers and expelled identities.
+const MIN_REPLACED: usize = 16;
+
+impl Membership {
+    /// Signs a summary if one is due, and returns whether it did. The caller signs a barrier and a key next.
+    pub(super) fn summarize(&mut self) -> bool {
+        let key = self.stored.key.id();
+        let is_at_rest = self.ledger.target().is_some() && self.is_settled() && self.ledger.leaks(key).next().is_none();
+        // Version 0.1.0 would keep the replaced barriers, and then select another key than the rest of the cluster.
+        if !is_at_rest || !self.ledger.members().all(|join| self.takes_summaries(&join.node)) {
+            return false;
+        }
+        let Some(summary) = self.next_summary() else { return false };
+        let bodies = self.restated_keys(&summary).into_iter().map(Body::Key).chain([Body::Barrier(summary)]);
+        let mut compacted = self.ledger.clone();
+        compacted.merge(bodies.map(|body| Statement::sign(&self.identity, body)).collect(), None, self.now.unix_ms);
+        let members = |ledger: &Ledger| ledger.members().map(|join| join.node.clone()).collect::<Vec<_>>();
+        let is_equivalent =
+            members(&compacted) == members(&self.ledger) && compacted.refused() == self.ledger.refused();
+        if is_equivalent {
+            let (before, after) = (self.ledger.bytes(), compacted.bytes());
+            self.log(Level::Info, format!("the record of the members is compacted from {before} to {after} bytes"));
+            self.ledger = compacted;
+            self.ledger_changed();
+        }
+        is_equivalent
+    }
+
+    /// The summary of this node's statements; `None` if it would replace too few.
+    fn next_summary(&self) -> Option<Barrier> {
+        let is_own = |(_, barrier): &(Digest, &Barrier)| barrier.author == *self.own_id() && barrier.is_replaceable();
+        let own: Vec<(Digest, &Barrier)> = self.ledger.barriers().filter(is_own).collect();
+        // The last barrier that omits a member invalidates what that member signed before it was admitted.
+        let kept: BTreeSet<Digest> = self.ledger.members().flat_map(|join| self.ledger.omitting(&join.node)).collect();
+        let replaced = || own.iter().filter(|(digest, _)| !kept.contains(digest));
+        let count: usize = replaced().filter(|(_, one)| !one.is_summary()).map(|(_, one)| 1 + one.expels.len()).sum();
+        if count < if self.is_full() { 1 } else { MIN_REPLACED } {
+            return None;
+        }
+        let expels = own.iter().flat_map(|(_, barrier)| &barrier.expels);
+        let expels: BTreeMap<&NodeId, &Expulsion> = expels.map(|one| (&one.node_id, one)).collect();
+        let reason = Reason::Rotation { serf_agents: Vec::new() };
+        let mut summary = self.next_barrier(reason, expels.values().copied().cloned().collect(), None);
+        summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
+        for (digest, barrier) in replaced() {
+            let inherited =
+                barrier.accepts.iter().filter(|one| barrier.is_summary() && self.ledger.entry(one).is_none());
+            summary.accepts.extend(inherited.chain([digest]));
+            summary.exposes.extend(barrier.exposes.iter().cloned());
+        }
+        for (digest, new) in self.ledger.new_keys().filter(|(_, new)| new.author == *self.own_id()) {
+            summary.accepts.insert(digest);
+            summary.exposes.insert(new.key.clone());
+        }
+        Some(summary)
+    }
+
+    /// The statements for the keys that the remaining identities and the guests depend on. The key in use is restated
+    /// after `summary`, which therefore supersedes and exposes only earlier keys.
+    fn restated_keys(&self, summary: &Barrier) -> Vec<NewKey> {
+        let (in_use, id) = (self.stored.key.id(), Body::Barrier(summary.clone()).digest());
+        let joined = summary.knows.iter().filter_map(|node| Some(&self.ledger.join_of(node)?.key));
+        let keys: BTreeSet<&KeyId> = joined.chain(self.stored.guests.joined_keys()).chain([in_use]).collect();
+        let remains = |digest: &&Digest| {
+            let entry = self.ledger.entry(digest).filter(|_| self.ledger.is_valid(digest));
+            entry.is_some_and(|entry| !summary.replaces(digest, &entry.statement.body))
+        };
+        let restate = |key: &KeyId| {
+            let known = self.ledger.before_key(key);
+            let earlier = known.iter().filter_map(|digest| self.ledger.barrier(digest)).flat_map(|one| &one.after);
+            NewKey {
+                author: summary.author.clone(),
+                origin: summary.origin.clone(),
+                key: key.clone(),
+                number: 0,
+                // No ledger has this basis, so the statement never selects the target key.
+                basis: id,
+                after: known.iter().filter(remains).copied().chain((key == in_use).then_some(id)).collect(),
+                lacks: earlier.filter(|digest| !known.contains(digest)).copied().collect(),
+                adopted: false,
+            }
+        };
+        keys.into_iter().filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key)).map(restate).collect()
+    }
+
+    /// Whether the version of this member drops the statements that a summary replaces.
+    fn takes_summaries(&self, node: &NodeId) -> bool {
+        let at_join = || self.ledger.statement_of(node).is_some_and(Statement::takes_summaries);
+        node == self.own_id() || self.stored.takes_summaries.get(node).copied().unwrap_or_else(at_join)
+    }
+
+    /// Stores which live members take summaries, since gossip forgets the tags of a node that is offline.
+    pub(super) fn record_versions(&mut self) {
+        let seen = self.live_peers().map(|(_, node, seen)| (node, seen.takes_summaries));
+        // A copy of a node may run another version.
+        let (current, older): (Vec<_>, Vec<_>) = seen.partition(|(_, takes)| *takes);
+        let mut seen: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();
+        seen.retain(|node, takes| *takes != self.takes_summaries(node));
+        let changed: Vec<(NodeId, bool)> = seen.into_iter().map(|(node, takes)| (node.clone(), takes)).collect();
+        self.storage.outdated |= !changed.is_empty();
+        self.stored.takes_summaries.extend(changed);
+    }
+}

@@ -1,0 +1,285 @@
+//! Tests that the ledger does not grow with the past, on state machines that exchange real messages.
+
+use std::net::SocketAddr;
+
+use super::super::statement::Reason;
+use super::super::{KeySet, NoResponse, TAG_VALUE};
+use super::*;
+use mesh::NodeId;
+
+/// Nodes whose gossip is instant. Those on different sides do not reach each other.
+struct Network {
+    hosts: Vec<Host>,
+    started: u32,
+    now_ms: u64,
+}
+
+struct Host {
+    node: Node,
+    side: u8,
+    /// Its entry in gossip.
+    member: Member,
+}
+
+impl Host {
+    fn announce(&mut self) {
+        let (own, version) = (&self.node.0, self.member.tags[TAG].clone());
+        let record = Record { keys: vec![own.primary().fingerprint()], ..record(&own.identity, &own.name) };
+        let mut tags = record.tags(&own.identity, &own.keyring());
+        tags.insert(TAG.to_owned(), version);
+        self.member.tags = tags.into();
+    }
+
+    fn install(&mut self, version: &str) {
+        Arc::make_mut(&mut self.member.tags).insert(TAG.to_owned(), version.to_owned());
+    }
+}
+
+impl Network {
+    fn new(count: usize) -> Network {
+        let mut network = Network { hosts: Vec::new(), started: 0, now_ms: 0 };
+        (0..count).for_each(|_| drop(network.add(false)));
+        network.pass(10);
+        network
+    }
+
+    /// Starts a node with the key of the first one.
+    fn add(&mut self, ephemeral: bool) -> NodeId {
+        let (number, mut seed) = (self.started, [1; 32]);
+        self.started += 1;
+        seed[..4].copy_from_slice(&number.to_be_bytes());
+        let key = self.hosts.first().map_or(key(7), |first| first.node.0.primary().clone());
+        let mut node = Node::start(Identity::from_seed(&seed), number, key);
+        node.0.set_ephemeral(ephemeral);
+        let (id, listed) = (node.0.own_id().clone(), member(&record(&node.0.identity, &node.0.name), &node.0.identity));
+        let member = Member { addr: (0x0a00_0001 + number).to_be_bytes().into(), ..listed };
+        let mut host = Host { node, side: 0, member };
+        host.install(TAG_VALUE);
+        host.announce();
+        self.hosts.push(host);
+        id
+    }
+
+    fn node(&mut self, at: usize) -> &mut Node {
+        self.hosts[at].node.at(self.now_ms)
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.now_ms += 1_000;
+            for at in 0..self.hosts.len() {
+                let own = &self.hosts[at];
+                let is_heard = |other: &&Host| other.side == own.side && other.node.0.primary() == own.node.0.primary();
+                let members: Vec<Member> = self.hosts.iter().filter(is_heard).map(|one| one.member.clone()).collect();
+                let own = &mut self.node(at).0;
+                own.set_members(own.now, Some(&members));
+            }
+            while (0..self.hosts.len()).filter(|at| self.perform(*at)).count() > 0 {}
+        }
+    }
+
+    /// Performs the actions of a node, and returns whether it had any.
+    fn perform(&mut self, at: usize) -> bool {
+        let (actions, now, side) = (self.node(at).drain(), self.hosts[at].node.0.now, self.hosts[at].side);
+        for action in &actions {
+            if let Action::Send(ticket, to, bytes) = action {
+                let is_there = |one: &&mut Host| one.side == side && SocketAddr::new(one.member.addr, one.member.port) == *to;
+                let response = self.hosts.iter_mut().find(is_there).and_then(|one| one.node.0.serve(bytes));
+                self.node(at).0.handle(now, Event::Response(*ticket, response.ok_or(NoResponse::Unreachable)));
+            } else if let Action::SetKey(..) = action {
+                self.node(at).0.handle(now, Event::KeySet(KeySet::Done));
+                self.hosts[at].announce();
+            }
+        }
+        !actions.is_empty()
+    }
+
+    fn rotate(&mut self, at: usize, times: usize) {
+        for _ in 0..times {
+            self.node(at).rotate();
+            self.pass(1);
+        }
+    }
+
+    fn has_summary(&self, at: usize) -> bool {
+        self.hosts[at].node.0.ledger.barriers().any(|(_, barrier)| barrier.is_summary())
+    }
+
+    /// Joins all sides, and checks that exactly these hosts become the healthy members of one cluster.
+    fn assert_members(&mut self, hosts: &[usize]) {
+        self.hosts.iter_mut().for_each(|host| host.side = 0);
+        self.pass(45);
+        let nodes = || hosts.iter().map(|at| &self.hosts[*at].node);
+        let names = Vec::from_iter(nodes().map(|node| node.0.name.as_str()).collect::<BTreeSet<_>>());
+        for node in nodes() {
+            let status = node.0.status();
+            assert_eq!((node.members(), status.problems(), status.waiting), (names.clone(), Vec::new(), None));
+            assert_eq!(node.0.primary(), self.hosts[hosts[0]].node.0.primary());
+        }
+    }
+
+    fn file_bytes(&self, at: usize) -> usize {
+        let own = &self.hosts[at].node.0;
+        let mut stored = own.stored.clone();
+        stored.statements = own.ledger.entries().map(|(_, entry)| entry.clone()).collect();
+        stored.text().len()
+    }
+}
+
+/// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS=1000` is the long form.
+#[test]
+fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
+    let rounds: usize = std::env::var("RECORD_ROUNDS").map_or(16, |text| text.parse().unwrap());
+    let mut network = Network::new(5);
+    network.hosts[4].side = 1;
+    let mut expelled = BTreeSet::new();
+    for round in 0..rounds {
+        // The passing nodes only talk to one member, from which the others learn of them.
+        let mut passing: Vec<NodeId> = (0..6).map(|index| network.add(index < 5)).collect();
+        let (at, other) = (round % 2, passing.remove(5));
+        for mut host in network.hosts.split_off(5) {
+            let (member, own) = (&mut network.hosts[at], &mut host.node.at(network.now_ms).0);
+            own.set_members(own.now, Some(&[host.member, member.member.clone()]));
+            for action in host.node.drain() {
+                if let Action::Send(_, _, bytes) = action {
+                    member.node.0.serve(&bytes).unwrap();
+                }
+            }
+        }
+        assert!(!network.node(at).0.forget(&other));
+        assert_eq!(network.node(at).expel(other.as_str()), Ok(1));
+        network.pass(1);
+        expelled.insert(other);
+        assert!(passing.iter().all(|node| (0..4).all(|at| network.node(at).0.forget(node))));
+        network.rotate(at, 1);
+    }
+    network.assert_members(&[0, 1, 2, 3, 4]);
+    for at in 0..5 {
+        let bytes = network.file_bytes(at);
+        println!("node{at} stores {bytes} bytes");
+        assert!(bytes < (60_000 + 1_500 * rounds).min(1_000_000), "{bytes}");
+        assert_eq!(*network.node(at).0.ledger.refused(), expelled);
+    }
+    assert_eq!(network.node(4).expel("node3"), Ok(1));
+    network.assert_members(&[0, 1, 2, 4]);
+}
+
+#[test]
+fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled() {
+    let mut network = Network::new(2);
+    network.hosts[1].side = 1;
+    let mut keys = Vec::new();
+    for _ in 0..2 {
+        network.rotate(0, 3);
+        keys.push(network.node(0).0.primary().clone());
+        network.add(false);
+        network.pass(3);
+        network.rotate(0, 16);
+        assert!(network.has_summary(2));
+        let name = network.hosts.swap_remove(0).member.name;
+        assert_eq!(network.node(0).expel(&name), Ok(1));
+        network.pass(1);
+    }
+    network.rotate(0, 16);
+    // It has no address of the last member, which has none of it.
+    let (node, address) = (network.node(1).0.own_id().clone(), &network.hosts[1].member);
+    let address = SocketAddr::new(address.addr, address.port);
+    network.node(0).0.stored.addresses.insert(node, address);
+    network.assert_members(&[0, 1]);
+    let ledger = &network.node(1).0.ledger;
+    assert!(keys.iter().all(|key| ledger.has_retired(key.id()) && !ledger.exposed_to(key.id()).is_empty()));
+}
+
+#[test]
+fn summaries_on_both_sides_of_a_partition_lose_no_member_and_no_expulsion() {
+    let mut network = Network::new(3);
+    for at in [0, 3] {
+        network.rotate(at, 2);
+        network.add(false);
+        network.pass(3);
+    }
+    (network.hosts[2].side, network.hosts[3].side) = (2, 1);
+    for (at, name) in [(0, "node1"), (3, "node2")] {
+        network.node(at).expel(name).unwrap();
+        network.pass(1);
+        network.rotate(at, 17);
+        assert!(network.has_summary(at));
+    }
+    network.assert_members(&[0, 3, 4]);
+    assert_eq!(network.node(2).0.status().standing, Standing::Expelled { by: "node3".to_owned() });
+}
+
+#[test]
+fn a_summary_by_a_stolen_node_neither_withdraws_its_timely_expulsion_nor_saves_its_late_one() {
+    let mut network = Network::new(5);
+    network.hosts[0].side = 1;
+    for (at, name) in [(1, "node2"), (0, "node1"), (1, "node3")] {
+        network.node(at).expel(name).unwrap();
+        network.pass(2);
+    }
+    network.rotate(1, 14);
+    assert!(network.has_summary(4));
+    network.assert_members(&[0, 3, 4]);
+}
+
+#[test]
+fn a_summary_replaces_only_statements_of_its_author_whose_expulsions_it_repeats() {
+    let [mut one, mut two, ..] = four();
+    one.rotate();
+    two.expel("node3").unwrap();
+    two.receive_from(&one);
+    let mut summary = two.0.next_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
+    summary.accepts = two.0.ledger.valid().clone();
+    two.0.merge(vec![Statement::sign(&two.0.identity, Body::Barrier(summary))], None);
+    assert_eq!((two.0.ledger.barriers().count(), two.members()), (3, vec!["node1", "node2", "node4"]));
+}
+
+#[test]
+fn an_older_member_holds_up_summaries_and_its_upgrade_frees_a_full_ledger() {
+    let mut network = Network::new(2);
+    network.hosts[1].install("1");
+    network.pass(1);
+    network.hosts[1].side = 1;
+    let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)] };
+    network.node(0).0.execute(rotation.clone()).unwrap();
+    network.pass(1);
+    assert_eq!(network.node(0).0.execute(rotation), Err(Refused::Full));
+    network.hosts[1].install(TAG_VALUE);
+    let members: Vec<Member> = network.hosts.iter().map(|host| host.member.clone()).collect();
+    let own = network.node(0);
+    own.0.set_members(own.0.now, Some(&members));
+    network.perform(0);
+    network.rotate(0, 1);
+    network.assert_members(&[0, 1]);
+}
+
+#[test]
+fn a_forgotten_node_returns_only_in_person() {
+    let mut network = Network::new(2);
+    let node = network.add(true);
+    network.pass(3);
+    assert!(!network.node(0).0.forget(&node), "it is alive");
+    network.hosts[2].side = 1;
+    network.pass(1);
+    assert!(network.node(0).0.forget(&node));
+    network.node(1).0.push_to_all();
+    network.pass(1);
+    assert!((0..2).all(|at| network.node(at).members() == ["node0", "node1"]));
+    network.node(2).0.set_ephemeral(false);
+    network.assert_members(&[0, 1, 2]);
+    assert!(!network.node(0).0.is_ephemeral(&node));
+}
+
+#[test]
+fn a_member_is_not_forgotten_on_the_word_of_another_or_after_it_has_signed() {
+    let mut network = Network::new(3);
+    let (signer, other) = (network.add(true), network.node(2).0.own_id().clone());
+    network.pass(3);
+    let liar = &mut network.node(3).0;
+    liar.stored.marks.insert(other.clone(), liar.stored.marks[&signer]);
+    network.rotate(3, 1);
+    network.hosts.truncate(2);
+    network.pass(1);
+    let own = &mut network.node(0).0;
+    assert!(own.is_ephemeral(&signer) && !own.forget(&signer) && !own.forget(&other));
+}
