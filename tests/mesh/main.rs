@@ -16,6 +16,7 @@ mod expel;
 mod figures;
 mod firewall;
 mod guests;
+mod history;
 mod homes;
 mod insider;
 mod internet;

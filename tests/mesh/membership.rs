@@ -13,13 +13,13 @@ use crate::router::{Router, connected, peer};
 use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 
 /// The one secret of the invitation that the node `by` prints.
-fn invitation(cluster: &Cluster, by: u8) -> String {
+pub fn invitation(cluster: &Cluster, by: u8) -> String {
     let variables = cluster.run(by, &["invite", "--env"]);
     variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key").to_owned()
 }
 
 /// Restarts a node with another `CLUSTER_AUTH_KEY`.
-fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
+pub fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
     let mut node = cluster.power_off(number);
     key.clone_into(&mut node.auth_key);
     cluster.power_on(number, node);

@@ -20,6 +20,7 @@ use clusteros_init::unit::Time;
 use super::client::Call;
 use super::cluster::Cluster;
 use super::device::Device;
+use super::regression::Regression;
 use super::world::address;
 
 /// In clusters up to this size, each update of the device is compared with a complete one.
@@ -259,6 +260,7 @@ impl Cluster {
         if verdict == Configured::New {
             let former = disk.stored.take();
             disk.stored = former.as_ref().map(|former| Stored::arriving(key.clone(), &former.ledger()));
+            disk.stored.take_if(|_| self.regression == Some(Regression::CarriesExpulsions));
             if former.is_some_and(|stored| stored.contested) {
                 disk.expelled = Expelled::default();
             }

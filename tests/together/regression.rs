@@ -1,4 +1,4 @@
-//! Bugs of version 7fafa6c that the simulation can inject. They prove that the oracles detect such bugs.
+//! Bugs of released versions that the simulation can inject. They prove that the oracles detect such bugs.
 
 use clusteros_init::cluster::KeyStep;
 use clusteros_init::cluster::membership::{Action, Command, Event, KeySet, KeyUse, NoResponse};
@@ -18,6 +18,8 @@ pub enum Regression {
     GracePeriod,
     /// A node accepts every expulsion that it receives, without checking its author.
     TakesRelayedExpulsion,
+    /// A node that starts over with another key signs its former expulsions in any cluster.
+    CarriesExpulsions,
 }
 
 impl Cluster {

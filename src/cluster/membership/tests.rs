@@ -1,5 +1,6 @@
 //! Tests of the ledger's rules, of the messages and of the stored format. `tests/together` runs whole machines.
 
+mod growth;
 mod guests;
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use super::{
 use crate::sample_members::{identity, member, record};
 use crate::{Member, Status};
 use base::rng::Rng;
-use mesh::Record;
+use mesh::{Identity, Record};
 
 const START: Now = Now { boot_ms: 100_000, unix_ms: 1_800_000_000_000 };
 
@@ -55,12 +56,16 @@ struct Node(Membership);
 impl Node {
     /// The node `seed` with the first key, which has seen the nodes `met` and has waited for their statements.
     fn new(seed: u8, met: &[u8]) -> Node {
-        let (identity, name, stored) = (Arc::new(identity(seed)), format!("node{seed}"), Stored::new(key(7)));
-        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator: generator(seed) };
-        let mut node = Node(Membership::new(START, setup));
+        let mut node = Node::start(identity(seed), seed.into(), key(7));
         node.meet(&[&[seed], met].concat(), &key(7));
         node.at(10_000);
         node
+    }
+
+    fn start(identity: Identity, number: u32, key: Secret) -> Node {
+        let (identity, name, stored) = (Arc::new(identity), format!("node{number}"), Stored::new(key));
+        let generator = generator(number.to_le_bytes()[0]);
+        Node(Membership::new(START, Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator }))
     }
 
     fn meet(&mut self, seeds: &[u8], key: &Secret) {

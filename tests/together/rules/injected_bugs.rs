@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::scenario::{Outcome, Scenario};
+use super::two_clusters::Story;
 use crate::regression::Regression;
 use crate::seed;
 
@@ -44,6 +45,17 @@ fn a_change_that_stops_with_its_caller_breaks_rule_3() {
 #[test]
 fn a_grace_period_for_an_expelled_peer_breaks_rule_4() {
     assert_found(Regression::GracePeriod, 4, expel_during_an_absence);
+}
+
+#[test]
+fn carrying_expulsions_into_another_cluster_breaks_rule_8() {
+    assert_found(Regression::CarriesExpulsions, 8, |scenario| {
+        let mut story = Story::begin(scenario, false)?;
+        story.move_away(0, 1, true)?;
+        story.settle()?;
+        story.move_away(0, 2, false)?;
+        story.settle()
+    });
 }
 
 #[test]

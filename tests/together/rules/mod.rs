@@ -1,4 +1,4 @@
-//! The seven rules of membership, on simulated clusters of 3 to 30 nodes with a model of the expelled node.
+//! The rules of membership, on simulated clusters of 3 to 30 nodes with a model of the expelled node.
 //!
 //! 1. No key that is chosen after a node knew of an expulsion reaches the expelled identity.
 //! 2. If an expelled identity may know the key in use, the cluster changes it. Until then the status fails.
@@ -8,8 +8,10 @@
 //! 5. A statement by an expelled node counts nowhere, unless the cluster accepted it before. A dispute is shown.
 //! 6. Any node that was ever a member can be expelled, and `expel` lists the nodes that get the new key.
 //! 7. A stored key is never replaced by an older configured one.
+//! 8. Nothing that a node signed or learnt in another cluster, or while it was left out, changes the members of the
+//!    cluster that invites it.
 //!
-//! `RULES_RUNS=2000` is the long form of the random scenarios.
+//! `RULES_RUNS=2000` and `MOVES_RUNS=200` are the long forms of the random scenarios.
 
 mod fixed_scenarios;
 mod injected_bugs;
@@ -18,3 +20,4 @@ mod random;
 mod scenario;
 mod steps;
 mod thief;
+mod two_clusters;

@@ -8,6 +8,7 @@ use clusteros_init::cluster::membership::Secret;
 use clusteros_init::rng::{Rng, SplitMix64};
 
 use super::scenario::{Outcome, Scenario};
+use super::steps::ROTATIONS_PER_SUMMARY;
 use crate::journal::Held;
 use crate::{number, seed};
 
@@ -86,6 +87,9 @@ impl<'a> RandomScenario<'a> {
                 let thief = self.rng.below(self.scenario.thieves.len());
                 let other = self.pick(&self.scenario.thieves[thief].machines.clone());
                 self.scenario.expel(at, other)?;
+            }
+            4 if self.scenario.keepers.len() < 6 && self.rng.below(2) == 0 => {
+                self.scenario.rotate_often(at, ROTATIONS_PER_SUMMARY)?
             }
             4..7 => drop(self.scenario.rotate(at)?),
             7 if self.scenario.newcomers.len() < MAX_NEWCOMERS => drop(self.scenario.invite(at)),

@@ -19,7 +19,7 @@ use crate::journal::key_id;
 /// A failure shows this many of the last lines that the nodes have logged.
 const LOG_LINES: usize = 40;
 
-/// One of the seven rules does not hold.
+/// One of the rules does not hold.
 pub struct Violation {
     pub rule: u8,
     pub text: String,

@@ -12,6 +12,9 @@ use crate::client::Purpose;
 use crate::journal::Held;
 use crate::world::address;
 
+/// Enough rotations for a summary.
+pub const ROTATIONS_PER_SUMMARY: usize = 20;
+
 impl Scenario {
     /// Gives a command to the agent `at`. `None` if it does not run, or crashes before its reply.
     fn command(&mut self, at: usize, what: &str, command: Command) -> Outcome<Option<Reply>> {
@@ -25,6 +28,11 @@ impl Scenario {
     pub fn rotate(&mut self, at: usize) -> Outcome<bool> {
         let reply = self.command(at, "rotates", Command::Rotate { serf_agents: Vec::new() })?;
         Ok(reply.is_some_and(|reply| reply.outcome.is_ok()))
+    }
+
+    /// Has `at` rotate the key several times in quick succession.
+    pub fn rotate_often(&mut self, at: usize, times: usize) -> Outcome {
+        (0..times).try_for_each(|_| self.rotate(at).and_then(|_| self.pass(5 * TURN_INTERVAL)))
     }
 
     /// Has `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.

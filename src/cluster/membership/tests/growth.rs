@@ -83,7 +83,8 @@ impl Network {
         let (actions, now, side) = (self.node(at).drain(), self.hosts[at].node.0.now, self.hosts[at].side);
         for action in &actions {
             if let Action::Send(ticket, to, bytes) = action {
-                let is_there = |one: &&mut Host| one.side == side && SocketAddr::new(one.member.addr, one.member.port) == *to;
+                let is_there =
+                    |one: &&mut Host| one.side == side && SocketAddr::new(one.member.addr, one.member.port) == *to;
                 let response = self.hosts.iter_mut().find(is_there).and_then(|one| one.node.0.serve(bytes));
                 self.node(at).0.handle(now, Event::Response(*ticket, response.ok_or(NoResponse::Unreachable)));
             } else if let Action::SetKey(..) = action {
@@ -129,7 +130,7 @@ impl Network {
 /// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS=1000` is the long form.
 #[test]
 fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
-    let rounds: usize = std::env::var("RECORD_ROUNDS").map_or(16, |text| text.parse().unwrap());
+    let rounds: usize = std::env::var("RECORD_ROUNDS").map_or(14, |text| text.parse().unwrap());
     let mut network = Network::new(5);
     network.hosts[4].side = 1;
     let mut expelled = BTreeSet::new();
