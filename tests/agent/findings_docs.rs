@@ -3,7 +3,7 @@
 use clusteros_init::cluster::k3s::catalog::{self, TOPICS};
 use clusteros_init::config::{NodeYaml, joined};
 
-use crate::golden::assert_generated;
+use crate::generated::assert_generated;
 use crate::page::examples;
 
 const PAGE: &str = include_str!("../../src/docs/reference/k3s-findings.md");

@@ -2,6 +2,8 @@
 
 mod config;
 mod findings_docs;
+#[path = "../kit/generated.rs"]
+mod generated;
 #[path = "../kit/golden.rs"]
 mod golden;
 mod host;

@@ -5,7 +5,7 @@ use clusteros_init::control::{Status, UnitStatus, Usage};
 use clusteros_init::ctl::display::metrics::{METRICS, metrics};
 use clusteros_init::unit::{ExitReason, UnitState};
 
-use crate::golden::assert_generated;
+use crate::generated::assert_generated;
 use crate::page::{assert_same, quoted, rows};
 
 const PAGE: &str = include_str!("../../src/docs/reference/metrics.md");

@@ -21,20 +21,6 @@ pub fn assert_golden(name: &str, text: &str) {
     );
 }
 
-/// Fails unless the page `src/docs/reference/NAME.md` ends with `text`, which is generated from `source`. The page's
-/// written part ends at a comment that begins with `Generated`. With `BLESS=1` it replaces the rest instead.
-#[allow(dead_code, reason = "only some suites generate pages")]
-pub fn assert_generated(name: &str, source: &str, text: &str) {
-    let (file, mark) = (format!("../../src/docs/reference/{name}.md"), "<!-- Generated");
-    let page = golden(&file);
-    let (written, _) = page.split_once(mark).unwrap_or_else(|| panic!("{name}.md lacks `{mark} -->`"));
-    let update = format!("BLESS=1 cargo test --test {}", env!("CARGO_CRATE_NAME"));
-    assert_golden(
-        &file,
-        &format!("{written}{mark} from {source}, to the end of the page. To update: {update} -->\n{text}"),
-    );
-}
-
 fn path(name: &str) -> PathBuf {
     // The unit tests of the crates below `src` include this file, too.
     let mut directories = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|path| path.join("tests/golden"));

@@ -5,6 +5,9 @@
 mod completions;
 #[cfg(feature = "ctl")]
 mod ctl;
+#[cfg(feature = "ctl")]
+#[path = "../kit/generated.rs"]
+mod generated;
 #[path = "../kit/golden.rs"]
 mod golden;
 #[cfg(feature = "ctl")]

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use clusteros_init::unit::duration::SYNTAX_HINT;
 use clusteros_init::unit::keys::KEYS;
 
-use crate::golden::assert_generated;
+use crate::generated::assert_generated;
 
 /// A program, with what its page says beyond its help.
 struct Program {
