@@ -120,6 +120,14 @@ fn advertised(node: &Node) -> Result<IpAddr, Failure> {
         return Ok(address);
     }
     let address = reachable(&node.config, node.subnet).ok_or_else(|| {
+        let holdings = node::wg::holdings(&node.config.networking.interface).unwrap_or_default();
+        if let Some(clash) = mesh::overlap::overlap(node.subnet, &holdings) {
+            return Failure::internal(format!(
+                "unable to find an address outside of the mesh {}: {clash}; give that network another range, or choose \
+                 another one for the mesh with NODE_SUBNET, the same on every node",
+                node.subnet
+            ));
+        }
         Failure::internal(
             "unable to find an address that other nodes can reach: no interface has one yet; trying again, or set \
              NODE_ADVERTISE"

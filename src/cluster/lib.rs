@@ -29,6 +29,7 @@ mod peering;
 pub mod reconciler;
 mod roster;
 pub mod search;
+pub mod sightings;
 pub mod summary;
 
 #[cfg(test)]

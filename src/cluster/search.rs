@@ -1,7 +1,7 @@
 //! The search for lost nodes: which addresses a node remembers, and when it tries to join each of them.
 //!
-//! Gossip forgets a failed member after a day, and each half of a partitioned network looks healthy by itself. So a
-//! remembered address is tried for as long as it is remembered. All nodes that see each other share this work: together
+//! Gossip forgets a failed member after a day, and each half of a partitioned network looks healthy by itself. So the
+//! address of a missing member is tried until that member is removed. All nodes that see each other share this work: together
 //! they try one address every few seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,10 +51,16 @@ const MAX_BACKOFF_SECS: u64 = 3600;
 /// The maximum backoff if this node is alone: its status shows the reason only for two minutes after each try.
 const MAX_BACKOFF_ALONE_SECS: u64 = 60;
 
+/// The pause between two tries of an address is the time for which it has been tried, divided by this.
+const AGE_PER_PAUSE: u64 = 20;
+/// The limit of that pause, unless many addresses are lost. A healed partition has to end within a minute.
+const MAX_PAUSE_SECS: u64 = 30;
+
 /// When each lost address was tried.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
-    asked: BTreeMap<String, u64>,
+    /// The times of the first and of the last try.
+    asked: BTreeMap<String, (u64, u64)>,
     /// Addresses at which a node answers but refuses every join, as one of another cluster does: the number of
     /// refusals, and the time of the last one.
     refused: BTreeMap<String, (u32, u64)>,
@@ -68,8 +74,11 @@ impl Search {
     /// seconds of any clock.
     pub fn next(&mut self, own: &str, lost: &[String], nodes: usize, now: u64) -> Option<String> {
         self.asked.retain(|address, _| lost.contains(address));
-        self.refused.retain(|address, _| lost.contains(address));
-        let ready_at = |address: &String| self.backoff_end(address, MAX_BACKOFF_SECS);
+        let max_pause = MAX_PAUSE_SECS.max(CLUSTER_JOIN_INTERVAL_SECS * lost.len() as u64);
+        let pause_end = |(first, last): &(u64, u64)| last + ((last - first) / AGE_PER_PAUSE).min(max_pause);
+        let ready_at = |address: &String| {
+            self.backoff_end(address, MAX_BACKOFF_SECS).max(self.asked.get(address).map_or(0, pause_end))
+        };
         let Some(first) = lost.iter().map(ready_at).min() else {
             self.due = None;
             return None;
@@ -78,18 +87,18 @@ impl Search {
             self.due = Some(first);
             return None;
         }
+        let interval = interval(nodes, lost.iter().filter(|address| self.may_try(address, now)).count());
         let lost: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
-        let interval = interval(nodes, lost.len());
         // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
         let due = self.due.unwrap_or_else(|| now + hash(own, "") % interval).min(now + interval);
         self.due = Some(due);
         if now < due {
             return None;
         }
-        let order = |address: &&String| (self.asked.get(*address).copied(), hash(own, address));
+        let order = |address: &&String| (self.asked.get(*address).map(|(_, last)| *last), hash(own, address));
         let address = lost.into_iter().min_by_key(order)?.clone();
         self.due = Some(now + interval);
-        self.asked.insert(address.clone(), now);
+        self.asked.entry(address.clone()).or_insert((now, now)).1 = now;
         Some(address)
     }
 
@@ -102,6 +111,17 @@ impl Search {
     /// Forgets all refusals. It is called when this node's keys change: addresses that refused it may accept it now.
     pub fn clear_refusals(&mut self) {
         self.refused.clear();
+        self.asked.values_mut().for_each(|(first, last)| *first = *last);
+    }
+
+    /// Forgets the refusals of the addresses that are no longer lost.
+    pub fn retain_refusals(&mut self, is_lost: impl Fn(&String) -> bool) {
+        self.refused.retain(|address, _| is_lost(address));
+    }
+
+    /// Whether the refusals of `address` allow another try at `now`.
+    pub fn may_try(&self, address: &str, now: u64) -> bool {
+        self.backoff_end(address, MAX_BACKOFF_SECS) <= now
     }
 
     /// The addresses among `targets` that a node without any other has to try at `now`.
@@ -221,11 +241,12 @@ mod tests {
             }
         }
         assert!((24..40).contains(&asked[0]), "{asked:?}");
-        // The other address is tried as often as before.
-        assert!(asked[1] > 8000, "{asked:?}");
+        // The other address is tried every half minute.
+        assert!((2800..3000).contains(&asked[1]), "{asked:?}");
         assert_eq!(search.next("a", &lost[..1], 2, day), None);
         assert!(search.due().is_some_and(|due| due > day && due <= day + 3600));
         // The address is that of a member again, and then it is lost once more.
+        search.retain_refusals(|_| false);
         assert_eq!(search.next("a", &[], 2, day), None);
         assert!((day..day + 11).any(|now| search.next("a", &lost[..1], 2, now).is_some()));
     }
@@ -245,6 +266,18 @@ mod tests {
         assert!((60..65).contains(&asked), "{asked}");
         search.clear_refusals();
         assert_eq!(search.alone(&targets, 3590), targets);
+    }
+
+    #[test]
+    fn many_long_lost_addresses_cost_little_and_do_not_delay_a_new_one() {
+        let (mut search, lost, day) = (Search::default(), addresses(1..41), 24 * 3600);
+        let mut ask = |lost: &[String], times: std::ops::Range<u64>| -> Vec<String> {
+            times.filter_map(|now| search.next("a", lost, 2, now)).collect()
+        };
+        ask(&lost, 0..100);
+        let late = ask(&lost, day..day + 1000);
+        assert!(late.len() <= 200 && lost.iter().all(|address| late.contains(address)), "{}", late.len());
+        assert!(ask(&addresses(1..42), day + 1000..day + 1011).contains(&addresses(41..42)[0]));
     }
 
     #[test]

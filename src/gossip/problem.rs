@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use crate::Name;
 use crate::wire::Refusal;
 use crate::wire::msgpack::{Malformed, Pack, Reader, Unpack, Writer, record};
+use crate::wire::tags::Tags;
 
 /// A reason why this node cannot communicate with another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,13 @@ pub enum Problem {
     EncryptionMismatch(Option<SocketAddr>),
     /// This member answers pings over TCP, but not over UDP.
     NoUdp(Name),
+    /// This member answers over UDP again, which ends its [`Problem::NoUdp`].
+    UdpRestored(Name),
+    /// Another member has declared this node failed.
+    DeclaredFailed,
+    /// Another member has these tags for this node's name and address. They are those of an earlier run, or of a node
+    /// with the same name and the same private address.
+    OtherTags(Tags),
     /// This member has not accepted the TCP connection for a push/pull at this address.
     NoTcp(Name, SocketAddr),
     /// A join has reached none of its targets; this is one of them.
@@ -110,12 +118,20 @@ pub struct ProblemRecord {
     member: Option<Name>,
     address: Option<String>,
     failure: Option<JoinFailure>,
+    tags: Tags,
 }
-record!(ProblemRecord { "Kind" => kind, "Member" => member, "Addr" => address, "Failure" => failure });
+record!(ProblemRecord { "Kind" => kind, "Member" => member, "Addr" => address, "Failure" => failure, "Tags" => tags });
 
 impl From<Problem> for ProblemRecord {
     fn from(problem: Problem) -> ProblemRecord {
+        let mut tags = Tags::new();
         let (kind, member, address, failure) = match problem {
+            Problem::OtherTags(other) => {
+                tags = other;
+                ("other-tags", None, None, None)
+            }
+            Problem::UdpRestored(member) => ("udp-restored", Some(member), None, None),
+            Problem::DeclaredFailed => ("declared-failed", None, None, None),
             Problem::NameConflict(other) => ("name-conflict", None, Some(other), None),
             Problem::UnknownKey(from) => ("unknown-key", None, from, None),
             Problem::EncryptionMismatch(from) => ("encryption-mismatch", None, from, None),
@@ -123,7 +139,13 @@ impl From<Problem> for ProblemRecord {
             Problem::NoTcp(member, address) => ("no-tcp", Some(member), Some(address), None),
             Problem::JoinFailed(failure) => ("join-failed", None, None, Some(failure)),
         };
-        ProblemRecord { kind: kind.to_owned(), member, address: address.map(|address| address.to_string()), failure }
+        ProblemRecord {
+            kind: kind.to_owned(),
+            member,
+            address: address.map(|address| address.to_string()),
+            failure,
+            tags,
+        }
     }
 }
 
@@ -136,6 +158,9 @@ impl ProblemRecord {
             "unknown-key" => Problem::UnknownKey(address),
             "encryption-mismatch" => Problem::EncryptionMismatch(address),
             "no-udp" => Problem::NoUdp(self.member?),
+            "udp-restored" => Problem::UdpRestored(self.member?),
+            "declared-failed" => Problem::DeclaredFailed,
+            "other-tags" => Problem::OtherTags(self.tags),
             "no-tcp" => Problem::NoTcp(self.member?, address?),
             "join-failed" => Problem::JoinFailed(self.failure?),
             _ => return None,
@@ -159,6 +184,9 @@ mod tests {
             Problem::UnknownKey(Some(address)),
             Problem::EncryptionMismatch(None),
             Problem::NoUdp("node2".into()),
+            Problem::UdpRestored("node2".into()),
+            Problem::DeclaredFailed,
+            Problem::OtherTags([("id".into(), "other".into())].into()),
             Problem::NoTcp("node2".into(), address),
         ];
         for problem in joins.map(Problem::JoinFailed).into_iter().chain(others) {

@@ -69,6 +69,21 @@ impl Paths {
         self.root.join("var/lib/cluster-os/seeds")
     }
 
+    /// The targets of `node-agent join`, one on each line.
+    pub fn joined(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/joined")
+    }
+
+    /// When and where the other members were last seen.
+    pub fn last_seen(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/last-seen.json")
+    }
+
+    /// The error with which `node-agent COMMAND` last failed to bring the node up.
+    pub fn start_failure(&self, command: &str) -> PathBuf {
+        self.root.join(format!("run/cluster-os/{command}.failure"))
+    }
+
     /// The configuration of gossip, with the password of its RPC.
     pub fn serf_json(&self) -> PathBuf {
         self.root.join("run/cluster-os/serf.json")

@@ -112,6 +112,7 @@ earlier=$repo/tests/golden/node
 become_a_cluster() {
     boot a 10.77.0.1 && boot b 10.77.0.2 && install_node a && install_node b || return
     on a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
+    on a ls /etc/ufw/applications.d/clusteros-node /usr/lib/firewalld/services/clusteros-node.xml || return
     key=$(jq -r '.[0]' "$earlier/keyring")
     on a env CLUSTER_AUTH_KEY="$key" NODE_BOOTSTRAP=true node-agent init && on a systemctl start clusteros-node || return
     on b env CLUSTER_AUTH_KEY="$key" NODE_JOIN=10.77.0.1 node-agent init && on b systemctl start clusteros-node || return

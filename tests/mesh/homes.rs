@@ -53,7 +53,7 @@ fn entry(from: &RunningNode, to: &RunningNode) -> Value {
 }
 
 /// Waits for a condition. A failure shows the status and the log of each node.
-fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() -> bool) {
+pub fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() -> bool) {
     let state = |node: &&RunningNode| format!("{}{}\n", node.cli(&["status"]).1, node.log());
     let started = Instant::now();
     let held = within(PATH_TIMEOUT, || {

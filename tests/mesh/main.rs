@@ -6,6 +6,7 @@
 #[expect(dead_code, reason = "the rest is for the tests of PID 1")]
 mod kit;
 
+mod advice;
 mod churn;
 mod clock;
 mod cluster;
@@ -27,6 +28,7 @@ mod keys;
 mod lan;
 mod laptop;
 mod membership;
+mod missing;
 mod namespaces;
 mod network;
 mod overview;

@@ -144,6 +144,8 @@ pub struct Node {
     pub root: PathBuf,
     /// The boot id that the node reads; `None` for that of the kernel.
     pub boot_id: Option<&'static str>,
+    /// The value of `NODE_NAME`; `None` for the name of the interface.
+    pub name: Option<&'static str>,
     /// The value of `NODE_JOIN`; it may be empty.
     pub join: &'static str,
     /// The value of `CLUSTER_AUTH_KEY`.
@@ -201,6 +203,7 @@ impl Node {
             ula: Ipv6Addr::UNSPECIFIED,
             root,
             boot_id: None,
+            name: None,
             join: "",
             auth_key: "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=".to_owned(),
             programs: None,
@@ -242,7 +245,10 @@ impl Node {
 
     /// Sets the environment of a node's command. Programs in its `/bin` override those of the host.
     fn set_environment(&self, command: &mut Command) {
-        command.env("NODE_NAME", &self.interface).env("CLUSTER_AUTH_KEY", &self.auth_key).env_remove("NOTIFY_SOCKET");
+        command
+            .env("NODE_NAME", self.name.unwrap_or(&self.interface))
+            .env("CLUSTER_AUTH_KEY", &self.auth_key)
+            .env_remove("NOTIFY_SOCKET");
         command.env("NODE_JOIN", self.join);
         let own = self.root.join("bin");
         if own.exists() {

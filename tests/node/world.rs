@@ -51,6 +51,10 @@ pub struct Host {
     pub has_crashed: bool,
     /// Its side of a network partition. Hosts on different sides cannot reach each other.
     pub side: usize,
+    /// Whether it is behind the one router with NAT.
+    pub is_at_home: bool,
+    /// Whether a host at home has connected to it since its start. Only then it has a tunnel into the home.
+    is_called: bool,
     /// The time of its next scheduled tick, as entered in `ticks`.
     due: Option<Time>,
     /// Its connections with their other ends.
@@ -73,6 +77,8 @@ pub struct World {
     rng: SplitMix64,
     /// Percentage of datagrams that are lost.
     pub loss: usize,
+    /// The host of each DNS name.
+    pub dns: BTreeMap<String, usize>,
     /// The datagrams that were sent, each with its sender; `None` unless a test reads them.
     pub tap: Option<Vec<(usize, Vec<u8>)>>,
     deliveries: BTreeMap<(Time, u64), Delivery>,
@@ -138,6 +144,7 @@ impl World {
             hosts: Vec::new(),
             rng: SplitMix64(seed),
             loss: 0,
+            dns: BTreeMap::new(),
             tap: None,
             deliveries: BTreeMap::new(),
             count: 0,
@@ -163,6 +170,8 @@ impl World {
             crash_in: None,
             has_crashed: false,
             side: 0,
+            is_at_home: false,
+            is_called: false,
             due: None,
             connections: BTreeMap::new(),
         });
@@ -183,7 +192,7 @@ impl World {
 
     /// Stops a node without a leave, as in a crash.
     pub fn kill(&mut self, at: usize) {
-        self.hosts[at].node = None;
+        (self.hosts[at].node, self.hosts[at].is_called) = (None, false);
         self.arm(at);
         for (_, other) in std::mem::take(&mut self.hosts[at].connections) {
             self.hosts[other.0].connections.remove(&other.1);
@@ -253,7 +262,8 @@ impl World {
                     node.handle(self.now, Event::Networks(&networks), &mut host.rng);
                 }
                 Some(Action::Resolve { lookup, host, port }) => {
-                    let found = host.parse().map(|ip| vec![SocketAddr::new(ip, port)]);
+                    let ip = self.dns.get(&host).map_or_else(|| host.parse(), |at| Ok(address(*at).ip()));
+                    let found = ip.map(|ip| vec![SocketAddr::new(ip, port)]);
                     let found = found.map_err(|_| format!("lookup {host}: no such host"));
                     self.send(Delivery::Found { node: at, lookup, found });
                 }
@@ -350,9 +360,19 @@ impl World {
         (self.hosts.get(at)?.side == side && target.port() == 7946).then_some(at)
     }
 
+    /// Whether the router of the home drops what `from` sends to `to`.
+    pub fn nat_drops(&self, from: SocketAddr, to: SocketAddr) -> bool {
+        let [from, to] = [from, to].map(|address| self.hosts.get(host_of(address)?));
+        from.zip(to).is_some_and(|(from, to)| to.is_at_home && !from.is_at_home && !from.is_called)
+    }
+
     /// Delivers an event that has arrived.
     fn deliver(&mut self, delivery: Delivery) {
         match delivery {
+            Delivery::Datagram { from, to, .. } if self.nat_drops(from, to) => {}
+            Delivery::Connect { from, to } if self.nat_drops(address(from.0), to) => {
+                self.send(Delivery::Closed { end: from, why: Some("no route to host".to_owned()) });
+            }
             Delivery::Datagram { from, to, bytes } => {
                 // Senders that are not hosts count as on side 0.
                 let side = host_of(from).and_then(|at| self.hosts.get(at)).map_or(0, |host| host.side);
@@ -378,6 +398,7 @@ impl World {
                 });
                 match conn_id {
                     Some(end) => {
+                        self.hosts[end.0].is_called |= self.hosts[from.0].is_at_home;
                         self.hosts[from.0].connections.insert(from.1, end);
                         self.hosts[end.0].connections.insert(end.1, from);
                         self.send(Delivery::Connected { end: from });

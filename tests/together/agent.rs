@@ -76,6 +76,8 @@ pub struct Disk {
     pub ring: crypt::Keyring,
     keyring: Keyring,
     seeds: Vec<String>,
+    /// The file `last-seen.json`.
+    last_seen: Vec<u8>,
     /// The files `membership.json` and `expelled`.
     pub stored: Option<Stored>,
     pub expelled: Expelled,
@@ -108,7 +110,18 @@ impl Disk {
         };
         let (configured, expelled) = (primary(&ring), Expelled::default());
         let (keyring, seeds, join) = (own.keyring.clone(), Vec::new(), Vec::new());
-        Disk { keyring, own, ring, seeds, stored: None, expelled, configured, join, is_older: false }
+        Disk {
+            keyring,
+            own,
+            ring,
+            seeds,
+            last_seen: Vec::new(),
+            stored: None,
+            expelled,
+            configured,
+            join,
+            is_older: false,
+        }
     }
 
     /// A copy of this disk in a machine called `name`. Under a different name, the node's address is not settled and it
@@ -142,6 +155,7 @@ impl Disk {
         let discovery = Discovery { join: self.join.clone(), port: GOSSIP_PORT, ..Discovery::default() };
         let mut reconciler = Reconciler::new(now, self.own.clone(), Default::default(), discovery, setup);
         reconciler.handle(now, Event::Membership(membership::Event::Direct(!self.is_older)));
+        reconciler.handle(now, Event::Sightings(serde_json::from_slice(&self.last_seen).unwrap_or_default()));
         reconciler
     }
 }
@@ -346,7 +360,11 @@ impl Cluster {
                 self.world.handle(at, node::Event::Tags(self.agents[at].tags()));
             }
             Action::Join(targets) => targets.into_iter().for_each(|target| self.join(at, target)),
-            Action::Seek(target) => self.join(at, target),
+            Action::Seek(target) => self.seek(at, target),
+            Action::LookUp(name) => self.look_up(at, name),
+            Action::StoreSightings => {
+                agent.disk.last_seen = serde_json::to_vec(agent.reconciler.sightings()).expect("JSON")
+            }
             Action::CheckDevice => {
                 // The simulated tunnels carry a packet every 25 s, as those of a device in user space do.
                 let observed = agent.device.seen.clone();

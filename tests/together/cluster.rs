@@ -360,7 +360,7 @@ impl Cluster {
     }
 
     /// Has the node `at` record a rotation of the key.
-    fn rotate(&mut self, at: usize) -> Result<(), Refused> {
+    pub(super) fn rotate(&mut self, at: usize) -> Result<(), Refused> {
         self.command(at, Command::Rotate { serf_agents: Vec::new() }).expect("the agent runs").outcome.map(drop)
     }
 
@@ -385,7 +385,7 @@ impl Cluster {
     }
 
     /// Simulates a quiet period, with fewer reconcile passes to save time.
-    fn rest(&mut self, span: Duration) {
+    pub(super) fn rest(&mut self, span: Duration) {
         // Each poll of an absent node costs a key exchange, so the agents skip most of them until the last minutes.
         let coarse_span = span.saturating_sub(10 * MINUTE);
         for (pace, span) in [(5 * MINUTE, coarse_span), (Duration::from_secs(1), span - coarse_span)] {
@@ -406,7 +406,7 @@ impl Cluster {
     }
 
     /// Stops the node, and restarts it at another address.
-    fn relocate(&mut self, from: usize) -> usize {
+    pub(super) fn relocate(&mut self, from: usize) -> usize {
         let (at, side, name) = (self.agents.len(), self.world.hosts[from].side, self.names[from].clone());
         self.kill(from);
         self.present[from] = false;

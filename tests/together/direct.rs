@@ -71,7 +71,8 @@ impl Cluster {
     /// Passes a request to the agent at `to`. Returns what its sender gets, and after which time.
     fn serve(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) -> (Duration, Leg) {
         let listens = |at: &usize| address(*at) == to && self.world.hosts[*at].node.is_some();
-        let Some(at) = (0..self.agents.len()).find(listens).filter(|at| self.passes(from, *at)) else {
+        let is_open = !self.world.nat_drops(address(from), to);
+        let Some(at) = (0..self.agents.len()).find(listens).filter(|at| is_open && self.passes(from, *at)) else {
             return (CONNECT_TIMEOUT, Leg::Timeout(NoResponse::Unreachable));
         };
         let bytes = self.receive(from, at, bytes);

@@ -16,6 +16,7 @@ mod member_cache;
 mod membership;
 mod nat;
 mod regression;
+mod returns;
 mod rules;
 #[expect(dead_code, reason = "the rest is for the tests of the RPC")]
 #[path = "../rpc/value.rs"]

@@ -16,6 +16,10 @@ pub enum Regression {
     StopsWithCaller,
     /// A peer stays on the device, as during the roster's grace period.
     GracePeriod,
+    /// A member that has left in order is not sought.
+    ForgetsLeft,
+    /// A node that has a peer does not resolve the names of its join targets again.
+    IgnoresNames,
     /// A node accepts every expulsion that it receives, without checking its author.
     TakesRelayedExpulsion,
     /// A node that starts over with another key signs its former expulsions in any cluster.

@@ -183,7 +183,7 @@ pub(super) enum Command {
     },
     /// Join the cluster through these nodes.
     ///
-    /// To join at every start, set NODE_JOIN.
+    /// The node remembers them, and tries them again whenever a member is missing.
     Join {
         /// A host, or host:port, such as 10.0.0.1 or node1:7946.
         #[arg(required = true, value_name = "ADDRESS", value_hint = ValueHint::Hostname, value_parser = address)]

@@ -1,9 +1,9 @@
-//! `node-agent join`: joins other nodes once. `NODE_JOIN` is used at every start.
+//! `node-agent join`: joins other nodes now, and stores the targets for the agent's search for missing members.
 
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-use log::info;
+use log::{info, warn};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -15,8 +15,8 @@ use config::GOSSIP_PORT;
 use gossip::problem::JoinFailure;
 use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
-use node::state::config_file;
 use node::state::serf_config::Gossip;
+use node::state::{config_file, seeds};
 use node::{Failure, Paths, print_json, print_text, runtime, underlay};
 
 /// Interval and time limit of repeated joins. Gossip accepts a lost node at a new address 10 s after it has lost the
@@ -91,6 +91,11 @@ pub fn join(paths: &Paths, targets: &[String], json: bool) -> Result<(), Failure
             }
             sleep(RETRY_INTERVAL).await;
         };
+        if outcome.is_ok()
+            && let Err(error) = seeds::add_joined(paths, &others)
+        {
+            warn!("unable to write {}: {error}; add {all} to NODE_JOIN to keep it", paths.joined().display());
+        }
         // An error is ignored: without this event the other nodes read the membership one second later.
         drop(client.broadcast_refresh().await);
         Ok((joined, outcome))

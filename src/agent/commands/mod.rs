@@ -27,6 +27,7 @@ use crate::event_loop;
 use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
+use node::health::start_failure;
 use node::state::config_file;
 use node::{Failure, Paths, netconf, print_text};
 use status::{View, metrics};
@@ -42,7 +43,11 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     let paths = &Paths::new(root.clone().unwrap_or_else(|| "/".into()));
     let config = || config_file::load(paths);
     match command {
-        Command::Init => init::init(paths),
+        Command::Init => {
+            let result = init::init(paths);
+            start_failure::Step::Init.record(paths, result.as_ref().err());
+            result
+        }
         Command::Wg0 { down, userspace } => wg0::command(paths, down, userspace),
         Command::Network { dhcp } => netconf::network(paths, dhcp),
         Command::Config(args) => config::command(paths, &args, root.is_some()),

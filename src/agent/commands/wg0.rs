@@ -3,6 +3,7 @@
 use base::stop_env::{REASON_VARIABLE, Reason};
 use config::Networking;
 use mesh::overlap;
+use node::health::start_failure::Step;
 use node::state::{config_file, hosts};
 use node::wg::Presence;
 use node::wg::link_settings::Settings;
@@ -32,13 +33,16 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
         }
         return Ok(());
     }
-    check_overlap(&node)?;
+    // In user space a successful start does not return, so the last error is removed first.
+    Step::Interface.record(paths, None);
+    let record = |failure: &Failure| Step::Interface.record(paths, Some(failure));
+    check_overlap(&node).inspect_err(record)?;
     clock::restore(paths);
     // Load the firewall rules before the interface gets its address. Skip them if another program owns the interface.
     if runtime()?.block_on(node::wg::presence(&settings)).ok() != Some(Presence::Foreign) {
         firewall::load(paths, &node, &file);
     }
-    node::wg::up(&settings, userspace)
+    node::wg::up(&settings, userspace).inspect_err(record)
 }
 
 /// Fails if a network of this host or of k3s overlaps the mesh subnet. A node with an established mesh address

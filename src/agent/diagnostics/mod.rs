@@ -2,6 +2,9 @@
 //! operator need not search gossip's log.
 
 pub(crate) mod closed_ports;
+pub(crate) mod host_firewall;
+pub(crate) mod isolation;
+mod namesake;
 pub(crate) mod nat_advice;
 mod reasons;
 
@@ -9,18 +12,30 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::gossip_client::{MAX_RECONNECT_DELAY, Own};
+use gossip::problem::Problem;
+use mesh::NodeId;
+use namesake::Namesake;
 use node::clock;
 use node::rpc::Problems;
 pub use reasons::{REASON_LIFETIME_SECS, Reason, ReasonKind, Reasons, cause_text};
 
 /// Follows gossip's problems, also after each restart of gossip, until `reasons` has no receiver any more.
-pub async fn follow(own: Own, reasons: watch::Sender<Reasons>) {
+pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
+    let mut namesake = Namesake::new(id, clock::now());
     while !reasons.is_closed() {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
+            // The other nodes were right to declare a gossip failed that has restarted.
+            reasons.send_if_modified(|reasons| std::mem::take(&mut reasons.declarations) != reasons.declarations);
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {
                     reasons.send_if_modified(|reasons| reasons.add(&problem, clock::since_boot()));
                     closed_ports::follow(&problem, &reasons);
+                    if let Problem::OtherTags(tags) = &problem
+                        && let Some(reason) = namesake.check(&own.name, tags, clock::now())
+                        && reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::since_boot()))
+                    {
+                        log::warn!("{}", reason.text);
+                    }
                 }
             }
         }

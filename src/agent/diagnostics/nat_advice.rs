@@ -2,8 +2,8 @@
 //! unanswered gossip is an effect there, and the cause is the missing tunnel.
 
 use super::reasons::{Reason, ReasonKind};
-use cluster::Member;
 use cluster::pathfinder::is_private;
+use cluster::{Member, Status};
 use node::report::Document;
 use node::report::tunnel_state::FIRST_HANDSHAKE_GRACE_SECS;
 
@@ -36,4 +36,9 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.via.is_some());
     reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
     reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
+    // A missing interface or a second node with this name also silences UDP, and a member that is off answers nothing.
+    let has_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
+    let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);
+    reasons
+        .retain(|reason| reason.kind != ReasonKind::Udp || !has_cause && reason.member.as_ref().is_none_or(is_alive));
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use super::isolation::Declarations;
 use base::text::printable;
 use gossip::problem::{Cause, JoinFailure, Problem};
 
@@ -62,13 +63,26 @@ pub struct Reasons {
     reported: BTreeMap<Reason, u64>,
     /// The ports that are being tested, and whether each has proved to be closed.
     pub(super) ports: BTreeMap<Port, bool>,
+    /// How often other nodes have declared this one failed.
+    pub(crate) declarations: Declarations,
 }
 
 impl Reasons {
-    /// Records the reason for a problem. Returns whether it is new.
+    /// Records a problem. Returns whether the report changes.
     pub(super) fn add(&mut self, problem: &Problem, now: u64) -> bool {
         self.reported.retain(|_, reported_at| now.saturating_sub(*reported_at) < REASON_LIFETIME_SECS);
-        let Some(reason) = reason(problem) else { return false };
+        match problem {
+            Problem::DeclaredFailed => self.declarations.add(now),
+            Problem::UdpRestored(member) => {
+                let member = Some(member.to_string());
+                self.reported.extract_if(.., |reason, _| reason.member == member).count() > 0
+            }
+            _ => reason(problem).is_some_and(|reason| self.insert(reason, now)),
+        }
+    }
+
+    /// Records a reason. Returns whether it is new.
+    pub(super) fn insert(&mut self, reason: Reason, now: u64) -> bool {
         let alike = self.reported.keys().filter(|other| other.kind == reason.kind).count();
         (alike < MAX_REASONS_PER_KIND || self.reported.contains_key(&reason))
             && self.reported.insert(reason, now).is_none()
@@ -87,7 +101,7 @@ impl Reasons {
 const OTHER_KEY_ADVICE: &str = "a node that is to join needs the key of 'node-agent invite' on a member; a member of an older \
                       version that has missed a change of the key needs an upgrade";
 
-/// Explains a problem, with its remedy. `None` for a closed TCP port, which `closed_ports` confirms first.
+/// Explains a problem, with its remedy. `None` if it is no evidence by itself.
 fn reason(problem: &Problem) -> Option<Reason> {
     const OTHER: &str = "another node";
     Some(match problem {
@@ -114,7 +128,7 @@ fn reason(problem: &Problem) -> Option<Reason> {
                 format!("{node} answers gossip over TCP, but not over UDP: open the port of gossip for UDP, too");
             Reason { member: Some(node.to_string()), ..Reason::new(ReasonKind::Udp, text) }
         }
-        Problem::NoTcp(..) => return None,
+        Problem::NoTcp(..) | Problem::UdpRestored(_) | Problem::DeclaredFailed | Problem::OtherTags(_) => return None,
         Problem::JoinFailed(JoinFailure { target, cause, .. }) => {
             let remedy = match cause {
                 Cause::Closed => "; is its cluster key the same?",

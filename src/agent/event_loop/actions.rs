@@ -16,7 +16,7 @@ use cluster::reconciler::{Action, Event, Host};
 use config::Config;
 use node::probe::peer_clocks;
 use node::state::config_file::OnDemand;
-use node::state::{host_address, seeds};
+use node::state::{host_address, last_seen, seeds};
 use node::wg::{self, Changes, Mode, Settings};
 use node::{Node, clock, underlay};
 
@@ -64,7 +64,18 @@ impl Agent<'_> {
                 }
             }
             Action::InspectHost => self.handle(Event::Host(self.inspect_host())),
-            Action::ReadSeeds => self.handle(Event::Seeds(seeds::read(self.paths))),
+            Action::ReadSeeds => {
+                self.handle(Event::Seeds(seeds::read(self.paths)));
+                self.handle(Event::Joined(seeds::joined(self.paths)));
+            }
+            Action::StoreSightings => self.store_sightings(),
+            Action::LookUp(name) => {
+                let (port, events) = (self.node.config.discovery.bind_port, self.events.clone());
+                tokio::spawn(async move {
+                    let found = crate::membership::resolve(&name, port).await;
+                    drop(events.send(Event::LookedUp(name, found)).await);
+                });
+            }
             Action::StoreSeeds(addresses) => self.store_seeds(addresses),
             Action::ReadK3sTag => self.handle(Event::K3sTag(own_record::k3s_tags(self.paths, self.present_config()))),
             Action::StoreRecord(own) => {
@@ -147,6 +158,14 @@ impl Agent<'_> {
         }
     }
 
+    pub(super) fn store_sightings(&mut self) {
+        let error = last_seen::write(self.paths, self.reconciler.sightings()).err();
+        let had_failed = std::mem::replace(&mut self.outputs.sightings_unsaved, error.is_some());
+        if let Some(error) = error.filter(|_| !had_failed) {
+            warn!("unable to store when the members were last seen: {error}; a restart loses those times");
+        }
+    }
+
     fn store_seeds(&mut self, addresses: Vec<String>) {
         match seeds::write(self.paths, &addresses) {
             Ok(()) => self.handle(Event::Seeds(addresses)),
@@ -173,6 +192,7 @@ impl Agent<'_> {
         self.path_io.check(self.paths, &self.settings).await;
         responder::serve(&mut self.summary_requests, self.paths, self.node.address, self.node.subnet).await;
         self.check_overlap().await;
+        self.host_firewall.check(self.paths, self.interface);
         if !std::mem::replace(&mut self.k3s_follows, true) {
             k3s::follow_address(self.paths, &self.node.config, &self.node.name, self.node.address);
         }

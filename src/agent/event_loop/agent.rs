@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::interface::Interface;
 use super::path_io::PathIo;
-use crate::diagnostics::Reasons;
+use crate::diagnostics::{Reasons, host_firewall};
 use crate::membership::Performer;
 use crate::{gossip_client, own_record};
 use cluster::Reconciler;
@@ -50,6 +50,7 @@ pub(crate) struct Agent<'a> {
     pub settings: Settings,
     pub link: Interface,
     pub guests: GuestTable,
+    pub host_firewall: host_firewall::Monitor,
     pub changes: Option<Changes>,
     /// Whether `k3s::follow_address` has run since this mesh address is on the link.
     pub k3s_follows: bool,
@@ -98,6 +99,7 @@ impl<'a> Agent<'a> {
             expelled: expelled::Reader::new(paths),
             link: Interface::default(),
             guests: GuestTable::default(),
+            host_firewall: host_firewall::Monitor::default(),
             changes: None,
             k3s_follows: false,
             clock: clock::TimeStore::new(paths),
@@ -148,6 +150,8 @@ pub(super) struct Outputs {
     pub probed: Option<u64>,
     pub restores: k3s::etcd::Follower,
     pub lan: LanWatch,
+    /// Whether the last write of `last-seen.json` has failed.
+    pub sightings_unsaved: bool,
     pub last_message: String,
     pub status: String,
     pub ready: bool,

@@ -64,7 +64,8 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
         tokio::spawn(gossip_client::follow(agent.own(), agent.detours.subscribe(), agent.events.clone()));
     tokio::spawn(upgrade::rollout_requests::serve(paths.clone(), agent.own()));
     let mut reasons = agent.reasons.subscribe();
-    tokio::spawn(diagnostics::follow(agent.own(), agent.reasons.clone()));
+    tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
+    agent.handle(Event::Sightings(node::state::last_seen::read(paths)));
     agent.listen();
     loop {
         // A device that hangs must not delay the exit.
@@ -104,6 +105,9 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
         agent.handle(event);
     }
     agent.clock.store_at_exit();
+    if !agent.reconciler.sightings().is_empty() {
+        agent.store_sightings();
+    }
     info!("ending; the tunnels stay as they are");
     Ok(End::Signal)
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use log::{Level, info, log, warn};
 
 use super::agent::Agent;
-use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, nat_advice};
+use crate::diagnostics::{REASON_LIFETIME_SECS, Reason, ReasonKind, closed_ports, isolation, nat_advice};
 use cluster::{Member, Original, Status};
 use mesh::overlap::Overlap;
 use node::files::{self, Location};
@@ -56,6 +56,7 @@ impl Agent<'_> {
         let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
         document.since(&history.peer_since);
         document.paths(reconciler);
+        document.missing = reconciler.sightings().missing().to_vec();
         document.news = Freshness { heard: history.last_reply, silent: history.silent_since };
         document.overlap.clone_from(&self.outputs.overlap);
         document.trouble = self.trouble();
@@ -107,9 +108,18 @@ impl Agent<'_> {
         let link_status = wg::link_status(self.interface, self.node.ula()).await;
         document.observe(Mode::word(self.link.mode()), link_status, reconciler.observed(), clock::now());
         self.path_mtu.follow(&mut document);
+        self.host_firewall.report(&mut document);
         nat_advice::correct(&mut reasons, &document, members, local.record.port, clock::now());
         reasons.extend(closed_ports::advice(&self.reasons.borrow(), &document, members));
         reasons.sort();
+        document.trouble.extend(isolation::refuses_all(roster, members));
+        let own = members.iter().find(|member| member.name == self.node.name).filter(|_| self.link.mode().is_some());
+        if let Some(effect) = own.and_then(|own| self.reasons.borrow().declarations.trouble(own, clock::since_boot())) {
+            let cause = reasons.iter().find(|reason| matches!(reason.kind, ReasonKind::Name | ReasonKind::Address));
+            let behind_nat = reasons.iter().find(|reason| reason.kind == ReasonKind::Udp && reason.member.is_none());
+            let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
+            document.trouble.push(cause.or(behind_nat).map_or(effect, explained));
+        }
         document.reasons = reasons.into_iter().map(|reason| reason.text).collect();
         let (peers, connected) = document.counts();
         let path = self.paths.peers_json();

@@ -156,6 +156,23 @@ impl Membership {
         self.contacts.detours = detours;
     }
 
+    /// The last gossip address of a member, or else the addresses with which it joined.
+    pub(crate) fn addresses_of(&self, node: &mesh::NodeId) -> Vec<SocketAddr> {
+        let joined = || {
+            let record = self.ledger.statement_of(node).and_then(|statement| statement.record());
+            record.iter().flat_map(|record| &record.endpoints).map(|at| SocketAddr::new(at.ip(), self.port)).collect()
+        };
+        self.stored.addresses.get(node).map_or_else(joined, |address| vec![*address])
+    }
+
+    /// Schedules an exchange with a member that may be at `address`. No other node can read the request.
+    pub(crate) fn try_at(&mut self, node: &mesh::NodeId, address: SocketAddr) {
+        let Some(wireguard) = self.ledger.join_of(node).map(|join| join.wireguard) else { return };
+        let contact = self.contacts.peers.entry(wireguard).or_default();
+        (contact.probed, contact.address_index, self.changed) = (Some(address), 0, true);
+        self.push_to(wireguard);
+    }
+
     /// Schedules an immediate exchange with every node, as after this node has signed a statement.
     pub(super) fn push_to_all(&mut self) {
         for join in self.ledger.identities() {

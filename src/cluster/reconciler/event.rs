@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{Notice, OwnRecord};
+use crate::sightings::Sightings;
 use crate::{Member, membership, pathfinder};
 use mesh::firewall::guests::GuestFilter;
 use mesh::peers::{Observed, Operation};
@@ -48,6 +49,12 @@ pub enum Event {
     Host(Host),
     /// The stored seeds: the answer to [`Action::ReadSeeds`], and to [`Action::StoreSeeds`] if it succeeds.
     Seeds(Vec<String>),
+    /// The targets of earlier runs of `node-agent join`: a second answer to [`Action::ReadSeeds`].
+    Joined(Vec<String>),
+    /// What an earlier agent has stored for [`Action::StoreSightings`]. It comes before the first membership.
+    Sightings(Sightings),
+    /// The answer to [`Action::LookUp`]: the name, and its addresses.
+    LookedUp(String, Vec<SocketAddr>),
     /// The answer to [`Action::ReadK3sTag`].
     K3sTag(crate::k3s::TagValues),
     /// The answer to [`Action::CheckDevice`].
@@ -104,6 +111,10 @@ pub enum Action {
     Join(Vec<String>),
     /// As [`Action::Join`], for a lost node: only if it accepts connections again.
     Seek(String),
+    /// Resolve this join target, without waiting for the result. That is [`Event::LookedUp`].
+    LookUp(String),
+    /// Store the sightings of the reconciler.
+    StoreSightings,
     /// Fetch the expelled identities from the older member with this name, which knows more of them. The answer is
     /// [`membership::Event::Listed`], if the member answers.
     FetchExpelled(String),

@@ -1,11 +1,12 @@
-//! Decides which gossip addresses this node stores as seeds, and when it joins which of its targets.
+//! Decides which gossip addresses this node stores as seeds, and when it joins which address or name.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use super::discovery::{Discovery, socket};
 use super::{Action, Notice, Now};
-use crate::search::remembered;
+use crate::search::{MAX_SEEDS, remembered};
+use crate::sightings::{Missing, Sightings};
 use crate::{Member, Refusal, Roster, Search, Status};
 
 /// A node that is alone joins its targets at this interval.
@@ -19,7 +20,16 @@ pub(super) struct Joins {
     pub(super) targets: Vec<String>,
     /// The public addresses of living members behind NAT. A target at one of them is not lost.
     pub(super) translated: Vec<IpAddr>,
+    /// The targets of earlier runs of `node-agent join`.
+    pub(super) joined: Vec<String>,
+    pub(super) sightings: Sightings,
     pub(super) search: Search,
+    /// The schedule of the lookups of names. It is separate, so that lost addresses do not delay them.
+    lookups: Search,
+    /// The last addresses of each name.
+    resolved: BTreeMap<String, Vec<String>>,
+    /// The addresses of the living members.
+    present: BTreeSet<SocketAddr>,
     was_alone: bool,
     /// When this node last joined all targets, in milliseconds since boot.
     joined_ms: Option<u64>,
@@ -68,27 +78,65 @@ impl Joins {
         (seeds != stored).then_some(seeds)
     }
 
-    /// Queues the joins that are due for the node `own`. A node that is alone joins all targets. Any other one seeks
-    /// the targets without a living member, one after another. `port` is that of a target without one.
+    /// Queues the joins that are due for the node `own`. A node that is alone joins all targets. Every node seeks the
+    /// other addresses without a living member, one after another. `port` is that of a target without one.
     pub(super) fn plan(&mut self, own: &str, members: &[Member], port: u16, now: Now, out: &mut VecDeque<Action>) {
         let alone = is_alone(own, members);
         let was_alone = std::mem::replace(&mut self.was_alone, alone);
-        if !alone {
-            let alive = || members.iter().filter(|member| member.status == Status::Alive);
-            let present: BTreeSet<SocketAddr> =
-                alive().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
-            // Host names are left out: only gossip resolves them.
-            let is_absent = |at: SocketAddr| !present.contains(&at) && !self.translated.contains(&at.ip());
-            let is_lost = |target: &&String| socket(target, port).is_some_and(is_absent);
-            let lost: Vec<String> = self.targets.iter().filter(is_lost).cloned().collect();
-            out.extend(self.search.next(own, &lost, alive().count(), now.boot_secs()).map(Action::Seek));
-            self.due_ms = self.search.due().map(|secs| secs.saturating_mul(1000));
-            return;
+        let alive = || members.iter().filter(|member| member.status == Status::Alive);
+        self.present = alive().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
+        let (mut lost, names) = self.sought(port);
+        self.resolved.retain(|name, _| names.contains(name));
+        let resolved: BTreeSet<&String> = self.resolved.values().flatten().collect();
+        self.search.retain_refusals(|address| lost.contains(address) || resolved.contains(address));
+        if alone {
+            lost.retain(|address| !self.targets.contains(address));
         }
-        if self.targets.is_empty() {
-            self.due_ms = None;
-            return;
+        out.extend(self.search.next(own, &lost, alive().count(), now.boot_secs()).map(Action::Seek));
+        out.extend(self.lookups.next(own, &names, alive().count(), now.boot_secs()).map(Action::LookUp));
+        let all_ms = (alone && !self.targets.is_empty()).then(|| self.join_all(was_alone, now, out)).flatten();
+        let due = [self.search.due(), self.lookups.due()].into_iter().flatten();
+        self.due_ms = due.map(|secs| secs.saturating_mul(1000)).chain(all_ms).min();
+    }
+
+    /// Takes the present addresses of a name, and seeks those without a living member.
+    pub(super) fn looked_up(&mut self, name: String, found: &[SocketAddr], now: Now, out: &mut VecDeque<Action>) {
+        let absent = found.iter().filter(|at| self.is_absent(**at)).take(MAX_SEEDS);
+        let absent: Vec<String> = absent.map(ToString::to_string).collect();
+        out.extend(absent.iter().filter(|at| self.search.may_try(at, now.boot_secs())).cloned().map(Action::Seek));
+        self.resolved.insert(name, absent);
+    }
+
+    /// The missing members that may be at `address`: those that had it, otherwise the most recently seen ones.
+    pub(super) fn expected_at(&self, address: SocketAddr) -> impl Iterator<Item = &Missing> {
+        let (missing, had_it) = (self.sightings.missing(), move |one: &Missing| one.addresses.contains(&address));
+        let is_new = !missing.iter().any(had_it);
+        missing.iter().filter(move |one| is_new || had_it(one)).take(MAX_SEEDS)
+    }
+
+    fn is_absent(&self, address: SocketAddr) -> bool {
+        !self.present.contains(&address) && !self.translated.contains(&address.ip())
+    }
+
+    /// The addresses without a living member, and the names. Names and joined targets count only while a member is
+    /// missing, so a complete cluster causes no lookups.
+    fn sought(&self, port: u16) -> (Vec<String>, Vec<String>) {
+        let missing = self.sightings.missing();
+        let last = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
+        let joined = self.joined.iter().filter(|_| !missing.is_empty());
+        let (mut lost, mut names, mut known) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for target in self.targets.iter().chain(joined).cloned().chain(last) {
+            match socket(&target, port) {
+                Some(at) if self.is_absent(at) && known.insert(at) => lost.push(target),
+                None if !missing.is_empty() && !names.contains(&target) => names.push(target),
+                Some(_) | None => {}
+            }
         }
+        (lost, names)
+    }
+
+    /// Joins all targets if that is due. Returns when it is due next.
+    fn join_all(&mut self, was_alone: bool, now: Now, out: &mut VecDeque<Action>) -> Option<u64> {
         if !was_alone {
             out.push_back(Action::Log(Notice::Alone(self.targets.clone())));
         }
@@ -97,7 +145,7 @@ impl Joins {
             let targets = self.search.alone(&self.targets, now.boot_secs());
             out.extend((!targets.is_empty()).then_some(Action::Join(targets)));
         }
-        self.due_ms = self.joined_ms.map(|last| last + ALONE_INTERVAL_MS);
+        self.joined_ms.map(|last| last + ALONE_INTERVAL_MS)
     }
 }
 

@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::membership::{self, Membership};
 pub use crate::now::Now;
 use crate::pathfinder::Pathfinder;
+use crate::sightings::Sightings;
 use crate::{DuplicateTracker, LocalNode, Member, Peering, Roster};
 use device::Device;
 pub use discovery::{Discovery, socket};
@@ -193,7 +194,10 @@ impl Reconciler {
                 self.members = Some(members);
                 (self.pending.members, self.pending.turn) = (true, true);
             }
-            Event::JoinRefused(target) => self.joins.search.refuse(&target, now.boot_secs()),
+            Event::JoinRefused(target) => self.join_refused(&target),
+            Event::Joined(targets) => self.joins.joined = targets,
+            Event::Sightings(sightings) => self.joins.sightings = sightings,
+            Event::LookedUp(name, found) => self.joins.looked_up(name, &found, now, &mut self.actions),
             Event::FilesChanged => (self.pending.files, self.pending.turn) = (true, true),
             Event::LinkChanged => {
                 self.device.schedule.check_soon(now.boot_ms, self.device.is_open);
@@ -336,6 +340,11 @@ impl Reconciler {
         &self.joins.targets
     }
 
+    /// When and where the other members were last seen.
+    pub fn sightings(&self) -> &Sightings {
+        &self.joins.sightings
+    }
+
     /// The state of the comparison between the roster and the device.
     pub fn peering(&self) -> &Peering {
         &self.device.peering
@@ -368,12 +377,29 @@ impl Reconciler {
         Step::Roster
     }
 
-    /// Queues the joins that are due because of a new membership or a timer.
+    /// Notes the missing members, and queues the joins that are due because of them, a new membership or a timer.
     fn join(&mut self) {
-        let is_due = self.turn.new_members || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms);
-        if let Some(members) = self.members.as_ref().filter(|_| is_due && self.gossip_connected) {
+        let Some(members) = self.members.as_ref().filter(|_| self.gossip_connected) else { return };
+        let (own, sightings) = (self.own.identity.node_id(), &mut self.joins.sightings);
+        let missing = sightings.missing().len();
+        if sightings.update(own, &self.membership, &self.roster, members, self.now.unix_secs()) {
+            self.actions.push_back(Action::StoreSightings);
+        }
+        let has_changed = self.turn.new_members || sightings.missing().len() != missing;
+        if has_changed || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms) {
             self.joins.translated = self.pathfinder.translated_addresses().collect();
             self.joins.plan(&self.own.name, members, self.discovery.port, self.now, &mut self.actions);
+        }
+    }
+
+    /// The node at `target` has another key. It may be a member that has missed a change of the key, and that cannot
+    /// ask for it through NAT.
+    fn join_refused(&mut self, target: &str) {
+        self.joins.search.refuse(target, self.now.boot_secs());
+        let Some(address) = socket(target, self.discovery.port) else { return };
+        for member in self.joins.expected_at(address) {
+            self.membership.try_at(&member.node_id, address);
+            self.pending.membership = true;
         }
     }
 

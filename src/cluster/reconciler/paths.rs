@@ -52,8 +52,8 @@ impl Reconciler {
                 self.actions.extend(self.gossip_connected.then(|| Action::Seek(address.to_string())));
             }
             Output::ResolveJoinTargets => {
-                let targets = &self.discovery.join;
-                self.actions.extend((!targets.is_empty()).then(|| Action::ResolveJoinTargets(targets.clone())));
+                let targets = [&self.discovery.join[..], &self.joins.joined].concat();
+                self.actions.extend((!targets.is_empty()).then_some(Action::ResolveJoinTargets(targets)));
             }
             Output::Changed(peer, via) => self.log(Notice::Path { peer, via }),
             Output::Report => self.pending.turn = true,

@@ -275,14 +275,30 @@ fn a_target_that_refuses_is_left_alone_until_the_keys_change() {
 }
 
 #[test]
-fn a_failed_member_is_sought_and_one_that_left_is_not() {
+fn a_member_is_sought_whether_it_has_failed_or_left() {
     let mut fake = FakeHost::with_peers();
     let (failed, left) = (Member { status: Status::Failed, ..node(2) }, Member { status: Status::Left, ..node(3) });
     fake.handle(Event::Members(vec![node(1), failed, left, node(4)]));
     fake.pass(60);
     assert!(fake.has_done(&Action::Seek("172.30.0.2:7946".to_owned())));
-    assert!(!fake.has_done(&Action::Seek("172.30.0.3:7946".to_owned())));
+    assert!(fake.has_done(&Action::Seek("172.30.0.3:7946".to_owned())));
     assert!(fake.reconciler.history().lost.keys().eq(["node2"]));
+}
+
+#[test]
+fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_remember_that_member() {
+    let mut fake = FakeHost::start(&["server.example"], Observed::default());
+    let lookup = Action::LookUp("server.example".to_owned());
+    fake.handle(Event::Members(vec![node(1), node(2), node(3)]));
+    fake.pass(60);
+    assert!(!fake.has_done(&lookup));
+    fake.handle(Event::Members(vec![node(1), node(2)]));
+    fake.pass(3600);
+    let [missing] = fake.reconciler.sightings().missing() else { panic!("not one missing member") };
+    assert_eq!((missing.name.as_str(), missing.last_seen), ("node3", Some(START.unix_secs() + 60)));
+    assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
+    fake.handle(Event::LookedUp("server.example".to_owned(), vec![(ip(2), 7946).into(), (ip(9), 7946).into()]));
+    assert_eq!([2, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [false, true]);
 }
 
 #[test]

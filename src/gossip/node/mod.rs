@@ -375,6 +375,8 @@ impl Node {
         loop {
             if let Some(action) = self.swim.next() {
                 self.perform_swim(now, action, rng);
+            } else if let Some(problem) = self.swim.evidence.pop() {
+                self.report(now, problem);
             } else if let Some(output) = self.serf.next() {
                 self.perform_serf(now, output, rng);
             } else if let Some(conn_id) = self.answered.pop() {
@@ -400,14 +402,7 @@ impl Node {
                 }
                 self.serf.departed(now);
             }
-            swim::Action::Warn(warning) => {
-                let problem = if let swim::Warning::OnlyStreams(member) = &warning {
-                    Some(Problem::NoUdp(member.clone()))
-                } else {
-                    None
-                };
-                self.refuse_and_report(now, topic(&warning), None, &warning.to_string(), problem);
-            }
+            swim::Action::Warn(warning) => self.refuse(now, topic(&warning), None, &warning.to_string()),
         }
     }
 

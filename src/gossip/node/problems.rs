@@ -1,6 +1,6 @@
 //! Reports [`Problem`]s to the clients that have subscribed to them.
 //!
-//! The node reports a problem only together with its warning in the log, so the log's rate limits apply.
+//! A problem that any host can cause is reported only together with its warning, so the log's rate limits apply.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ impl Node {
     /// Sends a problem to the subscribers, and keeps it for later ones.
     pub(super) fn report(&mut self, now: Time, problem: Problem) {
         self.sessions.values_mut().for_each(|session| session.problem(&problem));
+        self.problems.retain(|(_, earlier)| *earlier != problem);
         if self.problems.len() >= MAX_HISTORY {
             self.problems.pop_front();
         }

@@ -9,6 +9,7 @@ use super::broadcast::Queue;
 use super::dead_notice::DeadNotices;
 use super::delegate::Delegate;
 use super::event::{Action, Event, Notice, Warning};
+use super::evidence::Evidence;
 use super::leave::LeaveState;
 use super::member::{Member, Record, State};
 use super::member_table::{ME, MemberTable};
@@ -93,6 +94,7 @@ pub struct Swim {
     pub(super) relocation: Relocation,
     pub(super) detours: Detours,
     pub(super) origins: Origins,
+    pub(crate) evidence: Evidence,
     pub(super) probe_at: Time,
     pub(super) gossip_at: Time,
     pub(super) push_pull_at: Time,
@@ -121,6 +123,7 @@ impl Swim {
             relocation: Relocation::default(),
             detours: Detours::default(),
             origins: Origins::new(),
+            evidence: Evidence::default(),
             probe_at: stagger(profile.probe_interval),
             gossip_at: stagger(profile.gossip_interval),
             push_pull_at: stagger(profile.push_pull_interval) + profile.push_pull_interval,

@@ -7,6 +7,7 @@ mod dead_notice;
 mod delegate;
 mod dissemination;
 mod event;
+mod evidence;
 mod leave;
 mod machine;
 mod member;

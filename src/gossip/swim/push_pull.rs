@@ -5,6 +5,7 @@ use super::event::{Action, Warning};
 use super::machine::{Context, Swim};
 use super::member::State;
 use super::version::{Incompatible, VersionRange, versions};
+use crate::problem::Problem;
 use crate::wire::message::{Alive, Dead, Suspect};
 use crate::wire::push_pull::{self, NodeState, PushPull};
 use base::Time;
@@ -59,6 +60,10 @@ impl Swim {
             // A member that is dead in the received state only becomes a suspect, so that it can still refute.
             push_pull::State::Dead | push_pull::State::Suspect => {
                 let from = self.my_name();
+                let is_current = self.me().is_some_and(|me| me.name == name && incarnation >= me.incarnation);
+                if is_current && state == push_pull::State::Dead {
+                    self.evidence.add(Problem::DeclaredFailed);
+                }
                 self.handle_suspect(cx, Suspect { incarnation, node: name, from });
             }
             push_pull::State::Other(_) => {}

@@ -12,6 +12,7 @@ use super::member_table::{ME, Retention, Slot};
 use super::suspicion::Suspicion;
 use super::version::versions;
 use crate::Name;
+use crate::problem::Problem;
 use crate::wire::message::{Alive, Dead, Message, Suspect};
 use base::Time;
 
@@ -145,6 +146,9 @@ impl Swim {
             if alive.incarnation < member.incarnation || equal {
                 return;
             }
+            if alive.meta != member.meta {
+                self.evidence.add(Problem::OtherTags(crate::wire::tags::decode(&alive.meta)));
+            }
             return self.refute(alive.incarnation);
         }
         if alive.incarnation <= member.incarnation && !moved {
@@ -257,6 +261,9 @@ impl Swim {
             return None;
         }
         if slot == ME && !self.is_leaving() {
+            if dead.from != dead.node {
+                self.evidence.add(Problem::DeclaredFailed);
+            }
             self.refute(dead.incarnation);
             return None;
         }

@@ -59,6 +59,10 @@ impl From<Ipv4Addr> for Network {
 pub enum Match {
     /// It arrived on this interface.
     From(Interface),
+    /// It leaves by this interface.
+    To(Interface),
+    /// It has the flag SYN. [`Match::Protocol`] with TCP must precede it.
+    Syn,
     /// Its source address is in this network.
     Source(Network),
     /// Its destination address is in this network.
@@ -98,6 +102,8 @@ pub enum Verdict {
     Goto(ChainName),
     /// Its connection gets the source address of the interface by which it leaves. Only for [`ChainName::Postrouting`].
     Masquerade,
+    /// It is counted, and continues with the next rule.
+    Count,
 }
 
 /// A rule: the verdict applies if all conditions hold.
@@ -126,6 +132,14 @@ pub enum ChainName {
     Postrouting,
     /// Sees every ARP packet that arrives.
     Arp,
+    /// Sees the packets for this host before the filters of all tables.
+    BeforeInput,
+    /// Sees those that the filters have accepted.
+    AfterInput,
+    /// Sees the forwarded packets before the filters of all tables.
+    BeforeForward,
+    /// Sees those that the filters have accepted.
+    AfterForward,
 }
 
 /// A chain. A packet that matches none of its rules is accepted.

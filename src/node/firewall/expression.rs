@@ -38,6 +38,8 @@ const SOURCE_OFFSETS: (u32, u32) = (12, 8);
 const DESTINATION_OFFSETS: (u32, u32) = (16, 24);
 /// TCP, UDP and SCTP have their destination port at the same offset.
 const PORT_OFFSET: u32 = 2;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_SYN: u8 = 2;
 /// Offsets in an ARP packet of Ethernet.
 const ARP_OPERATION_OFFSET: u32 = 6;
 const ARP_TARGET_OFFSET: u32 = 24;
@@ -49,6 +51,10 @@ pub const fn chain_name(name: ChainName) -> &'static str {
         ChainName::Input | ChainName::Arp => "input",
         ChainName::Forward => "forward",
         ChainName::Published => "published",
+        ChainName::BeforeInput => "before_input",
+        ChainName::AfterInput => "after_input",
+        ChainName::BeforeForward => "before_forward",
+        ChainName::AfterForward => "after_forward",
         ChainName::Guest => "guest",
         ChainName::Postrouting => "postrouting",
     }
@@ -66,6 +72,10 @@ fn condition(condition: &Match) -> Vec<Expressions> {
     };
     match condition {
         Match::From(interface) => vec![meta(MetaKey::Iifname), is_interface(interface)],
+        Match::To(interface) => vec![meta(MetaKey::Oifname), is_interface(interface)],
+        Match::Syn => {
+            vec![payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1), and(&[TCP_SYN]), equals(&[TCP_SYN])]
+        }
         Match::Source(network) => in_network(*network, SOURCE_OFFSETS),
         Match::Destination(network) => in_network(*network, DESTINATION_OFFSETS),
         Match::NoReversePath => vec![fib(NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_OIF), equals(&[0; 4])],
@@ -189,6 +199,9 @@ fn verdict(verdict: Verdict) -> Expressions {
         Verdict::Accept => vec![code(libc::NF_ACCEPT)],
         Verdict::Masquerade => {
             return Expressions::Other { expression_type: "masq".to_owned(), attributes: Vec::new() };
+        }
+        Verdict::Count => {
+            return Expressions::Other { expression_type: "counter".to_owned(), attributes: Vec::new() };
         }
         Verdict::Drop => vec![code(libc::NF_DROP)],
         Verdict::Goto(chain) => vec![code(libc::NFT_GOTO), VerdictAttribute::Chain(chain_name(chain).to_owned())],

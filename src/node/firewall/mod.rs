@@ -3,6 +3,7 @@
 //! `node-agent wg0` loads the tables before it creates the interface, and `node-agent wg0 --down` deletes them after
 //! the interface. In between they belong to no process, so a crash or a restart of the agent opens nothing.
 
+pub mod drops;
 mod events;
 mod expression;
 mod guests;

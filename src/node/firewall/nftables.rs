@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
-    NetlinkMessage,
+    NetlinkMessage, NlasIterator,
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, Hook, HookNumber, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute,
@@ -27,6 +27,14 @@ pub const TABLE: &str = "clusteros";
 pub const DATAGRAM_BYTES: usize = 32 * 1024;
 /// The header of nfnetlink and that of an attribute have four bytes each.
 const FIRST_VALUE_OFFSET: usize = 8;
+const NFNETLINK_HEADER_BYTES: usize = 4;
+/// The distance of the counting chains from the filters. iptables filters at the priority 0, and firewalld at 10.
+const COUNTER_PRIORITY: i32 = 1000;
+
+const NFTA_RULE_EXPRESSIONS: u16 = 4;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
+const NFTA_COUNTER_PACKETS: u16 = 2;
 
 /// A socket for requests. The kernel handles a request within `send`, so no call waits for an answer.
 pub struct Nftables {
@@ -51,6 +59,16 @@ impl Message<'_> {
     pub fn is_about(&self, table: &str) -> bool {
         let name = self.payload.get(FIRST_VALUE_OFFSET..).unwrap_or_default();
         name.strip_prefix(table.as_bytes()).is_some_and(|rest| rest.first() == Some(&0))
+    }
+
+    /// The packets of a rule whose last expression is a counter.
+    fn packets(&self) -> Option<u64> {
+        let mut value = self.payload.get(NFNETLINK_HEADER_BYTES..)?.to_vec();
+        for kind in [NFTA_RULE_EXPRESSIONS, NFTA_LIST_ELEM, NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS] {
+            let attributes = NlasIterator::new(value.as_slice()).map_while(Result::ok);
+            value = attributes.filter(|attribute| attribute.kind() == kind).last()?.value().to_vec();
+        }
+        Some(u64::from_be_bytes(value.try_into().ok()?))
     }
 
     /// The outcome of a request, if this message ends one.
@@ -130,7 +148,19 @@ impl Nftables {
 
     /// The number of objects in a dump that belong to our table.
     fn count(&self, family: Family, request: NfTablesMessage) -> io::Result<usize> {
-        self.exchange(&encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), NLM_F_DUMP))
+        let mut count = 0;
+        self.dump(family, request, |_| count += 1).map(|()| count)
+    }
+
+    /// The packets of each counting rule in our table, in the order in which the rules were loaded.
+    pub fn packets(&self, family: Family) -> io::Result<Vec<u64>> {
+        let (attributes, mut packets) = (vec![RuleAttribute::Table(self.table.to_owned())], Vec::new());
+        self.dump(family, NfTablesMessage::GetRule(RuleMessage { attributes }), |rule| packets.extend(rule.packets()))?;
+        Ok(packets)
+    }
+
+    fn dump(&self, family: Family, request: NfTablesMessage, each: impl FnMut(&Message)) -> io::Result<()> {
+        self.exchange(&encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), NLM_F_DUMP), each)
     }
 
     /// Sends the requests as one batch, which the kernel applies whole or not at all.
@@ -150,13 +180,13 @@ impl Nftables {
         // A batch is one datagram. In a user namespace the buffer cannot be forced above `wmem_max`.
         setsockopt(&self.socket, sockopt::SndBufForce, &batch.len())
             .or_else(|_| setsockopt(&self.socket, sockopt::SndBuf, &batch.len()))?;
-        self.exchange(&batch).map(drop)
+        self.exchange(&batch, |_| {})
     }
 
-    /// Sends a datagram and reads all answers. Returns the first error, or the number of answers about our table.
-    fn exchange(&self, request: &[u8]) -> io::Result<usize> {
+    /// Sends a datagram, and passes the answers about our table to `each`. Returns the first error.
+    fn exchange(&self, request: &[u8], mut each: impl FnMut(&Message)) -> io::Result<()> {
         self.socket.send(request, 0)?;
-        let (mut outcome, mut count) = (None, 0);
+        let mut outcome = None;
         let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
         loop {
             datagram.clear();
@@ -170,12 +200,12 @@ impl Nftables {
             for message in messages(&datagram) {
                 match message.outcome() {
                     Some(next) if !matches!(outcome, Some(Err(_))) => outcome = Some(next),
-                    Some(_) => {}
-                    None => count += usize::from(message.is_about(self.table)),
+                    None if message.is_about(self.table) => each(&message),
+                    Some(_) | None => {}
                 }
             }
         }
-        outcome.unwrap_or_else(|| Err(io::Error::other("the kernel does not answer"))).map(|()| count)
+        outcome.unwrap_or_else(|| Err(io::Error::other("the kernel does not answer")))
     }
 }
 
@@ -195,6 +225,10 @@ fn new_chain(table: &str, name: ChainName) -> NfTablesMessage {
         ChainName::Forward => Some((libc::NF_INET_FORWARD, libc::NF_IP_PRI_FILTER)),
         ChainName::Arp => Some((libc::NF_ARP_IN, libc::NF_IP_PRI_FILTER)),
         ChainName::Postrouting => Some((libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC)),
+        ChainName::BeforeInput => Some((libc::NF_INET_LOCAL_IN, -COUNTER_PRIORITY)),
+        ChainName::AfterInput => Some((libc::NF_INET_LOCAL_IN, COUNTER_PRIORITY)),
+        ChainName::BeforeForward => Some((libc::NF_INET_FORWARD, -COUNTER_PRIORITY)),
+        ChainName::AfterForward => Some((libc::NF_INET_FORWARD, COUNTER_PRIORITY)),
         ChainName::Published | ChainName::Guest => None,
     };
     let mut attributes =

@@ -27,6 +27,7 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
 /// Deletes the tables and the status.
 pub fn remove(paths: &Paths) {
     guests::delete();
+    super::drops::delete();
     if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
         && Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
     {

@@ -7,15 +7,19 @@ use futures_util::future::join_all;
 use log::warn;
 use tokio::time::timeout;
 
+use super::start_failure::Step;
+use crate::firewall::drops::Counts;
 use crate::machine::disk_facts;
 use crate::machine::problems::Problems;
-use crate::report::{Document, Peer, VERSION};
+use crate::probe::passage::{self, Passage};
+use crate::report::{Document, Peer, VERSION, missing};
 use crate::rpc::{self, Client};
 use crate::state::config_file;
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
 use cluster::Status;
+use cluster::pathfinder::Outage;
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +31,10 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     document.trouble.iter_mut().for_each(|text| *text = config_file::platform(paths).advice(text));
     document.trouble.extend(problems.all_errors());
     document.warnings.extend(problems.warnings);
+    let drops = &mut document.host_firewall_drops;
+    *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
+    document.warnings.extend(drops.warning(&document.own.interface));
+    document.warnings.extend(missing::warnings(&document.missing));
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
     runtime.block_on(verify_outages(&mut document));
@@ -37,6 +45,9 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
         }
         Err(error) => warn!("unable to look at {}: {error}; this is what was seen last", document.own.interface),
     }
+    if document.own.mode == Mode::word(None) {
+        document.trouble.extend(Step::Interface.failure(paths).map(|text| config_file::platform(paths).advice(&text)));
+    }
     Ok(document)
 }
 
@@ -46,6 +57,8 @@ async fn verify_outages(document: &mut Document) {
     let verify = async |peer: &mut Peer| {
         if let Some(address) = peer.address
             && crate::probe::path_mtu::answers(own, address).await
+            // A relay with ufw forwards pings, and nothing else.
+            && (peer.outage != Some(Outage::NotForwarded) || passage::test(own, address).await != Passage::OnlyPings)
         {
             (peer.outage, peer.connected) = (None, true);
         }
@@ -97,8 +110,12 @@ async fn observe(document: &mut Document, now: u64) -> Result<(), wg::Error> {
 /// Reads peers.json.
 pub fn read(paths: &Paths) -> Result<Document, Failure> {
     let path = paths.peers_json();
+    let start_failure = || {
+        let text = Step::Init.failure(paths).or_else(|| Step::Interface.failure(paths))?;
+        Some(format!("the node is not up: {}", config_file::platform(paths).advice(&text)))
+    };
     let failed = |cause: String| {
-        let next = disk_facts::trouble(paths).unwrap_or_else(|| {
+        let next = disk_facts::trouble(paths).or_else(start_failure).unwrap_or_else(|| {
             let is_machine = paths.appliance_json().exists();
             if is_machine { "the node is not up: 'initctl status' says why" } else { "is 'node-agent start' running?" }
                 .to_owned()

@@ -1,6 +1,7 @@
 //! Judges whether this node does its job, from its last report.
 
 pub mod current;
+pub mod start_failure;
 
 use crate::report::Document;
 use crate::state::config_file;

@@ -1,5 +1,6 @@
 //! `/run/cluster-os/peers.json`: the last report of `node-agent start`, readable by all users.
 
+pub mod missing;
 mod peer;
 pub mod staleness;
 pub mod tunnel_state;
@@ -10,6 +11,7 @@ use std::net::Ipv6Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::firewall::drops::Drops;
 use crate::wg::LinkStatus;
 use crate::{Paths, files};
 use base::duration::format_secs;
@@ -17,6 +19,7 @@ use cluster::k3s::condition::Condition;
 use cluster::member::claimed_id;
 pub use cluster::reconciler::Lost;
 use cluster::reconciler::Reconciler;
+use cluster::sightings::Missing;
 use cluster::{LocalNode, Member, Roster, Status, k3s, membership};
 use mesh::WgKey;
 use mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
@@ -50,6 +53,12 @@ pub struct Document {
     pub searching: bool,
     /// The other members, by name.
     pub peers: Vec<Peer>,
+    /// The members that gossip does not show as alive, the most recently seen first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Missing>,
+    /// What another firewall of this host drops on the interface.
+    #[serde(default, skip_serializing_if = "Drops::is_none")]
+    pub host_firewall_drops: Drops,
     /// Problems of this node, each with advice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trouble: Vec<String>,
@@ -158,6 +167,8 @@ impl Document {
             alone_since: None,
             searching: false,
             peers,
+            missing: Vec::new(),
+            host_firewall_drops: Drops::default(),
             trouble: Vec::new(),
             warnings: Vec::new(),
             reasons: Vec::new(),

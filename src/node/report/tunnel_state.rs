@@ -80,8 +80,8 @@ pub fn why(peer: &Peer, own: &Own, now: u64) -> Option<String> {
     if let Some(via) = &peer.via {
         return Some(match peer.outage {
             Some(Outage::NotForwarded) => format!(
-                "{via} does not forward its packets; a firewall there, such as Docker's or ufw, must allow that: \
-                 iptables -I FORWARD -i {interface} -o {interface} -j ACCEPT"
+                "{via} does not forward its packets; a firewall there, such as Docker's or ufw, must allow that; {}",
+                crate::firewall::drops::Drops { input: false, forward: true }.remedy(interface)
             ),
             Some(Outage::NoCommonPeer) | None => {
                 format!("it does not answer through {via}, and no other node forwards to it; is {via} up?")

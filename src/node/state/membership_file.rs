@@ -42,6 +42,7 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
         // The list may name nodes that the cluster has not expelled. The cluster tells this node the right one.
         remove(&paths.expelled()).map_err(|error| failure::unwritable(&paths.expelled(), &error))?;
     }
+    remove(&paths.joined()).map_err(|error| failure::unwritable(&paths.joined(), &error))?;
     let moved = if stored.has_peers() || !previous.exists() { fs::rename(&path, &previous) } else { remove(&path) };
     moved.map_err(|error| failure::unwritable(&path, &error))
 }

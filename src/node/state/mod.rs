@@ -7,6 +7,7 @@ pub mod expelled;
 pub mod host_address;
 pub mod hosts;
 pub mod keyring;
+pub mod last_seen;
 pub mod local_node;
 pub mod membership_file;
 pub mod seeds;

@@ -20,3 +20,17 @@ pub fn write(paths: &Paths, addresses: &[String]) -> io::Result<()> {
     let text: String = addresses.iter().map(|address| format!("{address}\n")).collect();
     files::replace(&paths.seeds(), &text, false, Location::State)
 }
+
+/// The addresses and names through which `node-agent join` has joined, the latest first.
+pub fn joined(paths: &Paths) -> Vec<String> {
+    let text = files::read(&paths.joined()).ok().flatten();
+    text.iter().flat_map(|text| text.split_whitespace()).take(MAX_SEEDS).map(str::to_owned).collect()
+}
+
+/// Adds to those targets.
+pub fn add_joined(paths: &Paths, targets: &[String]) -> io::Result<()> {
+    let earlier = joined(paths);
+    let all = targets.iter().chain(earlier.iter().filter(|target| !targets.contains(target)));
+    let text: String = all.take(MAX_SEEDS).map(|target| format!("{target}\n")).collect();
+    files::replace(&paths.joined(), &text, false, Location::State)
+}

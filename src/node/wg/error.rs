@@ -71,7 +71,11 @@ impl Display for Error {
                  stop it, or choose another port with WIREGUARD_PORT"
             ),
             Error::Foreign(name, what) => {
-                write!(f, "{name} is there already and is not ours ({what}); remove it, or choose another name")
+                write!(
+                    f,
+                    "{name} is there already and is not ours ({what}); remove it, or choose another name with \
+                 networking.interface in node.yaml"
+                )
             }
             Error::Running(socket) => {
                 write!(f, "another process serves it already and answers at {}; stop that one first", socket.display())

@@ -67,6 +67,8 @@ pub fn document() -> Document {
             Peer { connected: false, handshake: None, status: "failed".to_owned(), ..peer("node3") },
             refused,
         ],
+        missing: Vec::new(),
+        host_firewall_drops: Default::default(),
         trouble: Vec::new(),
         warnings: Vec::new(),
         reasons: Vec::new(),

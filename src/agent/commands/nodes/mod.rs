@@ -19,6 +19,7 @@ use cluster::membership::Stored;
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
 use mesh::Keyring;
 use node::health::current;
+use node::probe::passage::{self, Passage};
 use node::report::{Document, Peer};
 use node::state::{keyring, membership_file};
 use node::{Failure, Paths, print_json, print_text, runtime};
@@ -89,6 +90,7 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
     let stored = membership_file::read(&paths.membership())?;
     let mut answers = runtime()?.block_on(ask(paths, &document, &keyring));
+    let filtered = runtime()?.block_on(filtered(&document, &answers));
     let mut row = |name: &str, address: Option<Ipv4Addr>, silent: Summary| {
         let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
         let (is_own, answered) = (address == Some(document.own.address), answer.is_some());
@@ -97,8 +99,10 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
     let expelled = stored.as_ref().map(Stored::expelled_ids).unwrap_or_default();
     for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !expelled.contains(id))) {
+        let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
+        let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
         let (version, commit) = (peer.version.clone(), peer.commit.clone());
-        let silent = Summary { problem: Some(silence(peer)), version, commit, ..Summary::default() };
+        let silent = Summary { problem: Some(problem), version, commit, ..Summary::default() };
         nodes.push(row(&peer.name, peer.address, silent));
     }
     // A node that has shut down is no peer, and gossip does not remember a failed one over a restart.
@@ -111,6 +115,23 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     }
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Nodes { version: 1, nodes })
+}
+
+/// The living peers without an answer of which only pings arrive.
+async fn filtered(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>) -> Vec<Ipv4Addr> {
+    let (own, mut tests) = (document.own.address, tokio::task::JoinSet::new());
+    let living = document.peers.iter().filter(|peer| peer.connected && peer.status == Status::Alive.word());
+    for peer in living.filter_map(|peer| peer.address).filter(|peer| !answers.contains_key(peer)) {
+        tests.spawn(async move { (passage::test(own, peer).await == Passage::OnlyPings).then_some(peer) });
+    }
+    tests.join_all().await.into_iter().flatten().collect()
+}
+
+fn firewall_advice(peer: &Peer, interface: &str) -> String {
+    let relay = peer.via.as_ref().map(|via| format!(" or on {via}")).unwrap_or_default();
+    format!(
+        "only pings pass: a firewall there{relay} drops packets on {interface}; 'node-agent status' there has the commands"
+    )
 }
 
 /// Why `peer` has not answered, as far as this node knows.

@@ -61,6 +61,13 @@ fn families(document: Option<&Document>, is_healthy: bool, version: &str, since_
         (labels(&[("state", state.word())]), count as f64)
     });
     all.push(family("peers", "Other members, by the state of their tunnel.", peers));
+    let help = "The number of members that were not removed, and that gossip does not show as alive.";
+    all.push(single("missing_members", help, Some(document.missing.len() as f64)));
+    let last_seen = document.missing.iter().filter_map(|member| {
+        Some((labels(&[("peer", &member.name), ("node_id", member.node_id.as_str())]), member.last_seen? as f64))
+    });
+    let help = "When this node last saw a missing member, in Unix time.";
+    all.push(family("missing_member_last_seen_time_seconds", help, last_seen));
     for (name, help, value) in PEER_METRICS {
         // The address keeps two peers apart whose names differ only in control characters.
         let sample = |peer: &Peer| {
@@ -104,6 +111,9 @@ mod tests {
         document.peers[1].name = "a\"} 1\n\\".to_owned();
         (document.peers[0].mtu, document.news.heard) = (Some(1392), Some(90));
         document.kubernetes = Condition::parse("True|");
+        let (name, node_id) = ("node4".to_owned(), mesh::Identity::from_seed(&[4; 32]).node_id().clone());
+        let (last_seen, addresses) = (Some(800), Vec::new());
+        document.missing.push(cluster::sightings::Missing { name, node_id, last_seen, left: true, addresses });
         document.firewall = Some(firewall::Status {
             mesh: firewall::Mesh::Closed,
             allow: None,

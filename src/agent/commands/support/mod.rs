@@ -51,6 +51,8 @@ const FILES: &[&str] = &[
     "/run/cluster-os/clock.json",
     "/var/lib/cluster-os/address.json",
     "/var/lib/cluster-os/seeds",
+    "/var/lib/cluster-os/joined",
+    "/var/lib/cluster-os/last-seen.json",
     "/var/lib/cluster-os/trial.json",
 ];
 

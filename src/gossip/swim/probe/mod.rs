@@ -146,6 +146,7 @@ impl Swim {
         let (wanted, nacks) = match probe.stage {
             Stage::Indirect { stream: Outcome::Answered, .. } => {
                 self.awareness.improve();
+                self.evidence.answered_over_tcp(&probe.node);
                 return self.warn(Warning::OnlyStreams(probe.node));
             }
             Stage::Indirect { stream: Outcome::Refused, .. } => {
@@ -173,6 +174,7 @@ impl Swim {
             }
             return self.relay(cx, ack.seq);
         };
+        self.evidence.answered_over_udp(&probe.node);
         self.awareness.improve();
         match probe.stage {
             Stage::Direct { .. } => {

@@ -1,0 +1,82 @@
+//! Recognises a node that has living members and still cannot do its job: it refuses all of them, or they keep
+//! declaring it failed.
+
+use std::net::SocketAddr;
+
+use cluster::{Member, Refusal, Roster, Status};
+use mesh::record::RecordError;
+
+/// The start of the problem's text. Its cause follows.
+pub(crate) const DECLARED_FAILED: &str = "the other nodes keep declaring this one failed";
+
+/// A reboot, a partition or a change of the key causes one or two declarations.
+const MIN_DECLARATIONS: u32 = 3;
+/// Declarations within this time have one cause, and count once.
+const MIN_GAP_SECS: u64 = 15;
+/// The series ends after this time without one. A node that gets no packets learns of them every 30 s, by push/pull.
+const MAX_GAP_SECS: u64 = 100;
+
+/// The present series of declarations that this node has failed. All times are seconds since boot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Declarations {
+    count: u32,
+    last: u64,
+}
+
+impl Declarations {
+    /// Counts a declaration. Returns whether there are too many.
+    pub(super) fn add(&mut self, now: u64) -> bool {
+        if self.count == 0 || now > self.last + MAX_GAP_SECS {
+            *self = Declarations { count: 1, last: now };
+        } else if now >= self.last + MIN_GAP_SECS {
+            *self = Declarations { count: self.count.saturating_add(1), last: now };
+        }
+        self.count >= MIN_DECLARATIONS
+    }
+
+    /// The problem of this node, which gossip shows as `own`, while there are too many.
+    pub(crate) fn trouble(self, own: &Member, now: u64) -> Option<String> {
+        (self.count >= MIN_DECLARATIONS && now <= self.last + MAX_GAP_SECS).then(|| {
+            format!(
+                "{DECLARED_FAILED}: they get no answer at {}; is that an address which they \
+                 reach (NODE_ADVERTISE), and is the port open for UDP and TCP?",
+                SocketAddr::new(own.addr.to_canonical(), own.port)
+            )
+        })
+    }
+}
+
+/// The problem of a node that refuses every living member. A member that has to stay out does not count, nor does one
+/// whose refusal ends by itself.
+pub(crate) fn refuses_all(roster: &Roster, members: &[Member]) -> Option<String> {
+    if roster.verified().any(|peer| peer.status() == Status::Alive) {
+        return None;
+    }
+    let is_expected = |refusal: &Refusal| {
+        use Refusal::{Copy, Expelled, Own, OwnAddress, Record, Superseded};
+        matches!(refusal, Expelled | Superseded | Own { .. } | Copy(_) | OwnAddress { .. } | Record(RecordError::None))
+    };
+    let is_alive = |name: &str| members.iter().any(|member| member.name == name && member.status == Status::Alive);
+    let (name, refusal) = roster.refused().find(|(name, refusal)| !is_expected(refusal) && is_alive(name))?;
+    let remedy = match refusal {
+        Refusal::Outside(..) => "set the same NODE_SUBNET on all nodes",
+        _ => "'node-agent peers' has the reason for each",
+    };
+    Some(base::text::printable(&format!("this node refuses every living member, such as {name}: {refusal}; {remedy}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Declarations, Member, Status};
+
+    #[test]
+    fn only_a_series_of_declarations_is_a_problem_and_it_ends() {
+        let mut declarations = Declarations::default();
+        assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(*now)));
+        assert!(declarations.add(360));
+        let (name, addr) = ("node1".to_owned(), [10, 9, 9, 9].into());
+        let own = Member { name, addr, port: 7946, tags: Default::default(), status: Status::Alive };
+        assert!(declarations.trouble(&own, 460).is_some_and(|text| text.contains(" 10.9.9.9:7946;")));
+        assert_eq!(declarations.trouble(&own, 461), None);
+    }
+}

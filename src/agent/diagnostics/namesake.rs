@@ -1,0 +1,65 @@
+//! Recognises another machine with this node's name and address, as in two homes with the same LAN. Gossip takes the
+//! two for one member whose tags keep changing.
+
+use super::reasons::{Reason, ReasonKind};
+use gossip::wire::tags::Tags;
+use mesh::{NodeId, Record};
+
+/// Gossip has replaced the record of an earlier installation within this time.
+const REPLACED_SECS: u64 = 20;
+
+/// The search for such a machine. All times are seconds since 1970.
+pub(super) struct Namesake {
+    own: NodeId,
+    started: u64,
+    /// The other identity that was last seen under this node's name, and when it was first seen.
+    seen: Option<(NodeId, u64)>,
+}
+
+impl Namesake {
+    pub(super) fn new(own: NodeId, now: u64) -> Namesake {
+        Namesake { own, started: now, seen: None }
+    }
+
+    /// The reason, if `tags` under this node's `name` come from another running node.
+    pub(super) fn check(&mut self, name: &str, tags: &Tags, now: u64) -> Option<Reason> {
+        let tags = tags.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        let Record { node_id, generation, .. } = Record::decode_signed(name, &tags).ok()?;
+        let text = format!(
+            "another machine (node id {node_id}) has the same name as this one, and the same address in its network: \
+             change NODE_NAME on one of the two"
+        );
+        self.is_running(node_id, generation, now).then(|| Reason::new(ReasonKind::Name, text))
+    }
+
+    /// The record of an earlier installation on this machine was signed before this node started, and does not return.
+    fn is_running(&mut self, node: NodeId, signed: u64, now: u64) -> bool {
+        if node == self.own {
+            return false;
+        }
+        self.seen.take_if(|(seen, _)| *seen != node);
+        let (_, first) = self.seen.get_or_insert((node, now));
+        now >= *first + REPLACED_SECS || self.started < signed && signed <= now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Namesake;
+
+    #[test]
+    fn an_earlier_installation_is_no_namesake() {
+        let id = |seed| mesh::Identity::from_seed(&[seed; 32]).node_id().clone();
+        let mut namesake = Namesake::new(id(1), 1000);
+        for (node, signed, now, is_running) in [
+            (1, 1001, 1002, false),
+            (2, 900, 1002, false),
+            (2, 900, 1005, false),
+            (2, 900, 1030, true),
+            (3, 5000, 1040, false),
+            (4, 1045, 1050, true),
+        ] {
+            assert_eq!(namesake.is_running(id(node), signed, now), is_running, "at {now}");
+        }
+    }
+}

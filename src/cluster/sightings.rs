@@ -1,0 +1,123 @@
+//! When and where this node last saw each member, and which members are missing. Gossip forgets an absent member after
+//! a day, and at each restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::membership::Membership;
+use crate::{Member, Roster, Status};
+use mesh::NodeId;
+
+/// While no member comes or goes, the times are stored at this interval. A power failure loses the later ones.
+const STORE_INTERVAL_SECS: u64 = 3600;
+
+/// The content of `last-seen.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Sightings {
+    members: BTreeMap<NodeId, Sighting>,
+    /// The most recently seen comes first.
+    #[serde(skip)]
+    missing: Vec<Missing>,
+    /// When an update last asked to be stored, in seconds since 1970.
+    #[serde(skip)]
+    stored_at: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+struct Sighting {
+    last_seen: Option<u64>,
+    left: bool,
+    /// Where its gossip may listen.
+    addresses: Vec<SocketAddr>,
+    /// Whether it was alive at the last update.
+    #[serde(skip)]
+    is_present: bool,
+}
+
+/// A member that was not removed from the cluster, and that gossip does not show as alive.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Missing {
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub node_id: NodeId,
+    /// When this node last saw it alive, in seconds since 1970; `None` if this node has no record of that.
+    pub last_seen: Option<u64>,
+    /// Whether it announced its leave, as a node does that shuts down.
+    pub left: bool,
+    /// The gossip addresses at which it is sought.
+    pub addresses: Vec<SocketAddr>,
+}
+
+impl Sightings {
+    /// Compares the members of the ledger with those of gossip, for the node `own`. `now` is in seconds since 1970.
+    /// Returns whether the result has to be stored.
+    pub(crate) fn update(
+        &mut self,
+        own: &NodeId,
+        membership: &Membership,
+        roster: &Roster,
+        members: &[Member],
+        now: u64,
+    ) -> bool {
+        let is_up = |status| matches!(status, Status::Alive | Status::Leaving);
+        let listed: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
+        let living = roster.verified().filter(|peer| is_up(peer.status()));
+        let living: BTreeMap<&NodeId, _> = living.map(|peer| (&peer.record().node_id, peer.record())).collect();
+        let (ledger, count) = (membership.ledger(), self.members.len());
+        self.members.retain(|node, _| ledger.is_member(node));
+        let mut has_changed = self.members.len() != count;
+        self.missing.clear();
+        for join in ledger.members().filter(|join| join.node != *own) {
+            let unseen = || Sighting { addresses: membership.addresses_of(&join.node), ..Sighting::default() };
+            let present = living.get(&join.node).and_then(|record| Some((record, listed.get(record.name.as_str())?)));
+            let sighting = self.members.entry(join.node.clone());
+            let sighting = if present.is_some() { sighting.or_default() } else { sighting.or_insert_with(unseen) };
+            let was_present = std::mem::replace(&mut sighting.is_present, present.is_some());
+            has_changed |= was_present != sighting.is_present;
+            if was_present || sighting.is_present {
+                sighting.last_seen = Some(now);
+            }
+            if let Some((record, member)) = present {
+                let hosts = record.endpoints.iter().map(SocketAddr::ip).chain([member.addr.to_canonical()]);
+                let addresses: BTreeSet<SocketAddr> = hosts.map(|host| SocketAddr::new(host, member.port)).collect();
+                has_changed |= sighting.addresses.iter().ne(&addresses);
+                (sighting.addresses, sighting.left) = (addresses.into_iter().collect(), false);
+                continue;
+            }
+            let status = listed.get(join.name.as_str()).map(|member| member.status);
+            has_changed |= status == Some(Status::Left) && !std::mem::replace(&mut sighting.left, true);
+            // A living member with this name is refused, or is the same machine after a new installation.
+            if !status.is_some_and(is_up) && ledger.is_member(own) {
+                let Sighting { last_seen, left, addresses, .. } = sighting.clone();
+                self.missing.push(Missing {
+                    name: join.name.clone(),
+                    node_id: join.node.clone(),
+                    last_seen,
+                    left,
+                    addresses,
+                });
+            }
+        }
+        self.missing.sort_by(|one, other| (other.last_seen, &one.name).cmp(&(one.last_seen, &other.name)));
+        let mut names = BTreeSet::new();
+        self.missing.retain(|member| names.insert(member.name.clone()));
+        let is_due = has_changed || !living.is_empty() && now.abs_diff(self.stored_at) >= STORE_INTERVAL_SECS;
+        if is_due {
+            self.stored_at = now;
+        }
+        is_due
+    }
+
+    /// The missing members, the most recently seen first. Of several identities with one name, only the last counts.
+    pub fn missing(&self) -> &[Missing] {
+        &self.missing
+    }
+
+    /// Whether this node knows no other member.
+    pub fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+}

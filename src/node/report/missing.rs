@@ -1,0 +1,41 @@
+//! The warnings about missing members.
+
+use crate::clock;
+use cluster::sightings::Missing;
+
+/// Further members are only counted, so that the console and the line of the health check stay readable.
+const MAX_NAMED: usize = 8;
+
+/// A warning for each member. It has a date and no age, because a machine logs each change of a warning.
+pub fn warnings(missing: &[Missing]) -> Vec<String> {
+    let warning = |Missing { name, last_seen, left, .. }: &Missing| {
+        let seen = match last_seen.map(clock::date) {
+            Some(date) if *left => format!("last seen {date}, when it left"),
+            Some(date) => format!("last seen {date}"),
+            None => "last seen at an unknown time".to_owned(),
+        };
+        format!("{name} is missing, {seen}; if it is gone for good: node-agent expel {}", shell_word(name))
+    };
+    let more = missing.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
+    let more = more.map(|more| format!("further missing members: {more}; 'node-agent nodes' lists all"));
+    missing.iter().take(MAX_NAMED).map(warning).chain(more).collect()
+}
+
+/// Another node has chosen the name, and the owner pastes the advice into a shell.
+fn shell_word(name: &str) -> String {
+    let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter));
+    if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', "'\\''")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Missing, warnings};
+
+    #[test]
+    fn a_name_is_quoted_and_a_long_list_is_cut() {
+        let (name, node_id) = ("Al's pc".to_owned(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
+        let all = warnings(&vec![Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }; 11]);
+        assert!(all[0].ends_with(r"node-agent expel 'Al'\''s pc'"), "{all:?}");
+        assert_eq!(all[8..], ["further missing members: 3; 'node-agent nodes' lists all"]);
+    }
+}
