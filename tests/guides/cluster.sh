@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows the guides for the laptop and for keys, with the commands of their pages. The hosts run Debian's systemd, sshd,
-# sudo and wg-quick, in a network that has no route out. It needs root and debootstrap.
+# Follows the guides for a rented server, guests and keys, with the commands of their pages. The hosts run Debian's
+# systemd, sshd, sudo and wg-quick, in a network that has no route out. It needs root and debootstrap.
 #
 #   LAB_BIN=DIR tests/guides/cluster.sh     DIR holds the built programs
 #   GUIDES_ROOT=DIR ...                     keep the Debian root file system in DIR, and reuse it in later runs
@@ -70,19 +70,29 @@ reaches() { within 120 on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || 
 # `has_nodes NAME COUNT` succeeds if that host sees COUNT healthy nodes.
 has_nodes() { [ "$(on "$1" node-agent nodes | grep -c '^[a-z0-9]* *healthy ')" = "$2" ]; }
 
+# `next_guide NAME` goes on to that page, unless the current page has commands left.
+next_guide() { nothing_remains && read_guide "$1"; }
+
 laptop() {
-    read_guide laptop
+    read_guide rented-server
     boot server internet 203.0.113.7 && boot pc1 home 192.168.1.10 && boot pc2 home 192.168.1.11 &&
         boot laptop home 192.168.1.50 || return
     not_run 'apt install ./clusteros-node_*_amd64.deb' 'tests/image/packages.sh builds and installs the package' &&
         follow NODE_BOOTSTRAP on server && follow NODE_ADVERTISE on server && follow 'systemctl restart' on server &&
         follow 'node-agent invite' on server && follow 'for pc in' on_laptop && await 'node-agent nodes' on_laptop &&
+        next_guide laptop &&
         follow 'wg genkey' on_laptop && follow 'wg-quick up' on_laptop && follow 'systemctl enable' on_laptop &&
         follow 'guest hosts' on_laptop && reaches pc1 && await 'guest list' on_laptop &&
-        follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
-        not_run 'ssh -t' 'it only names the option' && follow 'guest add phone' on_terminal || return
+        next_guide guests/renew && follow 'wg-quick down' on_laptop && reaches server && reaches pc2 &&
+        await hostname on_laptop &&
+        next_guide guests/phone && not_run 'ssh -t' 'it only names the option' &&
+        follow 'guest add phone' on_terminal || return
     [[ $printed == *█* ]] || because "the phone gets no QR code" || return
-    follow 'guest remove phone' on_laptop && nothing_remains
+    follow 'guest list' on_laptop || return
+    grep -q '^phone ' <<<"$printed" || because "the phone is not listed" || return
+    next_guide guests/remove && follow 'guest remove phone' on_laptop && follow 'guest list' on_laptop || return
+    ! grep -q '^phone ' <<<"$printed" || because "the removed phone is still listed" || return
+    nothing_remains
 }
 
 # Only release programs know their commit, and the suites of cargo do not run those.
@@ -96,7 +106,7 @@ shows_the_build() {
 
 keys() {
     local k key first=NODE_BOOTSTRAP=true
-    read_guide keys
+    read_guide keys/invite
     key=$(head -c 32 /dev/urandom | base64)
     for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
     for k in 1 2 3; do
@@ -108,9 +118,11 @@ keys() {
         follow 'systemctl start' on node4 && follow 'invite --env' on node1 &&
         not_run 'docker run --env-file' 'it only names the option' &&
         await 'node-agent nodes' on node1 && within 60 shows_the_build &&
-        follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
+        next_guide keys/expel && follow 'node-agent expel' on node1 && await 'status --check' on node1 &&
         not_run 'the expelled node3 may know the key in use: waiting for ...' 'it is a message' &&
-        follow 'keys rotate' on node1 && await 'keys list' on node1 && nothing_remains
+        next_guide keys/rotate && follow 'keys rotate' on node1 && await 'keys list' on node1 &&
+        next_guide keys/stolen && await 'status --check' on node1 && await 'node-agent nodes' on node1 &&
+        follow 'guest list' on node1 && nothing_remains
 }
 
 CHECKS='*' check network network
