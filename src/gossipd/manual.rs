@@ -6,14 +6,14 @@ use base::render::roff::Roff;
 /// Options that are not in the table of settings, and a special value of `-retry-join`.
 const EXTRA_OPTIONS: [(&str, &str); 3] = [
     ("-config-file=PATH", "a JSON file, or a directory; may be repeated"),
-    ("-config-dir=PATH", "the same: reads every .json file of a directory"),
-    ("-retry-join=255.255.255.255", "search the local networks for nodes with this key"),
+    ("-config-dir=PATH", "read every .json file in this directory"),
+    ("-retry-join=255.255.255.255", "find nodes with the same key on the local networks"),
 ];
 
 /// The signals and their effects.
 const SIGNALS: [(&str, &str); 4] = [
-    ("SIGINT", "leaves the cluster, and ends"),
-    ("SIGTERM", "ends"),
+    ("SIGINT", "leaves the cluster, and exits"),
+    ("SIGTERM", "exits without announcing that it leaves"),
     ("SIGHUP", "reloads tags, log level, handlers, leave settings"),
     ("SIGUSR1", "prints the counters to standard error"),
 ];
@@ -21,7 +21,7 @@ const SIGNALS: [(&str, &str); 4] = [
 /// The exit statuses.
 const EXIT_CODES: [(u8, &str); 5] = [
     (0, "it has left the cluster"),
-    (1, "it ended without a leave, lost its name to another node, or lacked a resource"),
+    (1, "it exited without leaving the cluster, lost its name to another node, or lacked a resource"),
     (64, "the command line is wrong"),
     (70, "an internal error"),
     (78, "the configuration is wrong: trying again would not help"),
@@ -79,7 +79,8 @@ pub fn page() -> String {
     roff.line("\\fBgossipd\\fR [OPTION...]");
     roff.heading("DESCRIPTION");
     roff.paragraph(
-        "Tracks which nodes are members of a cluster, and reports that by Serf's RPC. It uses the protocol of HashiCorp's Serf 0.9. So \
+        "Tracks which nodes are members of a cluster, and reports them through Serf's RPC interface. It uses the \
+         protocol of HashiCorp's Serf 0.9. So \
          the cluster may contain agents of Serf, and the command `serf` works with it. Its options are those of `serf agent`; the \
          word `agent` may precede them.",
     );
@@ -92,8 +93,10 @@ pub fn page() -> String {
     roff.tagged("-man, -version, -help", "Print this page, the version, or the options, and end.");
     roff.heading("CONFIGURATION");
     roff.paragraph(
-        "A file contains a JSON object. Its keys are listed with the options above. Options with several values are lists, and `tags` is an \
-         object. Options take precedence over keys; lists are joined. An unknown key is an error. These keys have no option:",
+        "A file contains a JSON object. Its keys are listed with the options above. An option that may be repeated is \
+         a list in the file, and `tags` is an \
+         object. The command line overrides the files, but adds to their lists. An unknown key is an error. These keys \
+         have no option:",
     );
     for key in SETTINGS.iter().filter(|key| key.has_effect && key.flag.is_empty()) {
         let (value, what) = parts(key);
@@ -112,7 +115,7 @@ pub fn page() -> String {
     roff.heading("SIGNALS");
     SIGNALS.iter().for_each(|(signal, what)| roff.tagged(signal, what));
     roff.heading("ENVIRONMENT");
-    roff.tagged("NOTIFY_SOCKET", "The socket for the message of sd_notify that gossip listens.");
+    roff.tagged("NOTIFY_SOCKET", "gossipd sends READY=1 to this socket once it is listening.");
     roff.heading("EXIT STATUS");
     roff.codes(&EXIT_CODES);
     roff.heading("FILES");
@@ -122,7 +125,8 @@ pub fn page() -> String {
     );
     roff.tagged(
         "/var/lib/cluster-os/keyring",
-        "The keys of the cluster, the one in use first. `node-agent init` creates the file from the configured key, and gossip saves every change.",
+        "The keys of the cluster, the one in use first. `node-agent init` creates the file from the configured key, \
+         and gossipd saves every change.",
     );
     roff.heading("EXAMPLES");
     roff.example("gossipd -node=a -bind=10.0.0.1 -encrypt=\"$KEY\" -retry-join=10.0.0.2\nserf members");

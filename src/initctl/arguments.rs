@@ -32,8 +32,7 @@ pub(crate) enum Command {
     /// of state and the end of the log. A user who may not signal PID 1 sees the last status that was written, with a
     /// warning.
     ///
-    /// Lines fit the terminal. In a pipe or a file they are whole. States are coloured on a terminal, unless NO_COLOR
-    /// is set.
+    /// On a terminal, long lines are shortened, and states are coloured. Set NO_COLOR to turn the colours off.
     Status(StatusOptions),
     /// Start units.
     ///
@@ -51,16 +50,17 @@ pub(crate) enum Command {
     /// Read the unit table again, or reload units.
     ///
     /// Without UNIT, PID 1 reads the unit table again, and the command shows what has changed. A unit restarts only if
-    /// a key of its process has changed, such as `exec` or `env`. The units that bind to it then restart too. Other
-    /// keys, such as `restart`, apply at once. A removed unit is stopped. A table with a mistake changes nothing.
+    /// you have changed how its process starts, as with `exec` or `env`. Units that list it in `binds` then restart
+    /// too. Other keys, such as `restart`, apply at once. A removed unit is stopped. A table with a mistake changes
+    /// nothing.
     Reload {
-        /// A unit that gets its reload-signal.
+        /// Send this unit its reload-signal, and do not read the table.
         #[arg(value_name = "UNIT", value_parser = unit_name())]
         units: Vec<String>,
         /// Only show what a reload of the table would change.
         #[arg(long, conflicts_with_all = ["units", "wait"])]
         plan: bool,
-        /// With UNIT: wait until the units are up; at most SECONDS; default: 60.
+        /// With UNIT: wait until the units are up, for at most SECONDS (default: 60).
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
         #[arg(requires = "units", value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
         wait: Option<Duration>,
@@ -73,7 +73,7 @@ pub(crate) enum Command {
     /// and then executes it. All units keep running. If the check fails, nothing changes. Returns when the upgrade is
     /// done or refused.
     Reexec {
-        /// Wait for the result at most SECONDS; default: 15.
+        /// Wait at most SECONDS for the result (default: 15).
         #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
         #[arg(value_parser = |text: &str| seconds_or(text, reexec::DEFAULT_TIMEOUT))]
         wait: Option<Duration>,
@@ -82,22 +82,22 @@ pub(crate) enum Command {
     },
     /// Shut the node down.
     ///
-    /// Requests an orderly shutdown from PID 1 by RTMIN+4, and does not wait for it. A machine powers off, and a
+    /// Asks PID 1 to shut down, with the signal RTMIN+4, and returns at once. A machine powers off, and a
     /// container ends. If you repeat the request, every timeout is cut to 1 s. A third one kills all units.
     Shutdown(Recipient),
     /// The same as shutdown.
     Poweroff(Recipient),
     /// Shut the node down, and reboot a machine.
     ///
-    /// As `shutdown`, but by RTMIN+5. A container ends.
+    /// Like `shutdown`, but sends the signal RTMIN+5. A container just exits.
     Reboot(Recipient),
     /// Shut the node down, and halt a machine.
     ///
-    /// As `shutdown`, but by RTMIN+3. A container ends.
+    /// Like `shutdown`, but sends the signal RTMIN+3. A container just exits.
     Halt(Recipient),
     /// Show the output of units.
     ///
-    /// Shows the last lines of each UNIT, in the order of time, also those from before a restart. With several units
+    /// Shows the last lines of each UNIT, oldest first, including those from before a restart. With several units
     /// each line begins with the name of its unit.
     Logs(LogsArgs),
     /// Draw the units and their dependencies.
@@ -109,21 +109,21 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
         #[arg(conflicts_with_all = ["pid", "root"])]
         files: Vec<PathBuf>,
-        /// In the language of Graphviz; the default.
+        /// Print the graph in Graphviz's format (default).
         #[arg(long, conflicts_with = "svg")]
         dot: bool,
-        /// As SVG, for a browser.
+        /// Print the graph as SVG, for a browser.
         #[arg(long)]
         svg: bool,
         #[command(flatten)]
         target: Target,
     },
-    /// Draw the start of the node.
+    /// Draw a timeline of how the units started.
     ///
-    /// Draws a bar for each unit: the time during which it waited for other units, then started, then was up. Time
+    /// Draws a bar for each unit, which shows how long it was waiting, starting and up. Time
     /// counts from the start of PID 1.
     BootChart {
-        /// As text instead of SVG.
+        /// Print text instead of SVG.
         #[arg(long)]
         text: bool,
         #[command(flatten)]
@@ -142,14 +142,14 @@ pub(crate) enum Command {
         /// Check these files as one unit table, not that of the node.
         #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
         files: Vec<PathBuf>,
-        /// Use DIR as the root of the node.
+        /// Read the node's files under DIR.
         #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, allow_hyphen_values = true)]
         root: Option<PathBuf>,
         /// Print the findings as JSON, for applianced.
         #[arg(long, hide = true, conflicts_with = "files")]
         json: bool,
     },
-    /// Print the unit table of a node.
+    /// Print the built-in unit table of a cluster node.
     ///
     /// Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its
     /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first. If you only add a file to
@@ -157,13 +157,13 @@ pub(crate) enum Command {
     Table,
     /// List the names of the units.
     ///
-    /// Prints the names in the last status document, one a line, in the order of the table. This is for scripts and
+    /// Prints the names in the last status document, one per line, in the order of the table. This is for scripts and
     /// completions.
     List(Target),
-    /// Start the units with a schedule at their times.
+    /// Run the scheduler that starts jobs.
     ///
-    /// PID 1 runs this as the unit jobd if a unit of the table has a schedule. It sends the requests of `initctl
-    /// start`. Times are those of the time zone in TZ or /etc/localtime.
+    /// PID 1 runs this as the unit jobd if a unit of the table has a schedule. It starts each job on time, as `initctl
+    /// start` would. A job without `time-zone` uses the zone in TZ or /etc/localtime.
     Jobd,
     /// Print a completion script for a shell.
     ///
@@ -176,13 +176,13 @@ pub(crate) enum Command {
     },
     /// Print a man page.
     ///
-    /// It is in roff. To read it: `initctl man units | man -l -`
+    /// The output is roff source. To read it: `initctl man units | man -l -`
     Man {
         /// A program, or `units` for the unit table.
         #[arg(default_value = "initctl", value_parser = PossibleValuesParser::new(PAGES))]
         page: String,
     },
-    /// Show this page, that of a command, or the keys of the unit table.
+    /// Show help on initctl, a command, or the unit table.
     Help {
         /// A command, or `units` for the keys of the unit table.
         #[arg(value_parser = help::topics(&Command::command(), &["units"]), hide_possible_values = true)]
@@ -196,7 +196,7 @@ pub(crate) struct StatusOptions {
     /// A unit to show in detail.
     #[arg(value_name = "UNIT", value_parser = unit_name())]
     pub units: Vec<String>,
-    /// Print the status document.
+    /// Print the status as JSON.
     #[arg(long)]
     pub json: bool,
     /// Repeat at every change, until interrupted.
@@ -214,7 +214,7 @@ pub(crate) struct RequestArgs {
     /// The name of a unit.
     #[arg(required = true, value_name = "UNIT", value_parser = unit_name())]
     pub units: Vec<String>,
-    /// Wait until the units are up, done or off; at most SECONDS; default: 60.
+    /// Wait until the units are up, done or off, for at most SECONDS (default: 60).
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_WAIT))]
     pub wait: Option<Duration>,
@@ -230,15 +230,15 @@ pub(crate) struct LogsArgs {
     /// Also show new lines, until interrupted.
     #[arg(short, long)]
     pub follow: bool,
-    /// The number of lines, or "all"; default: 100, with --since all. Also --tail.
+    /// Show the last N lines, or "all". The default is 100, or all if you give --since. Alias: --tail.
     #[arg(short = 'n', long, alias = "tail", value_name = "N", value_parser = parse_count)]
     #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
     pub lines: Option<u64>,
-    /// Only lines since TIME: 10m, 1h, today, 12:30, "2026-01-31 12:30" (UTC).
+    /// Show only lines since TIME: 10m, 1h, today, 12:30, "2026-01-31 12:30" (UTC).
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
     pub since: Option<u64>,
-    /// Only lines of the previous process of each UNIT.
+    /// Show only lines from the previous process of each UNIT.
     #[arg(long, requires = "units", conflicts_with_all = ["follow", "since"])]
     pub previous: bool,
     #[command(flatten)]
@@ -268,19 +268,19 @@ pub(crate) fn exit_codes(name: &str) -> ExitCodes {
     const UNREADABLE: (u8, &str) = (FAILURE, "the status cannot be read");
     match name {
         "status" => &[
-            (OK, "every wanted unit is up, done or skipped; with UNIT: each of these"),
-            (FAILURE, "one is not, or the document cannot be read"),
-            (UNIT_DOWN, "with UNIT: one of them is not"),
+            (OK, "all units that should run, or all that you named, are up, done or skipped"),
+            (FAILURE, "a unit that should run is down or unhealthy, or the status cannot be read"),
+            (UNIT_DOWN, "a unit that you named is neither up, done nor skipped"),
             NO_STATUS,
         ],
         "start" | "stop" | "restart" => &[
-            (OK, "done; without --wait: accepted"),
-            (FAILURE, "refused, failed, or not done in time"),
+            (OK, "PID 1 has accepted the request; with --wait, it has completed it"),
+            (FAILURE, "the request was refused, failed or timed out"),
             NO_UNIT,
             NO_ANSWER,
         ],
         "reload" => &[
-            (OK, "done, or nothing to do; with --plan: the table is right; with UNIT: accepted"),
+            (OK, "success, even if nothing has changed; with --plan, the table is valid"),
             (FAILURE, "not permitted, or refused"),
             NO_UNIT,
             (CONFIGURATION, "there are mistakes in the table"),
@@ -291,16 +291,19 @@ pub(crate) fn exit_codes(name: &str) -> ExitCodes {
             (FAILURE, "PID 1 continues as before, or the request is not permitted"),
             NO_ANSWER,
         ],
-        "shutdown" | "poweroff" | "reboot" | "halt" => &[(OK, "requested"), (FAILURE, "not permitted"), NO_ANSWER],
-        "logs" => &[(OK, "shown"), (FAILURE, "nothing can be shown")],
-        "graph" => &[(OK, "drawn"), UNREADABLE, (CONFIGURATION, "the table is wrong"), NO_STATUS],
-        "boot-chart" => &[(OK, "drawn"), UNREADABLE, NO_STATUS],
-        "metrics" => &[(OK, "shown"), UNREADABLE, (UNAVAILABLE, "there is no status, or PID 1 does not answer")],
-        "check" => &[(OK, "there is no mistake"), (CONFIGURATION, "there is a mistake in the table or in an env-file")],
-        "list" => &[(OK, "shown"), UNREADABLE, NO_STATUS],
-        "jobd" => {
-            &[(FAILURE, "it cannot wait for the next time"), (UNAVAILABLE, "there is no status, or the node has ended")]
+        "shutdown" | "poweroff" | "reboot" | "halt" => {
+            &[(OK, "the request was sent"), (FAILURE, "not permitted"), NO_ANSWER]
         }
+        "logs" => &[(OK, "success"), (FAILURE, "there is no such log, or it cannot be read")],
+        "graph" => &[(OK, "success"), UNREADABLE, (CONFIGURATION, "the table is wrong"), NO_STATUS],
+        "boot-chart" => &[(OK, "success"), UNREADABLE, NO_STATUS],
+        "metrics" => &[(OK, "success"), UNREADABLE, (UNAVAILABLE, "there is no status, or PID 1 does not answer")],
+        "check" => &[(OK, "there is no mistake"), (CONFIGURATION, "there is a mistake in the table or in an env-file")],
+        "list" => &[(OK, "success"), UNREADABLE, NO_STATUS],
+        "jobd" => &[
+            (FAILURE, "waiting for the next scheduled run has failed"),
+            (UNAVAILABLE, "there is no status, or the node has ended"),
+        ],
         _ => &[],
     }
 }

@@ -21,15 +21,12 @@ pub(super) const UNAVAILABLE: u8 = 111;
 
 /// Every exit code and what it means.
 pub(super) const CODES: &[(u8, &str)] = &[
-    (OK, "done as asked; all is well"),
-    (FAILURE, "refused, failed or not done in time; or a unit is not up"),
-    (UNIT_DOWN, "a unit that was asked for is not up, done or skipped"),
+    (OK, "success"),
+    (FAILURE, "the request was refused, failed or timed out, or a unit is not up"),
+    (UNIT_DOWN, "a unit that you named is neither up, done nor skipped"),
     (USAGE, "the command line is wrong, or there is no such unit"),
     (CONFIGURATION, "the unit table is wrong"),
-    (
-        UNAVAILABLE,
-        "there is no clusteros-init as PID 1, it does not answer, or the system lacks a resource: try again later",
-    ),
+    (UNAVAILABLE, "PID 1 does not answer or is another program, or the system lacks a resource; try again later"),
 ];
 
 /// The error that ends a command, with its exit code.

@@ -11,7 +11,7 @@ pub(super) struct Target {
     /// Act on the container whose init has this PID on the host.
     #[arg(long, value_parser = parse_pid, value_hint = ValueHint::Other, allow_hyphen_values = true)]
     pub pid: Option<i32>,
-    /// Use DIR as the root of the node; without --pid no PID 1 is contacted.
+    /// Read the node's files under DIR. PID 1 is contacted only if you add --pid.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, allow_hyphen_values = true)]
     pub root: Option<PathBuf>,
 }
@@ -19,7 +19,7 @@ pub(super) struct Target {
 // The same options for a command that sends a request, which needs a process.
 #[derive(Debug, PartialEq, Eq, Args)]
 #[group(skip)]
-#[command(mut_arg("root", |root| root.requires("pid").help("Use DIR as the root of the node; needs --pid")))]
+#[command(mut_arg("root", |root| root.requires("pid").help("Read the node's files under DIR; needs --pid")))]
 pub(super) struct Recipient {
     #[command(flatten)]
     pub target: Target,

@@ -124,7 +124,7 @@ try 'initctl boot-chart --te'
         "--follow: Also show new lines, until interrupted",
         "zsh",
         "boot-chart",
-        "--text: As text instead of SVG",
+        "--text: Print text instead of SVG",
     ];
     assert_eq!(lines, expected);
 }

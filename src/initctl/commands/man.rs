@@ -91,7 +91,11 @@ fn init_page() -> String {
     }
     roff.paragraph(init::NOTES);
     roff.heading("SIGNALS");
-    roff.paragraph("These apply with a unit table. All other signals are forwarded to the main command, and to units with `forward`. With a command and no unit table, every signal goes to the command.");
+    roff.paragraph(
+        "With a unit table, PID 1 handles the signals below itself. It forwards any other signal to the \
+         main command, and to the units that list it in `forward`. With a command and no unit table, every signal goes to \
+         the command.",
+    );
     for row in SIGNAL_ACTIONS {
         let (container, machine) = (describe(row.container), describe(row.appliance));
         let text = if container == machine {
@@ -101,11 +105,12 @@ fn init_page() -> String {
         };
         roff.tagged(&names::name(Signal(row.signal)), &text);
     }
-    roff.paragraph(
-        "After a second request for a shutdown no timeout is longer than a second. A third one kills all units.",
-    );
+    roff.paragraph("A second shutdown request cuts every timeout to 1 s. A third request kills all units.");
     roff.heading("EXIT STATUS");
-    roff.paragraph("With a command: its exit status, 128 + N if signal N ended it, 127 if it was not found, 126 if it could not be executed. Without one:");
+    roff.paragraph(
+        "PID 1 exits with the status of its command. That is 128 + N if signal N ended the command, 127 if \
+         it was not found, and 126 if it could not be executed. Without a command, the status is one of these:",
+    );
     for (code, text) in [
         ("0", "every unit ended when it was asked to stop"),
         ("1", "a unit had to be killed"),
@@ -131,15 +136,12 @@ fn describe(meaning: SignalAction) -> String {
         SignalAction::Shutdown(Goal::Reboot) => "orderly shutdown, then reboot",
         SignalAction::Shutdown(Goal::Halt) => "orderly shutdown, then halt",
         SignalAction::Status => "write the status document and print the status table",
-        SignalAction::Reload => {
-            "read the unit table again, and apply the differences; or, if a unit has the signal in its forward, \
-             forward it to that unit"
-        }
+        SignalAction::Reload => "reload the unit table; if a unit lists HUP in `forward`, send it to that unit instead",
         SignalAction::Renew => "upgrade in place: execute the program that is now at the same path",
-        SignalAction::Request => "perform the request to a unit that is queued with the signal",
+        SignalAction::Request => "start, stop, restart or reload a unit; `initctl` sends this signal",
         SignalAction::Child => "reap a child that has ended",
         SignalAction::Forward => "pass it on",
-        SignalAction::Ignore(why) => return format!("nothing: {why}"),
+        SignalAction::Ignore(_) => "logged and ignored",
     };
     text.to_owned()
 }
@@ -151,8 +153,9 @@ fn logd_page() -> String {
     roff.heading("DESCRIPTION");
     roff.paragraph(
         "`clusteros-init` starts logd before all units, and ends it after them. logd reads the pipes of the units, and appends each line, \
-         with its time, to `NAME.log` in the directory. A full file becomes `NAME.log.1`, and so on. Data that is read and not yet \
-         written is in memory that PID 1 keeps. So if logd is killed, no line of a file is lost, torn or repeated.",
+         with its time, to `NAME.log` in the directory. A full file becomes `NAME.log.1`, and so on. logd buffers \
+         lines in shared memory that PID 1 keeps open. So if logd is killed, no line of a file is lost, torn or \
+         repeated.",
     );
     roff.heading("OPTIONS");
     for (names, text) in logd::OPTIONS {
@@ -165,9 +168,11 @@ fn logd_page() -> String {
     roff.heading("ENVIRONMENT");
     roff.tagged(
         "CLUSTEROS_LOG",
-        "`stdout` or `stderr`: the stream for the lines of PID 1, logd, jobd and /dev/log. The default is `stdout`, and `stderr` if a unit has \
-         `prefix = false`. `json`: every line that would have a prefix is an object with `time`, `unit` and `message`. Our own lines \
-         have a `level`, and a piece of a long line has `partial`.",
+        "The value `stdout` or `stderr` selects the stream for the lines of PID 1, logd, jobd and /dev/log. The \
+         default is `stdout`, or `stderr` if a unit has \
+         `prefix = false`. The value `json` prints each line that would have a prefix as a JSON object with `time`, \
+         `unit` and `message`. Lines of PID 1, logd and jobd also have a `level`. The field `partial` marks a long \
+         line that was split.",
     );
     roff.heading("FILES");
     roff.tagged("/var/log/cluster-os/UNIT.log", "The output of a unit; `initctl logs` shows it.");

@@ -27,8 +27,8 @@ const DEFAULT_LINES: u64 = 10;
 
 /// Every exit code and its meaning.
 pub(crate) const CODES: &[(u8, &str)] = &[
-    (OK, "shown, or there is nothing to show"),
-    (FAILURE, "there is no such unit, nothing can be read, a wrong command line"),
+    (OK, "success, even if there are no lines"),
+    (FAILURE, "there is no such unit, the logs cannot be read, or the command line is wrong"),
 ];
 
 // clap shows the doc comments of the options as their help.
@@ -38,26 +38,26 @@ pub(crate) struct CommandLine {
     /// Matches of fields, which systemd's journalctl has. They are parsed for the advice in the error.
     #[arg(hide = true)]
     matches: Vec<OsString>,
-    /// Only lines of this unit; may be repeated.
+    /// Show only lines of this unit; may be repeated.
     #[arg(short, long, value_parser = lossy_text(), allow_hyphen_values = true)]
     unit: Vec<String>,
     /// Also show new lines, until interrupted; begins with the last 10 lines unless --since is given.
     #[arg(short, long)]
     follow: bool,
-    /// The number of lines, or "all"; default: 10, without this option all.
+    /// Show the last N lines; -n alone means 10. The default is "all".
     #[arg(short = 'n', long, value_name = "N", num_args = 0..=1, default_missing_value = "")]
     #[arg(value_parser = |text: &str| if text.is_empty() { Ok(DEFAULT_LINES) } else { parse_count(text) })]
     lines: Option<u64>,
-    /// Only lines since TIME: "10 min ago", -1h, today, "2026-01-31 12:30".
+    /// Show only lines since TIME: "10 min ago", -1h, today, "2026-01-31 12:30".
     #[arg(short = 'S', long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
-    /// Only lines until TIME.
+    /// Show only lines until TIME.
     #[arg(short = 'U', long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "follow")]
     until: Option<String>,
-    /// Only lines since this PID 1 started.
+    /// Show only lines since PID 1 started. Earlier boots cannot be selected.
     #[arg(short, long, value_name = "0", num_args = 0..=1, default_missing_value = "", allow_negative_numbers = true)]
     boot: Option<String>,
-    /// cat: only the text; short and similar formats have no effect.
+    /// The format `cat` shows only the text of each line. `short` and its variants change nothing.
     #[arg(short, long, value_name = "FORMAT", allow_hyphen_values = true)]
     output: Option<OsString>,
     /// Print no message if there are no lines.
@@ -105,7 +105,7 @@ impl Invocation {
         };
         let parsed = cli::parse(arguments.to_vec());
         match parsed.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
-            Some((name, instead)) => format!("unable to take {name}: it is not here; {instead}"),
+            Some((name, instead)) => format!("unable to take {name}: this option is not supported; {instead}"),
             None => usage_error(mistake),
         })? {
             cli::Invocation::Help(_) => Ok(Invocation::Help),
@@ -171,8 +171,9 @@ fn not_found(typed: &str, known: &[String]) -> Error {
 
 /// The description of `journalctl`, for its help and its man page.
 pub(crate) const JOURNALCTL: &str = "\
-This is initctl of clusteros-init under the name journalctl. It shows the output of units, the oldest line first, with its time \
-(UTC), and with the name of the unit if there are several. -u init shows the lines of PID 1 itself.";
+This is initctl of clusteros-init under the name journalctl. It shows the output of units, oldest line first. Each \
+line has its time in UTC. If several units are shown, it also has the unit's name. -u init shows the lines of PID 1 \
+itself.";
 
 /// The output of `journalctl --help`.
 fn help() -> String {

@@ -26,53 +26,53 @@ pub(crate) struct CommandLine {
     /// The name of a unit, or a pattern.
     #[arg(value_name = "UNIT", value_parser = lossy_text())]
     units: Vec<String>,
-    /// is-active, is-failed, is-enabled, is-system-running: only the exit code.
+    /// With is-active, is-failed, is-enabled or is-system-running: print nothing.
     #[arg(short, long)]
     quiet: bool,
-    /// list-units: also inactive units; show: also empty properties.
+    /// With list-units: include inactive units. With show: include empty properties.
     #[arg(short, long)]
     all: bool,
-    /// show: only these, separated by commas; may be repeated.
+    /// With show: print only these properties, separated by commas; may be repeated.
     #[arg(short, long, value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
     property: Vec<String>,
     /// The same as --value -p NAME.
     #[arg(short = 'P', value_name = "NAME", value_parser = lossy_text(), allow_hyphen_values = true)]
     value_of: Vec<String>,
-    /// show: without names.
+    /// With show: print values without their names.
     #[arg(long)]
     value: bool,
-    /// status: the number of log lines.
+    /// With status: show this many log lines.
     #[arg(short = 'n', long, value_name = "N", default_value = "10", value_parser = parse_count)]
     #[arg(allow_hyphen_values = true)]
     lines: u64,
     /// Do not shorten lines.
     #[arg(short = 'l', long)]
     full: bool,
-    /// list-units: only these; all are of type service.
+    /// With list-units: list only this type. Every unit has the type service.
     #[arg(short, long = "type", value_name = "TYPE", value_parser = lossy_text(), allow_hyphen_values = true)]
     types: Vec<String>,
-    /// list-units: only units in these states.
+    /// With list-units: list only units in these states.
     #[arg(long, value_parser = lossy_text(), allow_hyphen_values = true)]
     state: Vec<String>,
-    /// list-units: the same as --state failed.
+    /// With list-units: the same as --state failed.
     #[arg(long)]
     failed: bool,
-    /// Print no marks and no tree.
+    /// Leave out the status bullets and the lines of a tree.
     #[arg(long)]
     plain: bool,
-    /// list-units: print no header and no summary.
+    /// With list-units: print no header and no summary.
     #[arg(long)]
     no_legend: bool,
-    /// list-dependencies: the units that start after it.
+    /// With list-dependencies: show the units that depend on UNIT.
     #[arg(long)]
     reverse: bool,
-    /// start, stop, restart: do not wait.
+    /// With start, stop or restart: do not wait for the result.
     #[arg(long)]
     no_block: bool,
-    /// is-system-running: wait until the start is over.
+    /// With is-system-running: wait until the node has finished starting.
     #[arg(long)]
     wait: bool,
-    /// enable, disable: also start or stop the unit.
+    /// With enable or disable: also start or stop the unit.
     #[arg(long)]
     now: bool,
     #[command(flatten)]
@@ -85,53 +85,53 @@ pub(crate) struct CommandLine {
 /// A command of `systemctl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Verb {
-    /// Show each unit's state, its reason, resources and last log lines; without UNIT those of the node.
+    /// Show each unit's state, resource usage and last log lines. Without UNIT, show the state of the node.
     Status,
-    /// Show properties as NAME=VALUE; without UNIT those of the node.
+    /// Show each unit's properties as NAME=VALUE. Without UNIT, show those of the node.
     Show,
     /// Show the definition of the unit in the running table.
     Cat,
-    /// Print active, activating, deactivating, inactive or failed; exit code 0 if one unit is active.
+    /// Print active, activating, deactivating, inactive or failed. Exit with 0 if any of the units is active.
     IsActive,
-    /// Print the same; exit code 0 if one unit has failed.
+    /// Print the state, like is-active. Exit with 0 if any of the units has failed.
     IsFailed,
-    /// Print enabled or disabled, by the running table; static or transient for units that PID 1 adds.
+    /// Print enabled or disabled, as the running table says. Units that PID 1 adds itself are static or transient.
     IsEnabled,
-    /// Succeed if the running table enables the unit; otherwise print what to write into the table.
+    /// Check that the running table enables the unit. If it does not, fail and print how to change the table.
     Enable,
-    /// The same, if the table disables it.
+    /// Like enable, but check that the table disables the unit.
     Disable,
     /// The same as enable.
     Reenable,
-    /// Print starting, running, degraded, stopping or offline; exit code 0 if running.
+    /// Print starting, running, degraded, stopping or offline. Exit with 0 if running.
     IsSystemRunning,
     /// List the units, or those that match UNIT.
     ListUnits,
-    /// Show the units after which it starts, as a tree.
+    /// Show the units that UNIT depends on, as a tree.
     ListDependencies,
     /// Start units, and wait up to 90 s.
     Start,
-    /// Stop units, and wait as long.
+    /// Stop units, and wait up to 90 s.
     Stop,
-    /// Restart units, and wait as long.
+    /// Restart units, and wait up to 90 s.
     Restart,
-    /// The same, for active units only.
+    /// Like restart, but skip units that are not active.
     TryRestart,
     /// Send the unit its reload-signal.
     Reload,
     /// Reload units that are up and have a reload-signal, restart the others.
     ReloadOrRestart,
-    /// The same, for active units only.
+    /// Like reload-or-restart, but skip units that are not active.
     TryReloadOrRestart,
-    /// Read the unit table again, and apply the differences: initctl reload.
+    /// Read the unit table again, and apply the changes, like initctl reload.
     DaemonReload,
-    /// Upgrade PID 1 in place: initctl reexec.
+    /// Upgrade PID 1 in place, like initctl reexec.
     DaemonReexec,
-    /// Shut the node down; a container ends.
+    /// Shut the node down. A machine powers off, and a container exits.
     Poweroff,
-    /// The same, and reboot a machine.
+    /// Shut the node down. A machine reboots, and a container exits.
     Reboot,
-    /// The same, and halt a machine.
+    /// Shut the node down. A machine halts, and a container exits.
     Halt,
 }
 
@@ -280,11 +280,11 @@ fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
     let verb = operands.next().and_then(|verb| {
         let object = operands.next().map(|unit| format!(" {unit}")).unwrap_or_default();
         let instead = unsupported::instead(unsupported::COMMANDS, verb)?;
-        Some(format!("unable to {verb}{object}: that is not here; {instead}"))
+        Some(format!("unable to {verb}{object}: this command is not supported; {instead}"))
     });
     let option = || {
         let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
-        Some(format!("unable to take {name}: it is not here; {instead}"))
+        Some(format!("unable to take {name}: this option is not supported; {instead}"))
     };
     verb.or_else(option).map(|text| Error::new(FAILURE, text))
 }
@@ -292,8 +292,8 @@ fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
 /// The description of `systemctl`, for its help and its man page.
 pub(crate) const SYSTEMCTL: &str = "\
 This is initctl of clusteros-init under the name systemctl. It has the output and exit codes of systemd, and names an \
-alternative for everything that is missing. NAME and NAME.service are the same unit. In names, * and ? match any text and \
-any letter.";
+alternative for everything that is missing. NAME and NAME.service are the same unit. In names, * matches any text, and \
+? any one character.";
 
 /// The output of `systemctl --help`.
 fn help() -> String {

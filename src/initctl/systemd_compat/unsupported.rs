@@ -11,59 +11,59 @@ pub(crate) type Unsupported = &'static [(&'static [&'static str], &'static str)]
 
 /// Missing commands of systemctl.
 pub(crate) const COMMANDS: Unsupported = &[
-    (
-        &["preset", "mask", "unmask"],
-        "a unit is switched on and off by enabled = true or false in the unit table, then systemctl daemon-reload",
-    ),
+    (&["preset", "mask", "unmask"], "set enabled = true or false in the unit table, then run systemctl daemon-reload"),
     (
         &["edit", "revert", "link", "set-property", "add-wants", "add-requires"],
-        "write what differs into a file of /etc/cluster-os/units.d, then systemctl daemon-reload",
+        "write the changed keys into a file in /etc/cluster-os/units.d, then run systemctl daemon-reload",
     ),
-    (&["list-unit-files"], "the units of the table are all there are: systemctl list-units --all"),
+    (&["list-unit-files"], "to list every unit, use systemctl list-units --all"),
     (
         &["list-timers", "list-sockets", "list-paths", "list-mounts", "list-automounts", "list-machines"],
-        "all units are services: systemctl list-units --all",
+        "all units are services; initctl status lists them, and shows when each scheduled job runs next",
     ),
     (&["list-jobs", "cancel"], "initctl status UNIT shows a request that is not done yet"),
     (
         &["isolate", "default", "rescue", "emergency", "get-default", "set-default"],
-        "there are no targets: every unit that is switched on is wanted",
+        "there are no targets: PID 1 starts every enabled unit",
     ),
     (
         &["log-level", "log-target", "service-log-level", "service-log-target"],
-        "PID 1 logs what it does, and more with clusteros-init --verbose",
+        "for a more detailed log, start clusteros-init with --verbose",
     ),
-    (&["condrestart"], "systemctl try-restart is the same"),
-    (&["force-reload"], "systemctl try-reload-or-restart is the same"),
-    (&["whoami"], "cat /proc/self/cgroup says which unit's process asks, where units have cgroups"),
-    (&["help"], "systemctl cat UNIT shows what runs; initctl help lists the manuals"),
+    (&["condrestart"], "use systemctl try-restart"),
+    (&["force-reload"], "use systemctl try-reload-or-restart"),
+    (&["whoami"], "if units have cgroups, cat /proc/self/cgroup shows which unit you are in"),
+    (&["help"], "systemctl cat UNIT shows a unit's definition, and initctl help units explains its keys"),
     (&["reset-failed"], "systemctl start UNIT tries a failed unit again"),
     (
         &["kill", "freeze", "thaw", "clean"],
-        "systemctl reload UNIT sends its reload-signal; kill -s SIGNAL PID any other, to the Main PID that systemctl status UNIT shows",
+        "to send a signal, use kill -s SIGNAL PID, with the Main PID from systemctl status UNIT",
     ),
     (
         &["show-environment", "set-environment", "unset-environment", "import-environment"],
-        "a unit's env, env-file and pass-env say what it gets: initctl help units",
+        "set a unit's variables with its keys env, env-file and pass-env; see initctl help units",
     ),
     (
         &["kexec", "soft-reboot", "suspend", "hibernate", "hybrid-sleep", "sleep", "switch-root", "exit"],
-        "poweroff, reboot and halt end the node",
+        "to shut the node down, use poweroff, reboot or halt",
     ),
 ];
 
 /// Missing options of systemctl.
 pub(crate) const OPTIONS: Unsupported = &[
-    (&["--user", "--global"], "all units are the node's"),
-    (&["-H", "--host", "-M", "--machine"], "--pid PID means another node, by its PID 1 as it is seen from here"),
-    (&["-f", "--force"], "a second shutdown request shortens all timeouts, and a third one kills"),
-    (&["-o", "--output"], "initctl status --json has all of it"),
-    (&["--runtime"], "nothing is enabled or disabled by command"),
+    (&["--user", "--global"], "there are only system-wide units"),
+    (&["-H", "--host", "-M", "--machine"], "to reach a container on this host, use --pid with the PID of its init"),
+    (
+        &["-f", "--force"],
+        "to force a shutdown, repeat it: the second request shortens all timeouts, and the third kills all units",
+    ),
+    (&["-o", "--output"], "for JSON, use initctl status --json"),
+    (&["--runtime"], "for a temporary change, use systemctl start or stop"),
     (
         &["-s", "--signal", "--kill-whom"],
-        "systemctl reload UNIT sends its reload-signal; kill -s SIGNAL PID any other, to the Main PID that systemctl status UNIT shows",
+        "to send a signal, use kill -s SIGNAL PID, with the Main PID from systemctl status UNIT",
     ),
-    (&["--job-mode", "--when", "--message"], "there are no jobs, and nothing is planned ahead"),
+    (&["--job-mode", "--when", "--message"], "requests take effect at once, and carry no message"),
 ];
 
 /// Missing options of journalctl.
@@ -74,13 +74,13 @@ pub(crate) const JOURNALCTL_OPTIONS: Unsupported = &[
     (&["-r", "--reverse"], "pipe the lines into tac"),
     (
         &["-t", "--identifier", "-F", "--field", "-N", "--fields", "--output-fields"],
-        "lines have no fields: -u names a unit",
+        "lines have no fields; select a unit with -u",
     ),
     (
         &["-c", "--cursor", "--after-cursor", "--show-cursor", "--cursor-file"],
-        "lines have no cursors: --since has a time",
+        "lines have no cursors; select a time with --since",
     ),
-    (&["--list-boots"], "lines do not say which boot they are of; -b shows those since this PID 1 started"),
+    (&["--list-boots"], "the log has no list of boots; -b shows the lines since PID 1 started"),
     (
         &[
             "--disk-usage",
@@ -92,11 +92,14 @@ pub(crate) const JOURNALCTL_OPTIONS: Unsupported = &[
             "--sync",
             "--verify",
         ],
-        "a unit's log = { size, keep } says how much is kept, in plain files under /var/log/cluster-os",
+        "logs are plain files in /var/log/cluster-os; limit their size with the unit's key log",
     ),
-    (&["-D", "--directory", "--file", "-i", "--image"], "--root DIR means another node's files"),
-    (&["--user", "--namespace"], "all units are the node's"),
-    (&["-M", "--machine"], "--pid PID means another node, by its PID 1 as it is seen from here"),
+    (
+        &["-D", "--directory", "--file", "-i", "--image"],
+        "to read another node's logs, give its root directory with --root DIR",
+    ),
+    (&["--user", "--namespace"], "there are only system-wide units"),
+    (&["-M", "--machine"], "to reach a container on this host, use --pid with the PID of its init"),
 ];
 
 /// Missing options of systemctl that take a value from the next word.

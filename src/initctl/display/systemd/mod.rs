@@ -35,11 +35,11 @@ pub const NOT_INSTALLED: u8 = 5;
 
 /// All exit codes with their meaning.
 pub const CODES: &[(u8, &str)] = &[
-    (OK, "done; is-active, status: active; is-failed: failed; is-enabled: enabled, static or transient"),
-    (FAILURE, "anything else: refused, failed, no answer, a wrong command line, not here; is-failed: not failed"),
-    (NOT_ACTIVE, "is-active, status: not active"),
-    (NO_SUCH_UNIT, "is-active, is-failed, is-enabled, status: there is no such unit"),
-    (NOT_INSTALLED, "start, stop, restart, reload: there is no such unit"),
+    (OK, "success, or the answer to an is-... command is yes; static and transient units count as enabled"),
+    (FAILURE, "an error, or the answer to is-failed, is-enabled or is-system-running is no"),
+    (NOT_ACTIVE, "the unit is not active (is-active, status)"),
+    (NO_SUCH_UNIT, "there is no such unit (is-active, is-failed, is-enabled, status)"),
+    (NOT_INSTALLED, "there is no such unit (start, stop, restart, reload)"),
 ];
 
 /// The state of `unit` in systemd's terms.
