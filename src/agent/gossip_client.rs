@@ -146,6 +146,7 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
     let gone: Vec<&str> = TAGS
         .into_iter()
         .chain([FIRST_TAG, SOFTWARE_TAG, COMMIT_TAG, k3s::TAG, k3s::restore::TAG, membership::TAG, expelled::TAG])
+        .chain([mesh::other_addresses::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
     if gone.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {

@@ -111,9 +111,12 @@ impl Peering {
         asked
     }
 
-    /// Records that a peer answered a probe at this endpoint.
-    pub fn record_answer(&mut self, key: WgKey, endpoint: SocketAddr) {
+    /// Records that a peer answered a probe at this endpoint. With `follows`, even a live session moves there.
+    pub fn record_answer(&mut self, key: WgKey, endpoint: SocketAddr, follows: bool) {
         self.selector.record_answer(&key, endpoint);
+        if follows {
+            self.selector.follow_answer(&key);
+        }
         self.touched.insert(key);
     }
 

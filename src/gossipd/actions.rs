@@ -1,8 +1,8 @@
 //! Performs the node's actions on sockets, files, scripts and the log, and handles signals.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::event_loop::{Connection, EventLoop, Reloaded, map_for_socket, now};
 use crate::logger::timestamp;
@@ -12,6 +12,7 @@ use crate::{address, files};
 use base::logging::reason;
 use gossip::node::{Action, ConnectionId, Event};
 use gossip::rpc::Level;
+use sys::socket::reply_source;
 
 /// The timeout of a graceful leave after a signal; Serf's value.
 const GRACEFUL_LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -92,9 +93,10 @@ impl EventLoop {
     /// Sends a datagram. Errors are ignored: the protocol repeats lost messages, and treats a member without a route
     /// like one that does not answer.
     fn send(&mut self, bytes: &[u8], to: SocketAddr) {
-        let (udp, to) = (&self.resources.udp, map_for_socket(self.v6, to));
+        let (from, to) = (self.sources.get(to, Instant::now()), map_for_socket(self.v6, to));
+        let send = || reply_source::send(&self.resources.udp, &[IoSlice::new(bytes)], None, from, to);
         // The socket may report the error of an earlier datagram instead of sending this one.
-        let _ = udp.send_to(bytes, to).or_else(|_| udp.send_to(bytes, to));
+        let _ = send().or_else(|_| send());
     }
 
     /// Logs the results of finished scripts, and sends their output as responses to queries.

@@ -8,7 +8,7 @@ use nix::net::if_::{InterfaceFlags, if_nametoindex};
 
 use base::logging::reason;
 use gossip::node::{self, Network};
-use sys::socket::address::{addresses, source};
+use sys::socket::address::{addresses, source, transient};
 
 /// Serf's default port.
 pub const DEFAULT_PORT: u16 = 7946;
@@ -105,14 +105,16 @@ fn first(v6: bool) -> Option<IpAddr> {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
         IpAddr::V6(ip) => v6 && !ip.is_loopback() && !ip.is_unicast_link_local(),
     };
-    addresses().into_iter().find_map(|(_, ip)| Some(ip).filter(usable))
+    let transient = transient();
+    addresses().into_iter().map(|(_, ip)| ip).filter(usable).min_by_key(|ip| transient.contains(ip))
 }
 
-/// The addresses of this interface. The first one is the best to bind: if possible not link-local, and then IPv4.
+/// The addresses of this interface. The first one is the best to bind: if possible not link-local, then IPv4, then stable.
 pub fn of_interface(name: &str) -> Vec<IpAddr> {
     let mut all: Vec<_> =
         addresses().into_iter().filter(|(interface, _)| interface == name).map(|(_, ip)| ip).collect();
-    let best = all.iter().enumerate().min_by_key(|(_, ip)| (is_link_local(ip), ip.is_ipv6()));
+    let transient = transient();
+    let best = all.iter().enumerate().min_by_key(|(_, ip)| (is_link_local(ip), ip.is_ipv6(), transient.contains(ip)));
     if let Some(at) = best.map(|(at, _)| at) {
         all.swap(0, at);
     }

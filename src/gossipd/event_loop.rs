@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::event_handlers::{LocalNode, Scripts};
 use crate::files::Snapshot;
@@ -14,7 +14,7 @@ use crate::kernel_rng::KernelRng;
 use crate::logger::Logger;
 use crate::resolver::Resolver;
 use crate::signals::Signals;
-use crate::sockets::{RpcListener, Stream, next_unreachable};
+use crate::sockets::{RpcListener, Stream, next_unreachable, receive};
 use base::Time;
 use base::logging::reason;
 use gossip::node::{ConnectionId, Event, Node};
@@ -23,6 +23,7 @@ use gossip::wire::tags::Tags;
 use nix::errno::Errno;
 use sys::clock::boottime;
 use sys::poll::Wait;
+use sys::socket::reply_source::ReplySources;
 
 /// Maximum number of datagrams or connections that are accepted in a row.
 const MAX_BATCH: usize = 64;
@@ -106,6 +107,7 @@ pub struct EventLoop {
     pub(super) connections: BTreeMap<ConnectionId, Connection>,
     /// Whether the UDP socket serves both IPv4 and IPv6.
     pub(super) v6: bool,
+    pub(super) sources: ReplySources,
     wait: Wait,
     buffer: Vec<u8>,
     /// No connection is accepted before this time.
@@ -135,6 +137,7 @@ impl EventLoop {
             v6: resources.udp.local_addr().is_ok_and(|own| own.is_ipv6()),
             resources,
             connections: BTreeMap::new(),
+            sources: ReplySources::default(),
             wait: Wait::default(),
             buffer: vec![0; READ_BUFFER_BYTES],
             accept_paused_until: None,
@@ -328,10 +331,12 @@ impl EventLoop {
         }
         for _ in 0..MAX_BATCH {
             let socket = self.resources.broadcast.as_ref().filter(|_| is_broadcast).unwrap_or(&self.resources.udp);
-            match socket.recv_from(&mut self.buffer) {
-                Ok((count, from)) => {
+            match receive(socket, &mut self.buffer) {
+                Ok((count, from, asked)) => {
                     let bytes = self.buffer.get(..count).unwrap_or_default();
-                    let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+                    if let Some(asked) = asked {
+                        self.sources.note(from, asked, Instant::now());
+                    }
                     self.resources.node.handle(now(), Event::Datagram { from, bytes }, &mut self.resources.rng);
                     self.perform_actions();
                 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, IoSliceMut, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -15,7 +15,7 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 
-use sys::socket::fragmentation;
+use sys::socket::{address, fragmentation, reply_source};
 
 /// The size of the UDP receive buffer, if the kernel allows it; memberlist's value.
 const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
@@ -46,6 +46,9 @@ pub fn gossip(address: SocketAddr) -> io::Result<(UdpSocket, TcpListener)> {
                 setsockopt(&socket, sockopt::Ipv4RecvErr, &true).unwrap_or_default();
                 setsockopt(&socket, sockopt::Ipv6RecvErr, &true).unwrap_or_default();
                 fragmentation::allow(&socket).unwrap_or_default();
+                if address.ip().is_unspecified() {
+                    reply_source::enable(&socket);
+                }
                 limit_segments(&listener);
                 socket.set_broadcast(true).unwrap_or_default();
                 socket.set_nonblocking(true)?;
@@ -71,7 +74,7 @@ pub fn broadcast(all: SocketAddr) -> io::Result<UdpSocket> {
 pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
     let mut bytes = [0; 1];
     let mut parts = [IoSliceMut::new(&mut bytes)];
-    let mut space = cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6);
+    let mut space = reply_source::with_control_space(cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6));
     let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
     let found = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
     let errors = found.cmsgs()?.filter_map(|message| match message {
@@ -79,11 +82,20 @@ pub fn next_unreachable(socket: &UdpSocket) -> nix::Result<Option<SocketAddr>> {
         _ => None,
     });
     let refused = errors.map(|errno| Errno::from_raw(errno.cast_signed())).any(|errno| errno == Errno::ECONNREFUSED);
-    let to = found.address.filter(|_| refused).and_then(|to| {
-        let v4 = to.as_sockaddr_in().map(|to| SocketAddr::from(*to));
-        v4.or_else(|| to.as_sockaddr_in6().map(|to| SocketAddr::from(*to)))
-    });
-    Ok(to.map(|to| SocketAddr::new(to.ip().to_canonical(), to.port())))
+    Ok(found.address.filter(|_| refused).as_ref().and_then(peer))
+}
+
+/// Receives a datagram. Returns its length, its sender and, if the socket has several addresses, the one that was asked.
+pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr, Option<IpAddr>)> {
+    let (mut parts, mut space) = ([IoSliceMut::new(buffer)], reply_source::with_control_space(Vec::new()));
+    let found = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), MsgFlags::empty())?;
+    let from = found.address.as_ref().and_then(peer).ok_or(Errno::EAFNOSUPPORT)?;
+    Ok((found.bytes, from, found.cmsgs()?.find_map(|message| reply_source::destination(&message))))
+}
+
+/// The address of a peer without the scope id, which gossip does not transmit.
+fn peer(address: &SockaddrStorage) -> Option<SocketAddr> {
+    address::of_peer(address).map(|peer| SocketAddr::new(peer.ip(), peer.port()))
 }
 
 /// A listener for clients of the RPC interface.

@@ -6,6 +6,14 @@ use std::net::IpAddr;
 /// first, and an interface that comes back up may get the same one again.
 pub const STABLE_SECS: u64 = 2;
 
+/// Whether a host that has both addresses moves from `shown` to `preferred`, which it would choose at a start.
+/// `sources` are the source addresses of its routes to the other members. A new default route, such as that of a VPN,
+/// thus does not take a node from the network of its cluster.
+pub fn is_better(preferred: IpAddr, shown: IpAddr, sources: impl Iterator<Item = IpAddr>) -> bool {
+    let vote = |source| i32::from(source == preferred) - i32::from(source == shown);
+    preferred != shown && preferred.is_ipv4() == shown.is_ipv4() && sources.map(vote).sum::<i32>() >= 0
+}
+
 /// Debounces changes of the host's address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddressTracker {
@@ -45,11 +53,20 @@ impl AddressTracker {
 
 #[cfg(test)]
 mod tests {
-    use super::{AddressTracker, STABLE_SECS};
+    use super::{AddressTracker, STABLE_SECS, is_better};
     use std::net::IpAddr;
 
     fn at(text: &str) -> IpAddr {
         text.parse().expect("an address")
+    }
+
+    #[test]
+    fn a_new_default_route_counts_unless_more_members_are_reached_from_the_old_address() {
+        let (old, new) = (at("10.9.9.9"), at("192.0.2.1"));
+        for (sources, moves) in [(vec![], true), (vec![old, new], true), (vec![old, old, new], false)] {
+            assert_eq!(is_better(new, old, sources.into_iter()), moves);
+        }
+        assert!(!is_better(at("2001:db8::1"), old, [].into_iter()));
     }
 
     #[test]

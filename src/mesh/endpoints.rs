@@ -70,6 +70,8 @@ struct PeerState {
     probe_due: bool,
     /// The endpoint that answered a probe.
     answered: Option<SocketAddr>,
+    /// Whether even a live session moves to that endpoint.
+    must_follow: bool,
     /// The endpoint of the live session, if the peer has announced it before but no longer does.
     abandoned: Option<SocketAddr>,
     /// Detects reboots of the peer's host.
@@ -146,6 +148,13 @@ impl EndpointSelector {
         }
     }
 
+    /// Makes the answer that was just recorded move even a live session, because that has stopped working.
+    pub fn follow_answer(&mut self, key: &WgKey) {
+        if let Some(state) = self.0.get_mut(key) {
+            state.must_follow = true;
+        }
+    }
+
     /// The endpoint at which `peer` answered a probe. It is returned once, and the next attempt begins with it.
     pub(super) fn take_answer(&mut self, key: &WgKey, now: u64) -> Option<SocketAddr> {
         let state = self.0.get_mut(key)?;
@@ -155,10 +164,12 @@ impl EndpointSelector {
     }
 
     /// Whether the live session of `peer` moves to the endpoint that has answered a probe, because the peer has left
-    /// the old one. True only once.
-    pub(super) fn should_follow(&mut self, peer: &ObservedPeer) -> bool {
-        let abandoned = self.0.get_mut(&peer.key).and_then(|state| state.abandoned.take());
-        abandoned.is_some() && abandoned == peer.endpoint
+    /// the old one, or does not answer there. True only once.
+    pub(super) fn should_follow(&mut self, peer: &ObservedPeer, answered: SocketAddr) -> bool {
+        let Some(state) = self.0.get_mut(&peer.key) else { return false };
+        let has_left = state.abandoned.take().is_some_and(|old| Some(old) == peer.endpoint && old != answered);
+        // An endpoint that seems unchanged is set, too: a probe of the peer may have replaced it in the device.
+        std::mem::take(&mut state.must_follow) || has_left
     }
 
     /// Records that the peer is being added to the device.

@@ -21,6 +21,7 @@ pub mod hosts;
 mod identity;
 pub mod keyring;
 mod observed;
+pub mod other_addresses;
 pub mod overlap;
 pub mod peers;
 pub mod record;

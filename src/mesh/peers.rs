@@ -119,8 +119,7 @@ pub fn diff(
             additions.push(Operation::Add(PeerSpec { endpoint: answered, ..spec }));
             continue;
         }
-        let followed =
-            answered.filter(|_| selector.should_follow(peer)).filter(|endpoint| Some(*endpoint) != peer.endpoint);
+        let followed = answered.filter(|answered| selector.should_follow(peer, *answered));
         let endpoint = match steered {
             Some(_) => None,
             None => followed.or_else(|| selector.choose(peer, spec.endpoint, now_unix)),

@@ -7,6 +7,8 @@ use nix::net::if_::InterfaceFlags;
 
 use mesh::Subnet;
 use mesh::firewall::is_container_interface;
+pub use mesh::other_addresses::reachable;
+use sys::socket::address::transient;
 pub use sys::socket::address::{addresses, source};
 
 /// Addresses reserved for documentation (RFC 5737, RFC 3849). Only a default route leads to them.
@@ -23,7 +25,8 @@ pub fn own() -> Vec<IpAddr> {
 /// Never an address of the mesh.
 pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
     let addresses = addresses();
-    choose(routes(targets).chain(unrouted(true)).chain(named(&addresses, interface)), &addresses, interface, subnet)
+    let any = named(&addresses, interface).filter(|address| !transient().contains(address));
+    choose(routes(targets).chain(unrouted(true)).chain(any), &addresses, interface, subnet)
 }
 
 /// Like [`announced`], for a running host: instead of the address of any interface, uses the source address of a route
@@ -38,6 +41,26 @@ pub fn routed(
 ) -> Option<IpAddr> {
     let candidates = routes(targets).chain(others.filter_map(source)).chain(unrouted(searches));
     choose(candidates, &addresses(), interface, subnet)
+}
+
+/// The source address of the route to the first join target, otherwise that of a default route.
+pub fn preferred(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
+    choose(routes(targets).chain(unrouted(false)), &addresses(), interface, subnet)
+}
+
+/// The addresses on LANs that this host can announce.
+pub fn stable_lan_addresses() -> Vec<IpAddr> {
+    let mut addresses = lan_addresses();
+    if addresses.iter().any(IpAddr::is_ipv6) {
+        let transient = transient();
+        addresses.retain(|address| !transient.contains(address));
+    }
+    addresses
+}
+
+/// Whether the interface leads to this host's containers or virtual machines.
+pub fn is_inner_interface(name: &str) -> bool {
+    is_container_interface(name) || name.starts_with("virbr")
 }
 
 /// Whether this host has an address of this `family` on a LAN.
@@ -59,7 +82,7 @@ fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
 /// count only `with_lans`. The lookups happen when the first item is asked for.
 fn unrouted(with_lans: bool) -> impl Iterator<Item = IpAddr> {
     std::iter::once_with(move || {
-        let lans = lan_addresses().into_iter().filter(|_| with_lans);
+        let lans = with_lans.then(stable_lan_addresses).into_iter().flatten();
         let (v4, v6): (Vec<_>, Vec<_>) = lans.partition(IpAddr::is_ipv4);
         v4.into_iter().chain(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, 9))).chain(v6)
     })
@@ -72,8 +95,7 @@ fn lan_addresses() -> Vec<IpAddr> {
     let is_lan = |name: &str, flags: InterfaceFlags| {
         flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_BROADCAST)
             && !flags.contains(InterfaceFlags::IFF_NOARP)
-            && !is_container_interface(name)
-            && !name.starts_with("virbr")
+            && !is_inner_interface(name)
     };
     let lans = getifaddrs().into_iter().flatten().filter(|entry| is_lan(&entry.interface_name, entry.flags));
     let addresses = lans.filter_map(|entry| entry.address).filter_map(|address| {
@@ -101,16 +123,6 @@ fn choose(
         subnet.contains(*address) || addresses.iter().any(|(name, own)| name == interface && own == address)
     };
     candidates.find(|address| reachable(address) && !in_mesh(address))
-}
-
-/// Whether the address can be reached from other hosts: not loopback, link-local, multicast or unspecified.
-pub fn reachable(address: &IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => !v4.is_unspecified() && !v4.is_loopback() && !v4.is_link_local() && !v4.is_multicast(),
-        IpAddr::V6(v6) => {
-            !v6.is_unspecified() && !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_multicast()
-        }
-    }
 }
 
 #[cfg(test)]

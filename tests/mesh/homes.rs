@@ -1,5 +1,6 @@
 //! Tests nodes behind NAT. `tests/together/nat` checks the times, which a busy host would not keep.
 
+mod addresses;
 mod by_hand;
 
 use std::fs;

@@ -102,18 +102,20 @@ impl Home {
     }
 }
 
-/// Loads nftables rules in a namespace.
-pub fn nft(namespace: &Namespace, rules: &str) {
+/// Loads nftables rules in a namespace. Returns the output.
+pub fn nft(namespace: &Namespace, rules: &str) -> String {
     let output = namespace.enter(|| Command::new("nft").arg(format!("{rules}\n")).output()).expect("nft");
     assert!(output.status.success(), "{rules}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a command line, whose words are separated by spaces, in a namespace.
-pub fn run(namespace: &Namespace, line: &str) {
+/// Runs a command line, whose words are separated by spaces, in a namespace. Returns the output.
+pub fn run(namespace: &Namespace, line: &str) -> String {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().expect("a program"));
     let output = namespace.enter(|| command.args(words).output()).expect("a process");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// A namespace with a bridge called `switch`.

@@ -72,6 +72,14 @@ fn clusters_of_all_sizes_do_as_memberlist_does() {
 }
 
 #[test]
+fn only_a_large_cluster_at_rest_exchanges_its_state_less_often() {
+    for (nodes, shares) in [(10, 0.8..1.2), (30, 0.2..0.3)] {
+        let [busy, resting] = scenes::streams_after_a_join(1, nodes);
+        assert!(shares.contains(&(resting / busy)), "{nodes} nodes: {busy} and {resting} bytes a second");
+    }
+}
+
+#[test]
 fn the_documented_table_is_that_of_the_stored_figures() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let figures = Figures::read(&root.join("tests/swim/figures.tsv"));

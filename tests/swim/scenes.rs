@@ -69,6 +69,19 @@ pub fn rest(seed: u64, nodes: usize) -> IdleTraffic {
     }
 }
 
+/// The bytes of streams that each node sends in a second: in the minute after a join, and then at rest.
+pub fn streams_after_a_join(seed: u64, nodes: usize) -> [f64; 2] {
+    let mut world = World::converged(seed, nodes);
+    world.pass(3 * MINUTE);
+    world.start(nodes, b"tags");
+    world.join(nodes, 0);
+    [MINUTE, 4 * MINUTE].map(|duration| {
+        world.traffic = Traffic::default();
+        world.pass(duration);
+        world.traffic.stream_bytes as f64 / nodes as f64 / duration.as_secs_f64()
+    })
+}
+
 /// A node is killed, or its host. Returns the times until the first and the last node know it.
 pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     let mut world = World::converged(seed, nodes);

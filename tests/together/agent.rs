@@ -341,10 +341,9 @@ impl Cluster {
             }
             Action::InspectHost => {
                 let own = address(at).ip();
-                agent.reconciler.handle(
-                    now,
-                    Event::Host(Host { addresses: vec![own], routed: Some(own), named: None, has_etcd: false }),
-                );
+                agent
+                    .reconciler
+                    .handle(now, Event::Host(Host { addresses: vec![own], routed: Some(own), ..Host::default() }));
             }
             Action::ReadSeeds => agent.reconciler.handle(now, Event::Seeds(agent.disk.seeds.clone())),
             Action::StoreSeeds(seeds) => {

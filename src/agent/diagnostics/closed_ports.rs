@@ -48,7 +48,8 @@ async fn test(port: Port, reasons: watch::Sender<Reasons>) {
 
 /// The advice for the closed ports of living members. Behind NAT gossip uses the tunnel, which has its own advice.
 pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member]) -> Vec<Reason> {
-    let plain = document.peers.iter().filter(|peer| peer.connected && peer.via.is_none() && !peer.nat);
+    let plain =
+        document.peers.iter().filter(|peer| peer.connected && peer.via.is_none() && !peer.nat && !peer.other_address);
     let living: Vec<&String> =
         plain.filter(|peer| peer.status == Status::Alive.word()).map(|peer| &peer.name).collect();
     // A member that has moved accepts no connection at its former address.

@@ -33,7 +33,7 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     if !across.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
     }
-    let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.via.is_some());
+    let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some());
     reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
     reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
     // A missing interface or a second node with this name also silences UDP, and a member that is off answers nothing.

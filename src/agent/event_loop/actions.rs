@@ -153,6 +153,8 @@ impl Agent<'_> {
         Host {
             addresses: underlay::own(),
             routed: members.and_then(|members| host_address::routed(config, *subnet, members)),
+            lans: underlay::stable_lan_addresses(),
+            better: members.and_then(|members| host_address::better(config, *subnet, &self.node.name, members)),
             named: config.discovery.advertised_name().and(config.discovery.advertised_address()),
             has_etcd: k3s::must_keep_address(self.paths, self.node),
         }

@@ -1,5 +1,6 @@
 //! What this node knows of its path to one peer. All times are milliseconds since boot.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::message::{Heartbeat, Route};
@@ -18,6 +19,8 @@ pub(super) struct Link {
     pub peer: Verified,
     /// The port of its gossip.
     pub gossip_port: u16,
+    /// Its endpoints at the addresses that it announces outside of its record.
+    pub other_endpoints: Vec<SocketAddr>,
     /// Whether it is of a version with paths.
     pub answers_pings: bool,
     /// The key for the notes. It is derived at its first use, which a cluster without NAT never has.
@@ -49,6 +52,8 @@ pub(super) struct Link {
     pub relay_is_broken: bool,
     /// The search for another path; `None` while the present one works.
     pub search: Option<Search>,
+    /// The probes of all its endpoints; `None` while the direct tunnel works.
+    pub scan: Option<Scan>,
     /// Common peers that did not forward, and until when they are avoided.
     pub shunned: Vec<(Ipv4Addr, u64)>,
     pub punch: Punch,
@@ -73,6 +78,16 @@ pub(super) struct Search {
     pub attempts: u32,
     /// Whether it has lasted long enough to be reported.
     pub is_overdue: bool,
+}
+
+/// The probes of a peer with several addresses.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scan {
+    /// When the next attempt is due, and how many there were.
+    pub due_ms: u64,
+    pub attempts: u32,
+    /// The bytes that the tunnel had received at the last attempt.
+    pub received: u64,
 }
 
 /// The attempts at a direct tunnel while the path is forwarded. In a *round* both nodes send handshakes to each other's
@@ -101,6 +116,7 @@ impl Link {
         Link {
             peer,
             gossip_port: 0,
+            other_endpoints: Vec::new(),
             answers_pings: false,
             pair_key: None,
             route: Route::default(),
@@ -118,6 +134,7 @@ impl Link {
             is_relay: false,
             relay_is_broken: false,
             search: None,
+            scan: None,
             shunned: Vec::new(),
             punch: Punch::default(),
             rejoin_ms: 0,
@@ -149,10 +166,31 @@ impl Link {
         self.peer.announced().signed.iter().copied().chain(self.peer.announced().gossip)
     }
 
+    /// The same with its other endpoints, each once.
+    pub fn endpoints(&self) -> Vec<SocketAddr> {
+        let mut seen = BTreeSet::new();
+        self.announced().chain(self.other_endpoints.iter().copied()).filter(|at| seen.insert(*at)).collect()
+    }
+
+    /// Ends the pauses between the attempts at a direct tunnel, because one of the two nodes has a new address.
+    pub fn retry_direct(&mut self, now_ms: u64) {
+        (self.scan, self.punch.rounds) = (None, 0);
+        if self.session.is_none() {
+            (self.punch.until_ms, self.punch.due_ms) = (None, now_ms);
+        }
+    }
+
+    /// The peer's endpoint, if gossip shows the peer at another address, which this node may not reach.
+    pub fn diverted(&self) -> Option<SocketAddr> {
+        let gossip = self.peer.announced().gossip;
+        let other = self.last_endpoint.filter(|at| gossip.is_some_and(|gossip| gossip.ip() != at.ip()));
+        other.or_else(|| self.translated())
+    }
+
     /// The peer's endpoint, if NAT hides the address at which its gossip is announced: the peer does not announce the
     /// endpoint's address, or announces it beside a private one for gossip.
     pub fn translated(&self) -> Option<SocketAddr> {
-        self.last_endpoint.filter(|endpoint| {
+        self.last_endpoint.filter(|endpoint| !self.other_endpoints.contains(endpoint)).filter(|endpoint| {
             !self.announced().any(|announced| announced.ip() == endpoint.ip()) || self.hides_gossip(*endpoint)
         })
     }
@@ -165,7 +203,7 @@ impl Link {
 
     /// Whether this node has a reason of its own to test the path often.
     pub fn needs_watching(&self) -> bool {
-        !self.is_direct() || self.is_relay || self.translated().is_some()
+        !self.is_direct() || self.is_relay || self.diverted().is_some()
     }
 
     /// Whether the path is tested often. A plain direct tunnel is not.
@@ -173,9 +211,11 @@ impl Link {
         self.needs_watching() || self.heartbeat.is_some_and(|heartbeat| heartbeat.watches)
     }
 
-    /// Whether the path is tested at all. A plain tunnel without a session is known to be down.
+    /// Whether the path is tested at all. A plain tunnel without a session is known to be down. A peer that
+    /// gossip has lost may still answer at another address.
     pub fn is_pinged(&self) -> bool {
-        self.is_watched() || self.answers_pings && self.is_alive() && self.session.is_some()
+        let may_answer = self.is_alive() || !self.other_endpoints.is_empty();
+        self.is_watched() || self.answers_pings && may_answer && self.session.is_some()
     }
 
     /// Whether the peer sees this node behind NAT, and so is outside of its home.
@@ -210,7 +250,7 @@ impl Link {
     pub fn needs_detour(&self) -> bool {
         let is_hidden = self.last_endpoint.into_iter().chain(self.punch.seen_at).any(|at| self.hides_gossip(at));
         self.heartbeat.is_some_and(|heartbeat| heartbeat.takes_gossip)
-            && (!self.is_direct() || self.translated().is_some())
+            && (!self.is_direct() || self.diverted().is_some())
             && (!self.is_broken() || is_hidden && self.is_alive())
     }
 }
@@ -242,6 +282,11 @@ impl Flow {
         } else if tx > old_tx {
             self.is_unanswered = true;
         }
+    }
+
+    /// The bytes received at the last read of the device.
+    pub fn received(&self) -> u64 {
+        self.counters.0
     }
 
     /// Records that the peer has sent something.

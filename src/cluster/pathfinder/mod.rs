@@ -3,8 +3,10 @@
 //! A *plain* tunnel, which has a session at an announced endpoint, gets a ping now and then. Other paths are *watched*
 //! with frequent ones (`watch.rs`). If a path is down, the node sends notes through its other peers, and the first that
 //! brings an answer becomes the relay (`notes.rs`), until it stops (`failover.rs`). Both nodes then try for a direct
-//! tunnel, which has no addresses until both have seen its handshake (`punch.rs`).
+//! tunnel, which has no addresses until both have seen its handshake (`punch.rs`). A peer with several addresses is
+//! probed at all of them (`addresses.rs`).
 
+mod addresses;
 mod failover;
 mod link;
 mod message;
@@ -24,7 +26,7 @@ use link::Link;
 pub use link::is_private;
 use mesh::endpoints::has_live_session;
 use mesh::peers::Observed;
-use mesh::{Identity, WgKey};
+use mesh::{Identity, Subnet, WgKey, other_addresses};
 pub use message::{Heartbeat, MAX_MESSAGE_BYTES, Message, Note, PORT, Route};
 
 /// What the caller has to do.
@@ -64,6 +66,8 @@ pub struct Path {
     pub answers: bool,
     /// Whether the peer's packets come from another address than it announces.
     pub nat: bool,
+    /// Whether the direct tunnel uses another of its addresses than the one that gossip shows.
+    pub other_address: bool,
     /// Why a living peer has not been reached for a while.
     pub outage: Option<Outage>,
 }
@@ -125,7 +129,14 @@ impl Pathfinder {
     }
 
     /// Takes the peers of the roster. A new peer keeps the path that an earlier agent has left on the `device`.
-    pub fn set_peers(&mut self, now: Now, roster: &Roster, members: &[Member], device: Option<&Observed>) {
+    pub fn set_peers(
+        &mut self,
+        now: Now,
+        roster: &Roster,
+        subnet: Subnet,
+        members: &[Member],
+        device: Option<&Observed>,
+    ) {
         let keys: HashMap<Ipv4Addr, WgKey> =
             roster.verified().map(|peer| (peer.record().address, peer.record().key)).collect();
         for (_, gone) in self.links.extract_if(.., |address, link| keys.get(address) != Some(&link.key())) {
@@ -138,12 +149,18 @@ impl Pathfinder {
                 new.push(peer.record().address);
                 Link::new(peer.clone(), now.boot_ms)
             });
+            let known = link.endpoints();
             // The pings that a peer has missed while it rebooted say nothing about its new tunnel.
             if std::mem::replace(&mut link.peer, peer.clone()).boot_id() != peer.boot_id() && !link.is_watched() {
                 (link.pings, link.search) = (0, None);
             }
             if let Some(member) = members.get(link.name()) {
                 (link.gossip_port, link.answers_pings) = (member.port, member.tags.contains_key(membership::TAG));
+                let others = other_addresses::read(&member.tags, subnet).into_iter();
+                link.other_endpoints = others.map(|address| SocketAddr::new(address, peer.record().port)).collect();
+            }
+            if link.endpoints().iter().any(|endpoint| !known.contains(endpoint)) {
+                link.retry_direct(now.boot_ms);
             }
         }
         if let Some(device) = device {
@@ -213,6 +230,7 @@ impl Pathfinder {
             self.watch(now_ms, address, pace);
             self.watch_relay(now_ms, address);
             self.verify(now_ms, address);
+            self.scan(now_ms, address);
             self.search(now_ms, address, pace);
             self.punch(now_ms, address);
         }
@@ -249,6 +267,7 @@ impl Pathfinder {
                 via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
                 answers: !link.is_direct() && link.heard_ms.is_some() && !link.is_broken(),
                 nat: link.translated().is_some(),
+                other_address: link.is_direct() && link.diverted() != link.translated(),
                 outage: link.search.filter(|search| search.is_overdue && !is_mute).map(|_| outage),
             };
             (path != Path::default()).then(|| (link.name().to_owned(), path))
@@ -274,9 +293,9 @@ impl Pathfinder {
         peers.chain(is_closed.then(|| self.identity.wireguard_key())).collect()
     }
 
-    /// The addresses at which living peers are reached although they do not announce them.
+    /// The addresses at which living peers are reached although gossip does not show them there.
     pub fn translated_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.links.values().filter(|link| link.is_alive()).filter_map(|link| Some(link.translated()?.ip()))
+        self.links.values().filter(|link| link.is_alive()).filter_map(|link| Some(link.diverted()?.ip()))
     }
 
     /// Adopts the routes that the device has for these new peers.

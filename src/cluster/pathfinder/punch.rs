@@ -91,8 +91,8 @@ impl Pathfinder {
         link.punch.rounds = link.punch.rounds.saturating_add(u32::from(link.punch.until_ms.is_none()));
         (link.punch.until_ms, link.punch.due_ms) = (Some(now_ms + ROUND_MS), now_ms + NOTE_INTERVAL_MS);
         let endpoint = link.punch.seen_at.or(link.peer.endpoint());
-        let mut others: Vec<SocketAddr> = link.announced().filter(|other| Some(*other) != endpoint).collect();
-        others.dedup();
+        let mut others = link.endpoints();
+        others.retain(|other| Some(*other) != endpoint);
         let probe = (!others.is_empty()).then(|| Output::Probe(link.key(), others));
         self.reset(address, endpoint);
         self.outputs.extend(probe);

@@ -158,6 +158,10 @@ pub struct Host {
     pub addresses: Vec<IpAddr>,
     /// The address at which the other nodes could reach it now; `None` while no route leads to one.
     pub routed: Option<IpAddr>,
+    /// Its addresses on LANs, without the temporary ones of IPv6.
+    pub lans: Vec<IpAddr>,
+    /// An address to announce even if the host still has the announced one.
+    pub better: Option<IpAddr>,
     /// The address of the DNS name that the node announces; `None` if it has no such name, or the name no address.
     pub named: Option<IpAddr>,
     /// Whether an etcd is registered under this node's mesh address, so that the node must keep the address.

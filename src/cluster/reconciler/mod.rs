@@ -205,7 +205,7 @@ impl Reconciler {
             }
             Event::ProbeAnswered(key, endpoint) => {
                 if !self.pathfinder.probe_answered(now.boot_ms, key, endpoint) {
-                    self.device.peering.record_answer(key, endpoint);
+                    self.device.peering.record_answer(key, endpoint, self.pathfinder.is_scanning(key));
                 }
                 self.pending.turn = true;
             }
@@ -216,7 +216,7 @@ impl Reconciler {
                 keyring.inspect(|keyring| self.membership.set_keyring(now, keyring));
                 expelled.into_iter().for_each(|expelled| self.membership.set_expelled_file(now, expelled));
             }
-            Event::Host(host) => self.host = host,
+            Event::Host(host) => self.set_host(host),
             Event::Seeds(seeds) => {
                 self.joins.set_seeds(seeds, &self.discovery, &self.host.addresses);
                 self.membership.set_targets(&self.joins.targets);

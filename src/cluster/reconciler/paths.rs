@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use super::{Action, Notice, Probe, Reconciler};
+use super::{Action, Host, Notice, Probe, Reconciler};
 use crate::pathfinder::{Output, Pathfinder};
 
 impl Reconciler {
@@ -21,6 +21,25 @@ impl Reconciler {
     /// When the caller passes [`super::Event::PathTimer`] at the latest, in milliseconds since boot.
     pub fn path_deadline(&self) -> Option<u64> {
         self.pathfinder.deadline().filter(|_| self.device.is_open)
+    }
+
+    /// Takes the state of the host, and announces a change of its addresses.
+    pub(super) fn set_host(&mut self, host: Host) {
+        let before = std::mem::replace(&mut self.host, host).lans;
+        if self.host.lans.iter().any(|address| !before.contains(address)) {
+            self.pathfinder.host_moved(self.now.boot_ms);
+        }
+        if self.host.lans != before {
+            self.announce();
+        }
+    }
+
+    /// The addresses of this host that its record lacks. A node that is bound to one address announces no other.
+    pub(super) fn other_addresses(&self) -> Vec<IpAddr> {
+        let is_other = |address: &IpAddr| {
+            !self.own.subnet.contains(*address) && !self.own.endpoints.contains(&(*address, self.own.port).into())
+        };
+        self.host.lans.iter().copied().filter(|address| !self.discovery.is_bound && is_other(address)).collect()
     }
 
     /// Applies an output of the pathfinder, or queues the action for it.

@@ -130,6 +130,7 @@ impl Reconciler {
     pub(super) fn announce(&mut self) {
         let mut tags = self.own.tags(&self.k3s_tag);
         tags.retain(|tag, _| tag != membership::TAG || self.membership.is_direct());
+        mesh::other_addresses::add(&mut tags, &self.other_addresses());
         if tags != self.tags {
             self.tags = tags.clone();
             self.actions.push_back(Action::Announce(tags));
@@ -150,7 +151,7 @@ impl Reconciler {
             self.log(Notice::Roster(delta));
         }
         self.device.peering.update(&mut self.roster, self.now.unix_secs());
-        self.pathfinder.set_peers(self.now, &self.roster, members, self.device.known.as_ref());
+        self.pathfinder.set_peers(self.now, &self.roster, self.own.subnet, members, self.device.known.as_ref());
     }
 
     /// Makes the record newer than that of a copy of this node, which the other nodes would otherwise prefer.

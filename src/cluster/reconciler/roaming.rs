@@ -48,6 +48,9 @@ impl Roaming {
             let has = own.contains(&shown);
             return (std::mem::replace(&mut self.had_pinned, has) && !has).then_some(AddressChange::PinnedLost);
         }
+        if let Some(better) = host.better {
+            return self.tracker.update(shown, &[better], Some(better), now.boot_secs()).map(AddressChange::To);
+        }
         self.tracker.update(shown, &own, host.routed, now.boot_secs()).map(AddressChange::To)
     }
 

@@ -78,7 +78,7 @@ impl FakeHost {
                 setup,
             ),
             now: START,
-            host: Host { addresses: vec![ip(1)], routed: Some(ip(1)), named: None, has_etcd: false },
+            host: Host { addresses: vec![ip(1)], routed: Some(ip(1)), ..Host::default() },
             seeds: Vec::new(),
             k3s_tag: k3s::TagValues::default(),
             device: Some(device),
@@ -339,7 +339,7 @@ fn a_changed_k3s_tag_is_announced_with_the_same_record() {
 #[test]
 fn a_new_address_of_the_host_is_announced_when_it_has_lasted() {
     let mut fake = FakeHost::with_peers();
-    fake.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), named: None, has_etcd: false };
+    fake.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), ..Host::default() };
     fake.handle(Event::Wake);
     fake.pass(30);
     assert_eq!(fake.reconciler.local().record.endpoints, [(ip(77), 51820).into()]);

@@ -85,6 +85,7 @@ impl Swim {
 
     /// Queues a broadcast about a member. It replaces an older one about the same member.
     pub(super) fn broadcast(&mut self, about: &Name, message: &Message) -> Ticket {
+        self.quiet_rounds = 0;
         let ticket = self.queue.push(Some(about.clone()), message.encode());
         // The limit allows one message for each member, and as many for members that were forgotten meanwhile.
         self.queue.prune(self.config.members.saturating_mul(2));

@@ -98,6 +98,8 @@ pub struct Swim {
     pub(super) probe_at: Time,
     pub(super) gossip_at: Time,
     pub(super) push_pull_at: Time,
+    /// Counts the periodic push/pulls that were due since a member last changed.
+    pub(super) quiet_rounds: usize,
     actions: VecDeque<Action>,
     warnings: usize,
 }
@@ -126,6 +128,7 @@ impl Swim {
             evidence: Evidence::default(),
             probe_at: stagger(profile.probe_interval),
             gossip_at: stagger(profile.gossip_interval),
+            quiet_rounds: 0,
             push_pull_at: stagger(profile.push_pull_interval) + profile.push_pull_interval,
             actions: VecDeque::new(),
             warnings: 0,
@@ -268,7 +271,9 @@ impl Swim {
         }
         if self.push_pull_at <= cx.now {
             self.push_pull_at = cx.now + profile.push_pull_every(self.table.len_without_left());
-            self.push_pull(cx);
+            if !self.skips_push_pull(cx.rng) {
+                self.push_pull(cx);
+            }
         }
     }
 

@@ -11,6 +11,13 @@ use crate::wire::push_pull::{self, NodeState, PushPull};
 use base::Time;
 use base::rng::Rng;
 
+/// Above this number of members, the whole states are most of what a node at rest sends.
+const MAX_SMALL_CLUSTER: usize = 16;
+/// After a change of a member this many push/pulls take place, which reach the nodes that have missed the change.
+const ROUNDS_AFTER_CHANGE: usize = 2;
+/// Then one of this many does.
+const REST_FACTOR: usize = 4;
+
 impl Swim {
     /// Returns the state that this node sends in a push/pull. In an answer, `join` repeats that of the request.
     pub fn local_state(&self, join: bool, delegate: &mut dyn Delegate) -> PushPull {
@@ -68,6 +75,16 @@ impl Swim {
             }
             push_pull::State::Other(_) => {}
         }
+    }
+
+    /// Counts a periodic push/pull that is due. Returns whether it is left out, because a large cluster is at rest.
+    pub(super) fn skips_push_pull(&mut self, rng: &mut dyn Rng) -> bool {
+        if self.table.len_without_left() <= MAX_SMALL_CLUSTER {
+            return false;
+        }
+        // All nodes come to rest together, so each chooses a phase of its own.
+        self.quiet_rounds += 1 + if self.quiet_rounds == ROUNDS_AFTER_CHANGE { rng.below(REST_FACTOR) } else { 0 };
+        self.quiet_rounds > ROUNDS_AFTER_CHANGE && !self.quiet_rounds.is_multiple_of(REST_FACTOR)
     }
 
     /// Starts a push/pull with a random member.

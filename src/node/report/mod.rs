@@ -236,6 +236,7 @@ impl Document {
         for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
             let path = paths.remove(&peer.name).unwrap_or_default();
             (peer.via, peer.connected, peer.nat, peer.outage) = (path.via, path.answers, path.nat, path.outage);
+            peer.other_address = path.other_address;
         }
     }
 

@@ -86,6 +86,9 @@ pub struct Peer {
     /// Whether its packets come from another address than it announces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub nat: bool,
+    /// Whether its tunnel uses another of its addresses than the one that gossip shows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_address: bool,
     /// Why it has not answered on any path for a while, although it is alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,

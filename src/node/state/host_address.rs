@@ -6,7 +6,10 @@ use crate::underlay;
 use cluster::Member;
 use cluster::reconciler::socket;
 use config::Config;
-use mesh::Subnet;
+use mesh::{Subnet, address_change};
+
+/// The routes to this many members decide whether another address is better. Each lookup opens a socket.
+const MAX_COMPARED_ROUTES: usize = 32;
 
 /// The address at which other nodes can reach this node: configured, bound by gossip, or detected. `None` if no
 /// interface has one yet.
@@ -25,6 +28,16 @@ pub fn routed(config: &Config, subnet: Subnet, members: &[Member]) -> Option<IpA
     let others = others.filter(|at| can_send_to(config, at.ip()));
     let searches = config.discovery.lan == Some(true);
     underlay::routed(&peers(config), others, searches, &config.networking.interface, subnet)
+}
+
+/// An address that suits the `members` better than the one at which gossip shows the node `own`. A static address on a
+/// second interface is often there before the lease on the first.
+pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member]) -> Option<IpAddr> {
+    let shown = members.iter().find(|member| member.name == own)?.addr.to_canonical();
+    let preferred = underlay::preferred(&peers(config), &config.networking.interface, subnet)?;
+    let others = members.iter().filter(|member| member.name != own).take(MAX_COMPARED_ROUTES);
+    let sources = others.filter_map(|member| underlay::source((member.addr.to_canonical(), member.port).into()));
+    address_change::is_better(preferred, shown, sources).then_some(preferred)
 }
 
 /// The configured join targets that are IP addresses to which gossip can send.

@@ -173,7 +173,8 @@ impl Changes {
         Changes::of(&[MulticastGroup::Link], name)
     }
 
-    /// Subscribes to the changes of the interface `name`, and to the loss of its addresses and routes.
+    /// Subscribes to the changes of the interface `name`, to the loss of its addresses and routes, and to the
+    /// addresses and routes of the host's other networks.
     pub fn with_addresses_and_routes(name: &str) -> Result<Changes, Error> {
         let groups = [
             MulticastGroup::Link,
@@ -232,6 +233,11 @@ impl Changes {
         self.alias.as_deref()
     }
 
+    /// Whether the addresses and routes of an interface matter. Those of a veth change with every container.
+    fn has_addresses_of(&self, name: &String) -> bool {
+        self.names.contains(name) || !crate::underlay::is_inner_interface(name) && !name.starts_with("veth")
+    }
+
     /// Whether the event concerns a watched interface. Remembers the alias of the first watched interface.
     fn is_relevant(&mut self, event: &LinkEvent) -> bool {
         match event {
@@ -241,9 +247,9 @@ impl Changes {
                 }
                 self.names.is_empty() || self.names.contains(name)
             }
-            LinkEvent::Removed(index) => link_name(*index).is_some_and(|name| self.names.contains(&name)),
+            LinkEvent::Removed(index) => link_name(*index).is_some_and(|name| self.has_addresses_of(&name)),
             LinkEvent::Added(index) => {
-                link_name(*index).is_some_and(|name| self.names.iter().skip(1).any(|below| *below == name))
+                link_name(*index).is_some_and(|name| self.names.first() != Some(&name) && self.has_addresses_of(&name))
             }
             LinkEvent::Any => true,
             LinkEvent::Nothing => false,

@@ -1,24 +1,25 @@
 //! The UDP sockets of the WireGuard implementation in user space. Packets of equal size to one peer are passed to the
-//! kernel as one message, which it splits (UDP GSO).
+//! kernel as one message, which it splits (UDP GSO). As in the kernel's WireGuard, packets leave from the address to
+//! which the peer sends.
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use gotatun::packet::{Packet, PacketBufPool};
 use gotatun::udp::socket::{UdpSocket, UdpSocketFactory};
 use gotatun::udp::{UdpRecv, UdpSend, UdpTransportFactory, UdpTransportFactoryParams};
 use nix::cmsg_space;
 use nix::errno::Errno;
-use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, sendmsg, setsockopt,
-    sockopt,
-};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, MultiHeaders, SockaddrStorage, recvmmsg, setsockopt, sockopt};
 use tokio::io::Interest;
 
 use super::buffer_pool::BufferPool;
+use sys::socket::address;
+use sys::socket::reply_source::{self, ReplySources};
 
 /// Size of the receive buffer in bytes. With the system's default, one packet in seven is lost.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
@@ -51,7 +52,10 @@ impl UdpTransportFactory for Sockets {
         }
         // The kernel's WireGuard lets routers fragment its packets, too.
         let _ = sys::socket::fragmentation::allow(&socket.as_fd());
-        Ok((Sender { socket, has_gso: Arc::new(AtomicBool::new(true)) }, Receiver(receiver)))
+        reply_source::enable(&socket);
+        let sources = Arc::default();
+        let receiver = Receiver { socket: receiver, sources: Arc::clone(&sources) };
+        Ok((Sender { socket, sources, has_gso: Arc::new(AtomicBool::new(true)) }, receiver))
     }
 }
 
@@ -59,6 +63,7 @@ impl UdpTransportFactory for Sockets {
 #[derive(Clone)]
 pub struct Sender {
     socket: UdpSocket,
+    sources: Arc<Mutex<ReplySources>>,
     /// Whether the kernel supports splitting messages; false after the first failure.
     has_gso: Arc<AtomicBool>,
 }
@@ -67,7 +72,7 @@ impl UdpSend for Sender {
     type SendManyBuf = <UdpSocket as UdpSend>::SendManyBuf;
 
     async fn send_to(&self, packet: Packet, to: SocketAddr) -> io::Result<()> {
-        self.socket.send_to(packet, to).await
+        self.send_message(&[(packet, to)]).await
     }
 
     fn max_number_of_packets_to_send(&self) -> usize {
@@ -84,7 +89,7 @@ impl UdpSend for Sender {
             if count < 2 {
                 break;
             }
-            match self.send_segmented(packets.get(..count).unwrap_or_default()).await {
+            match self.send_message(packets.get(..count).unwrap_or_default()).await {
                 Ok(()) => drop(packets.drain(..count)),
                 Err(error) => {
                     // EIO: the network device cannot compute checksums. ENOPROTOOPT: the kernel is older than 4.18.
@@ -95,6 +100,10 @@ impl UdpSend for Sender {
                     break;
                 }
             }
+        }
+        // The library cannot set the source. A failure concerns one peer, so the other packets are still sent.
+        for packet in packets.extract_if(.., |(_, to)| self.source(*to).is_some()) {
+            drop(self.send_message(&[packet]).await);
         }
         if packets.is_empty() { Ok(()) } else { self.socket.send_many_to(plain, packets).await }
     }
@@ -109,23 +118,30 @@ impl UdpSend for Sender {
 }
 
 impl Sender {
+    /// The source of packets to a peer; `None` for that of the route.
+    fn source(&self, to: SocketAddr) -> Option<IpAddr> {
+        self.sources.lock().ok()?.get(to, Instant::now())
+    }
+
     /// Sends `packets` as one message. They must satisfy the conditions of [`gso_batch_len`].
-    async fn send_segmented(&self, packets: &[(Packet, SocketAddr)]) -> io::Result<()> {
+    async fn send_message(&self, packets: &[(Packet, SocketAddr)]) -> io::Result<()> {
         let Some((first, to)) = packets.first() else { return Ok(()) };
         let size = u16::try_from(first.len()).map_err(io::Error::other)?;
-        let to = SockaddrStorage::from(*to);
+        let (segment_bytes, from) = ((packets.len() > 1).then_some(size), self.source(*to));
         let socket = self.socket.socket();
         let send = || {
             let parts: Vec<IoSlice<'_>> = packets.iter().map(|(packet, _)| IoSlice::new(packet)).collect();
-            let cut = [ControlMessage::UdpGsoSegments(&size)];
-            sendmsg(socket.as_raw_fd(), &parts, &cut, MsgFlags::MSG_DONTWAIT, Some(&to)).map_err(io::Error::from)
+            reply_source::send(socket, &parts, segment_bytes, from, *to)
         };
-        socket.async_io(Interest::WRITABLE, send).await.map(drop)
+        socket.async_io(Interest::WRITABLE, send).await
     }
 }
 
 /// Receives packets. The kernel may merge packets of equal size from one peer into one message (UDP GRO).
-pub struct Receiver(UdpSocket);
+pub struct Receiver {
+    socket: UdpSocket,
+    sources: Arc<Mutex<ReplySources>>,
+}
 
 /// The buffers for received messages, and the memory for the packets in them.
 pub struct ReceiveBuffers {
@@ -143,7 +159,7 @@ impl UdpRecv for Receiver {
     type RecvManyBuf = ReceiveBuffers;
 
     async fn recv_from(&mut self, pool: &mut PacketBufPool) -> io::Result<(Packet, SocketAddr)> {
-        self.0.recv_from(pool).await
+        self.socket.recv_from(pool).await
     }
 
     async fn recv_many_from(
@@ -152,44 +168,45 @@ impl UdpRecv for Receiver {
         _: &mut PacketBufPool,
         packets: &mut Vec<(Packet, SocketAddr)>,
     ) -> io::Result<()> {
-        let socket = self.0.socket();
-        socket.async_io(Interest::READABLE, || buffers.take(socket.as_raw_fd(), packets)).await
+        let socket = self.socket.socket();
+        socket.async_io(Interest::READABLE, || buffers.take(socket.as_raw_fd(), &self.sources, packets)).await
     }
 }
 
 impl ReceiveBuffers {
     /// Receives the waiting messages and splits them into packets.
-    fn take(&mut self, socket: RawFd, packets: &mut Vec<(Packet, SocketAddr)>) -> io::Result<()> {
+    fn take(
+        &mut self,
+        socket: RawFd,
+        sources: &Mutex<ReplySources>,
+        packets: &mut Vec<(Packet, SocketAddr)>,
+    ) -> io::Result<()> {
         let ReceiveBuffers { messages, pool } = self;
         let mut slices: Vec<_> =
             messages.chunks_mut(MAX_RECEIVE_BYTES).map(|message| [IoSliceMut::new(message)]).collect();
-        let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(slices.len(), Some(cmsg_space!(i32)));
+        let space = reply_source::with_control_space(cmsg_space!(i32));
+        let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(slices.len(), Some(space));
         let received = recvmmsg(socket, &mut headers, &mut slices, MsgFlags::MSG_DONTWAIT, None)?;
+        let (mut sources, now) = (sources.lock().ok(), Instant::now());
         for message in received {
-            let (Some(bytes), Some(from)) = (message.iovs().next(), message.address.as_ref().and_then(address)) else {
+            let (Some(bytes), Some(from)) =
+                (message.iovs().next(), message.address.as_ref().and_then(address::of_peer))
+            else {
                 continue;
             };
-            let size = message.cmsgs().ok().and_then(|mut notes| {
-                notes.find_map(|note| match note {
-                    ControlMessageOwned::UdpGroSegments(size) => usize::try_from(size).ok(),
-                    _ => None,
-                })
-            });
+            let mut size = None;
+            for control in message.cmsgs().into_iter().flatten() {
+                if let ControlMessageOwned::UdpGroSegments(bytes) = control {
+                    size = usize::try_from(bytes).ok();
+                } else if let (Some(sources), Some(asked)) = (&mut sources, reply_source::destination(&control)) {
+                    sources.note(from, asked, now);
+                }
+            }
             let size = size.filter(|size| *size > 0).unwrap_or(bytes.len()).max(1);
             packets.extend(bytes.chunks(size).map(|packet| (pool.copy(packet), from)));
         }
         Ok(())
     }
-}
-
-/// Converts the address of a peer. A socket for both IP versions returns IPv4 addresses in mapped IPv6 form.
-fn address(from: &SockaddrStorage) -> Option<SocketAddr> {
-    if let Some(from) = from.as_sockaddr_in() {
-        return Some(SocketAddr::from(*from));
-    }
-    let from = SocketAddrV6::from(*from.as_sockaddr_in6()?);
-    let mapped = from.ip().to_ipv4_mapped();
-    Some(mapped.map_or(from.into(), |ip| (ip, from.port()).into()))
 }
 
 /// The number of packets, from the first one, that can be sent as one message. All must have the same address and size;

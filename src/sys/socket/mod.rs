@@ -5,5 +5,7 @@ pub mod dev_log;
 pub mod fragmentation;
 pub mod loopback;
 pub mod notify_socket;
+mod option;
 pub mod received_fds;
+pub mod reply_source;
 pub mod sd_notify;

@@ -165,10 +165,12 @@ fn released_nodes_keep_their_direct_tunnels() {
     }
 }
 
-/// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home.
+/// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home. With 15 this is the benchmark
+/// of the traffic. The first minute is not yet at rest.
 #[test]
 #[ignore = "takes minutes"]
 fn at_rest_no_node_fails_and_little_is_sent() {
+    const MAX_BYTES_PER_SECOND: u64 = 1800;
     let number = |name: &str, default: u8| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let cluster = TwoHomes::start([Nat::KeepsPorts, Nat::RandomPorts], number("REST_NODES", 2));
     let nodes = cluster.nodes();
@@ -179,12 +181,16 @@ fn at_rest_no_node_fails_and_little_is_sent() {
         counters.split_whitespace().nth(8).and_then(|bytes| bytes.parse().ok()).expect("the bytes sent")
     };
     let failed_at_start = failures(&nodes);
+    let mut means = Vec::new();
     for minute in 0..number("REST_MINUTES", 5) {
         let before: Vec<u64> = nodes.iter().map(sent).collect();
         sleep(Duration::from_secs(60));
         let rates: Vec<u64> = nodes.iter().map(sent).zip(before).map(|(after, before)| (after - before) / 60).collect();
-        eprintln!("minute {minute}: bytes sent per second, the server first: {rates:?}");
+        let mean = rates.iter().sum::<u64>() / rates.len() as u64;
+        eprintln!("minute {minute}: {mean} bytes sent per node and second; the server first: {rates:?}");
+        means.extend((minute > 0).then_some(mean));
     }
+    assert!(means.iter().sum::<u64>() <= MAX_BYTES_PER_SECOND * means.len() as u64, "{means:?}");
     assert_eq!(failures(&nodes), failed_at_start, "gossip has lost a node");
     is_healthy(&nodes);
 }

@@ -1,15 +1,14 @@
-//! The choice of paths among nodes behind routers with NAT. `NAT_RUNS` sets the number of random stories, and
-//! `NAT_FIRST` the seed of the first.
+//! The choice of paths among nodes behind routers with NAT.
 
+mod addresses;
 mod network;
 mod sites;
+mod stories;
 
 use clusteros_init::cluster::pathfinder::{Outage, Path};
-use clusteros_init::rng::{Rng, SplitMix64};
 
 use self::network::Nat;
 use self::sites::Sites;
-use crate::number;
 use crate::world::name;
 
 /// The identities only decide which of two nodes pings, so one seed serves the fixed scenes.
@@ -279,39 +278,4 @@ fn released_nodes_keep_their_direct_tunnels() {
     assert_eq!((sites.lost_ms(server, inner, 100_000), sites.lost_ms(one, public, 100_000)), (0, 0));
     assert_eq!(sites.path(server, inner).outage, None);
     assert_eq!(sites.path(one, inner).outage, Some(Outage::NoCommonPeer));
-}
-
-#[test]
-fn after_any_failures_every_pair_has_a_path() {
-    // The stories are fixed, because with lost messages no time limit holds for every seed. In the third one a
-    // rebooted node reaches both servers through its neighbour at first.
-    for seed in (number("NAT_FIRST", 1101)..).take(number("NAT_RUNS", 3)).map(|seed| seed as u64) {
-        let (mut sites, mut rng) = (Sites::new(seed), SplitMix64(seed));
-        let mut kind = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
-        let _servers = [sites.server(10), sites.server(11)];
-        let homes = [sites.home::<2>(1, kind())[0], sites.home::<2>(2, kind())[0], sites.home::<1>(3, kind())[0]];
-        let mut story = Vec::new();
-        for number in 100..106 {
-            sites.loss = 0.3 * rng.fraction();
-            let (kind, node) = (rng.below(4), rng.below(sites.nodes.len()));
-            story.push((kind, node));
-            match kind {
-                0 => sites.renumber(homes[node % 3], number),
-                1 => sites.restart_agent(node),
-                2 => sites.reboot(node),
-                _ => {
-                    sites.power_off(node);
-                    sites.run(rng.below(30_000) as u64);
-                    sites.reboot(node);
-                }
-            }
-            sites.run(rng.below(20_000) as u64);
-        }
-        sites.loss = 0.0;
-        sites.run(60_000);
-        let unreachable = sites.unreachable();
-        let both_ends = unreachable.iter().flat_map(|&(one, other)| [(one, other), (other, one)]);
-        let paths: Vec<_> = both_ends.map(|(from, to)| (sites.next_hop(from, to), sites.path(from, to))).collect();
-        assert_eq!(unreachable, [], "NAT_FIRST={seed}: {story:?}, {paths:?}");
-    }
 }

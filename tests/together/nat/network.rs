@@ -7,10 +7,10 @@ use clusteros_init::mesh::WgKey;
 use clusteros_init::mesh::device_cache::apply_operations;
 use clusteros_init::mesh::peers::{Observed, ObservedPeer, Operation};
 
-use crate::agent::START_UNIX_SECS;
+use crate::agent::{GOSSIP_PORT, START_UNIX_SECS};
 
 /// The port of every device, and that from which endpoints are probed.
-const WIREGUARD_PORT: u16 = 51820;
+pub const WIREGUARD_PORT: u16 = 51820;
 const PROBE_PORT: u16 = 40000;
 /// Every router forgets an idle mapping after this time. Only outbound packets refresh it.
 const MAPPING_MS: u64 = 30_000;
@@ -46,6 +46,8 @@ pub struct Router {
 pub struct Host {
     pub router: Option<usize>,
     pub address: IpAddr,
+    /// The address of a second interface. Its /24 is a network without a router or a firewall.
+    pub card: Option<Ipv4Addr>,
     pub mesh: Ipv4Addr,
     pub is_on: bool,
     /// Whether its kernel forwards between peers, and whether its firewall then drops the packets.
@@ -125,6 +127,22 @@ impl Network {
         self.exchange(from, PROBE_PORT, key, endpoint).is_some()
     }
 
+    /// Whether a datagram to `address` reaches the host `to` outside of the tunnels.
+    pub fn delivers(&mut self, from: usize, to: usize, address: IpAddr) -> bool {
+        self.datagram(from, GOSSIP_PORT, (address, GOSSIP_PORT).into(), 0).is_some_and(|(host, _)| host == to)
+    }
+
+    /// Whether two hosts have a network in common.
+    pub fn share_lan(&self, one: usize, other: usize) -> bool {
+        self.hosts[one].router == self.hosts[other].router
+            || self.hosts[other].card.is_some_and(|card| self.card_towards(one, card.into()).is_some())
+    }
+
+    /// The second address of a host, if `to` is in its network.
+    fn card_towards(&self, from: usize, to: IpAddr) -> Option<Ipv4Addr> {
+        self.hosts[from].card.filter(|card| matches!(to, IpAddr::V4(to) if to.to_bits() >> 8 == card.to_bits() >> 8))
+    }
+
     /// The key of the peer to which a host sends the packets for a mesh address.
     pub fn route(&self, at: usize, to: Ipv4Addr) -> Option<WgKey> {
         let mut peers = self.hosts[at].device.peers.iter();
@@ -187,6 +205,11 @@ impl Network {
     /// Sends a UDP datagram. Returns the host that gets it, and the source address that it has there.
     fn datagram(&mut self, from: usize, port: u16, to: SocketAddr, bytes: usize) -> Option<(usize, SocketAddr)> {
         self.hosts[from].sent_bytes += FRAME_BYTES + bytes;
+        if let Some(card) = self.card_towards(from, to.ip()) {
+            let host =
+                self.hosts.iter().position(|host| host.is_on && host.card.is_some_and(|card| to.ip() == card))?;
+            return Some((host, (card, port).into()));
+        }
         let (home, inner) = (self.hosts[from].router, SocketAddr::new(self.hosts[from].address, port));
         let find =
             |hosts: &[Host], router, address| hosts.iter().position(|at| (at.router, at.address) == (router, address));

@@ -11,7 +11,7 @@ use clusteros_init::mesh::peers::Observed;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::Time;
 
-use super::network::{Host, Nat, Network, Router};
+use super::network::{Host, Nat, Network, Router, WIREGUARD_PORT};
 use crate::agent::{Agent, Disk, GOSSIP_PORT, clocks};
 use crate::world::{keyring, name};
 
@@ -24,10 +24,20 @@ const HEADER_BYTES: usize = 28;
 /// The address that all nodes join.
 const FIRST_SERVER: [u8; 4] = [203, 0, 113, 10];
 
+/// Faults of version 0.1.0 that the simulation can put back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Gossip uses the tunnel only to a peer that is behind NAT or forwarded.
+    DetoursOnlyForNat,
+    /// A node announces one address only.
+    OneAddress,
+}
+
 /// Nodes at several sites.
 pub struct Sites {
     pub network: Network,
     pub nodes: Vec<Node>,
+    pub fault: Option<Fault>,
     /// The share of the messages between agents that is lost.
     pub loss: f64,
     /// The sender and the receiver of the next ping to be lost.
@@ -51,6 +61,8 @@ pub struct Node {
     pub detours: Vec<String>,
     /// The address that it announces.
     announced: IpAddr,
+    /// A further address on its first interface.
+    floating: Option<IpAddr>,
     status: Status,
     off_ms: u64,
 }
@@ -61,6 +73,7 @@ impl Sites {
         Sites {
             network,
             nodes: Vec::new(),
+            fault: None,
             loss: 0.0,
             lost_ping: None,
             is_fast: false,
@@ -93,6 +106,25 @@ impl Sites {
         let router = &mut self.network.routers[self.network.hosts[node].router.expect("a router")];
         router.public = [203, 0, 113, number].into();
         router.mappings.clear();
+    }
+
+    /// Connects the second interface of a node to the network with this `number`. If it `takes_gossip`, gossip shows
+    /// the node there, while its record keeps its endpoint.
+    pub fn add_card(&mut self, at: usize, number: u8, takes_gossip: bool) {
+        let card = Ipv4Addr::new(172, 16, number, 10 + at as u8);
+        self.network.hosts[at].card = Some(card);
+        if takes_gossip {
+            self.nodes[at].announced = card.into();
+            self.show_members();
+        }
+        self.handle(at, Event::LinkChanged);
+    }
+
+    /// Moves a node to the home of `neighbour`, where its address ends in `number`.
+    pub fn move_beside(&mut self, at: usize, neighbour: usize, number: u8) {
+        self.network.hosts[at].router = self.network.hosts[neighbour].router;
+        self.network.hosts[at].address = [192, 168, 1, number].into();
+        self.handle(at, Event::LinkChanged);
     }
 
     pub fn power_off(&mut self, at: usize) {
@@ -179,9 +211,34 @@ impl Sites {
 
     /// The pairs of running nodes between which packets do not pass.
     pub fn unreachable(&mut self) -> Vec<(usize, usize)> {
-        let on: Vec<usize> = (0..self.nodes.len()).filter(|at| self.network.hosts[*at].is_on).collect();
-        let pairs = on.iter().flat_map(|one| on.iter().map(move |other| (*one, *other)));
-        pairs.filter(|(one, other)| one < other && !self.reaches(*one, *other)).collect()
+        self.pairs().into_iter().filter(|(one, other)| one < other && !self.reaches(*one, *other)).collect()
+    }
+
+    /// The pairs in which the gossip of the first node sends to an address that does not lead to the second.
+    pub fn without_gossip(&mut self) -> Vec<(usize, usize)> {
+        let mut pairs = self.pairs();
+        pairs.retain(|&(from, to)| {
+            let is_dropped = self.fault == Some(Fault::DetoursOnlyForNat) && self.path(from, to).other_address;
+            let has_detour = !is_dropped && self.nodes[from].detours.contains(&name(to).to_string());
+            !has_detour && !self.network.delivers(from, to, self.nodes[to].announced)
+        });
+        pairs
+    }
+
+    /// The pairs that use a relay although they have a network in common.
+    pub fn forwarded_neighbours(&self) -> Vec<(usize, usize)> {
+        let is_forwarded = |&(one, other): &(usize, usize)| self.next_hop(one, other) != Some(other);
+        self.pairs()
+            .into_iter()
+            .filter(|&(one, other)| self.network.share_lan(one, other))
+            .filter(is_forwarded)
+            .collect()
+    }
+
+    /// All pairs of running nodes, in both orders.
+    fn pairs(&self) -> Vec<(usize, usize)> {
+        let on = || (0..self.nodes.len()).filter(|at| self.network.hosts[*at].is_on);
+        on().flat_map(|one| on().map(move |other| (one, other))).filter(|(one, other)| one != other).collect()
     }
 
     /// The node to which `from` sends its packets for `to`: that one itself, or a relay.
@@ -205,10 +262,13 @@ impl Sites {
         self.rng.fill(&mut seed);
         let mut disk = Disk::new(&name(at), seed, "10.0.0.0/8".parse().expect("a subnet"), keyring(7));
         (disk.own.boot_id, disk.own.settled, disk.join) = (Some(1), true, vec![IpAddr::from(FIRST_SERVER).to_string()]);
+        let announced = second.unwrap_or(address);
+        disk.own.endpoints = vec![(announced, WIREGUARD_PORT).into()];
         let agent = Agent::new(disk, self.time(), &mut self.rng);
         self.network.hosts.push(Host {
             router,
             address,
+            card: None,
             mesh: agent.address(),
             is_on: true,
             forwards: false,
@@ -217,13 +277,13 @@ impl Sites {
             tunnels: Default::default(),
             sent_bytes: 0,
         });
-        let announced = second.unwrap_or(address);
         self.nodes.push(Node {
             agent,
             is_released: false,
             has_tag: true,
             detours: Vec::new(),
             announced,
+            floating: second,
             status: Status::Alive,
             off_ms: 0,
         });
@@ -303,10 +363,16 @@ impl Sites {
         let host = &mut self.network.hosts[at];
         match action {
             Action::InspectHost => {
-                let announced = self.nodes[at].announced;
-                let (addresses, routed) = (vec![host.address, announced], Some(announced));
-                return Some(Event::Host(reconciler::Host { addresses, routed, ..Default::default() }));
+                let all = [Some(host.address), self.nodes[at].floating, host.card.map(IpAddr::from)];
+                let (addresses, routed): (Vec<_>, _) = (all.into_iter().flatten().collect(), Some(host.address));
+                let lans = if self.fault == Some(Fault::OneAddress) { Vec::new() } else { addresses.clone() };
+                return Some(Event::Host(reconciler::Host { addresses, routed, lans, ..Default::default() }));
             }
+            Action::Advertise(address) => {
+                self.nodes[at].announced = address;
+                self.show_members();
+            }
+            Action::Announce(_) => self.show_members(),
             Action::CheckDevice => {
                 return Some(Event::DeviceChecked { observed: host.device.clone(), userspace: false });
             }

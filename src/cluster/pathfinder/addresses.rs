@@ -1,0 +1,50 @@
+//! Finds an address that works among those of a peer with several. This needs no common peer, and goes on when gossip
+//! has lost the peer, because gossip knows only one of the addresses.
+
+use std::net::Ipv4Addr;
+
+use super::link::Scan;
+use super::{Output, Pathfinder, backoff_ms};
+use mesh::WgKey;
+
+/// The limits of the interval between two attempts. It doubles after every second one.
+const MIN_INTERVAL_MS: u64 = 1_000;
+const MAX_INTERVAL_MS: u64 = 20_000;
+
+impl Pathfinder {
+    /// Probes all addresses of a peer while its direct tunnel is down.
+    pub(super) fn scan(&mut self, now_ms: u64, address: Ipv4Addr) {
+        let Some(link) = self.links.get_mut(&address) else { return };
+        if link.other_endpoints.is_empty() || !link.is_direct() || !link.is_down(now_ms) {
+            link.scan = None;
+            return;
+        }
+        let received = link.flow.received();
+        let scan = *link.scan.get_or_insert(Scan { due_ms: now_ms + MIN_INTERVAL_MS, attempts: 0, received });
+        if !self.reached(now_ms, scan.due_ms) {
+            return;
+        }
+        if self.read_ms.is_none_or(|read_ms| read_ms < scan.due_ms) {
+            return self.read_device();
+        }
+        let Some(link) = self.links.get_mut(&address) else { return };
+        // A probe diverts the peer's packets for a moment. If they still arrive, only the peer's agent is silent.
+        if link.session.is_none() || received == scan.received {
+            self.outputs.push_back(Output::Probe(link.key(), link.endpoints()));
+        }
+        let due_ms = now_ms + backoff_ms(MIN_INTERVAL_MS, scan.attempts / 2, MAX_INTERVAL_MS);
+        link.scan = Some(Scan { due_ms, attempts: scan.attempts.saturating_add(1), received });
+        self.reached(now_ms, due_ms);
+    }
+
+    /// Whether the peer with this key is being probed at all its addresses.
+    pub fn is_scanning(&self, key: WgKey) -> bool {
+        self.links.values().any(|link| link.key() == key && link.scan.is_some())
+    }
+
+    /// Records that this host has gained an address, which may be on the LAN of a peer.
+    pub fn host_moved(&mut self, now_ms: u64) {
+        self.links.values_mut().for_each(|link| link.retry_direct(now_ms));
+        self.due_ms = Some(now_ms);
+    }
+}

@@ -1,0 +1,57 @@
+//! Nodes with several addresses, and nodes that move to another network.
+
+use clusteros_init::cluster::pathfinder::Path;
+
+use super::network::Nat;
+use super::sites::Sites;
+use super::{SCENE_SEED, two_homes};
+
+#[test]
+fn two_nodes_move_to_the_network_that_still_works() {
+    let mut sites = Sites::new(SCENE_SEED);
+    let [one, other] = [10, 11].map(|number| sites.server(number));
+    [one, other].into_iter().for_each(|node| sites.add_card(node, 1, false));
+    sites.run(20_000);
+    assert_eq!((sites.path(one, other), sites.nodes[one].detours.len()), (Path::default(), 0));
+
+    sites.network.blocked.push([one, other]);
+    let lost_ms = sites.lost_ms(one, other, 30_000);
+    assert!(lost_ms <= 15_000, "{lost_ms} ms");
+    assert_eq!(
+        (sites.path(one, other), sites.without_gossip()),
+        (Path { other_address: true, ..Path::default() }, vec![])
+    );
+
+    sites.network.blocked.clear();
+    sites.network.hosts[other].card = None;
+    let lost_ms = sites.lost_ms(one, other, 30_000);
+    assert!(lost_ms <= 6_000, "{lost_ms} ms");
+    assert_eq!((sites.path(one, other), sites.nodes[one].detours.len()), (Path::default(), 0));
+}
+
+#[test]
+fn a_silent_agent_with_two_addresses_loses_no_packets() {
+    let mut sites = Sites::new(SCENE_SEED);
+    let [one, other] = [10, 11].map(|number| sites.server(number));
+    sites.add_card(other, 1, false);
+    sites.run(20_000);
+    sites.nodes[other].is_released = true;
+    assert_eq!(sites.lost_ms(other, one, 60_000), 0);
+}
+
+#[test]
+fn a_node_that_joins_the_lan_of_a_peer_is_direct_within_half_a_minute() {
+    // The move comes in a round of hole punching, just after it, and in the long pause that follows.
+    for (wait_ms, keeps_uplink) in [5_000, 17_000, 40_000].into_iter().flat_map(|ms| [(ms, false), (ms, true)]) {
+        let (mut sites, [server, one, other]) = two_homes(Nat::RandomPorts);
+        sites.run(wait_ms);
+        assert_eq!(sites.next_hop(one, other), Some(server));
+        match keeps_uplink {
+            true => [one, other].into_iter().for_each(|node| sites.add_card(node, 1, false)),
+            false => sites.move_beside(other, one, 66),
+        }
+        sites.run(15_000);
+        let hops = [sites.next_hop(one, other), sites.next_hop(other, one)];
+        assert_eq!((hops, sites.unreachable()), ([Some(other), Some(one)], vec![]), "{wait_ms}, {keeps_uplink}");
+    }
+}
