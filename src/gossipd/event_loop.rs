@@ -24,6 +24,7 @@ use nix::errno::Errno;
 use sys::clock::boottime;
 use sys::poll::Wait;
 use sys::socket::reply_source::ReplySources;
+use sys::socket::sd_notify;
 
 /// Maximum number of datagrams or connections that are accepted in a row.
 const MAX_BATCH: usize = 64;
@@ -101,6 +102,11 @@ pub fn now() -> Time {
     Time::from_nanos(boottime())
 }
 
+/// The address at which the node shows itself.
+fn advertised(node: &Node) -> Option<SocketAddr> {
+    node.serf().member(node.name())?.socket()
+}
+
 /// The loop and its state.
 pub struct EventLoop {
     pub(super) resources: Resources,
@@ -108,6 +114,8 @@ pub struct EventLoop {
     /// Whether the UDP socket serves both IPv4 and IPv6.
     pub(super) v6: bool,
     pub(super) sources: ReplySources,
+    /// The address in the status that the supervisor has.
+    reported: Option<SocketAddr>,
     wait: Wait,
     buffer: Vec<u8>,
     /// No connection is accepted before this time.
@@ -135,6 +143,7 @@ impl EventLoop {
     pub fn new(resources: Resources) -> EventLoop {
         EventLoop {
             v6: resources.udp.local_addr().is_ok_and(|own| own.is_ipv6()),
+            reported: advertised(&resources.node),
             resources,
             connections: BTreeMap::new(),
             sources: ReplySources::default(),
@@ -154,6 +163,7 @@ impl EventLoop {
             while self.write() {
                 self.dispatch(Event::Tick);
             }
+            self.report_address();
             let now = now();
             if self.grace.is_some_and(|until| until <= now) {
                 self.log(Level::Err, "agent: Graceful leave timed out, quitting");
@@ -178,6 +188,16 @@ impl EventLoop {
                 return ExitCode::from(70);
             }
             self.handle_ready(&watched);
+        }
+    }
+
+    /// Updates the status at the supervisor after the node has moved to another address.
+    fn report_address(&mut self) {
+        let node = &self.resources.node;
+        if let Some(address) = advertised(node).filter(|address| self.reported != Some(*address))
+            && sd_notify::notify(&format!("STATUS=member {} at {address}", node.name())).is_ok()
+        {
+            self.reported = Some(address);
         }
     }
 

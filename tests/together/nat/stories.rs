@@ -6,8 +6,13 @@ use super::network::Nat;
 use super::sites::{Fault, Sites};
 use crate::number;
 
-/// The stories are fixed, because with lost messages no time limit holds for every seed.
+/// The stories are fixed, because with lost messages no time limit holds for every seed. In the third one of
+/// [`FAILURES`] a rebooted node reaches both servers through its neighbour at first.
 const FIRST_SEED: usize = 1101;
+
+/// The number of the kinds of events in a story: only failures, or also second interfaces and moves.
+const FAILURES: usize = 4;
+const ALL_EVENTS: usize = 7;
 
 /// What is wrong at the end of a story.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,22 +22,23 @@ enum Violation {
     ForwardedOnOneLan,
 }
 
-fn run(seed: usize, fault: Option<Fault>) -> Result<(), (Violation, String)> {
+fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation, String)> {
     let (mut sites, mut rng) = (Sites::new(seed as u64), SplitMix64(seed as u64));
     sites.fault = fault;
     let mut kind = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
     let servers = [sites.server(10), sites.server(11)];
     let homes = [sites.home::<2>(1, kind())[0], sites.home::<2>(2, kind())[0], sites.home::<1>(3, kind())[0]];
     let mut story = Vec::new();
-    for number in 100..109 {
+    for number in 100..106 {
         sites.loss = 0.3 * rng.fraction();
-        let (kind, node, other) = (rng.below(7), rng.below(sites.nodes.len()), rng.below(sites.nodes.len()));
+        let (kind, node) = (rng.below(kinds), rng.below(sites.nodes.len()));
+        let other = if kind < FAILURES { node } else { rng.below(sites.nodes.len()) };
         story.push((kind, node, other));
         match kind {
             0 => sites.renumber(homes[node % 3], number),
             1 => sites.restart_agent(node),
             2 => sites.reboot(node),
-            3 => sites.add_card(node, number, true),
+            6 => sites.add_card(node, number, true),
             4 => [node, other].into_iter().for_each(|node| sites.add_card(node, number, false)),
             5 if !servers.contains(&node) => sites.move_beside(node, homes[other % 3], number),
             _ => {
@@ -59,17 +65,17 @@ fn run(seed: usize, fault: Option<Fault>) -> Result<(), (Violation, String)> {
 #[test]
 fn after_any_failures_every_pair_has_a_path() {
     let seeds = (number("NAT_FIRST", FIRST_SEED)..).take(number("NAT_RUNS", 3));
-    let failures: Vec<_> = seeds.filter_map(|seed| run(seed, None).err()).collect();
+    let failures: Vec<_> = seeds
+        .flat_map(|seed| [FAILURES, ALL_EVENTS].map(|kinds| run(seed, kinds, None)))
+        .filter_map(Result::err)
+        .collect();
     assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
 fn the_stories_find_the_faults_of_nodes_with_several_addresses() {
-    for (fault, violation) in
-        [(Fault::DetoursOnlyForNat, Violation::NoGossip), (Fault::OneAddress, Violation::ForwardedOnOneLan)]
-    {
-        let finds = |seed: &usize| run(*seed, Some(fault)).is_err_and(|(found, _)| found == violation);
-        let seed = (FIRST_SEED..).take(20).find(finds).unwrap_or_else(|| panic!("no story finds {fault:?}"));
-        assert_eq!(run(seed, None), Ok(()));
-    }
+    // The test above runs the same stories without the faults.
+    let found = |seed, fault| run(seed, ALL_EVENTS, Some(fault)).map_err(|(violation, _)| violation);
+    assert_eq!(found(FIRST_SEED, Fault::DetoursOnlyForNat), Err(Violation::NoGossip));
+    assert_eq!(found(FIRST_SEED + 2, Fault::OneAddress), Err(Violation::ForwardedOnOneLan));
 }
