@@ -271,6 +271,7 @@ impl Reconciler {
                 Step::Record => {
                     self.settle();
                     self.roam();
+                    self.announce_other_addresses();
                     Step::Join
                 }
                 Step::Join => {

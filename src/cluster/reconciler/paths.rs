@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Action, Host, Notice, Probe, Reconciler};
 use crate::pathfinder::{Output, Pathfinder};
+use mesh::other_addresses;
 
 impl Reconciler {
     /// The paths to the peers.
@@ -23,13 +24,21 @@ impl Reconciler {
         self.pathfinder.deadline().filter(|_| self.device.is_open)
     }
 
-    /// Takes the state of the host, and announces a change of its addresses.
+    /// Takes the state of the host.
     pub(super) fn set_host(&mut self, host: Host) {
         let before = std::mem::replace(&mut self.host, host).lans;
         if self.host.lans.iter().any(|address| !before.contains(address)) {
             self.pathfinder.host_moved(self.now.boot_ms);
         }
-        if self.host.lans != before {
+    }
+
+    /// Announces a change of the host's other addresses. That waits for a pending move, because gossip would spread
+    /// the old address again with the tags.
+    pub(super) fn announce_other_addresses(&mut self) {
+        let mut tags = self.tags.clone();
+        tags.remove(other_addresses::TAG);
+        other_addresses::add(&mut tags, &self.other_addresses());
+        if tags != self.tags && self.roaming.due_ms(self.now).is_none() {
             self.announce();
         }
     }

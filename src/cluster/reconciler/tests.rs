@@ -339,8 +339,9 @@ fn a_changed_k3s_tag_is_announced_with_the_same_record() {
 #[test]
 fn a_new_address_of_the_host_is_announced_when_it_has_lasted() {
     let mut fake = FakeHost::with_peers();
-    fake.host = Host { addresses: vec![ip(77)], routed: Some(ip(77)), ..Host::default() };
+    fake.host = Host { addresses: vec![ip(77)], lans: vec![ip(77)], routed: Some(ip(77)), ..Host::default() };
     fake.handle(Event::Wake);
+    assert_eq!(fake.reconciler.tags().get(mesh::other_addresses::TAG), None);
     fake.pass(30);
     assert_eq!(fake.reconciler.local().record.endpoints, [(ip(77), 51820).into()]);
     assert!(fake.has_done(&Action::WakePeers));
