@@ -139,7 +139,8 @@ mod tests {
             ),
             (
                 Error::Foreign("wg0".to_owned(), "a bridge".to_owned()),
-                "wg0 is there already and is not ours (a bridge); remove it, or choose another name",
+                "wg0 is there already and is not ours (a bridge); remove it, or choose another name with \
+                 networking.interface in node.yaml",
             ),
             (
                 Error::Running(PathBuf::from("/var/run/wireguard/wg0.sock")),
