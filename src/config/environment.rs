@@ -6,7 +6,7 @@ use base::suggest::nearest;
 use mesh::Subnet;
 
 /// The variables, in the order in which they are applied, each with the key that it sets.
-pub const VARIABLES: [(&str, &str); 12] = [
+pub const VARIABLES: [(&str, &str); 13] = [
     ("NODE_NAME", "discovery.node_name"),
     ("NODE_BOOTSTRAP", "discovery.bootstrap"),
     ("NODE_EXPECT", "discovery.expect"),
@@ -14,6 +14,7 @@ pub const VARIABLES: [(&str, &str); 12] = [
     ("NODE_JOIN", LAN_KEY),
     ("NODE_K3S_ENABLED", "roles.k3s"),
     ("NODE_ROLES", "roles.enabled"),
+    ("NODE_EPHEMERAL", "roles.capabilities.ephemeral"),
     ("SERF_BIND_PORT", "discovery.bind_port"),
     ("WIREGUARD_PORT", "networking.listen_port"),
     ("CLUSTER_AUTH_KEY", "cluster.auth_key"),
@@ -86,6 +87,7 @@ fn set(config: &mut Config, variable: &str, key: &str, text: &str) -> Result<(),
             config.discovery.bootstrap_peers = targets.map(|word| value::target(&word)).collect::<Result<_, _>>()?;
         }
         "NODE_ROLES" => config.roles.enabled = value::parts(text),
+        "NODE_EPHEMERAL" => config.roles.set_ephemeral(boolean(text)?),
         "SERF_BIND_PORT" => config.discovery.bind_port = port(text)?,
         "WIREGUARD_PORT" => config.networking.listen_port = port(text)?,
         "CLUSTER_AUTH_KEY" => config.cluster.auth_key = Some(AuthKey::parse(text)?),

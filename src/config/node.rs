@@ -200,7 +200,7 @@ pub struct Roles {
     /// Whether k3s runs on this node. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s: Option<bool>,
-    /// As it is written. Only `k3s_binary` in it is used: see [`crate::NodeYaml::k3s_binary`].
+    /// As it is written. Only [`crate::NodeYaml::k3s_binary`] and [`Roles::is_ephemeral`] use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capabilities: Option<Value>,
 }
@@ -360,11 +360,27 @@ impl Networking {
 impl Roles {
     fn read(reader: &mut Reader, section: &Field) -> Roles {
         let keys = reader.fields(section, &["enabled", "k3s", "capabilities"]);
-        Roles {
+        let mut roles = Roles {
             enabled: reader.list(&keys.get("enabled"), |role| Ok(role.to_owned())),
             k3s: reader.boolean(&keys.get("k3s")),
             capabilities: keys.get("capabilities").to_value(),
+        };
+        if let Some(ephemeral) = reader.boolean(&keys.get("capabilities").child("ephemeral")) {
+            roles.set_ephemeral(ephemeral);
         }
+        roles
+    }
+
+    /// Whether the cluster forgets this node when it is gone. The key is below `capabilities`, where every earlier
+    /// version accepts any key, so that a node which is rolled back still starts.
+    pub fn is_ephemeral(&self) -> bool {
+        self.capabilities.as_ref().and_then(|all| all.get("ephemeral")) == Some(&Value::Bool(true))
+    }
+
+    pub(crate) fn set_ephemeral(&mut self, ephemeral: bool) {
+        let mut all = self.capabilities.as_ref().and_then(Value::as_object).cloned().unwrap_or_default();
+        all.insert("ephemeral".to_owned(), ephemeral.into());
+        self.capabilities = Some(all.into());
     }
 }
 

@@ -37,9 +37,9 @@ fn leaves(path: &str) -> Vec<String> {
     if children.is_empty() && !expected(&child(path, ANY)).is_empty() {
         children.push(child(path, ANY));
     }
-    // The map around this key accepts any key, so no mistake names it.
+    // The map around these keys accepts any key, so no mistake names them.
     if k3s_binary::KEY.rsplit_once('.').is_some_and(|(parent, _)| parent == path) {
-        children.push(k3s_binary::KEY.to_owned());
+        children.extend([k3s_binary::KEY.to_owned(), child(path, "ephemeral")]);
     }
     if children.is_empty() { vec![path.to_owned()] } else { children.iter().flat_map(|key| leaves(key)).collect() }
 }

@@ -119,6 +119,27 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     assert!(laptop.reaches(&cluster[1].node));
 }
 
+#[test]
+fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
+    need!("a_guest_whose_gateway_is_gone_is_reported", no_laptop().or_else(no_firewall));
+    let mut cluster = Cluster::new(2);
+    let file = cluster.run(1, &["guest", "add", "laptop"]);
+    cluster.run(1, &["leave"]);
+    let gateway = cluster.power_off(1);
+    cluster.shows(2, &format!("its gateway {} is down", gateway.interface));
+    std::fs::remove_dir_all(gateway.root.join("var/lib/cluster-os")).expect("an empty disk");
+    cluster.power_on(1, gateway);
+    cluster.join(1, 2);
+    cluster.shows(2, "before it was reinstalled");
+
+    let list = cluster.run(2, &["guest", "list"]);
+    let advice = list.split('\'').find_map(|part| part.strip_prefix("node-agent ")).expect("a command");
+    let new = cluster.run(2, &advice.split(' ').collect::<Vec<_>>());
+    let private = file.lines().find(|line| line.starts_with("PrivateKey = ")).expect("a private key");
+    assert!(laptop(&cluster, &new.replace("# PrivateKey =", private)).reaches(&cluster[2].node));
+    assert!(!cluster.run(2, &["guest", "list"]).contains("review"));
+}
+
 /// The agent checks the device at each link event, and turns forwarding on at each check.
 #[test]
 fn forwarding_that_is_on_causes_no_link_event() {

@@ -11,6 +11,8 @@ mod churn;
 mod clock;
 mod cluster;
 mod collision;
+mod damage;
+mod departures;
 mod duplicate_identity;
 mod endpoints;
 mod expel;

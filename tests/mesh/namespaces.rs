@@ -150,6 +150,8 @@ pub struct Node {
     pub join: &'static str,
     /// The value of `CLUSTER_AUTH_KEY`.
     pub auth_key: String,
+    /// The value of `NODE_EPHEMERAL`; it may be empty.
+    pub ephemeral: &'static str,
     /// The directory with the programs of another version.
     pub programs: Option<PathBuf>,
 }
@@ -205,6 +207,7 @@ impl Node {
             boot_id: None,
             name: None,
             join: "",
+            ephemeral: "",
             auth_key: "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=".to_owned(),
             programs: None,
         };
@@ -249,7 +252,7 @@ impl Node {
             .env("NODE_NAME", self.name.unwrap_or(&self.interface))
             .env("CLUSTER_AUTH_KEY", &self.auth_key)
             .env_remove("NOTIFY_SOCKET");
-        command.env("NODE_JOIN", self.join);
+        command.env("NODE_EPHEMERAL", self.ephemeral).env("NODE_JOIN", self.join);
         let own = self.root.join("bin");
         if own.exists() {
             command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", own.display()));

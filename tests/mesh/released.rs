@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::keys::OLD;
 use crate::kit::wait_until;
+use crate::membership::{invitation, restart_with};
 use crate::namespaces::{Node, no_wireguard};
 use crate::need;
 use crate::router::{Traffic, connected, peer};
@@ -13,6 +14,7 @@ use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 
 const FIRST: Option<&str> = Some("4729dd7");
 const SECOND: Option<&str> = Some("7fafa6c");
+const THIRD: Option<&str> = Some("9a9763c");
 const THIS: Option<&str> = None;
 
 /// The directory with the programs of a released version.
@@ -42,12 +44,12 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
-    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIS]);
+    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
-    for by in [1, 2, 3, 4] {
+    for by in [1, 2, 3, 4, 5] {
         cluster.run(by, &["keys", "rotate"]);
-        let key = cluster.converge(&[1, 2, 3, 4], &[]);
+        let key = cluster.converge(&[1, 2, 3, 4, 5], &[]);
         assert!(!keys.contains(&key));
         keys.push(key);
     }
@@ -118,4 +120,107 @@ fn a_node_of_7fafa6c_that_missed_an_expulsion_after_a_rotation_returns_by_its_up
     away.programs = None;
     cluster.power_on(2, away);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
+}
+
+#[test]
+fn nodes_of_9a9763c_join_rotate_and_expel() {
+    need!("nodes_of_9a9763c_join_rotate_and_expel", no_releases());
+    let mut cluster = cluster(&[THIS, THIRD, THIS, THIRD]);
+    cluster.expel(1, 4);
+    cluster.expel(2, 3);
+    cluster.converge(&[1, 2], &[3, 4]);
+    for (inviter, version) in [(1, THIRD), (2, THIS)] {
+        let mut node = Node::with_key(&invitation(&cluster, inviter));
+        node.programs = version.and_then(programs);
+        let new = cluster.add(node, Gossip::Ours);
+        cluster.join(new, inviter);
+        connected(&[&cluster[1], &cluster[2], &cluster[new]]);
+        cluster.run(new, &["keys", "rotate"]);
+    }
+    cluster.converge(&[1, 2, 5, 6], &[3, 4]);
+}
+
+#[test]
+fn nodes_that_are_rolled_back_to_9a9763c_open_their_files() {
+    need!("nodes_that_are_rolled_back_to_9a9763c_open_their_files", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.run(1, &["guest", "add", "laptop"]);
+    cluster.expel(1, 3);
+    for version in [THIRD, THIS] {
+        let key = cluster.converge(&[1, 2], &[3]);
+        for number in [1, 2] {
+            install(&mut cluster, number, version);
+            assert!(!cluster.path(number, "membership.damaged").exists(), "{}", cluster[number].log());
+        }
+        assert_eq!(cluster.converge(&[1, 2], &[3]), key);
+        assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+        cluster.run(2, &["keys", "rotate"]);
+    }
+}
+
+#[test]
+fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
+    need!("guests_and_an_expulsion_outlast_key_changes_during_a_rollback", no_releases());
+    let mut cluster = cluster(&[THIS, THIS, THIS]);
+    cluster.run(1, &["guest", "add", "laptop"]);
+    [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, SECOND));
+    connected(&[&cluster[1], &cluster[2], &cluster[3]]);
+    cluster.run(1, &["keys", "rotate"]);
+    cluster.expel(1, 3);
+    [3, 1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIS));
+    cluster.converge(&[1, 2], &[3]);
+    cluster.run(2, &["keys", "rotate"]);
+    cluster.converge(&[1, 2], &[3]);
+    assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+}
+
+#[test]
+fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
+    need!("a_key_and_a_node_from_before_the_upgrade_stay_out", no_releases());
+    let mut cluster = cluster(&[SECOND, SECOND]);
+    cluster.run(1, &["keys", "rotate"]);
+    let lost = cluster.power_off(2);
+    install(&mut cluster, 1, THIS);
+    assert!(cluster.refused(1, &["expel", &lost.interface]).contains("'node-agent keys rotate'"));
+    cluster.run(1, &["keys", "rotate"]);
+    cluster.power_on(2, lost);
+
+    let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
+    cluster.join(new, 1);
+    cluster.run(new, &["keys", "rotate"]);
+    let key = cluster.converge(&[1, new], &[2]);
+    restart_with(&mut cluster, new, OLD.1);
+    assert_eq!(cluster.keyring(new), [key]);
+}
+
+#[test]
+fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_it() {
+    need!("an_older_node_that_is_off_holds_up_a_rotation", no_releases());
+    let mut cluster = cluster(&[THIS, SECOND]);
+    let mut older = cluster.power_off(2);
+    install(&mut cluster, 1, THIS);
+    let new = cluster.add(Node::new(), Gossip::Ours);
+    cluster.join(new, 1);
+    connected(&[&cluster[1], &cluster[new]]);
+    for number in [1, new] {
+        assert!(cluster.refused(number, &["keys", "rotate"]).contains(&format!("{} is away", older.interface)));
+    }
+    older.programs = None;
+    cluster.power_on(2, older);
+    cluster.converge(&[1, 2, new], &[]);
+    drop(cluster.power_off(2));
+    cluster.run(new, &["keys", "rotate"]);
+}
+
+#[test]
+fn every_version_accepts_the_configuration_of_an_ephemeral_node() {
+    need!("every_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
+    let mut node = Node::new();
+    node.ephemeral = "true";
+    for version in [THIS, FIRST, SECOND, THIRD] {
+        node.programs = version.and_then(programs);
+        assert!(node.run(&["init"]).status.success(), "{version:?}");
+        let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
+        assert!(text.contains("ephemeral: true"), "{version:?}");
+    }
 }

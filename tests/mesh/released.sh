@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/../.."
 export RELEASES=${RELEASES:-$PWD/target/releases}
 
-for version in 4729dd7 7fafa6c; do
+for version in 4729dd7 7fafa6c 9a9763c; do
     [ ! -x "$RELEASES/$version/gossipd" ] || continue
     sources=$RELEASES/sources
     rm -rf "$sources" && mkdir -p "$sources" "$RELEASES/$version"

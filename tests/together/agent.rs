@@ -86,6 +86,8 @@ pub struct Disk {
     pub join: Vec<String>,
     /// Whether the node is of version 4729dd7: its record follows gossip's keyring, and it knows no statements.
     pub is_older: bool,
+    /// The value of `NODE_EPHEMERAL`.
+    pub is_ephemeral: bool,
 }
 
 impl Disk {
@@ -121,6 +123,7 @@ impl Disk {
             configured,
             join,
             is_older: false,
+            is_ephemeral: false,
         }
     }
 
@@ -150,6 +153,7 @@ impl Disk {
             port: GOSSIP_PORT,
             stored: parsed.unwrap_or_else(|| Stored::new(primary(&self.ring))),
             configured: vec![self.configured.fingerprint()],
+            ephemeral: self.is_ephemeral,
             generator: Generator::new(SplitMix64(rng.next())),
         };
         let discovery = Discovery { join: self.join.clone(), port: GOSSIP_PORT, ..Discovery::default() };

@@ -54,7 +54,9 @@ impl Held {
                 }));
             } else {
                 let body = serde_json::to_value(&entry.statement.body).expect("JSON");
-                held.keys.extend(body["key"]["key"].as_str().map(|key| (digest.to_string(), key.to_owned())));
+                // A summary restates old keys with the number 0. Its author has not chosen them.
+                let chosen = body["key"]["key"].as_str().filter(|_| body["key"]["number"] != 0);
+                held.keys.extend(chosen.map(|key| (digest.to_string(), key.to_owned())));
                 held.joined.extend(body["join"]["node"].as_str().map(str::to_owned));
             }
         }

@@ -24,6 +24,8 @@ pub enum Regression {
     TakesRelayedExpulsion,
     /// A node that starts over with another key signs its former expulsions in any cluster.
     CarriesExpulsions,
+    /// A node does not verify the statements in its own file.
+    TrustsStoredStatements,
 }
 
 impl Cluster {

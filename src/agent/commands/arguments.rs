@@ -180,6 +180,9 @@ pub(super) enum Command {
         /// Print variables instead, for `docker run --env-file` or a shell.
         #[arg(long)]
         env: bool,
+        /// Make the new node ephemeral: the cluster forgets it when it shuts down, or an hour after it was last seen.
+        #[arg(long)]
+        ephemeral: bool,
     },
     /// Join the cluster through these nodes.
     ///
@@ -209,8 +212,14 @@ pub(super) enum Command {
     /// to type there.
     Expel {
         /// The name or the node id of any node that was ever a member, as `node-agent peers` shows it.
-        #[arg(value_parser = lossy_text())]
-        name: String,
+        #[arg(value_parser = lossy_text(), required_unless_present = "left")]
+        name: Option<String>,
+        /// Expel all nodes that were shut down in order and have not returned, with one change of the key.
+        #[arg(long, conflicts_with = "name")]
+        left: bool,
+        /// With --left: only list those nodes. A node that is rebooting is among them.
+        #[arg(long, conflicts_with = "name")]
+        dry_run: bool,
         /// As JSON.
         #[arg(long)]
         json: bool,

@@ -1,6 +1,8 @@
 //! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
 //! the expelled node does not get.
 
+use std::collections::BTreeMap;
+
 use log::{info, warn};
 use serde::Serialize;
 
@@ -49,6 +51,35 @@ enum Deletion {
     NoK3s,
 }
 
+impl Deletion {
+    /// The line that reports it for the node `name`.
+    fn line(self, name: &str) -> String {
+        let name = name.to_ascii_lowercase();
+        match self {
+            Deletion::Deleted => format!("Kubernetes: node {name} is deleted\n"),
+            Deletion::ByHand => format!("Kubernetes: on a server, type: k3s kubectl delete node {name}\n"),
+            Deletion::NoK3s => String::new(),
+        }
+    }
+}
+
+/// The result of `expel --left`, as printed by `--json`.
+#[derive(Default, Serialize)]
+struct LeftResult {
+    version: u32,
+    /// The names and the ids of the nodes that have left, in the same order.
+    left: Vec<String>,
+    node_ids: Vec<NodeId>,
+    /// The new key; `None` if nothing was changed.
+    key: Option<Fingerprint>,
+    #[serde(flatten)]
+    changed: Option<KeyChange>,
+    /// These two are by name, and empty in a cluster without k3s.
+    kubernetes: BTreeMap<String, Deletion>,
+    k3s: BTreeMap<String, Exposure>,
+    guests_to_review: Vec<Review>,
+}
+
 /// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
 pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
@@ -92,6 +123,36 @@ pub(super) fn expel(paths: &Paths, wanted: &str, json: bool) -> Result<(), Failu
     deleted.map(drop)
 }
 
+/// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
+pub(super) fn expel_left(paths: &Paths, dry_run: bool, json: bool) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel the nodes that left: {cause}") };
+    let members = members(paths).unwrap_or_default();
+    let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run }).map_err(failed)?;
+    let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
+    let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
+    let mut deleted = Ok(false);
+    if !dry_run && !done.left.is_empty() {
+        info!("expelling {}", printable(&done.left.join(", ")));
+        info!("{}", key_change::recipients_line(&progress));
+        let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
+        (done.key, done.changed) = (Some(changed.key), Some(changed));
+        let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+        // If a member has the same name, the Kubernetes node belongs to that member.
+        for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
+            let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);
+            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_api_closed(paths)) else { continue };
+            // After one failure the other deletions would only wait for their timeouts.
+            deleted = deleted.and_then(|_| k3s::forget_node(paths, &config, name));
+            let deletion = if matches!(deleted, Ok(true)) { Deletion::Deleted } else { Deletion::ByHand };
+            done.kubernetes.insert(name.clone(), deletion);
+            done.k3s.insert(name.clone(), exposure);
+        }
+        done.guests_to_review = progress.status.guests_to_review;
+    }
+    if json { print_json(&done) } else { print_text(&done.text()) }?;
+    deleted.map(drop)
+}
+
 /// Whether this node's firewall closes Kubernetes's API on the external interfaces.
 fn is_api_closed(paths: &Paths) -> bool {
     firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT))
@@ -112,15 +173,28 @@ impl ExpelResult {
         if !strangers.is_empty() {
             text += &format!("without a valid record, and told no key: {}\n", strangers.join(", "));
         }
-        let lowercase = name.to_ascii_lowercase();
-        match self.kubernetes {
-            Deletion::Deleted => text += &format!("Kubernetes: node {lowercase} is deleted\n"),
-            Deletion::ByHand => {
-                text += &format!("Kubernetes: on a server, type: k3s kubectl delete node {lowercase}\n")
-            }
-            Deletion::NoK3s => {}
-        }
+        text += &self.kubernetes.line(&name);
         text.extend(self.k3s.as_ref().map(ToString::to_string));
+        text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
+        text + INVITE_HINT
+    }
+}
+
+impl LeftResult {
+    /// The result for the user.
+    fn text(&self) -> String {
+        let names = printable(&self.left.join(", "));
+        if self.left.is_empty() {
+            return "no member has left, as far as this node has seen; expel a node that has failed by its name\n"
+                .to_owned();
+        }
+        let Some(changed) = &self.changed else {
+            return format!("left: {names}\n'node-agent expel --left' expels these nodes for good\n");
+        };
+        let mut text = format!("expelled for good: {names}\n");
+        text += &format!("with the new key {}: {}\n{}", changed.key, changed.nodes.join(", "), changed.away_lines());
+        text.extend(self.kubernetes.iter().map(|(name, deletion)| deletion.line(&printable(name))));
+        text.extend(self.k3s.values().map(ToString::to_string));
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + INVITE_HINT
     }

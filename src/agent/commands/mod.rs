@@ -76,12 +76,15 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
             arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
             arguments::EtcdAction::Restore => k3s::etcd::restore(paths, args.file.as_deref(), args.yes),
         },
-        Command::Invite { env: true } => invite::invite(paths, &config()?, invite::Form::Variables),
-        Command::Invite { env: false } => invite::invite(paths, &config()?, invite::Form::Yaml),
+        Command::Invite { env: true, ephemeral } => {
+            invite::invite(paths, &config()?, invite::Form::Variables, ephemeral)
+        }
+        Command::Invite { env: false, ephemeral } => invite::invite(paths, &config()?, invite::Form::Yaml, ephemeral),
         Command::Join { addresses, json } => join::join(paths, &addresses, json),
         Command::Keys(args) => run_keys(paths, &args),
         Command::Guest(args) => guest::command(paths, &args),
-        Command::Expel { name, json } => expel::expel(paths, &name, json),
+        Command::Expel { name: Some(name), json, .. } => expel::expel(paths, &name, json),
+        Command::Expel { name: None, dry_run, json, .. } => expel::expel_left(paths, dry_run, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
         Command::Upgrade(args) if args.all => {
             rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)

@@ -4,6 +4,7 @@
 pub mod control;
 mod direct;
 pub(crate) mod key_answer;
+mod legacy_keys;
 mod legacy_queries;
 mod mailbox;
 
@@ -24,17 +25,18 @@ use node::{Failure, Node, Paths, random};
 
 /// Loads the initial state of this node's membership state machine.
 pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
-    let stored = match (membership_file::read(&paths.membership())?, node.keyring.keys().find_map(Secret::new)) {
-        (Some(stored), _) => stored,
-        (None, Some(key)) => match membership_file::read(&paths.previous_membership())? {
-            Some(previous) => Stored::arriving(key, &previous.ledger()),
-            None => Stored::new(key),
-        },
-        (None, None) => {
-            let cause = serf_config::gossip_key(&node.config).err().unwrap_or_default();
-            return Err(Failure::configuration(format!("unable to start: {cause}")));
-        }
+    let Some(primary) = node.keyring.keys().find_map(Secret::new) else {
+        let cause = serf_config::gossip_key(&node.config).err().unwrap_or_default();
+        return Err(Failure::configuration(format!("unable to start: {cause}")));
     };
+    let mut stored = match membership_file::load(&paths.membership(), &primary)? {
+        Some(stored) => stored,
+        None => match membership_file::read(&paths.previous_membership())? {
+            Some(previous) => Stored::arriving(primary.clone(), &previous.ledger()),
+            None => Stored::new(primary.clone()),
+        },
+    };
+    legacy_keys::recall(paths, node, &primary, &mut stored)?;
     // `discovery.encrypt_key` overrides the key of `auth_key`, which applies again if node.yaml is lost.
     let hidden = node.config.cluster.auth_key.as_ref().map(|key| key.gossip_key());
     let configured = serf_config::gossip_key(&node.config).into_iter().chain(hidden);
@@ -42,7 +44,15 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     // A kernel that gives no random bytes is reported here, since a later draw cannot return an error.
     random(&mut [0; 32])?;
     let (identity, name, port) = (Arc::clone(&node.identity), node.name.clone(), node.config.discovery.bind_port);
-    Ok(Setup { identity, name, port, stored, configured, generator: Generator::new(KernelRng) })
+    Ok(Setup {
+        identity,
+        name,
+        port,
+        stored,
+        configured,
+        ephemeral: node.config.roles.is_ephemeral(),
+        generator: Generator::new(KernelRng),
+    })
 }
 
 /// Asks the kernel for each value.

@@ -110,7 +110,7 @@ impl Difference {
 /// The effects of a change of a key of the node, and whether it can cut the owner off.
 fn consequences(key: &str) -> (&'static [Effect], bool) {
     match key.split_once('.').unwrap_or((key, "")) {
-        ("networking", "hosts") => (&[Effect::Agent], false),
+        ("networking", "hosts") | ("roles", "capabilities.ephemeral") => (&[Effect::Agent], false),
         ("networking", name) if name.starts_with("wifi") => (&[], false),
         ("identity" | "networking", _) => (&[Effect::WireGuard, Effect::Gossip, Effect::Agent], true),
         ("cluster", "auth_key") | ("discovery", "node_name") => (&[Effect::Gossip, Effect::Agent, Effect::K3s], true),

@@ -148,7 +148,9 @@ impl Membership {
         };
         let is_timely = |one: &Expulsion| {
             let signers = signers(entry.witnessed_ms(&one.node_id));
-            self.is_member() && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
+            self.is_member()
+                && !self.stored.damaged
+                && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
         };
         let is_open = |one: &&Expulsion| one.node_id != *self.own_id() && !self.ledger.is_expelled(&one.node_id);
         let (timely, late): (Vec<_>, Vec<_>) = invalidated.expels.iter().filter(is_open).cloned().partition(is_timely);

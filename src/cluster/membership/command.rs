@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use super::guests::{GuestRefusal, GuestRequest, Overview, Profile};
-use super::status::{FULL, Standing, Status};
+use super::status::{DAMAGED, FULL, Standing, Status};
 use mesh::keyring::{self, Fingerprint};
 use mesh::{Expulsion, NodeId};
 
@@ -19,6 +19,11 @@ pub enum Command {
     Expel {
         /// Its name, or its node id.
         node: String,
+    },
+    /// Expel all members that have left in order.
+    ExpelLeft {
+        /// Whether they are only listed.
+        dry_run: bool,
     },
     /// Change the key.
     Rotate {
@@ -78,6 +83,8 @@ pub struct Recorded {
 pub enum Refused {
     /// The node has not synchronized its ledger yet. The command may be repeated.
     NotYet,
+    /// The node has lost statements, and has not fetched them yet. The command may be repeated.
+    Damaged,
     /// This node is not a member.
     Outsider(Standing),
     /// The node to expel is this one.
@@ -157,10 +164,12 @@ impl Display for Refused {
             Refused::NotYet => f.write_str("this node does not know its cluster yet; see 'node-agent status'"),
             Refused::Outsider(Standing::Expelled { by }) => write!(f, "{by} has expelled this node"),
             Refused::Outsider(_) => f.write_str("this node's key is superseded; see 'node-agent status'"),
+            Refused::Damaged => f.write_str(DAMAGED),
             Refused::Own => f.write_str("it is this node; run it on another one"),
-            Refused::Unknown => {
-                f.write_str("no member has had that name or node id; 'node-agent peers' shows the present ones")
-            }
+            Refused::Unknown => f.write_str(
+                "no member has had that name or node id; 'node-agent peers' shows the present ones; a node that \
+                 was lost before an upgrade may not be recorded: 'node-agent keys rotate' shuts such a node out",
+            ),
             Refused::Renamed(name) => write!(f, "that node is called {name} now; expel it by that name"),
             Refused::Copy(name, node) => write!(
                 f,

@@ -44,9 +44,10 @@ impl Membership {
         if bytes.first() == Some(&PROBE) {
             let probe = Probe::decode(bytes, self.ledger.keys())?;
             let in_use = self.ring().iter().chain(self.target_key()).any(|key| *key.id() == probe.key);
-            return (!in_use && self.is_member()).then(|| probe.answer(self.wireguard));
+            return (!in_use && self.is_member() && !self.stored.damaged).then(|| probe.answer(self.wireguard));
         }
-        let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
+        let (from, request) =
+            Message::open(REQUEST, &self.identity, bytes).filter(|(from, _)| !self.is_distrusted(*from))?;
         let Message { nonce, have: theirs, mut statements, report } = request;
         let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
@@ -71,7 +72,7 @@ impl Membership {
                     // Another identity at that address cannot open the request, and answers with no bytes.
                     let opened = Message::open(RESPONSE, &self.identity, &bytes);
                     opened
-                        .filter(|(from, message)| *from == to && message.nonce == nonce)
+                        .filter(|(from, message)| *from == to && message.nonce == nonce && !self.is_distrusted(to))
                         .ok_or(NoResponse::Unreachable)
                 });
                 match opened {
@@ -105,8 +106,12 @@ impl Membership {
         let Message { have: theirs, mut statements, report, .. } = response;
         self.strip_forgotten(&mut statements, report.as_ref());
         let same_key = report.as_ref().is_some_and(|report| report.uses == *self.primary().id());
-        self.contacts.synced |= report.is_some();
+        let intact_key = report.as_ref().filter(|report| !report.damaged).map(|report| report.uses.clone());
+        self.contacts.synced |= intact_key.is_some();
         self.merge_message(from, statements, report);
+        if !theirs.is_empty() {
+            self.note_statements_of(from, intact_key);
+        }
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
         let sent_all = follow_up || member.is_none() || self.ledger.valid().is_subset(&theirs);
         if let Some(contact) = self.contacts.peers.get_mut(&from) {
@@ -139,6 +144,8 @@ impl Membership {
         if let Some(report) = report.as_mut().filter(|_| self.ledger.member_with(from).is_some()) {
             self.merge_guest_report(from, report.guests.take());
             self.merge_marks(report);
+            let legacy = std::mem::take(&mut report.legacy);
+            self.storage.outdated |= self.stored.legacy.merge(legacy, |node| self.ledger.is_member(node));
         }
         let target = report.as_ref().and_then(|report| report.target.as_ref());
         if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
@@ -188,7 +195,7 @@ impl Membership {
         self.ledger.member_with(to).filter(|_| self.is_member())?;
         Some(Report {
             address: self.observed.get(&self.name).map(|own| own.address),
-            target: self.target_key().cloned(),
+            target: self.target_key().filter(|_| !self.stored.damaged).cloned(),
             uses: self.primary().id().clone(),
             direct: self.direct,
             holding: self.is_holding(),
@@ -197,6 +204,8 @@ impl Membership {
             age_ms: Some(self.age_ms()),
             marks: self.member_marks(),
             forgotten: Marks::new(),
+            damaged: self.stored.damaged,
+            legacy: self.stored.legacy.clone(),
         })
     }
 
@@ -208,7 +217,7 @@ impl Membership {
     /// The statements that prove to the peer `to` that it is excluded. Empty for a member, and unless the ledger or one
     /// of `joins` proves that the peer once held a cluster key.
     fn exclusion_proof(&self, to: WgKey, joins: &[Statement]) -> Vec<Statement> {
-        if self.ledger.member_with(to).is_some() {
+        if self.ledger.member_with(to).is_some() || self.stored.damaged {
             return Vec::new();
         }
         let keys = self.ledger.keys();

@@ -23,6 +23,7 @@ impl Membership {
         match command {
             Command::Progress => {}
             Command::Expel { node } => expelled = self.expel(&node)?,
+            Command::ExpelLeft { dry_run } => expelled = self.expel_left(dry_run)?,
             Command::Rotate { serf_agents } => self.rotate(serf_agents)?,
             Command::Stepped { removed } => self.stepped(removed)?,
             Command::Probe { targets } => self.actions.extend(targets.into_iter().map(Action::Resolve)),
@@ -44,6 +45,9 @@ impl Membership {
         let standing = self.status().standing;
         if standing != Standing::Member {
             return Err(Refused::Outsider(standing));
+        }
+        if self.stored.damaged {
+            return Err(Refused::Damaged);
         }
         let has_peers = self.live_peers().any(|(.., seen)| seen.direct);
         let is_new = self.contacts.met_ms.is_none_or(|met_ms| self.now.boot_ms < met_ms + FIRST_SYNC_TIMEOUT_MS);
@@ -71,23 +75,20 @@ impl Membership {
         if new.is_empty() && !is_stranger && (earlier.is_empty() || is_covered) {
             return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
         }
-        let expulsion = |join: &&Join| {
-            // A record can name any WireGuard key. The key of a remaining member must not be refused.
-            let is_shared =
-                self.ledger.members().any(|other| other.wireguard == join.wireguard && !joins.contains(other));
-            let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
-            Expulsion {
-                node_id: join.node.clone(),
-                key,
-                at: self.now.unix_secs(),
-                by: self.name.clone(),
-                name: join.name.clone(),
-            }
-        };
-        let mut expels: Vec<Expulsion> = new.iter().map(expulsion).collect();
+        let mut expels: Vec<Expulsion> = new.iter().map(|join| self.expulsion(join, &joins)).collect();
         expels.extend(earlier.into_iter().filter(|_| !is_covered));
         let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
+    }
+
+    /// The expulsion of `join`, which is one of the `expelled`.
+    pub(super) fn expulsion(&self, join: &Join, expelled: &[Join]) -> Expulsion {
+        // A record can name any WireGuard key. The key of a remaining member must not be refused.
+        let is_shared =
+            self.ledger.members().any(|other| other.wireguard == join.wireguard && !expelled.contains(other));
+        let key = if is_shared { WgKey([0; 32]) } else { join.wireguard };
+        let (node_id, name) = (join.node.clone(), join.name.clone());
+        Expulsion { node_id, key, at: self.now.unix_secs(), by: self.name.clone(), name }
     }
 
     /// Resolves a node id or a name to identities, the one that joined last first. A name matches every identity whose
@@ -147,8 +148,12 @@ impl Membership {
         };
         let (present, away): (Vec<_>, Vec<_>) =
             self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
+        // Gossip forgets a failed member when it restarts. A node that was reinstalled under its name does not return.
+        let unlisted = self.ledger.members().filter(|join| !self.observed.contains_key(&join.name));
+        let unlisted = unlisted.filter(|join| self.stored.legacy.is_legacy(&join.node)).map(|join| &join.name);
+        let away: BTreeSet<&String> = away.into_iter().map(|(name, _)| name).chain(unlisted).collect();
         if !away.is_empty() {
-            return Err(Refused::OlderAway(away.into_iter().map(|(name, _)| name.clone()).collect()));
+            return Err(Refused::OlderAway(away.into_iter().cloned().collect()));
         }
         if !present.is_empty() && self.ring().len() >= keyring::MAX_KEYS {
             return Err(Refused::TooManyKeys(self.ring().len()));
@@ -204,7 +209,7 @@ impl Membership {
             };
             let unsaved =
                 if is_own { status.unsaved.clone() } else { report.and_then(|report| report.unsaved.clone()) };
-            let older = seen.is_some_and(|seen| !seen.direct);
+            let older = seen.map_or_else(|| self.stored.legacy.is_legacy(&join.node), |seen| !seen.direct);
             NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
         };
         let mut nodes: Vec<NodeProgress> = self.ledger.members().map(node).collect();

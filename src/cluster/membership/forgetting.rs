@@ -19,11 +19,6 @@ use mesh::NodeId;
 const MAX_FORGOTTEN: usize = 256;
 
 impl Membership {
-    /// Sets whether the other members may forget this node.
-    pub fn set_ephemeral(&mut self, ephemeral: bool) {
-        (self.ephemeral, self.changed) = (ephemeral, true);
-    }
-
     /// Whether this identity has declared itself ephemeral.
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
         self.stored.is_ephemeral(node)
@@ -39,7 +34,12 @@ impl Membership {
     pub(super) fn forget(&mut self, node: &NodeId) -> bool {
         let listed = || self.observed.iter().filter(|(_, seen)| seen.node.as_ref() == Some(node));
         let is_gone = node != self.own_id() && !listed().any(|(_, seen)| seen.is_alive());
-        if !is_gone || !self.is_ephemeral(node) || !self.ledger.is_member(node) || self.has_signed(node) {
+        if !is_gone
+            || self.stored.damaged
+            || !self.is_ephemeral(node)
+            || !self.ledger.is_member(node)
+            || self.has_signed(node)
+        {
             return false;
         }
         // A name that has left may be restarting, and gossip can lose a pruned live member permanently.

@@ -328,8 +328,8 @@ impl Membership {
         }
     }
 
-    fn sign_imports(&mut self) {
-        if !self.is_member() {
+    pub(super) fn sign_imports(&mut self) {
+        if !self.is_member() || self.stored.damaged {
             return;
         }
         let mut by_source: BTreeMap<Option<NodeId>, Vec<Expulsion>> = BTreeMap::new();

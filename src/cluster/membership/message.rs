@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::guests::GuestReport;
+use super::legacy_past::LegacyPast;
 use super::mark::Marks;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Bytes, Digest, Statement};
@@ -59,6 +60,11 @@ pub(super) struct Report {
     /// In a response: the identities in the request that it has forgotten.
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     pub forgotten: Marks,
+    /// Whether it lacks statements, because its file was damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    #[serde(default, skip_serializing_if = "LegacyPast::is_empty")]
+    pub legacy: LegacyPast,
 }
 
 impl Message {

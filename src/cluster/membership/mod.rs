@@ -44,6 +44,7 @@ mod arrival;
 mod authoring;
 mod command;
 mod contacts;
+mod departures;
 mod event;
 mod exchange;
 mod execution;
@@ -52,9 +53,11 @@ mod guests;
 mod ledger;
 mod legacy_nodes;
 mod legacy_order;
+mod legacy_past;
 mod mark;
 mod message;
 mod observation;
+mod recovery;
 mod rollout;
 mod secret;
 mod statement;
@@ -87,6 +90,7 @@ pub use legacy_order::{Order, OrderStep};
 use mesh::keyring::Fingerprint;
 use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
 use observation::Observation;
+use recovery::Recovery;
 use rollout::Rollout;
 pub use secret::{Generator, KeyId, Secret};
 pub use statement::{TAG, TAG_VALUE};
@@ -109,6 +113,8 @@ pub struct Setup {
     pub stored: Stored,
     /// The keys in its configuration.
     pub configured: Vec<Fingerprint>,
+    /// Whether the other members may forget it.
+    pub ephemeral: bool,
     /// The source of keys, salts and nonces.
     pub generator: Generator,
 }
@@ -131,6 +137,8 @@ pub struct Membership {
     direct: bool,
     /// Whether the other members may forget this node.
     ephemeral: bool,
+    /// Since when each ephemeral member has not been alive in gossip, in milliseconds since boot.
+    absent_since: BTreeMap<NodeId, u64>,
     /// Since when gossip's RPC has been answering without interruption.
     connected_ms: Option<u64>,
     /// The members of gossip, by name.
@@ -139,6 +147,7 @@ pub struct Membership {
     barred: BTreeMap<NodeId, WgKey>,
     contacts: Contacts,
     guests: Guests,
+    recovery: Recovery,
     rollout: Rollout,
     legacy: LegacyState,
     /// Whether anything has changed since the last pass over all tasks.
@@ -160,8 +169,8 @@ struct Storage {
 impl Membership {
     /// Creates the state machine. It does nothing until it has a keyring and the members of gossip.
     pub fn new(now: Now, setup: Setup) -> Membership {
-        let Setup { identity, name, port, mut stored, configured, generator } = setup;
-        let outdated = configured.iter().any(|key| !stored.former.contains(key));
+        let Setup { identity, name, port, mut stored, configured, ephemeral, generator } = setup;
+        let outdated = stored.damaged || configured.iter().any(|key| !stored.former.contains(key));
         stored.former.extend(configured);
         let mut membership = Membership {
             now,
@@ -175,18 +184,21 @@ impl Membership {
             stored,
             storage: Storage { outdated, failure: None },
             direct: true,
-            ephemeral: false,
+            ephemeral,
+            absent_since: BTreeMap::new(),
             connected_ms: None,
             observed: BTreeMap::new(),
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
             guests: Guests::default(),
+            recovery: Recovery::default(),
             rollout: Rollout::default(),
             legacy: LegacyState::default(),
             changed: true,
             due_ms: None,
             actions: VecDeque::new(),
         };
+        membership.rollout.gossiped_keys.extend(membership.stored.inherited.take());
         membership.evaluate_guests();
         membership
     }
@@ -308,6 +320,10 @@ impl Membership {
         for import in &self.legacy.imports {
             expelled.add(import.expulsion.clone());
         }
+        // The statements of these expulsions may be lost.
+        for listed in self.legacy.file.iter().filter(|_| self.stored.damaged).flat_map(Expelled::iter) {
+            expelled.add(listed.clone());
+        }
         expelled
     }
 
@@ -328,6 +344,12 @@ impl Membership {
             return;
         }
         self.record_joins();
+        self.recover();
+        if self.stored.damaged {
+            return self.contact();
+        }
+        self.forget_absent();
+        self.track_departures();
         self.record_versions();
         self.announce_mark();
         self.settle_arrival();
@@ -402,10 +424,12 @@ impl Membership {
     fn ledger_changed(&mut self) {
         self.observed.values_mut().for_each(Observation::recheck);
         self.drop_outdated_reports();
-        self.drop_departed();
         self.evaluate_guests();
-        self.stored.contested |= self.ledger.is_expelled(self.identity.node_id());
-        self.stored.contested |= self.ledger.omitted().any(|join| join.node == *self.identity.node_id());
+        if !self.stored.damaged {
+            self.drop_departed();
+            self.stored.contested |= self.ledger.is_expelled(self.identity.node_id());
+            self.stored.contested |= self.ledger.omitted().any(|join| join.node == *self.identity.node_id());
+        }
         (self.storage.outdated, self.changed) = (true, true);
     }
 

@@ -147,7 +147,11 @@ impl Membership {
             holders.retain(|node, _| self.ledger.is_rekeyed() && self.ledger.join_of(node).is_none());
             self.barred = holders;
         }
-        for seen in self.observed.values().filter(|seen| seen.is_alive()) {
+        for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
+            let join = seen.node.as_ref().and_then(|node| self.ledger.join_of(node));
+            if let Some(join) = join.filter(|join| join.name == *name && self.ledger.is_member(&join.node)) {
+                self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
+            }
             if let Some(node) = seen.node.as_ref().filter(|node| self.ledger.join_of(node).is_some())
                 && self.stored.addresses.get(node) != Some(&seen.address)
                 && self

@@ -176,7 +176,7 @@ impl Membership {
         holds || !(is_synced || is_author && !self.is_alone() || self.has_started())
     }
 
-    fn has_started(&mut self) -> bool {
+    pub(super) fn has_started(&mut self) -> bool {
         self.connected_ms.is_some_and(|connected_ms| self.reached(connected_ms + STARTUP_WAIT_MS))
     }
 
@@ -219,7 +219,8 @@ impl Membership {
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
             self.set_key(KeyUse::Switch, &key);
         } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
-            if self.is_turn(self.rollout.ring_ms + SERF_STEP_MS) {
+            // A node that a legacy node has expelled is a member until the import, and would be sent the key.
+            if self.legacy.imports.is_empty() && self.is_turn(self.rollout.ring_ms + SERF_STEP_MS) {
                 self.sign_key(self.primary().clone(), true);
             }
         } else {

@@ -23,6 +23,11 @@ pub(super) const FULL: &str = "the record of this cluster's members is full: upg
                                gone, and run 'node-agent keys rotate' on each node; if it stays full, give every node \
                                a new CLUSTER_AUTH_KEY (with k3s, first follow 'Replace CLUSTER_AUTH_KEY' in the manual)";
 
+/// The state of a node with a damaged file, and the advice for it.
+pub(super) const DAMAGED: &str = "membership.json was damaged, and this node waits for the statements of another member; \
+                                  start the other nodes, or if they are gone for good, remove \
+                                  /var/lib/cluster-os/membership.json and restart this node";
+
 /// Advice for a node that needs the present key.
 const INVITE: &str = "run 'node-agent invite' on a node of the cluster, give this node the key that it prints, and \
                       restart this node";
@@ -46,6 +51,9 @@ pub struct Status {
     pub unsaved: Option<String>,
     /// Whether no further node or rotation can be recorded.
     pub full: bool,
+    /// Whether `membership.json` was damaged, and no member has supplied the lost statements yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
     /// The guests that the owner should review.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests_to_review: Vec<Review>,
@@ -187,6 +195,7 @@ impl Status {
             all.push(format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }
         all.extend(self.unsaved.iter().map(|cause| format!("{cause}; repair the disk, and it is tried again")));
+        all.extend(self.damaged.then(|| DAMAGED.to_owned()));
         if self.full {
             all.push(FULL.to_owned());
         }
@@ -233,8 +242,10 @@ impl Membership {
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
             Standing::Expelled { by: expulsion.by.clone() }
-        } else if let Some(barrier) =
-            self.ledger.excluding(own, self.primary().id()).filter(|_| self.barred.contains_key(own))
+        } else if let Some(barrier) = self
+            .ledger
+            .excluding(own, self.primary().id())
+            .filter(|_| self.barred.contains_key(own) && !self.stored.damaged)
         {
             Standing::Superseded { says: self.name_of(&barrier.author) }
         } else {
@@ -249,6 +260,7 @@ impl Membership {
             void_expulsions: invalid.map(|one| (one.name.clone(), one.by.clone())).collect(),
             unsaved: self.unsaved_cause().map(str::to_owned),
             full: self.is_full(),
+            damaged: self.stored.damaged,
             guests_to_review: self.guest_reviews(),
             guests_refused: self.entry_failure(),
         }
@@ -259,7 +271,7 @@ impl Membership {
     }
 
     fn waiting(&self) -> Option<Wait> {
-        if self.is_settled() || !self.is_member() {
+        if self.is_settled() || !self.is_member() || self.stored.damaged {
             return None;
         }
         if self.target_key().is_none() {

@@ -3,19 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::guests::GuestLedger;
 use super::ledger::{Entry, Ledger};
+use super::legacy_past::LegacyPast;
 use super::mark::Marks;
-use super::secret::Secret;
+use super::secret::{KeyId, Secret};
 use super::statement::Digest;
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
 
 /// The version of the format.
 const VERSION: u32 = 1;
+/// The start of the last field, which has the digest of all bytes before it. Version 0.1.0 ignores and drops it.
+const CHECKSUM: &str = ",\"checksum\":";
 
 /// The persistent membership state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -37,6 +41,17 @@ pub struct Stored {
     /// A version without guests ignores this field, and drops it at its next write.
     #[serde(default, skip_serializing_if = "GuestLedger::is_empty")]
     pub(super) guests: GuestLedger,
+    /// The members that have left in order, and have not been seen since.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) left: BTreeSet<NodeId>,
+    /// Whether the file was damaged, and the other members have yet to supply the lost statements.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    #[serde(default, skip_serializing_if = "LegacyPast::is_empty")]
+    pub(super) legacy: LegacyPast,
+    /// The key to which the cluster changed while this node was rolled back to a legacy version.
+    #[serde(skip)]
+    pub(super) inherited: Option<KeyId>,
     /// The marks of the members, and of the identities in `forgotten`.
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     pub(super) marks: Marks,
@@ -74,9 +89,10 @@ pub enum Configured {
 }
 
 impl Stored {
-    /// The ids of the nodes that were expelled.
-    pub fn expelled_ids(&self) -> BTreeSet<String> {
-        Ledger::new(self.statements.clone()).expelled().iter().map(|one| one.node_id.as_str().to_owned()).collect()
+    /// The ids of the nodes that were expelled, or forgotten recently.
+    pub fn removed_ids(&self) -> BTreeSet<String> {
+        let ledger = self.ledger();
+        ledger.expelled().iter().map(|one| &one.node_id).chain(&self.forgotten).map(ToString::to_string).collect()
     }
 
     /// The names of the members, also of those that gossip has forgotten.
@@ -98,6 +114,10 @@ impl Stored {
             addresses,
             statements,
             guests,
+            left: BTreeSet::new(),
+            damaged: false,
+            legacy: LegacyPast::default(),
+            inherited: None,
             marks: Marks::new(),
             forgotten: Vec::new(),
             takes_summaries: BTreeMap::new(),
@@ -125,16 +145,73 @@ impl Stored {
     pub fn parse(bytes: &[u8]) -> Result<Stored, String> {
         let stored: Stored = serde_json::from_slice(bytes)
             .map_err(|error| format!("line {}, column {}: not the state of a cluster", error.line(), error.column()))?;
-        if stored.version == VERSION {
-            Ok(stored)
-        } else {
-            Err(format!("it is of version {}, not {VERSION}", stored.version))
+        if stored.version != VERSION {
+            return Err(format!("it is of version {}, not {VERSION}", stored.version));
+        }
+        let summed = positions(bytes, CHECKSUM).next_back().and_then(|at| bytes.split_at_checked(at));
+        if summed.is_some_and(|(content, rest)| field(rest, "checksum") != Some(Digest::of([content]))) {
+            return Err("its checksum is wrong".to_owned());
+        }
+        // A file of version 0.1.0 has no checksum, but it has the fingerprint of its key.
+        if !stored.former.contains(&stored.key.fingerprint()) {
+            return Err("its key does not match the stored fingerprint".to_owned());
+        }
+        Ok(stored)
+    }
+
+    /// Parses the file, and verifies every signature. For a damaged file it returns the intact parts, and the cause.
+    /// `primary` is the key of the keyring.
+    pub fn load(bytes: &[u8], primary: &Secret) -> (Stored, Option<String>) {
+        let is_authentic = |stored: &Stored| {
+            stored.statements.iter().all(|entry| entry.statement.is_authentic()) && stored.guests.is_authentic()
+        };
+        let cause = match Stored::parse(bytes) {
+            Ok(stored) if is_authentic(&stored) => return (stored, None),
+            Ok(_) => "a statement does not match its signature".to_owned(),
+            Err(cause) => cause,
+        };
+        (Stored::salvage(bytes, primary), Some(cause))
+    }
+
+    /// Collects the intact parts of a damaged file. Each part is parsed by itself, since the whole need not be JSON.
+    fn salvage(bytes: &[u8], primary: &Secret) -> Stored {
+        let former: BTreeSet<Fingerprint> = field(bytes, "former").unwrap_or_default();
+        let key = field(bytes, "key").filter(|key: &Secret| former.contains(&key.fingerprint()));
+        let mut stored = Stored::new(key.unwrap_or_else(|| primary.clone()));
+        stored.former.extend(former);
+        (stored.settled, stored.next) = (field(bytes, "settled"), field(bytes, "next"));
+        stored.contested = field(bytes, "contested").unwrap_or_default();
+        stored.addresses = field(bytes, "addresses").unwrap_or_default();
+        stored.statements = objects(bytes, "body").filter(|entry: &Entry| entry.statement.is_authentic()).collect();
+        stored.guests = GuestLedger::salvage(objects(bytes, "change"));
+        stored.marks = field(bytes, "marks").unwrap_or_default();
+        stored.marks.retain(|node, mark| mark.is_signed_by(node));
+        stored.takes_summaries = field(bytes, "takes_summaries").unwrap_or_default();
+        (stored.left, stored.arrival) = (field(bytes, "left").unwrap_or_default(), field(bytes, "arrival"));
+        stored.damaged = true;
+        stored
+    }
+
+    /// Records that the keyring was made from `first`, and that the cluster has replaced that key since.
+    pub fn recall_first_key(&mut self, first: &Secret) {
+        if !self.ledger().keys().contains(first.id()) {
+            self.legacy.add_key(first.fingerprint());
+        }
+    }
+
+    /// Records that a legacy version last ran here with the key `used`. That key is the result of a rotation in this
+    /// cluster, unless the `configured` key has changed too.
+    pub fn recall_legacy_key(&mut self, used: &Secret, configured: Fingerprint) {
+        if self.former.contains(&configured) && !self.has_had(used) {
+            self.inherited = Some(used.id().clone());
         }
     }
 
     /// The content of the file, with the keys.
     pub fn text(&self) -> Zeroizing<String> {
-        Zeroizing::new(serde_json::to_string(self).unwrap_or_default() + "\n")
+        let object = Zeroizing::new(serde_json::to_string(self).unwrap_or_default());
+        let content = object.strip_suffix('}').unwrap_or_default();
+        Zeroizing::new([content, &format!("{CHECKSUM}\"{}\"}}\n", Digest::of([content.as_bytes()]))].concat())
     }
 
     /// The ledger of the stored statements.
@@ -152,7 +229,7 @@ impl Stored {
     pub fn has_had(&self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let is_named = if self.contested { ledger.has_retired(key.id()) } else { ledger.keys().contains(key.id()) };
-        self.former.contains(&key.fingerprint()) || is_named
+        self.former.contains(&key.fingerprint()) || self.legacy.has_key(key.fingerprint()) || is_named
     }
 
     /// Classifies a changed configured key. `previous` is the state from before the last [`Configured::New`].
@@ -165,4 +242,25 @@ impl Stored {
             (false, false) => Configured::New,
         }
     }
+}
+
+/// The offsets at which `bytes` has `text`.
+fn positions(bytes: &[u8], text: impl AsRef<[u8]>) -> impl DoubleEndedIterator<Item = usize> {
+    bytes.windows(text.as_ref().len()).enumerate().filter(move |(_, window)| *window == text.as_ref()).map(|(at, _)| at)
+}
+
+/// The JSON value that begins at the offset `at`, whatever follows it.
+fn value_at<T: DeserializeOwned>(bytes: &[u8], at: usize) -> Option<T> {
+    T::deserialize(&mut serde_json::Deserializer::from_slice(bytes.get(at..)?)).ok()
+}
+
+/// The value of the first field with this name, if it can be parsed.
+fn field<T: DeserializeOwned>(bytes: &[u8], name: &str) -> Option<T> {
+    let start = format!("\"{name}\":");
+    value_at(bytes, positions(bytes, &start).next()? + start.len())
+}
+
+/// The objects that begin with the field `name`, and can be parsed.
+fn objects<T: DeserializeOwned>(bytes: &[u8], name: &str) -> impl Iterator<Item = T> {
+    positions(bytes, format!("{{\"{name}\":")).filter_map(|at| value_at(bytes, at))
 }

@@ -1,5 +1,6 @@
 //! Tests of the ledger's rules, of the messages and of the stored format. `tests/together` runs whole machines.
 
+mod damage;
 mod growth;
 mod guests;
 
@@ -65,7 +66,10 @@ impl Node {
     fn start(identity: Identity, number: u32, key: Secret) -> Node {
         let (identity, name, stored) = (Arc::new(identity), format!("node{number}"), Stored::new(key));
         let generator = generator(number.to_le_bytes()[0]);
-        Node(Membership::new(START, Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator }))
+        Node(Membership::new(
+            START,
+            Setup { identity, name, port: 7946, stored, configured: Vec::new(), ephemeral: false, generator },
+        ))
     }
 
     fn meet(&mut self, seeds: &[u8], key: &Secret) {
@@ -367,6 +371,18 @@ fn a_message_is_for_one_node_and_one_purpose() {
 }
 
 #[test]
+fn an_ephemeral_member_is_forgotten_an_hour_after_it_was_last_seen() {
+    let [mut one, two, ..] = four();
+    one.0.stored.marks.insert(two.0.own_id().clone(), super::mark::Mark::sign(&two.0.identity, 1, true));
+    for (minute, alive) in [(1, &[1][..]), (50, &[1, 2]), (51, &[1]), (110, &[1])] {
+        one.at(minute * 60_000).meet(alive, &key(7));
+        assert_eq!(one.members().len(), 4);
+    }
+    one.at(111 * 60_000).drain();
+    assert_eq!(one.members(), ["node1", "node3", "node4"]);
+}
+
+#[test]
 fn the_stored_format_stays_readable() {
     let [mut one, ..] = four();
     one.expel("node3").unwrap();
@@ -378,6 +394,8 @@ fn the_stored_format_stays_readable() {
     assert!(
         read.ledger().valid() == one.0.ledger.valid() && read.statements.iter().all(|one| one.statement.is_authentic())
     );
+    let (released, _) = text.split_once(",\"checksum\"").unwrap();
+    assert_eq!(Stored::load(format!("{released}}}").as_bytes(), &key(7)), (read.clone(), None));
     let damaged = Stored::parse(text.replace("\"key\":\"Bw", "\"key\":\"!w").as_bytes()).unwrap_err();
     assert!(damaged.starts_with("line 1, column ") && !damaged.contains("wcH"), "{damaged}");
 

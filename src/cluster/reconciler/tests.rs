@@ -68,7 +68,7 @@ impl FakeHost {
         let join = join.iter().map(ToString::to_string).collect();
         let (stored, generator) = (Stored::new(Secret::new(&[7; 32]).unwrap()), Generator::new(SplitMix64(1)));
         let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
-        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator };
+        let setup = Setup { identity, name, port: 7946, stored, configured: Vec::new(), ephemeral: false, generator };
         let mut fake = FakeHost {
             reconciler: Reconciler::new(
                 START,

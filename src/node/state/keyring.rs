@@ -70,7 +70,9 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     if held.as_ref().is_some_and(|held| held.contains(&key)) {
         return Ok(());
     }
-    let (shown, stored) = (path.display(), membership_file::read(&paths.membership())?);
+    let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
+    let stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
+    let shown = path.display();
     let made_of = made_of.filter(|made_of| *made_of != configured);
     let verdict = match (&made_of, Secret::new(&key)) {
         (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),

@@ -55,6 +55,8 @@ pub struct Node {
     pub expelled: Expelled,
     /// Fingerprint of the configured key from which the keyring was made.
     keyring_origin: String,
+    /// Fingerprint of the key that an earlier version last used on this node; empty if none has run here.
+    pub legacy_key: String,
     /// The version that this node announces.
     version: String,
 }
@@ -125,6 +127,8 @@ impl Node {
         let set_back = stored.as_ref().map_or(0, |stored| stored.set_back_in(current_boot_id()));
         let run = current_boot_id().map(|run| run.wrapping_add(set_back));
         let generation = stored.as_ref().map_or(0, |stored| stored.generation);
+        let legacy_key = stored.as_ref().and_then(|stored| stored.legacy_key.as_ref().or(stored.keys.first()));
+        let legacy_key = legacy_key.cloned().unwrap_or_default();
         let mut node = Node {
             name,
             subnet,
@@ -139,6 +143,7 @@ impl Node {
             keyring,
             expelled,
             keyring_origin,
+            legacy_key,
             version: version(paths),
             config,
             identity: Arc::new(identity),
@@ -217,6 +222,7 @@ impl Node {
             first: self.first,
             keys: self.keyring.fingerprints().iter().map(ToString::to_string).collect(),
             configured: self.keyring_origin.clone(),
+            legacy_key: Some(self.legacy_key.clone()),
         }
     }
 
@@ -303,6 +309,9 @@ struct StoredState {
     /// Fingerprint of the configured key from which the keyring was made.
     #[serde(default)]
     configured: String,
+    /// See [`Node::legacy_key`]. An earlier version drops this field, which shows that it has written the file.
+    #[serde(default)]
+    legacy_key: Option<String>,
 }
 
 impl StoredState {

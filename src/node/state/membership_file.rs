@@ -11,20 +11,27 @@ use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
 use cluster::membership::{Ledger, Secret, Stored};
 
-/// Reads the file at `path`; `None` if there is none. A damaged file is renamed, and counts as none: the other members
-/// have the statements, and the key is also in the keyring.
+/// Reads the file at `path`; `None` if there is none. A damaged file counts as none, and is left for [`load`].
 pub fn read(path: &Path) -> Result<Option<Stored>, Failure> {
+    Ok(content(path)?.and_then(|bytes| Stored::parse(&bytes).ok()))
+}
+
+/// Reads the file at `path`, and verifies its statements; `None` if there is none. Of a damaged file it returns the
+/// intact parts, and keeps a copy. `primary` is the key of the keyring.
+pub fn load(path: &Path, primary: &Secret) -> Result<Option<Stored>, Failure> {
+    let Some(bytes) = content(path)? else { return Ok(None) };
+    let (stored, damage) = Stored::load(&bytes, primary);
+    if let Some(cause) = damage {
+        let copy = path.with_extension("damaged");
+        let kept = fs::copy(path, &copy).map(|_| format!("; {} is a copy", copy.display())).unwrap_or_default();
+        warn!("{} is damaged: {cause}; this node fetches the lost statements from the others{kept}", path.display());
+    }
+    Ok(Some(stored))
+}
+
+fn content(path: &Path) -> Result<Option<Zeroizing<Vec<u8>>>, Failure> {
     let advice = "move it away, and it is fetched from the other nodes";
-    let bytes = files::read_shared(path).map_err(|error| failure::unreadable(path, &error, advice))?;
-    let Some(bytes) = bytes.map(Zeroizing::new) else { return Ok(None) };
-    Ok(Stored::parse(&bytes)
-        .inspect_err(|cause| {
-            let aside = path.with_extension("damaged");
-            let kept = fs::rename(path, &aside)
-                .map_or("it is ignored".to_owned(), |()| format!("it is {} now", aside.display()));
-            warn!("unable to read {}: {cause}; {kept}, and the other nodes tell this one what it had", path.display());
-        })
-        .ok())
+    Ok(files::read_shared(path).map_err(|error| failure::unreadable(path, &error, advice))?.map(Zeroizing::new))
 }
 
 /// Replaces the file. The error is the start of a log line.

@@ -13,6 +13,8 @@
 //!
 //! `RULES_RUNS=2000` and `MOVES_RUNS=200` are the long forms of the random scenarios.
 
+mod damage;
+mod ephemeral;
 mod fixed_scenarios;
 mod injected_bugs;
 mod oracle;

@@ -10,6 +10,7 @@ use clusteros_init::rng::{Rng, SplitMix64};
 use super::scenario::{Outcome, Scenario};
 use super::steps::ROTATIONS_PER_SUMMARY;
 use crate::journal::Held;
+use crate::regression::Regression;
 use crate::{number, seed};
 
 /// The number of scenarios unless `RULES_RUNS` gives another one.
@@ -34,6 +35,30 @@ fn the_rules_hold_in_random_stories() {
     assert!(failed.is_empty(), "{} of {runs} stories break a rule: {failed:?}", failed.len());
 }
 
+/// A random story with damaged files and ephemeral nodes. It begins with damage to a file that has each kind of statement.
+fn story_with_losses(seed: u64, regression: Option<Regression>) -> Outcome {
+    Scenario::run(seed, 4, |scenario| {
+        scenario.cluster.regression = regression;
+        scenario.rotate(0)?;
+        scenario.pass(Duration::from_secs(2))?;
+        scenario.damage_file(0);
+        RandomScenario { has_losses: true, ..RandomScenario::new(scenario, SplitMix64(seed)) }.run()
+    })
+}
+
+#[test]
+fn the_rules_hold_in_stories_with_damaged_files_and_ephemeral_nodes() {
+    let seeds = 0..number("LOSS_RUNS", 6) as u64;
+    let violations = seeds.filter_map(|seed| story_with_losses(seed, None).err());
+    assert_eq!(violations.inspect(|violation| eprintln!("{violation:?}")).count(), 0);
+}
+
+#[test]
+fn the_stories_find_a_node_that_trusts_its_damaged_file() {
+    let found = (0..100).find(|seed| story_with_losses(*seed, Some(Regression::TrustsStoredStatements)).is_err());
+    story_with_losses(found.expect("a story that breaks a rule"), None).unwrap();
+}
+
 struct RandomScenario<'a> {
     scenario: &'a mut Scenario,
     rng: SplitMix64,
@@ -45,6 +70,8 @@ struct RandomScenario<'a> {
     planted_key: Option<Secret>,
     /// Whether the thief has run a command that can split the cluster.
     has_interfered: bool,
+    /// Whether files are damaged, and ephemeral nodes come and go.
+    has_losses: bool,
 }
 
 impl<'a> RandomScenario<'a> {
@@ -55,13 +82,22 @@ impl<'a> RandomScenario<'a> {
         }
         let mut commanders = scenario.keepers.clone();
         let target = commanders.pop().expect("two nodes are kept");
-        RandomScenario { scenario, rng, commanders, target, planted_key: None, has_interfered: false }
+        RandomScenario {
+            scenario,
+            rng,
+            commanders,
+            target,
+            planted_key: None,
+            has_interfered: false,
+            has_losses: false,
+        }
     }
 
     fn run(mut self) -> Outcome {
         for _ in 0..10 + self.rng.below(30) {
             match self.rng.below(10) {
                 0..3 => self.command()?,
+                3..5 if self.has_losses => self.loss()?,
                 3..7 => self.fault()?,
                 _ => self.attack()?,
             }
@@ -113,10 +149,22 @@ impl<'a> RandomScenario<'a> {
         world.hosts.iter_mut().for_each(|host| host.crash_in = None);
         for side in world.hosts.iter().map(|host| host.side).collect::<BTreeSet<_>>() {
             let is_there = |at: &usize| self.scenario.is_up(*at) && self.scenario.cluster.world.hosts[*at].side == side;
-            let nodes: Vec<usize> = self.scenario.keepers.iter().copied().filter(is_there).collect();
+            let mut nodes: Vec<usize> = self.scenario.keepers.iter().copied().filter(is_there).collect();
+            // The statements that a node has lost may be on another side.
+            nodes.retain(|at| !self.scenario.status(*at).damaged);
             self.scenario.await_one_key(&nodes)?;
         }
         Ok(())
+    }
+
+    /// Damages the file of a keeper, or lets an ephemeral node come and go.
+    fn loss(&mut self) -> Outcome {
+        let at = self.keeper();
+        if self.rng.below(3) == 0 && self.scenario.newcomers.len() < MAX_NEWCOMERS {
+            return self.scenario.visit(at);
+        }
+        self.scenario.damage_file(at);
+        self.scenario.observe()
     }
 
     /// Begins or ends a random fault.

@@ -54,13 +54,23 @@ struct Networking {
     listen_port: u16,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Roles {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     k3s: bool,
-    enabled: [Role; 1],
-    /// Only `k3s_binary`: the other capabilities describe one node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    capabilities: Option<Value>,
+    enabled: Option<[Role; 1]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    capabilities: Option<Capabilities>,
+}
+
+/// The other capabilities describe one node.
+#[derive(Default, Serialize)]
+struct Capabilities {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    k3s_binary: Option<Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ephemeral: bool,
 }
 
 #[derive(Serialize)]
@@ -76,7 +86,7 @@ impl Invitation {
         let has_ipv6 = config.discovery.bind_addr.is_ipv6();
         let server = cluster_settings::settings(&config.k3s.server);
         let binary = config.roles.capabilities.as_ref().and_then(|all| all.get("k3s_binary"));
-        let capabilities = binary.map(|binary| serde_json::json!({"k3s_binary": binary}));
+        let capabilities = binary.map(|binary| Capabilities { k3s_binary: Some(binary.clone()), ephemeral: false });
         Invitation {
             cluster: Cluster { auth_key: key.text() },
             discovery: Discovery {
@@ -89,10 +99,15 @@ impl Invitation {
                 subnet: config.networking.subnet.to_string(),
                 listen_port: config.networking.listen_port,
             },
-            roles: has_k3s.then_some(Roles { k3s: true, enabled: [Role::Agent], capabilities }),
+            roles: has_k3s.then_some(Roles { k3s: true, enabled: Some([Role::Agent]), capabilities }),
             k3s: (!server.is_empty()).then_some(K3s { server }),
             firewall: config.firewall.clone(),
         }
+    }
+
+    /// Makes the new node ephemeral.
+    pub(super) fn make_ephemeral(&mut self) {
+        self.roles.get_or_insert_default().capabilities.get_or_insert_default().ephemeral = true;
     }
 
     /// The text of node.yaml.
@@ -102,7 +117,8 @@ impl Invitation {
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let body = serde_saphyr::to_string_with_options(self, options);
         let body = Zeroizing::new(body.map_err(|error| error.to_string())?);
-        Ok(Zeroizing::new([HEADER, if self.roles.is_some() { K3S_NOTE } else { "" }, &body].concat()))
+        let has_k3s = self.roles.as_ref().is_some_and(|roles| roles.k3s);
+        Ok(Zeroizing::new([HEADER, if has_k3s { K3S_NOTE } else { "" }, &body].concat()))
     }
 
     /// The variables, as lines of `NAME=VALUE`. The text has no quote, blank or comment: `docker run --env-file` would
@@ -117,8 +133,11 @@ impl Invitation {
             discovery.bind_port,
             networking.listen_port
         );
-        if let Some(Roles { k3s, enabled: [role], capabilities: _ }) = roles {
+        if let Some(Roles { k3s, enabled: Some([role]), capabilities: _ }) = roles {
             rest += &format!("NODE_K3S_ENABLED={k3s}\nNODE_ROLES={}\n", role.word());
+        }
+        if roles.iter().flat_map(|roles| &roles.capabilities).any(|all| all.ephemeral) {
+            rest += "NODE_EPHEMERAL=true\n";
         }
         Zeroizing::new(["CLUSTER_AUTH_KEY=", &cluster.auth_key, "\n", &rest].concat())
     }
@@ -192,7 +211,8 @@ k3s:
         for (text, has_k3s, named) in
             [(OWN, true, &["discovery.bind_addr", "k3s.server", "firewall"][..]), (&least, false, &[])]
         {
-            let invitation = invitation(text, has_k3s);
+            let mut invitation = invitation(text, has_k3s);
+            invitation.make_ephemeral();
             assert_eq!(invitation.only_in_yaml(), named);
             let (variables, mut config) = (invitation.variables(), Config::default());
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -201,6 +221,7 @@ k3s:
             expected.discovery.bind_addr = Config::default().discovery.bind_addr;
             (expected.firewall, expected.k3s) = Default::default();
             assert_eq!(config.text(), expected.text());
+            assert!(config.roles.is_ephemeral());
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use crate::membership::control;
-use cluster::membership::{Command, Standing};
+use cluster::membership::{Command, Refused, Standing};
 use cluster::{Member, Status, reconciler};
 use config::Config;
 use config::auth_key::AuthKey;
@@ -38,13 +38,16 @@ pub(super) enum Form {
 }
 
 /// Prints the configuration with which a new node joins this cluster now.
-pub(super) fn invite(paths: &Paths, config: &Config, form: Form) -> Result<(), Failure> {
+pub(super) fn invite(paths: &Paths, config: &Config, form: Form, ephemeral: bool) -> Result<(), Failure> {
     let report = Document::read(paths).ok().flatten();
     ensure_key_is_current(paths, report.as_ref())?;
 
     let has_k3s = k3s::is_in_cluster(paths, config, report.as_ref());
     let key = auth_key(paths, config, has_k3s)?;
-    let invitation = Invitation::new(config, &key, targets(paths, config, report.as_ref())?, has_k3s);
+    let mut invitation = Invitation::new(config, &key, targets(paths, config, report.as_ref())?, has_k3s);
+    if ephemeral {
+        invitation.make_ephemeral();
+    }
     match form {
         Form::Yaml => print_text(&invitation.yaml().map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))
@@ -74,6 +77,8 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
         _ if status.standing != Standing::Member => {
             Err(refusal("this node's key is superseded; run the command on another node"))
         }
+        _ if status.full => Err(refusal(&Refused::Full.to_string())),
+        _ if status.damaged => Err(refusal(&Refused::Damaged.to_string())),
         _ if status.unsaved.is_some() => {
             Err(refusal("this node could not store the cluster's key; see 'node-agent status', or use another node"))
         }

@@ -54,7 +54,8 @@ pub(crate) fn record(paths: &Paths, command: &Command) -> Result<(Recorded, Prog
     loop {
         match control::ask(paths, command) {
             Ok(Reply { outcome: Ok(recorded), progress }) => return Ok((recorded, progress)),
-            Ok(Reply { outcome: Err(Refused::NotYet), .. }) if started.elapsed() < AGENT_TIMEOUT => {}
+            Ok(Reply { outcome: Err(Refused::NotYet | Refused::Damaged), .. }) if started.elapsed() < AGENT_TIMEOUT => {
+            }
             Ok(Reply { outcome: Err(refused), .. }) => {
                 return Err(printable(&format!("{refused} (nothing was changed)")));
             }

@@ -97,8 +97,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
         Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(silent).sanitized() }
     };
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
-    let expelled = stored.as_ref().map(Stored::expelled_ids).unwrap_or_default();
-    for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !expelled.contains(id))) {
+    let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
+    for peer in document.peers.iter().filter(|peer| peer.node_id.as_ref().is_none_or(|id| !removed.contains(id))) {
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
         let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
         let (version, commit) = (peer.version.clone(), peer.commit.clone());
@@ -109,7 +109,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
     let members = stored.map(|stored| stored.member_names()).unwrap_or_default();
     for name in members.iter().filter(|name| **name != document.own.name) {
         if document.peers.iter().all(|peer| peer.name != *name) {
-            let problem = "it is off, or gossip has not heard of it; if it is gone for good, run 'node-agent expel'";
+            let problem = "it is off, or gossip has not heard of it; if it is gone for good, run 'node-agent expel NAME' \
+                           or 'node-agent expel --left'";
             nodes.push(row(name, None, Summary { problem: Some(problem.to_owned()), ..Summary::default() }));
         }
     }

@@ -86,8 +86,8 @@ impl EntryNode {
 
 impl Membership {
     /// The peers of a new guest, the gateway first. That is the node `via`, or else the one with the widest scope, and
-    /// among those this one. A node whose port seems closed comes last. `has_endpoint`: the guest reaches the gateway
-    /// at another address, and so not its LAN.
+    /// among those this one. An ephemeral node and one whose port seems closed come last. `has_endpoint`: the guest
+    /// reaches the gateway at another address, and so not its LAN.
     pub(super) fn choose_entries(&self, via: Option<&str>, has_endpoint: bool) -> Result<Vec<EntryNode>, GuestRefusal> {
         let live = self.observed.iter().filter(|(_, seen)| seen.is_alive());
         let candidates = live.filter_map(|(name, seen)| {
@@ -109,15 +109,24 @@ impl Membership {
         });
         let mut nodes: Vec<EntryNode> = candidates.collect();
         let is_closed = |node: &EntryNode| self.guests.unreached.contains(&node.key);
+        let is_ephemeral = |node: &EntryNode| self.is_ephemeral(&node.node_id);
         nodes.sort_by_key(|node| {
-            (Some(node.name.as_str()) != via, is_closed(node), Scope::of(&node.endpoint), node.name != self.name)
+            (
+                Some(node.name.as_str()) != via,
+                is_closed(node),
+                is_ephemeral(node),
+                Scope::of(&node.endpoint),
+                node.name != self.name,
+            )
         });
         let gateway = nodes.first().filter(|first| via.is_none_or(|via| first.name == via)).cloned();
         let gateway = gateway.ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
         // A public node can connect two sites with the same private subnet, so an equal /24 then proves no common LAN.
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);
         let is_direct = |node: &EntryNode| node.is_reached_with(&gateway) && (is_one_lan || !node.is_private());
-        nodes.retain(|node| *node == gateway || node.key != gateway.key && is_direct(node) && !is_closed(node));
+        nodes.retain(|node| {
+            *node == gateway || node.key != gateway.key && is_direct(node) && !is_closed(node) && !is_ephemeral(node)
+        });
         nodes.truncate(MAX_ENTRIES);
         Ok(nodes)
     }

@@ -70,8 +70,8 @@ pub(super) enum Change {
 
 /// A statement as it is stored and sent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct Signed {
-    pub change: Change,
+pub(in crate::membership) struct Signed {
+    pub(super) change: Change,
     signature: Bytes<64>,
 }
 
@@ -138,6 +138,18 @@ impl Signed {
 }
 
 impl GuestLedger {
+    /// The ledger with the authentic ones among the statements that were found in a damaged file.
+    pub(in crate::membership) fn salvage(found: impl Iterator<Item = Signed>) -> GuestLedger {
+        let found = found.map(|one| (Digest::of([one.change.signed_bytes().as_slice()]), one));
+        let statements = found.filter(|(digest, one)| one.is_authentic(digest)).collect();
+        GuestLedger { statements, ..GuestLedger::default() }
+    }
+
+    /// Whether every statement matches its digest and its signature.
+    pub(in crate::membership) fn is_authentic(&self) -> bool {
+        self.statements.iter().all(|(digest, one)| one.is_authentic(digest))
+    }
+
     /// Whether the cluster has never had a guest.
     pub fn is_empty(&self) -> bool {
         self.statements.is_empty()

@@ -10,6 +10,9 @@ use crate::membership::Membership;
 use crate::membership::statement::Digest;
 use mesh::{NodeId, Subnet, WgKey};
 
+/// After gossip has started, a member that it does not list counts as down only after this time.
+const DISCOVERY_MS: u64 = 30_000;
+
 /// All guests, and the members that differ from this node, each list by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Overview {
@@ -94,6 +97,12 @@ pub enum Concern {
     OlderEntry(String),
     /// A node or an earlier guest has its address or its key. The guest is locked out.
     Displaced,
+    /// This node is a peer in its file, and another identity has its name now.
+    Reinstalled(String),
+    /// This node is a peer in its file, and is no longer a member.
+    Gone(String),
+    /// This node is its gateway, and is down.
+    GatewayDown(String),
 }
 
 impl Display for Renewal {
@@ -128,6 +137,16 @@ impl Display for Review {
             Concern::OlderEntry(node) => {
                 write!(f, "its file has a tunnel to {node}, whose version admits no guest, so that tunnel is dead")
             }
+            Concern::Reinstalled(node) => {
+                write!(f, "its file has the key that {node} had before it was reinstalled, so that tunnel is dead")
+            }
+            Concern::Gone(node) => write!(f, "its file has a tunnel to {node}, which is no longer a member"),
+            Concern::GatewayDown(node) => {
+                write!(
+                    f,
+                    "its gateway {node} is down, so it reaches at most the other nodes in its file until that is back"
+                )
+            }
             Concern::Displaced => {
                 f.write_str("it is locked out, because a node or another guest has its address or key")
             }
@@ -153,7 +172,8 @@ impl Membership {
             let concern = self.concern(digest, guest)?;
             Some(Review { guest: guest.name.clone(), renewal: self.renewal(guest, &concern), concern })
         };
-        let mut all: Vec<Review> = self.listed_guests().filter(|_| self.is_member()).filter_map(review).collect();
+        let mut all: Vec<Review> =
+            self.listed_guests().filter(|_| self.is_member() && !self.stored.damaged).filter_map(review).collect();
         all.sort_by(|a, b| a.guest.cmp(&b.guest));
         all
     }
@@ -178,9 +198,27 @@ impl Membership {
         node != self.own_id() && self.live_peers().any(|(_, id, seen)| id == node && (has_none || !seen.direct))
     }
 
+    /// Whether a live member with another identity has the name of this node.
+    fn is_reinstalled(&self, node: &NodeId) -> bool {
+        let namesake = self.observed.get(&self.name_of(node)).filter(|seen| seen.is_alive());
+        namesake.and_then(|seen| seen.node.as_ref()).is_some_and(|other| other != node && self.ledger.is_member(other))
+    }
+
+    fn is_down(&self, node: &NodeId) -> bool {
+        let has_waited = self.connected_ms.is_some_and(|since_ms| self.now.boot_ms >= since_ms + DISCOVERY_MS);
+        self.by_node().get(node).map_or(has_waited, |seen| !seen.is_alive())
+    }
+
     fn renewal(&self, guest: &Guest, concern: &Concern) -> Option<Renewal> {
-        let gateway = guest.entries.first().filter(|node| self.ledger.is_member(node) && !self.is_without_guests(node));
-        matches!(concern, Concern::RemovedBy(_) | Concern::Entry(_) | Concern::OlderEntry(_)).then(|| Renewal {
+        let is_eligible = |node: &&NodeId| {
+            self.ledger.is_member(node)
+                && !self.is_without_guests(node)
+                && (self.is_reinstalled(node) || !self.is_down(node))
+        };
+        let gateway = guest.entries.first().filter(is_eligible);
+        let needs_key =
+            matches!(concern, Concern::Void(_) | Concern::KeyKnown(_) | Concern::AddedBy(_) | Concern::Displaced);
+        (!needs_key).then(|| Renewal {
             key: guest.key,
             services: guest.services.is_some(),
             via: gateway.map(|node| self.name_of(node)),
@@ -194,6 +232,9 @@ impl Membership {
         }
         let expelled = |node: &NodeId| self.ledger.is_expelled(node).then(|| self.name_of(node));
         let older = |node: &NodeId| self.is_without_guests(node).then(|| self.name_of(node));
+        let reinstalled = |node: &NodeId| self.is_reinstalled(node).then(|| self.name_of(node));
+        let gone = |node: &NodeId| (!self.ledger.is_member(node)).then(|| self.name_of(node));
+        let down = |node: &NodeId| self.is_down(node).then(|| self.name_of(node));
         let is_displaced = || self.guests.device.displaced.contains(&guest.key) || self.is_node_key(guest.key);
         (guest.key_made_by.as_ref().and_then(expelled).map(Concern::KeyKnown))
             .or_else(|| expelled(&guest.author).map(Concern::AddedBy))
@@ -201,6 +242,9 @@ impl Membership {
             .or_else(|| guest.entries.iter().find_map(expelled).map(Concern::Entry))
             .or_else(|| guest.entries.iter().find_map(older).map(Concern::OlderEntry))
             .or_else(|| is_displaced().then_some(Concern::Displaced))
+            .or_else(|| guest.entries.iter().find_map(reinstalled).map(Concern::Reinstalled))
+            .or_else(|| guest.entries.iter().find_map(gone).map(Concern::Gone))
+            .or_else(|| guest.entries.first().and_then(down).map(Concern::GatewayDown))
     }
 
     /// All guests, and the members that differ from this node.

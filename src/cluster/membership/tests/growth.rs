@@ -50,7 +50,7 @@ impl Network {
         seed[..4].copy_from_slice(&number.to_be_bytes());
         let key = self.hosts.first().map_or(key(7), |first| first.node.0.primary().clone());
         let mut node = Node::start(Identity::from_seed(&seed), number, key);
-        node.0.set_ephemeral(ephemeral);
+        node.0.ephemeral = ephemeral;
         let (id, listed) = (node.0.own_id().clone(), member(&record(&node.0.identity, &node.0.name), &node.0.identity));
         let member = Member { addr: (0x0a00_0001 + number).to_be_bytes().into(), ..listed };
         let mut host = Host { node, side: 0, member };
@@ -266,7 +266,7 @@ fn a_forgotten_node_returns_only_in_person() {
     network.node(1).0.push_to_all();
     network.pass(1);
     assert!((0..2).all(|at| network.node(at).members() == ["node0", "node1"]));
-    network.node(2).0.set_ephemeral(false);
+    (network.node(2).0.ephemeral, network.node(2).0.changed) = (false, true);
     network.assert_members(&[0, 1, 2]);
     assert!(!network.node(0).0.is_ephemeral(&node));
 }

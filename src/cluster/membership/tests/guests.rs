@@ -384,6 +384,7 @@ fn guests_outlive_a_restart_and_are_only_extra_fields_to_a_version_without_them(
         port: 1,
         stored,
         configured: Vec::new(),
+        ephemeral: false,
         generator: super::generator(1),
     };
     let restarted = Node(Membership::new(one.0.now, setup));

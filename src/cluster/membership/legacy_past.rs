@@ -1,0 +1,69 @@
+//! The facts from the time of legacy nodes that are in no statement. Members store them, and pass them on in their
+//! reports. They are not signed, because they only make a node more careful.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use mesh::NodeId;
+use mesh::keyring::Fingerprint;
+
+/// Maximum number of superseded keys that are remembered. Each was once in the configuration of a node.
+const MAX_KEYS: usize = 32;
+
+/// The superseded keys that no statement names, and the versions of the nodes that have been legacy nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct LegacyPast {
+    keys: BTreeSet<Fingerprint>,
+    nodes: BTreeMap<NodeId, Sighting>,
+}
+
+/// What a node was when a member last saw it alive. The later of two sightings is the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+struct Sighting {
+    /// When the node was first seen like that, in seconds since 1970.
+    since: u64,
+    legacy: bool,
+}
+
+impl LegacyPast {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.nodes.is_empty()
+    }
+
+    pub fn has_key(&self, key: Fingerprint) -> bool {
+        self.keys.contains(&key)
+    }
+
+    pub fn add_key(&mut self, key: Fingerprint) {
+        if self.keys.len() < MAX_KEYS {
+            self.keys.insert(key);
+        }
+    }
+
+    /// Whether `node` was a legacy node when it was last seen.
+    pub fn is_legacy(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|sighting| sighting.legacy)
+    }
+
+    /// Records whether the live `node` is a legacy node. Returns whether that is a change.
+    pub fn see(&mut self, node: &NodeId, legacy: bool, unix_secs: u64) -> bool {
+        let is_change = self.is_legacy(node) != legacy;
+        if is_change {
+            let since = self.nodes.get(node).map_or(0, |last| last.since.saturating_add(1)).max(unix_secs);
+            self.nodes.insert(node.clone(), Sighting { since, legacy });
+        }
+        is_change
+    }
+
+    /// Adds the facts of another member, and drops those on nodes that are not members. Returns whether any changed.
+    pub fn merge(&mut self, other: LegacyPast, is_member: impl Fn(&NodeId) -> bool) -> bool {
+        let before = self.clone();
+        other.keys.into_iter().for_each(|key| self.add_key(key));
+        for (node, theirs) in other.nodes {
+            self.nodes.entry(node).and_modify(|ours| *ours = theirs.max(*ours)).or_insert(theirs);
+        }
+        self.nodes.retain(|node, _| is_member(node));
+        *self != before
+    }
+}

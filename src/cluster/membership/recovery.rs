@@ -1,0 +1,113 @@
+//! Completes the ledger from the other members after `membership.json` was damaged.
+//!
+//! A ledger with a gap gives wrong answers: it can select an old key, or admit an expelled node. So a node with such a
+//! ledger signs no barrier and no key, changes no key, and sends its key to no node. It keeps its tunnels.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use log::Level;
+
+use super::Membership;
+use super::secret::KeyId;
+use super::statement::{Body, Reason};
+use mesh::{NodeId, WgKey};
+
+/// Interval between two rounds of requests to the live members.
+const ROUND_MS: u64 = 3_000;
+
+/// The progress of a recovery.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// When the next round of requests is due.
+    round_ms: u64,
+    /// The members that have sent all their statements.
+    answered: BTreeSet<WgKey>,
+    /// The keys in use on those of them whose own ledger is intact.
+    intact_keys: BTreeSet<KeyId>,
+}
+
+impl Membership {
+    /// Records that the member `from` has sent all its statements. `intact_key` is its key, unless it is recovering, too.
+    pub(super) fn note_statements_of(&mut self, from: WgKey, intact_key: Option<KeyId>) {
+        if self.stored.damaged && self.ledger.member_with(from).is_some() {
+            self.recovery.answered.insert(from);
+            self.recovery.intact_keys.extend(intact_key);
+        }
+    }
+
+    /// Whether the messages of this node are ignored, because only the file `expelled` has its expulsion: the statement is
+    /// lost, or a legacy version has made the expulsion, and it is not imported yet.
+    pub(super) fn is_distrusted(&self, from: WgKey) -> bool {
+        let is_queued = self.legacy.imports.iter().any(|import| import.expulsion.key == from);
+        is_queued && self.stored.arrival.is_none() && self.is_member()
+            || self.stored.damaged && self.expelled().iter().any(|one| one.key == from)
+    }
+
+    /// Ends the recovery if the ledger is complete, and otherwise asks the live members.
+    pub(super) fn recover(&mut self) {
+        if !self.stored.damaged {
+            return;
+        }
+        let keys = &self.recovery.intact_keys;
+        let is_complete = keys.contains(self.primary().id()) || !keys.is_empty() && self.has_current_target();
+        if is_complete || self.ledger.is_expelled(self.own_id()) {
+            return self.end_recovery("the other nodes have supplied the statements that this node had lost");
+        }
+        if self.has_started() && self.has_asked_all() {
+            self.end_recovery("no other member has further statements, so this node continues with those that it has");
+            // The statements for the key in use are lost on all nodes. The ledger would select an earlier key, which
+            // an expelled node may have.
+            if self.stored.settled.is_some() && !self.has_current_target() && self.is_member() {
+                self.sign_imports();
+                self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
+            }
+            return;
+        }
+        if self.reached(self.recovery.round_ms) {
+            self.recovery.round_ms = self.now.boot_ms + ROUND_MS;
+            self.reached(self.recovery.round_ms);
+            // The peers come from gossip, because their joins may be among the lost statements.
+            let live = self.observed.iter().filter(|(_, seen)| seen.is_alive() && seen.direct);
+            let peers = live.filter_map(|(name, seen)| Some((seen.signed_record(name)?.key, seen.address)));
+            let peers: Vec<(WgKey, SocketAddr)> = peers.filter(|(key, _)| *key != self.wireguard).collect();
+            for (key, address) in peers {
+                self.request(key, address, None);
+            }
+        }
+    }
+
+    /// Whether the ledger selects the key in use or a later one. A member that was offline supplies only earlier ones.
+    fn has_current_target(&self) -> bool {
+        let Some(((_, target), key)) = self.ledger.target().zip(self.target_key()) else { return false };
+        let is_later = |body: &Body| match body {
+            Body::Key(new) => new.key == *self.primary().id() && new.number > target.number,
+            _ => false,
+        };
+        let is_earlier = self.stored.former.contains(&key.fingerprint())
+            || self.ledger.entries().any(|(_, entry)| is_later(&entry.statement.body));
+        key == self.primary() || !is_earlier
+    }
+
+    /// Whether every member of which this node has a trace has sent its statements, or is of a version without any.
+    fn has_asked_all(&self) -> bool {
+        let (expelled, listed) = (self.expelled(), self.by_node());
+        let is_omitted = |node: &NodeId| self.ledger.omitted().any(|join| join.node == *node);
+        let with_address = self.stored.addresses.keys().filter(|node| !is_omitted(node));
+        let known = self.ledger.members().map(|join| &join.node).chain(with_address);
+        let others: Vec<&NodeId> = known.filter(|node| *node != self.own_id() && expelled.of(node).is_none()).collect();
+        let has_answered = |node: &&NodeId| {
+            self.ledger.join_of(node).is_some_and(|join| self.recovery.answered.contains(&join.wireguard))
+                || listed.get(node).is_some_and(|seen| seen.is_alive() && !seen.direct)
+        };
+        // After a total loss only the seeds show that there are other nodes.
+        if others.is_empty() { self.contacts.targets.is_empty() } else { others.iter().all(has_answered) }
+    }
+
+    fn end_recovery(&mut self, text: &str) {
+        (self.stored.damaged, self.recovery) = (false, Recovery::default());
+        self.log(Level::Info, text.to_owned());
+        self.ledger_changed();
+        self.push_to_all();
+    }
+}

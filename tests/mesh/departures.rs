@@ -1,0 +1,66 @@
+//! Tests how the cluster gets rid of nodes that do not return.
+
+use serde_json::{Value, json};
+
+use crate::cluster::{CONVERGENCE, Cluster};
+use crate::keys::OLD;
+use crate::kit::wait_until;
+use crate::namespaces::{Node, no_wireguard};
+use crate::need;
+use crate::running_node::Gossip;
+
+/// Shuts a node down in order.
+fn shut_down(cluster: &mut Cluster, number: u8) -> Node {
+    cluster.run(number, &["leave"]);
+    cluster.power_off(number)
+}
+
+#[test]
+fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
+    need!("one_command_expels_the_nodes_that_left_and_none_that_failed", no_wireguard());
+    let mut cluster = Cluster::new(4);
+    assert!(cluster.run(1, &["expel", "--left"]).contains("no member has left"));
+    let left = [3, 4].map(|number| shut_down(&mut cluster, number));
+    let failed = cluster.power_off(2);
+    let mut names = left.each_ref().map(|node| node.interface.clone());
+    names.sort();
+    wait_until("both are listed", CONVERGENCE, || {
+        cluster.run(1, &["expel", "--left", "--dry-run"]).contains(&names.join(", "))
+    });
+    // Gossip forgets all three nodes at a reboot.
+    let first = cluster.power_off(1);
+    cluster.power_on(1, first);
+    assert_eq!(cluster.keyring(1), [OLD.1]);
+
+    let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--json"])).expect("JSON");
+    assert_eq!((&done["left"], &done["away"]), (&json!(names), &json!([failed.interface])));
+    let [third, _] = left;
+    cluster.power_on(2, failed);
+    cluster.power_on(3, third);
+    cluster.converge(&[1, 2], &[3]);
+    assert_eq!(cluster[1].log().matches("the key of the cluster is").count(), 1);
+}
+
+#[test]
+fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
+    need!("an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again", no_wireguard());
+    let mut worker = Node::new();
+    worker.ephemeral = "true";
+    let mut cluster = Cluster::of([Node::new(), Node::new(), worker].map(|node| (node, Gossip::Ours)));
+    assert!(cluster.run(1, &["invite", "--env", "--ephemeral"]).contains("\nNODE_EPHEMERAL=true\n"));
+    let stores = |cluster: &Cluster, number, text: &str| {
+        std::fs::read_to_string(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
+    };
+    wait_until("both know its setting", CONVERGENCE, || [1, 2].iter().all(|at| stores(&cluster, *at, "ephemeral")));
+    let worker = shut_down(&mut cluster, 3);
+    for number in [1, 2] {
+        wait_until("it is forgotten", CONVERGENCE, || {
+            let (code, nodes, _) = cluster[number].cli(&["nodes"]);
+            code == Some(0)
+                && nodes.lines().count() == 3
+                && !stores(&cluster, number, &format!("{:?}", worker.interface))
+        });
+    }
+    cluster.power_on(3, worker);
+    assert_eq!(cluster.converge(&[1, 2, 3], &[]), OLD.1);
+}

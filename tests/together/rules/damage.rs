@@ -1,0 +1,34 @@
+//! Damages the `membership.json` of a node.
+
+use clusteros_init::cluster::membership::Stored;
+use clusteros_init::rng::Rng;
+
+use super::scenario::Scenario;
+use crate::regression::Regression;
+
+impl Scenario {
+    /// Powers the keeper `at` off, changes a bit of its file or truncates it, and boots the node. Does nothing unless
+    /// another keeper has stored the same statements: the rules do not cover the loss of an only copy.
+    pub fn damage_file(&mut self, at: usize) {
+        let file = |at: usize| self.cluster.agents[at].disk.stored.as_ref().filter(|stored| !stored.damaged);
+        let Some(stored) = file(at) else { return };
+        let (ledger, mut bytes) = (stored.ledger(), stored.text().as_bytes().to_vec());
+        let mut copies = self.keepers.iter().filter(|other| **other != at).filter_map(|other| file(*other));
+        if !copies.any(|copy| ledger.valid().is_subset(copy.ledger().valid())) {
+            return;
+        }
+        self.power_off(at);
+        let offset = self.cluster.rng.below(bytes.len());
+        if self.cluster.rng.below(4) == 0 {
+            bytes.truncate(offset);
+        } else {
+            bytes[offset] ^= 1;
+        }
+        self.record_step(format!("the file of n{at} is damaged at byte {offset}, and has {} bytes", bytes.len()));
+        let is_trusted = self.cluster.regression == Some(Regression::TrustsStoredStatements);
+        let trusted = serde_json::from_slice::<Stored>(&bytes).ok();
+        let trusted = trusted.filter(|stored| is_trusted && Stored::parse(stored.text().as_bytes()).is_ok());
+        self.cluster.agents[at].disk.stored = Some(trusted.unwrap_or_else(|| Stored::load(&bytes, &self.key(at)).0));
+        self.boot(at);
+    }
+}
