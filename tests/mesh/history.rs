@@ -22,7 +22,7 @@ fn expelled(cluster: &Cluster, number: u8) -> String {
 }
 
 /// Rotates the key on a node until its record becomes smaller.
-pub fn compact(cluster: &Cluster, number: u8) {
+fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
     let shrinks = |_| {
         let before = bytes();

@@ -155,7 +155,10 @@ impl Membership {
         }
         let Some(join) = self.ledger.identities().find(|join| join.wireguard == from) else { return joins };
         let is_member = self.ledger.member_with(from).is_some();
-        let dispute = refused.iter().find_map(|theirs| self.dispute(theirs, &join.name, is_member));
+        // A peer that has moved shows the barriers of its new cluster: they have another origin, or predate it.
+        let has_moved = refused.iter().any(|one| one.omits(&join.node) || !self.ledger.keys().contains(&one.origin));
+        let dispute =
+            refused.iter().filter(|_| !has_moved).find_map(|theirs| self.dispute(theirs, &join.name, is_member));
         let now_ms = self.now.boot_ms;
         let contact = self.contacts.peers.entry(from).or_default();
         contact.reported_ms = now_ms;

@@ -72,6 +72,8 @@ struct RandomScenario<'a> {
     has_interfered: bool,
     /// Whether files are damaged, and ephemeral nodes come and go.
     has_losses: bool,
+    /// Whether the owner has rotated often enough for a summary, which a story does once at most.
+    has_rotated_often: bool,
 }
 
 impl<'a> RandomScenario<'a> {
@@ -90,6 +92,7 @@ impl<'a> RandomScenario<'a> {
             planted_key: None,
             has_interfered: false,
             has_losses: false,
+            has_rotated_often: false,
         }
     }
 
@@ -124,8 +127,9 @@ impl<'a> RandomScenario<'a> {
                 let other = self.pick(&self.scenario.thieves[thief].machines.clone());
                 self.scenario.expel(at, other)?;
             }
-            4 if self.scenario.keepers.len() < 6 && self.rng.below(2) == 0 => {
-                self.scenario.rotate_often(at, ROTATIONS_PER_SUMMARY)?
+            4 if self.scenario.keepers.len() < 6 && !self.has_rotated_often => {
+                self.has_rotated_often = true;
+                self.scenario.rotate_often(at, ROTATIONS_PER_SUMMARY)?;
             }
             4..7 => drop(self.scenario.rotate(at)?),
             7 if self.scenario.newcomers.len() < MAX_NEWCOMERS => drop(self.scenario.invite(at)),

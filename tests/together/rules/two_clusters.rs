@@ -193,6 +193,13 @@ impl Home {
             return Some(format!("n{at} refuses {refused:?}, but its cluster has expelled {:?}", self.expelled));
         }
         let is_missing = |other: &&usize| **other != at && agents[at].device.peer(&agents[**other].key).is_none();
-        self.members.iter().find(is_missing).map(|other| format!("n{at} has no tunnel to n{other}"))
+        let other = *self.members.iter().find(is_missing)?;
+        let view = |at: usize| {
+            let members = agents[at].reconciler.members().unwrap_or_default();
+            let listed = Vec::from_iter(members.iter().map(|member| (&member.name, member.status)));
+            let refused = Vec::from_iter(agents[at].reconciler.roster().refused());
+            format!("n{at} lists {listed:?}, refuses {refused:?}, and has {:?}", scenario.status(at))
+        };
+        Some(format!("n{at} has no tunnel to n{other}: {}; {}", view(at), view(other)))
     }
 }

@@ -157,7 +157,6 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
     network.assert_members(&[0, 1, 2, 3, 4]);
     for at in 0..5 {
         let bytes = network.file_bytes(at);
-        println!("node{at} stores {bytes} bytes");
         assert!(bytes < (60_000 + 1_500 * rounds).min(1_000_000), "{bytes}");
         assert_eq!(*network.node(at).0.ledger.refused(), expelled);
     }
