@@ -130,7 +130,7 @@ impl Network {
 /// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS=1000` is the long form.
 #[test]
 fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
-    let rounds: usize = std::env::var("RECORD_ROUNDS").map_or(14, |text| text.parse().unwrap());
+    let rounds: usize = option_env!("RECORD_ROUNDS").map_or(14, |text| text.parse().unwrap());
     let mut network = Network::new(5);
     network.hosts[4].side = 1;
     let mut expelled = BTreeSet::new();
