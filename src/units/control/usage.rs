@@ -33,8 +33,8 @@ pub const WRAP_OPTIONS: &[(&str, &str)] = &[
     ("-c, --single-child", "forward signals to the command only"),
     ("-r, --rewrite FROM:TO", "forward signal FROM as TO; if TO is 0, drop it"),
     ("-e STATUS", "exit with 0 when the command exits with STATUS"),
-    ("--kill-after TIME", "kill a command that still runs TIME after a TERM"),
-    ("-p SIGNAL", "get SIGNAL when the parent of clusteros-init ends"),
+    ("--kill-after TIME", "after a TERM, wait TIME, then kill the command"),
+    ("-p SIGNAL", "send the command SIGNAL if the init's parent dies"),
     ("-w", "warn of every orphan that is reaped"),
     ("-P", "run no command: reap until TERM or INT"),
 ];

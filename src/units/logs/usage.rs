@@ -7,7 +7,7 @@ pub const USAGE: &str = "logd --dir DIR [--stdout] [--stage=FD] FD=NAME[:SIZE:KE
 pub const OPTIONS: &[(&str, &str)] = &[
     ("--dir DIR", "The directory of the log files."),
     ("--stdout", "Show the lines on standard output, too, each after the name of its unit."),
-    ("--stage=FD", "The memory that PID 1 keeps."),
+    ("--stage=FD", "The descriptor of the shared memory in which logd buffers lines."),
     (
         "FD=NAME[:SIZE:KEEP[:bare]]",
         "A pipe to read, the name of its unit, how large its file may be in bytes, and how many older files are kept. With :bare its lines are shown without the name.",

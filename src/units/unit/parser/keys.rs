@@ -136,7 +136,9 @@ pub const KEYS: &[Key] = &[
         name: "stop-timeout",
         values: "a duration, such as \"10s\"",
         default: "\"10s\"",
-        what: "How long the unit has between the stop signal and SIGKILL. A `stop` command gets the same time before that. During a shutdown, a unit gets at most half of the remaining time if other units stop after it.",
+        what: "How long the unit has between the stop signal and SIGKILL. A `stop` command, which runs first, may also \
+        take this long. During a shutdown, a unit gets at most half of the remaining time if other units stop after \
+        it.",
         aliases: &["timeout-stop-sec", "grace", "stop-grace-period"],
         parse: |field, draft| put(timeout(field), &mut draft.unit.stop_timeout),
     },
@@ -314,7 +316,8 @@ pub const KEYS: &[Key] = &[
         name: "capabilities",
         values: "a list of names, such as [\"NET_BIND_SERVICE\"]",
         default: "PID 1's for root, none for another user",
-        what: "The unit's capabilities. Root loses all others, and any other user gains these.",
+        what: "The unit's capabilities. A unit that runs as root keeps only these. A unit of another user is granted \
+        them.",
         aliases: &["caps", "ambient-capabilities", "capability-bounding-set"],
         parse: attribute_keys::capabilities,
     },
@@ -346,7 +349,7 @@ pub const KEYS: &[Key] = &[
         name: "cpu-max",
         values: "a share of one processor, such as \"50%\" (\"200%\" is two), or \"max\"",
         default: "\"max\"",
-        what: "The CPU time that it may use, in each tenth of a second.",
+        what: "The limit on the unit's CPU time. The kernel enforces it over periods of 100 ms.",
         aliases: &["cpu-quota", "cpus", "cpu-limit"],
         parse: cgroup_keys::cpu_max,
     },
@@ -442,7 +445,7 @@ pub const KEYS: &[Key] = &[
         name: "description",
         values: "a text of one line, at most 200 bytes",
         default: "\"\"",
-        what: "A text for the status.",
+        what: "A description of the unit, shown in its status.",
         aliases: &["comment"],
         parse: service_keys::description,
     },
