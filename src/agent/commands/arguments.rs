@@ -72,7 +72,7 @@ pub(super) enum Command {
     /// Move this node from a stick to a disk.
     ///
     /// For a machine that booted from a stick with clusteros.img. The command reboots the machine, and that boot moves
-    /// the node. The stick can become another node.
+    /// the node to the disk. Afterwards, another PC that boots from the stick becomes a new node.
     Install {
         /// The disk, such as /dev/sda; without it the command lists the disks.
         #[arg(value_hint = ValueHint::FilePath)]
@@ -81,7 +81,7 @@ pub(super) enum Command {
         #[arg(long, requires = "disk")]
         erase: bool,
     },
-    /// Make a copy of a machine's disk a node of its own.
+    /// Give a cloned machine its own identity.
     ///
     /// For a cloned virtual machine. Replaces the identity, the SSH host key and the generated name, sets the data of
     /// k3s aside, and reboots. The cluster's keys stay. The old files are kept in /var/lib/cluster-os/copied-ID.
@@ -116,8 +116,8 @@ pub(super) enum Command {
     Etcd(EtcdArgs),
     /// Leave the cluster, and end gossip.
     ///
-    /// The unit gossip runs this as its stop command. There it leaves only at a shutdown, not when the unit is stopped
-    /// or restarted.
+    /// The unit gossip runs this as its stop command. In that role it leaves the cluster only when the whole node shuts
+    /// down. When only the unit is stopped or restarted, the node stays in the cluster.
     Leave(Format),
     /// Show the identity of this node.
     ///
@@ -236,16 +236,16 @@ pub(super) enum Command {
     Guest(GuestArgs),
     /// Install a new image on a machine that boots from a disk.
     ///
-    /// The image must be signed with the key of the running one, and be newer. The next boot tries it. If its units are
-    /// not up in three trial boots, the machine rolls back, and `status` says why.
+    /// The image must be newer than the running one, and signed with a trusted key. The next boot tries it. If its
+    /// units are not up in three trial boots, the machine rolls back, and `status` says why.
     ///
-    /// The keys in upgrade.pub on the partition config are trusted too. If that file has the line `only`, no other key
-    /// is trusted. To sign a file with an ed25519 key of SSH: `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat
-    /// FILE.sig >>FILE`
+    /// A machine trusts the key that is built into its image, and the keys in upgrade.pub on the partition config. If
+    /// upgrade.pub has the line `only`, the built-in key is not trusted. To sign a file with an ed25519 SSH key:
+    /// `ssh-keygen -Y sign -n clusteros-upgrade -f KEY FILE; cat FILE.sig >>FILE`
     ///
     /// With `--all` every machine of the cluster installs it and reboots, one after another. A machine begins when the
     /// one before is healthy again. A machine with k3s is drained before it reboots. This node is the last one. The
-    /// first failure stops the run; the same command goes on from there.
+    /// first failure stops the run. Type the same command again to continue.
     Upgrade(UpgradeArgs),
     /// Print a completion script for a shell.
     ///
@@ -293,10 +293,10 @@ pub(super) struct ConfigArgs {
     /// The file to check; or `apply FILE`, `edit` or `confirm`.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub operands: Vec<OsString>,
-    /// Print the name that it gives this node, if any.
+    /// Print the node's name, if the file sets one.
     #[arg(long, group = "option")]
     pub name: bool,
-    /// Print whether it says that k3s runs on this node: true or false.
+    /// Print whether the file enables k3s: true or false.
     #[arg(long, group = "option")]
     pub k3s: bool,
     /// Print the SSH keys that may log in.
