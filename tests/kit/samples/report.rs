@@ -31,6 +31,7 @@ pub fn document() -> Document {
         mtu: None,
         via: None,
         nat: false,
+        other_address: false,
         outage: None,
         rx: 1536,
         tx: 42,
