@@ -20,6 +20,10 @@ const FIRST_CONTACT_MS: u64 = 60_000;
 impl Membership {
     /// For how long this node has had its ledger, in milliseconds. Unlike a time, it compares across wrong clocks.
     pub(super) fn age_ms(&self) -> u64 {
+        // The wall clock of a machine without a battery jumps soon after its start.
+        if let Some(since_ms) = self.empty_ms {
+            return self.now.boot_ms.saturating_sub(since_ms);
+        }
         self.first_join_ms(|_| true).map_or(0, |since_ms| self.now.unix_ms.saturating_sub(since_ms))
     }
 

@@ -81,7 +81,8 @@ impl Membership {
         signed
     }
 
-    fn sign(&mut self, body: Body) -> bool {
+    /// Signs a statement, and returns whether the ledger has taken it.
+    pub(super) fn sign(&mut self, body: Body) -> bool {
         let merged = self.ledger.merge(vec![Statement::sign(&self.identity, body)], None, self.now.unix_ms);
         if merged.changed {
             self.log_expulsions(&merged);

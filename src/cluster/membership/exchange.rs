@@ -27,6 +27,8 @@ impl Membership {
         let nonce = Bytes(*self.generator.draw());
         let is_member = self.ledger.member_with(to).is_some();
         let mut statements = match theirs {
+            // A member that is recovering, too, fetches the statements by its own requests.
+            Some(_) if self.lacks_expulsion() => Vec::new(),
             Some(theirs) => self.missing(theirs),
             None => self.exclusion_proof(to, &[]),
         };
@@ -50,12 +52,14 @@ impl Membership {
             Message::open(REQUEST, &self.identity, bytes).filter(|(from, _)| !self.is_distrusted(*from))?;
         let Message { nonce, have: theirs, mut statements, report } = request;
         let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
+        let is_intact = report.as_ref().is_some_and(|report| !report.damaged);
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
         let response = if self.ledger.member_with(from).is_some() {
             // Version 0.1.0 would keep statements that a summary replaces. Its second request may bring that summary.
             let waits = is_first_by_older && !theirs.is_subset(self.ledger.valid());
-            let statements = if waits { Vec::new() } else { self.missing(&theirs) };
+            let statements =
+                if waits || is_intact && self.lacks_expulsion() { Vec::new() } else { self.missing(&theirs) };
             let report = self.report_for(from).map(|report| Report { forgotten, ..report });
             Message { nonce, have: self.ledger.valid().clone(), statements, report }
         } else {

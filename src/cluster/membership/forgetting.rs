@@ -94,15 +94,21 @@ impl Membership {
         }
     }
 
-    /// Removes the joins of forgotten identities from a message, unless it has something that they have signed. Returns
-    /// the marks of these identities.
+    /// Removes the joins of forgotten identities from a message, unless it has something that they have signed, or shows
+    /// that they are no longer ephemeral. Returns the marks of these identities.
     pub(super) fn strip_forgotten(&self, statements: &mut Vec<Statement>, report: Option<&Report>) -> Marks {
         let of_guests = report.and_then(|report| report.guests.as_ref()).into_iter().flat_map(|one| one.authors());
         let signers: BTreeSet<NodeId> =
             statements.iter().flat_map(|one| one.body.signers()).chain(of_guests).cloned().collect();
+        let is_revoked = |node: &NodeId| {
+            let marks = report.and_then(|report| report.marks.get(node)).zip(self.stored.marks.get(node));
+            marks.is_some_and(|(new, old)| !new.ephemeral && new.number > old.number && new.is_signed_by(node))
+        };
         let mut marks = Marks::new();
         statements.retain(|one| match &one.body {
-            Body::Join(join) if self.is_forgotten(&join.node) && !signers.contains(&join.node) => {
+            Body::Join(join)
+                if self.is_forgotten(&join.node) && !signers.contains(&join.node) && !is_revoked(&join.node) =>
+            {
                 marks.extend(self.stored.marks.get(&join.node).map(|mark| (join.node.clone(), *mark)));
                 false
             }

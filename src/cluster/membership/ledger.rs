@@ -73,6 +73,8 @@ impl Ledger {
             ledger.entries.insert(entry.statement.body.digest(), entry);
         }
         ledger.evaluate();
+        // Version 0.1.0 stores a summary beside the statements that it replaces.
+        ledger.drop_replaced();
         ledger
     }
 

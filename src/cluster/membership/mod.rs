@@ -141,6 +141,8 @@ pub struct Membership {
     absent_since: BTreeMap<NodeId, u64>,
     /// Since when gossip's RPC has been answering without interruption.
     connected_ms: Option<u64>,
+    /// When the ledger was last empty, if that was during this run of the agent.
+    empty_ms: Option<u64>,
     /// The members of gossip, by name.
     observed: BTreeMap<String, Observation>,
     /// The identities that are excluded because they have only a superseded key.
@@ -187,6 +189,7 @@ impl Membership {
             ephemeral,
             absent_since: BTreeMap::new(),
             connected_ms: None,
+            empty_ms: None,
             observed: BTreeMap::new(),
             barred: BTreeMap::new(),
             contacts: Contacts::default(),
@@ -342,6 +345,9 @@ impl Membership {
         (self.changed, self.due_ms) = (false, None);
         if self.connected_ms.is_none() {
             return;
+        }
+        if self.ledger.bytes() == 0 {
+            self.empty_ms = Some(self.now.boot_ms);
         }
         self.record_joins();
         self.recover();

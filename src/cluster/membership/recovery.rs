@@ -44,13 +44,23 @@ impl Membership {
             || self.stored.damaged && self.expelled().iter().any(|one| one.key == from)
     }
 
+    /// Whether the damage has cost an expulsion. An intact member then gets no statements from this node: it would take
+    /// them for complete, choose a key, and give that to the expelled node.
+    pub(super) fn lacks_expulsion(&self) -> bool {
+        self.stored.damaged
+            && self.legacy.imports.iter().any(|import| !self.ledger.is_expelled(&import.expulsion.node_id))
+    }
+
     /// Ends the recovery if the ledger is complete, and otherwise asks the live members.
     pub(super) fn recover(&mut self) {
         if !self.stored.damaged {
             return;
         }
         let keys = &self.recovery.intact_keys;
-        let is_complete = keys.contains(self.primary().id()) || !keys.is_empty() && self.has_current_target();
+        // A node that has just joined through this one has the key in use, but not the statements that led to it.
+        let has_first_key = self.stored.settled.is_none();
+        let is_complete =
+            has_first_key && keys.contains(self.primary().id()) || !keys.is_empty() && self.has_current_target();
         if is_complete || self.ledger.is_expelled(self.own_id()) {
             return self.end_recovery("the other nodes have supplied the statements that this node had lost");
         }

@@ -102,6 +102,19 @@ impl Membership {
         keys.into_iter().filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key)).map(restate).collect()
     }
 
+    /// Restates a key of this node's choice, because a guest is to depend on the join with it. Another node may be
+    /// signing a summary without knowing that key.
+    pub(super) fn restate_own_key(&mut self, key: &KeyId) {
+        let is_original = |new: &NewKey| new.key == *key && new.author == *self.own_id() && new.number > 0;
+        let Some((basis, original)) = self.ledger.new_keys().find(|(_, new)| is_original(new)) else { return };
+        let mut after = self.ledger.before_key(key);
+        after.retain(|digest| self.ledger.barrier(digest).is_some_and(|one| one.omits(self.own_id())));
+        if !after.is_empty() && !self.is_full() {
+            after.extend(&original.after);
+            self.sign(Body::Key(NewKey { number: 0, basis, after, ..original.clone() }));
+        }
+    }
+
     /// Whether the version of this member drops the statements that a summary replaces.
     fn takes_summaries(&self, node: &NodeId) -> bool {
         let at_join = || self.ledger.statement_of(node).is_some_and(Statement::takes_summaries);

@@ -58,6 +58,7 @@ impl Membership {
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };
         statements.extend([Change::Add(guest.clone()).sign(&self.identity)]);
+        self.restate_own_key(&guest.joined_with);
         self.publish_guests(statements);
         Ok(Profile { guest, mesh, nodes })
     }

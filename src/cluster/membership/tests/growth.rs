@@ -24,7 +24,11 @@ struct Host {
 impl Host {
     fn announce(&mut self) {
         let (own, version) = (&self.node.0, self.member.tags[TAG].clone());
-        let record = Record { keys: vec![own.primary().fingerprint()], ..record(&own.identity, &own.name) };
+        let record = Record {
+            endpoints: vec![SocketAddr::new(self.member.addr, 51820)],
+            keys: vec![own.primary().fingerprint()],
+            ..record(&own.identity, &own.name)
+        };
         let mut tags = record.tags(&own.identity, &own.keyring());
         tags.insert(TAG.to_owned(), version);
         self.member.tags = tags.into();
@@ -100,6 +104,21 @@ impl Network {
             self.node(at).rotate();
             self.pass(1);
         }
+    }
+
+    /// Restarts the agent of a host from its file, after `edit` has changed that.
+    fn restart(&mut self, at: usize, edit: impl FnOnce(&mut Stored)) {
+        let own = &mut self.node(at).0;
+        let mut stored = own.stored.clone();
+        stored.statements = own.ledger.entries().map(|(_, entry)| entry.clone()).collect();
+        edit(&mut stored);
+        let (identity, name) = (Arc::clone(&own.identity), own.name.clone());
+        let generator = Generator::new(Chain(*own.generator.draw()));
+        *own = Membership::new(
+            own.now,
+            Setup { identity, name, port: 7946, stored, configured: Vec::new(), generator, ephemeral: false },
+        );
+        self.hosts[at].announce();
     }
 
     fn has_summary(&self, at: usize) -> bool {
@@ -210,6 +229,26 @@ fn summaries_on_both_sides_of_a_partition_lose_no_member_and_no_expulsion() {
 }
 
 #[test]
+fn a_summary_loses_no_guest_that_was_added_on_the_other_side_of_a_partition() {
+    let mut network = Network::new(1);
+    for rotations in [1, 3] {
+        network.rotate(0, rotations);
+        network.add(false);
+        network.pass(3);
+    }
+    network.hosts[2].side = 1;
+    for seed in 100..104 {
+        network.rotate(2, 2);
+        let request = super::guests::request(&format!("guest{seed}"), seed);
+        network.node(2).0.execute(Command::AddGuest { request }).unwrap();
+    }
+    network.rotate(0, 16);
+    assert!(network.has_summary(0));
+    network.assert_members(&[0, 1, 2]);
+    assert_eq!([0, 1, 2].map(|at| network.node(at).0.guests_by(|_| true).len()), [4; 3]);
+}
+
+#[test]
 fn a_summary_by_a_stolen_node_neither_withdraws_its_timely_expulsion_nor_saves_its_late_one() {
     let mut network = Network::new(5);
     network.hosts[0].side = 1;
@@ -251,6 +290,83 @@ fn an_older_member_holds_up_summaries_and_its_upgrade_frees_a_full_ledger() {
     network.perform(0);
     network.rotate(0, 1);
     network.assert_members(&[0, 1]);
+}
+
+#[test]
+fn an_upgrade_drops_the_replaced_statements_that_an_older_version_has_kept() {
+    let mut network = Network::new(2);
+    network.rotate(0, 16);
+    let old: Vec<_> = network.node(1).0.ledger.entries().map(|(_, entry)| entry.clone()).collect();
+    network.rotate(0, 1);
+    network.restart(1, |stored| stored.statements.extend(old));
+    assert_eq!(network.node(0).0.ledger.basis(), network.node(1).0.ledger.basis());
+}
+
+#[test]
+fn a_member_that_was_off_learns_that_a_forgotten_node_is_no_longer_ephemeral() {
+    let mut network = Network::new(2);
+    let node = network.add(true);
+    network.pass(3);
+    (network.hosts[1].side, network.hosts[2].side) = (1, 2);
+    network.pass(1);
+    assert!((0..2).all(|at| network.node(at).0.forget(&node)));
+    network.node(2).0.ephemeral = false;
+    network.hosts[2].side = 0;
+    network.pass(3);
+    (network.hosts[1].side, network.hosts[2].side) = (0, 2);
+    network.pass(5);
+    network.rotate(1, 1);
+    network.assert_members(&[0, 1, 2]);
+}
+
+#[test]
+fn an_invited_node_brings_no_expulsion_when_its_clock_is_set_after_its_start() {
+    let mut network = Network::new(1);
+    let mut former = Node::new(1, &[2]);
+    former.expel("node2").unwrap();
+    network.add(false);
+    let Host { node, member, .. } = &mut network.hosts[1];
+    node.0.stored = Stored::arriving(key(7), &former.0.ledger);
+    let unset = Now { unix_ms: 0, ..node.at(network.now_ms).0.now };
+    node.0.set_expelled_file(unset, former.0.expelled());
+    node.0.set_members(unset, Some(std::slice::from_ref(member)));
+    node.drain();
+    network.assert_members(&[0, 1]);
+    assert!(network.node(0).0.expelled().is_empty());
+}
+
+#[test]
+fn a_new_node_does_not_end_the_recovery_of_the_member_through_which_it_joins() {
+    let mut network = Network::new(2);
+    network.rotate(0, 1);
+    network.hosts[1].side = 1;
+    network.restart(0, |stored| (stored.statements, stored.damaged) = (Vec::new(), true));
+    network.add(false);
+    network.pass(15);
+    assert_eq!(network.node(0).0.execute(Command::Rotate { serf_agents: Vec::new() }), Err(Refused::Damaged));
+    network.assert_members(&[0, 1, 2]);
+}
+
+#[test]
+fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
+    let mut network = Network::new(3);
+    network.hosts[2].side = 2;
+    network.node(1).expel("node2").unwrap();
+    network.pass(1);
+    network.rotate(1, 1);
+    (network.hosts[1].side, network.hosts[2].side) = (1, 0);
+    let file = network.node(0).0.expelled();
+    network.restart(0, |stored| {
+        stored.statements.retain(|one| !matches!(&one.statement.body, Body::Barrier(one) if !one.expels.is_empty()));
+        stored.damaged = true;
+    });
+    let own = &mut network.node(0).0;
+    own.set_expelled_file(own.now, file);
+    network.add(false);
+    network.pass(20);
+    assert_eq!(network.node(3).members(), ["node0", "node3"]);
+    network.assert_members(&[0, 1, 3]);
+    assert_eq!(*network.node(2).0.primary(), key(7));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::membership::{
 use crate::sample_members::identity;
 use mesh::{Record, Subnet, WgKey};
 
-fn request(name: &str, seed: u8) -> GuestRequest {
+pub(super) fn request(name: &str, seed: u8) -> GuestRequest {
     let (name, key) = (name.to_owned(), identity(seed).wireguard_key());
     GuestRequest { name, key, key_made_here: false, mesh: Subnet::DEFAULT, services: None, via: None, endpoint: None }
 }
