@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::Membership;
 use crate::{Member, Roster, Status};
-use mesh::NodeId;
+use mesh::{NodeId, Subnet, other_addresses};
 
 /// While no member comes or goes, the times are stored at this interval. A power failure loses the later ones.
 const STORE_INTERVAL_SECS: u64 = 3600;
@@ -57,6 +57,7 @@ impl Sightings {
     pub(crate) fn update(
         &mut self,
         own: &NodeId,
+        subnet: Subnet,
         membership: &Membership,
         roster: &Roster,
         members: &[Member],
@@ -82,6 +83,7 @@ impl Sightings {
             }
             if let Some((record, member)) = present {
                 let hosts = record.endpoints.iter().map(SocketAddr::ip).chain([member.addr.to_canonical()]);
+                let hosts = hosts.chain(other_addresses::read(&member.tags, subnet));
                 let addresses: BTreeSet<SocketAddr> = hosts.map(|host| SocketAddr::new(host, member.port)).collect();
                 has_changed |= sighting.addresses.iter().ne(&addresses);
                 (sighting.addresses, sighting.left) = (addresses.into_iter().collect(), false);

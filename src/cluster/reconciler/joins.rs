@@ -8,6 +8,7 @@ use super::{Action, Notice, Now};
 use crate::search::{MAX_SEEDS, remembered};
 use crate::sightings::{Missing, Sightings};
 use crate::{Member, Refusal, Roster, Search, Status};
+use mesh::{Subnet, other_addresses};
 
 /// A node that is alone joins its targets at this interval.
 const ALONE_INTERVAL_MS: u64 = 10_000;
@@ -80,11 +81,24 @@ impl Joins {
 
     /// Queues the joins that are due for the node `own`. A node that is alone joins all targets. Every node seeks the
     /// other addresses without a living member, one after another. `port` is that of a target without one.
-    pub(super) fn plan(&mut self, own: &str, members: &[Member], port: u16, now: Now, out: &mut VecDeque<Action>) {
+    pub(super) fn plan(
+        &mut self,
+        own: &str,
+        subnet: Subnet,
+        members: &[Member],
+        port: u16,
+        now: Now,
+        out: &mut VecDeque<Action>,
+    ) {
         let alone = is_alone(own, members);
         let was_alone = std::mem::replace(&mut self.was_alone, alone);
         let alive = || members.iter().filter(|member| member.status == Status::Alive);
         self.present = alive().map(|member| SocketAddr::new(member.addr.to_canonical(), member.port)).collect();
+        // A floating address of a missing member may have moved to a living one.
+        for member in alive() {
+            let others = other_addresses::read(&member.tags, subnet);
+            self.present.extend(others.into_iter().map(|host| SocketAddr::new(host, member.port)));
+        }
         let (mut lost, names) = self.sought(port);
         self.resolved.retain(|name, _| names.contains(name));
         let resolved: BTreeSet<&String> = self.resolved.values().flatten().collect();

@@ -383,13 +383,13 @@ impl Reconciler {
         let Some(members) = self.members.as_ref().filter(|_| self.gossip_connected) else { return };
         let (own, sightings) = (self.own.identity.node_id(), &mut self.joins.sightings);
         let missing = sightings.missing().len();
-        if sightings.update(own, &self.membership, &self.roster, members, self.now.unix_secs()) {
+        if sightings.update(own, self.own.subnet, &self.membership, &self.roster, members, self.now.unix_secs()) {
             self.actions.push_back(Action::StoreSightings);
         }
         let has_changed = self.turn.new_members || sightings.missing().len() != missing;
         if has_changed || self.joins.due_ms.is_some_and(|due_ms| due_ms <= self.now.boot_ms) {
             self.joins.translated = self.pathfinder.translated_addresses().collect();
-            self.joins.plan(&self.own.name, members, self.discovery.port, self.now, &mut self.actions);
+            self.joins.plan(&self.own.name, self.own.subnet, members, self.discovery.port, self.now, &mut self.actions);
         }
     }
 

@@ -286,6 +286,20 @@ fn a_member_is_sought_whether_it_has_failed_or_left() {
 }
 
 #[test]
+fn a_member_is_sought_at_its_other_addresses_unless_a_living_one_has_them() {
+    let with = |mut member: Member, others: &[_]| {
+        mesh::other_addresses::add(std::sync::Arc::make_mut(&mut member.tags), others);
+        member
+    };
+    let mut fake = FakeHost::with_peers();
+    fake.handle(Event::Members(vec![node(1), node(2), with(node(3), &[ip(8), ip(9)])]));
+    fake.pass(60);
+    fake.handle(Event::Members(vec![node(1), with(node(2), &[ip(9)])]));
+    fake.pass(60);
+    assert_eq!([8, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [true, false]);
+}
+
+#[test]
 fn a_name_is_looked_up_only_while_a_member_is_missing_and_gossip_need_not_remember_that_member() {
     let mut fake = FakeHost::start(&["server.example"], Observed::default());
     let lookup = Action::LookUp("server.example".to_owned());
