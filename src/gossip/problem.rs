@@ -23,7 +23,7 @@ pub enum Problem {
     NoUdp(Name),
     /// This member answers over UDP again, which ends its [`Problem::NoUdp`].
     UdpRestored(Name),
-    /// Another member has declared this node failed.
+    /// Another member has declared this node failed, and no ping had arrived for a while.
     DeclaredFailed,
     /// Another member has these tags for this node's name and address. They are those of an earlier run, or of a node
     /// with the same name and the same private address.

@@ -1,12 +1,16 @@
 //! Collects the [`Problem`]s that the failure detection sees. They do not change its decisions.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use crate::Name;
 use crate::problem::Problem;
+use base::Time;
 
 /// The limit of pending problems, and of the members that are known to answer only over TCP.
 const MAX_ENTRIES: usize = 64;
+/// A node gets a ping in each probe interval on average. After this many intervals without one, no member reaches it.
+const SILENT_INTERVALS: u32 = 5;
 
 /// The problems that the node has not fetched yet.
 #[derive(Debug, Default)]
@@ -14,6 +18,10 @@ pub struct Evidence {
     pending: VecDeque<Problem>,
     /// The members whose last answer to a probe came over TCP.
     without_udp: BTreeSet<Name>,
+    /// When the last ping arrived.
+    pinged: Option<Time>,
+    /// When a ping last ended a silence.
+    silence_ended: Option<Time>,
 }
 
 impl Evidence {
@@ -25,6 +33,20 @@ impl Evidence {
     pub(super) fn add(&mut self, problem: Problem) {
         if self.pending.len() < MAX_ENTRIES {
             self.pending.push_back(problem);
+        }
+    }
+
+    pub(super) fn pinged(&mut self, now: Time, probe_interval: Duration) {
+        if !is_recent(self.pinged.replace(now), now, probe_interval) {
+            self.silence_ended = Some(now);
+        }
+    }
+
+    /// Records that another member has declared this node failed. That says nothing about a node whose pings have kept
+    /// arriving: a member that loses its own network declares all others failed.
+    pub(super) fn declared_failed(&mut self, now: Time, probe_interval: Duration) {
+        if !is_recent(self.pinged, now, probe_interval) || is_recent(self.silence_ended, now, probe_interval) {
+            self.add(Problem::DeclaredFailed);
         }
     }
 
@@ -43,6 +65,36 @@ impl Evidence {
     pub(super) fn answered_over_udp(&mut self, member: &Name) {
         if let Some(member) = self.without_udp.take(member) {
             self.add(Problem::UdpRestored(member));
+        }
+    }
+}
+
+fn is_recent(time: Option<Time>, now: Time, probe_interval: Duration) -> bool {
+    time.is_some_and(|time| now.since(time) < probe_interval * SILENT_INTERVALS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Problem};
+    use crate::swim::test_support::{Fixture, dead};
+    use crate::wire::message::{Message, Ping};
+
+    #[test]
+    fn a_declaration_counts_only_during_or_just_after_a_time_without_pings() {
+        let mut fixture = Fixture::among(&["b", "c"]);
+        for (silent_secs, pings, counts) in [(0, 0, true), (0, 9, false), (2, 1, false), (9, 0, true), (9, 1, true)] {
+            fixture.now = fixture.now + Duration::from_secs(silent_secs);
+            for seq in 0..pings {
+                fixture.receive(Message::Ping(Ping { seq, node: "me".into(), source: None }));
+                fixture.now = fixture.now + Duration::from_secs(1);
+            }
+            let incarnation = fixture.swim.me().expect("this node").incarnation;
+            fixture.receive(dead("me", incarnation, "c"));
+            assert_eq!(
+                fixture.swim.evidence.pop(),
+                counts.then_some(Problem::DeclaredFailed),
+                "{silent_secs}, {pings}"
+            );
         }
     }
 }

@@ -5,7 +5,6 @@ use super::event::{Action, Warning};
 use super::machine::{Context, Swim};
 use super::member::State;
 use super::version::{Incompatible, VersionRange, versions};
-use crate::problem::Problem;
 use crate::wire::message::{Alive, Dead, Suspect};
 use crate::wire::push_pull::{self, NodeState, PushPull};
 use base::Time;
@@ -69,7 +68,7 @@ impl Swim {
                 let from = self.my_name();
                 let is_current = self.me().is_some_and(|me| me.name == name && incarnation >= me.incarnation);
                 if is_current && state == push_pull::State::Dead {
-                    self.evidence.add(Problem::DeclaredFailed);
+                    self.evidence.declared_failed(cx.now, self.config.profile.probe_interval);
                 }
                 self.handle_suspect(cx, Suspect { incarnation, node: name, from });
             }

@@ -262,7 +262,7 @@ impl Swim {
         }
         if slot == ME && !self.is_leaving() {
             if dead.from != dead.node {
-                self.evidence.add(Problem::DeclaredFailed);
+                self.evidence.declared_failed(cx.now, self.config.profile.probe_interval);
             }
             self.refute(dead.incarnation);
             return None;

@@ -66,6 +66,7 @@ impl Swim {
             return self.warn(Warning::Misdirected { from, node });
         }
         self.note_origin(from, source.as_ref());
+        self.evidence.pinged(cx.now, self.config.profile.probe_interval);
         let (to, name) = ack_destination(from, source);
         let payload = cx.delegate.ack_payload();
         self.send_message(cx, to, name.as_ref(), &Message::Ack(Ack { seq, payload }));
