@@ -3,15 +3,16 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 quick_groups=(style unit sample ns lab)
-slow_groups=(mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz)
-release_groups=(lifetimes disk-faults privileged services packages lossy arm64)
+slow_groups=(mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel guides fuzz)
+release_groups=(lifetimes install disk-faults privileged services packages lossy arm64)
 # The group sim runs the simulations of the group sample, with more seeds.
 ci_groups=(style unit ns lab "${slow_groups[@]}")
 all_groups=("${quick_groups[@]}" "${slow_groups[@]}" "${release_groups[@]}")
 # These groups run most of their tests only as root.
-root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot old-kernel disk-faults privileged services packages lossy arm64)
+root_groups=(ns lab mesh rest build gate kubernetes upgrade disk image boot old-kernel guides install disk-faults privileged
+    services packages lossy arm64)
 # These groups boot Debian's kernel for amd64.
-guest_groups=(upgrade disk boot old-kernel disk-faults privileged lossy arm64)
+guest_groups=(upgrade disk boot old-kernel install disk-faults privileged lossy arm64)
 
 # For each group, the arguments of install_packages.
 static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
@@ -28,7 +29,7 @@ declare -A packages=(
     [sample]=''
     [ns]="$namespaces tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps"
     [lab]="$network serf:serf iptables:iptables update-ca-certificates:ca-certificates jq:jq $static_busybox"
-    [mesh]="$network serf:serf iptables-restore:iptables nft:nftables sysctl:procps wireguard-go:wireguard-go"
+    [mesh]="$network serf:serf iptables-restore:iptables nft:nftables sysctl:procps wireguard-go:wireguard-go strace:strace"
     [rest]=$network
     [build]="$namespaces readelf:binutils script:bsdutils python3:python3"
     [gate]="$namespaces valgrind:valgrind"
@@ -39,11 +40,13 @@ declare -A packages=(
     [kubernetes]="$network jq:jq $static_busybox runc:runc openssl:openssl iptables:iptables conntrack:conntrack ipset:ipset
         update-ca-certificates:ca-certificates dnsmasq:dnsmasq-base curl:curl"
     [image]="$network jq:jq $static_busybox dockerd:docker.io docker:^docker(\.io|-cli)$ podman:podman runc:runc
-        debootstrap:debootstrap iptables:iptables pgrep:procps"
+        debootstrap:debootstrap"
+    [guides]="$network dockerd:docker.io docker:^docker(\.io|-cli)$ debootstrap:debootstrap iptables:iptables pgrep:procps"
     [services]="$network jq:jq podman:podman runc:runc debootstrap:debootstrap"
     [packages]="$network jq:jq ps:procps debootstrap:debootstrap dh:debhelper lintian:lintian"
     [upgrade]=$uefi
     [disk]="$uefi socat:socat"
+    [install]="$uefi socat:socat"
     [disk-faults]="$uefi socat:socat"
     [arm64]="$uefi qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user
         $for_arm64"
@@ -122,13 +125,11 @@ group_lab() { script lab tests/lab/run.sh; }
 
 group_mesh() {
     # tests/mesh/released.sh runs released::, with the programs of earlier commits.
-    tests tunnels --test mesh -- "${in_guests[@]}" --skip rest:: --skip released:: --skip membership:: --skip by_hand:: &
-    {
-        tests membership --test mesh -- membership::
-        # The comparison with a real k3s needs K3S.
-        tests k3s --test k3s -- "${in_guests[@]}" --skip a_real_k3s
-    } &
+    # These tests mostly wait for the timers of their nodes, so more of them run at once than there are processors.
+    tests tunnels --test mesh -- "${in_guests[@]}" --skip rest:: --skip released:: --skip by_hand:: --test-threads=5 &
     tests gossip --test gossip --test interop -- "${in_guests[@]}" --skip lossy::
+    # The comparison with a real k3s needs K3S.
+    tests k3s --test k3s -- "${in_guests[@]}" --skip a_real_k3s
     wait
 }
 
@@ -167,9 +168,12 @@ simulate() {
         cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh "${@:2}"
 }
 
-# A million lifetimes would lengthen every run of CI by minutes, so the group lifetimes has them.
-# Each commit gets other seeds, and the group lifetimes has a million before a release.
-group_sim() { SIM_LIVES=${SIM_LIVES:-50000} RULES_RUNS=${RULES_RUNS:-10} simulate sim --test sim --test swim --test together; }
+# A million lifetimes, or gossip among 1,000 nodes, would lengthen every run of CI by minutes. Each commit gets other
+# seeds, and the group lifetimes has the full sizes before a release.
+group_sim() {
+    SIM_LIVES=${SIM_LIVES:-50000} SWIM_NODES=${SWIM_NODES:-100 10} RULES_RUNS=${RULES_RUNS:-10} \
+        simulate sim --test sim --test swim --test together
+}
 
 group_cross() { one arm64 niced 19 tests/cross.sh; }
 
@@ -177,9 +181,13 @@ group_image() {
     script clone tests/image/clone.sh
     release_programs || return
     K3S=${K3S:-$(command -v k3s)} script docker tests/image/run.sh
-    # These copy the root of Debian that the step before has made.
-    script guide-services tests/guides/services.sh
-    script guide-cluster tests/guides/cluster.sh
+}
+
+# These steps are faster after the group image, whose root of Debian they copy.
+group_guides() {
+    release_programs || return
+    script services tests/guides/services.sh
+    script cluster tests/guides/cluster.sh
 }
 
 group_kubernetes() { release_programs && script kubernetes tests/kubernetes/run.sh; }
@@ -188,11 +196,9 @@ group_upgrade() { release_programs && script upgrade tests/boot/disk.sh; }
 
 group_disk() {
     release_programs || return
-    script console tests/boot/console.sh &
-    script install tests/boot/install.sh
-    # It uses the programs that the step before has installed.
+    script config tests/boot/config.sh &
+    script console tests/boot/console.sh
     script lease tests/boot/lease.sh
-    script config tests/boot/config.sh
     wait
 }
 
@@ -215,7 +221,9 @@ group_old_kernel() {
 
 # --- release ---------------------------------------------------------------------------------------------------------
 
-group_lifetimes() { SIM_LIVES=${SIM_LIVES:-1000000} simulate pid1 --test sim; }
+group_lifetimes() { SIM_LIVES=${SIM_LIVES:-1000000} simulate sim --test sim --test swim; }
+
+group_install() { release_programs && script install tests/boot/install.sh; }
 
 group_disk_faults() {
     release_programs || return
@@ -297,8 +305,9 @@ run_slow_foreground() {
     # The tests in these guests exceed their timeouts unless each guest has a processor of its own.
     run boot
     wait "$fuzzer_build"
-    run fuzz &
+    run guides &
     run old-kernel
+    run fuzz
 }
 
 run_slow() {
@@ -322,6 +331,7 @@ run_release() {
     services=$!
     run packages
     wait "$services"
+    run install
     run disk-faults
     run privileged
     run lossy

@@ -2,9 +2,9 @@
 # Runs the tests. tests/README.md describes the groups.
 #
 #   tests/run.sh             the quick groups: style unit sample ns lab
-#   tests/run.sh slow        mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel fuzz
+#   tests/run.sh slow        mesh rest build gate sim cross kubernetes upgrade disk image boot old-kernel guides fuzz
 #   tests/run.sh ci          the quick and the slow groups, without sample
-#   tests/run.sh release     what only a release needs: lifetimes disk-faults privileged services packages lossy arm64
+#   tests/run.sh release     what only a release needs: lifetimes install disk-faults privileged services packages lossy arm64
 #   tests/run.sh GROUP...    only these, in this order
 #   NEED=all tests/run.sh    a test that cannot run here fails instead of being skipped
 #
@@ -155,12 +155,12 @@ check_host() {
     elif ! unshare --pid --fork --mount --net true 2>/dev/null; then
         cannot "root may not make namespaces here" "${root_groups[@]}"
     fi
-    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image packages kubernetes upgrade disk disk-faults
+    [ -c /dev/net/tun ] || cannot "there is no /dev/net/tun" lab mesh rest image guides packages kubernetes upgrade disk install disk-faults
     command -v micromamba >/dev/null || cannot "micromamba, which fetches Kubernetes, is not installed" kubernetes
     if [ "$(uname -m)" != x86_64 ] || ! grep -qsx ID=debian /etc/os-release; then
         cannot "their machines boot a kernel of Debian for amd64, and this host is another system" "${guest_groups[@]}"
     fi
-    for group in image services packages; do
+    for group in image guides services packages; do
         [[ $PWD != /run/* ]] || ! has "$group" "${groups[@]}" ||
             fail "unable to run the group $group in $PWD: its containers mount over /run; clone into another directory" 69
     done
