@@ -309,6 +309,24 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
 }
 
 #[test]
+fn a_node_that_starts_over_is_not_settled_unless_it_has_an_etcd() {
+    let node = Node::new("settles-again");
+    let state = || serde_json::from_str::<serde_json::Value>(&node.text(ADDRESS)).unwrap();
+    let stays_settled = |key: &str| {
+        let mut settled = state();
+        settled["settled"] = true.into();
+        node.write(ADDRESS, &settled.to_string());
+        assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", key)]).code, Some(0));
+        state()["settled"] == true
+    };
+    node.init(&[]);
+    assert!(stays_settled(KEY));
+    assert!(!stays_settled("Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA="));
+    node.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
+    assert!(stays_settled("Ix4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA="));
+}
+
+#[test]
 fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     let node = Node::new("another-key");
     node.init(&[]);

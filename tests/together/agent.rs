@@ -282,6 +282,7 @@ impl Cluster {
             if former.is_some_and(|stored| stored.contested) {
                 disk.expelled = Expelled::default();
             }
+            disk.own.settled = false;
             disk.store_ring(&ring_of(key));
             self.world.hosts[at].keyring = None;
         }

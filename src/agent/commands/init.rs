@@ -10,6 +10,7 @@ use log::{info, warn};
 use zeroize::Zeroizing;
 
 use crate::own_record::{store_record, write_serf_json};
+use cluster::membership::Configured;
 use config::Config;
 use config::environment::{Change, misspelt};
 use mesh::Identity;
@@ -33,7 +34,15 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     serf_config::gossip_key(&config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
     let identity = identity(paths, &paths.resolve(&config.identity.path))?;
-    keyring::ensure(paths, &config, local_node::keyring_source(paths))?;
+    let starts_over = keyring::ensure(paths, &config, local_node::keyring_source(paths))? == Some(Configured::New);
+    // A member of the new cluster may have this node's address, and must keep it. An etcd cannot change its address.
+    if starts_over
+        && !k3s::has_etcd(paths)
+        && let Err(error) = local_node::unsettle(paths)
+    {
+        let path = paths.address_json();
+        warn!("unable to write {}: {error}; this node keeps its address even if a member has it", path.display());
+    }
     advertised_name::resolve(paths, &mut config);
     let mut node = Node::new(paths, config, identity)?;
     node.follow_configured();

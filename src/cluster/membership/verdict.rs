@@ -83,15 +83,15 @@ pub(super) fn supported(
     }
 }
 
-/// The statements whose signers were admitted after one of the `refused` barriers. A member that has moved to another
-/// cluster with the same first key has signed them there.
+/// The statements that follow one of the `refused` barriers, if it omits their signer or has the same signer. A member
+/// that has moved to another cluster with the same first key has signed them there.
 pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
     let is_foreign = |body: &Body| {
         let (Body::Barrier(Barrier { author, after, .. }) | Body::Key(NewKey { author, after, .. })) = body else {
             return false;
         };
-        let omitting = refused.iter().filter(|(_, one)| one.omits(author));
+        let omitting = refused.iter().filter(|(_, one)| one.omits(author) || one.author == *author);
         let omitting: BTreeSet<Digest> = omitting.map(|(digest, _)| **digest).collect();
         !omitting.is_empty() && !history(bodies, after).is_disjoint(&omitting)
     };

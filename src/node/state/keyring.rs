@@ -58,7 +58,8 @@ fn parse(text: &str) -> Result<Vec<Zeroizing<Vec<u8>>>, String> {
 
 /// Creates the file if it does not exist. Replaces it if the configured key has changed since the file was made, and is
 /// neither in it nor an older key of the cluster. `made_of` is the fingerprint of the key from which it was made.
-pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result<(), Failure> {
+/// Returns what a changed configured key was taken for.
+pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result<Option<Configured>, Failure> {
     let path = paths.keyring();
     let key = serf_config::gossip_key(config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
@@ -68,7 +69,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     }
     // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
     if held.as_ref().is_some_and(|held| held.contains(&key)) {
-        return Ok(());
+        return Ok(None);
     }
     let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
     let stored = primary.map_or(Ok(None), |primary| membership_file::load(&paths.membership(), &primary))?;
@@ -117,7 +118,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
             info!("made {shown} from the configured key: gossip keeps it from now on");
         }
     }
-    Ok(())
+    Ok(verdict)
 }
 
 /// Classifies a configured key that has changed. `has_keyring` is true if the keyring file exists.

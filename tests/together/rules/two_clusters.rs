@@ -192,12 +192,7 @@ impl Home {
         if refused != self.expelled {
             return Some(format!("n{at} refuses {refused:?}, but its cluster has expelled {:?}", self.expelled));
         }
-        // Two nodes that have settled on one mesh address while apart can both keep it. The roster then gives only one
-        // of them a tunnel, although both are members.
-        let collides = |one: usize| agents.iter().filter(|other| other.address() == agents[one].address()).count() > 1;
-        let is_missing = |other: &&usize| {
-            **other != at && !collides(**other) && agents[at].device.peer(&agents[**other].key).is_none()
-        };
+        let is_missing = |other: &&usize| **other != at && agents[at].device.peer(&agents[**other].key).is_none();
         let other = *self.members.iter().find(is_missing)?;
         let view = |at: usize| {
             let members = agents[at].reconciler.members().unwrap_or_default();
