@@ -103,7 +103,7 @@ group_unit() {
 group_sample() {
     SIM_LIVES=2000 tests pid1 --test sim
     SWIM_NODES=10 SWIM_SCENES=joins,killed,leaves tests gossip --test swim
-    RULES_RUNS=2 tests cluster --test together -- random_stories many_that_are_forged
+    RULES_RUNS=2 tests cluster --test together -- random_stories many_nodes_forged
 }
 
 # The kernel's WireGuard, cgroup controllers and a machine of its own are certain only in the group boot.
