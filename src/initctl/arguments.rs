@@ -152,8 +152,8 @@ pub(crate) enum Command {
     /// Print the built-in unit table of a cluster node.
     ///
     /// Prints the unit table that clusteros-init has built in for the nodes of a cluster. A node without a table of its
-    /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first. If you only add a file to
-    /// /etc/cluster-os/units.d, that file replaces the built-in table.
+    /// own runs this one. To change it, write it to /etc/cluster-os/units.toml first. Without units.toml, the files in
+    /// /etc/cluster-os/units.d replace the built-in table.
     Table,
     /// List the names of the units.
     ///

@@ -17,13 +17,13 @@ pub const METRICS: &[Metric] = &[
     Metric {
         name: "up",
         kind: "gauge",
-        help: "Whether the unit is up, done or skipped, and a job did not fail. Without units that are switched off.",
+        help: "Whether the unit is up, done or skipped. A failed job has 0. Switched-off units are not listed.",
         value: |unit| (unit.settled() || !unit.off()).then(|| u8::from(unit.settled()).to_string()),
     },
     Metric {
         name: "restarts_total",
         kind: "counter",
-        help: "Starts of the unit after the first. Without jobs, which start at each of their times.",
+        help: "How often the unit has been restarted. Jobs are not listed.",
         value: |unit| unit.schedule.is_none().then(|| unit.restarts.to_string()),
     },
     Metric {
