@@ -305,7 +305,8 @@ mod tests {
             Err((
                 78,
                 "wg0 is there already and is not ours (its WireGuard key is \
-                 AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=, not this node's); remove it, or choose another name"
+                 AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=, not this node's); remove it, or choose another name \
+                 with networking.interface in node.yaml"
                     .to_owned()
             ))
         );
