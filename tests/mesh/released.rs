@@ -213,14 +213,19 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
 }
 
 #[test]
-fn every_version_accepts_the_configuration_of_an_ephemeral_node() {
-    need!("every_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
+fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
+    need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
     let mut node = Node::new();
     node.ephemeral = "true";
-    for version in [THIS, FIRST, SECOND, THIRD] {
+    for version in [THIS, SECOND, THIRD] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
         let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
         assert!(text.contains("ephemeral: true"), "{version:?}");
     }
+    // The first version has no disk that rolls back. It refuses the key by name, as the upgrade notes say.
+    node.programs = FIRST.and_then(programs);
+    let refused = node.run(&["init"]);
+    assert_eq!(refused.status.code(), Some(78));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("ephemeral"), "{refused:?}");
 }
