@@ -47,7 +47,7 @@ fn at(address: impl ToString, port: u16) -> SocketAddr {
 
 /// Whether a datagram from `source` in `from` to `target` arrives at `port` in `to`. No reply is needed.
 fn arrives_from(from: &Namespace, source: &str, target: SocketAddr, to: &Namespace, port: u16) -> bool {
-    let sink = to.enter(|| UdpSocket::bind(at("::", port))).expect("a sink");
+    let sink = to.bind(|| UdpSocket::bind(at("::", port)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
     let socket = from.enter(|| UdpSocket::bind(at(source, 0))).expect("a source");
     socket.set_broadcast(true).expect("broadcasts");
@@ -62,7 +62,7 @@ fn arrives(from: &Namespace, target: SocketAddr, to: &Namespace) -> bool {
 
 /// Whether a TCP connection from `from` to `target` is accepted at `port` in `to`.
 fn connects(from: &Namespace, target: SocketAddr, to: &Namespace, port: u16) -> bool {
-    let _listener = to.enter(|| TcpListener::bind(at("::", port))).expect("a listener");
+    let _listener = to.bind(|| TcpListener::bind(at("::", port)));
     from.enter(|| TcpStream::connect_timeout(&target, DELIVERY_TIMEOUT)).is_ok()
 }
 
@@ -453,7 +453,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 fn a_neighbour_cannot_slip_through_a_restart() {
     need!("a_neighbour_cannot_slip_through_a_restart", no_firewall());
     let (mut running, neighbour) = start_node("firewall: {allow: [22]}\n");
-    let sink = running.node.namespace.enter(|| UdpSocket::bind(at("0.0.0.0", 9))).expect("a sink");
+    let sink = running.node.namespace.bind(|| UdpSocket::bind(at("0.0.0.0", 9)));
     sink.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
     let source = neighbour.enter(|| UdpSocket::bind(at(NEIGHBOUR, 0))).expect("a source");
     let targets = [IpAddr::V4(running.node.address), NODE.parse().expect("an address")].map(|address| at(address, 9));

@@ -86,7 +86,7 @@ impl Laptop {
 
     /// Whether one datagram to `target` arrives at its port in `there`.
     pub fn delivers(&self, target: (Ipv4Addr, u16), there: &Namespace) -> bool {
-        let sink = there.enter(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, target.1))).expect("a sink");
+        let sink = there.bind(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, target.1)));
         sink.set_read_timeout(Some(ATTEMPT_TIMEOUT)).expect("a timeout");
         let socket = self.namespace.enter(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
         socket.send_to(b"hello", SocketAddr::from(target)).expect("sent");

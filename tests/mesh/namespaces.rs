@@ -100,6 +100,20 @@ impl Namespace {
         })
     }
 
+    /// Calls `bind` in this namespace until its port is free. A child that another test forks has a copy of every socket
+    /// until its exec, so a port can stay bound after its socket is dropped.
+    pub fn bind<T: Send>(&self, bind: impl Fn() -> std::io::Result<T> + Sync) -> T {
+        let mut socket = None;
+        kit::wait_until("the port is free", kit::SOON, || {
+            socket = match self.enter(&bind) {
+                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => None,
+                bound => Some(bound.expect("a socket")),
+            };
+            socket.is_some()
+        });
+        socket.expect("a socket")
+    }
+
     /// The file for entering the namespace.
     pub fn file(&self) -> &File {
         &self.0
