@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod address_conflict;
+pub mod alerts;
 pub mod clocks;
 mod delta;
 mod duplicate_identity;

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
+use crate::alerts::finding::Finding;
 use crate::k3s::condition::Condition;
 use base::text::printable;
 use mesh::Keyring;
@@ -57,6 +58,9 @@ pub struct Summary {
     /// The warnings about the whole Kubernetes cluster, if it is a server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What its owner should hear of, besides its health.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
 }
 
 /// How much of a resource is in use.
@@ -122,6 +126,7 @@ impl Summary {
             version: short(self.version, MAX_VERSION_CHARS),
             commit: short(self.commit, MAX_VERSION_CHARS),
             warnings: self.warnings.iter().map(|text| printable(text)).collect(),
+            findings: self.findings.into_iter().map(Finding::sanitized).collect(),
             ..self
         }
     }

@@ -1,4 +1,5 @@
 //! The summary of this node, which `node-agent nodes` shows on any node.
 
+pub(crate) mod findings;
 pub(crate) mod own;
 pub(crate) mod responder;

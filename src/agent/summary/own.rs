@@ -6,6 +6,7 @@ use nix::sys::statvfs::statvfs;
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::findings;
 use cluster::summary::{Kubernetes, Summary, Usage};
 use node::health::{self, current};
 use node::machine::image;
@@ -43,6 +44,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     let config = config.as_ref();
     summary.kubernetes =
         config.ok().and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
+    summary.findings = findings::collect(paths, config.ok());
     send((false, summary.clone()));
 
     let document = Problems::read(paths).check().and_then(|()| current::current_report(paths, clock::now()));

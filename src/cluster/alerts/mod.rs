@@ -1,0 +1,3 @@
+//! Tells the owner about faults.
+
+pub mod finding;
