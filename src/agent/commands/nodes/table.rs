@@ -89,6 +89,7 @@ mod tests {
             disk: Some(Usage { used_bytes: 27 << 30, total_bytes: 30 << 30 }),
             kubernetes: Some(Kubernetes::Ready),
             warnings: vec!["a port".to_owned(); 2],
+            ..Summary::default()
         };
         let problem = |text: &str| Summary { problem: Some(text.to_owned()), ..Summary::default() };
         let nodes = [
