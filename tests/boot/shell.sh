@@ -33,6 +33,8 @@ warns_of_edits() {
         within 120 status_has "a reboot forgets the edit of $copy" || return
     said=$(with_key openssh-key ': >/etc/cluster-os/other; exit 7' </dev/null || echo "exit $?")
     has "$said" 'a reboot forgets' /etc/cluster-os/other 'exit 7' || return
+    # One session does not use up the warning of another.
+    has "$(with_key openssh-key true </dev/null)" /etc/cluster-os/other || return
     ! said=$(copy_id unkept) && has "$said" 'unable to keep the key' || because "ssh-copy-id pretends: $said" || return
     inside sh -c "sed -i /copied-unkept/d /root/.ssh/authorized_keys; cp /run/copy $copy; rm $unit /etc/cluster-os/other" && within 120 has_no_edit
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use log::{info, warn};
+use nix::unistd::{alarm, getsid};
 use zeroize::Zeroizing;
 
 use super::activation::AUTHORIZED_KEYS;
@@ -28,6 +29,8 @@ const TRIAL_UNITS: &str = "99-trial.toml";
 /// The copies of the image's files, in the directory of the state.
 const IMAGE_SETTINGS: &str = "image-settings";
 const IMAGE_UNITS: &str = "image-units";
+/// A prompt, or the end of an SSH command, waits this long for the warnings.
+const PROMPT_TIMEOUT_SECONDS: u32 = 10;
 
 /// Copies the image's files, before the boot adds those of the partition.
 pub fn remember_image(paths: &Paths, lock: &Lock) -> io::Result<()> {
@@ -91,8 +94,11 @@ pub fn publish(paths: &Paths, state: &State) {
     appliance_status::publish(paths, Subsystem::Edits, problems.collect());
 }
 
-/// Warns of the edits since the last prompt of a shell. It takes no lock, so a disk that hangs does not hang the shell.
+/// Warns of the edits that this login session has not been shown. It takes no lock, so a disk that hangs does not hang
+/// the shell.
 pub fn warn_at_prompt(paths: &Paths) {
+    // SIGALRM ends the process if a file blocks, such as a FIFO or a link to a dead NFS server.
+    alarm::set(PROMPT_TIMEOUT_SECONDS);
     let Ok(state) = state::peek(paths) else { return };
     let (record, mut warnings) = (state::directory(paths).join("shown-edits"), warnings(paths, &state));
     // The unit `node-yaml` is about to store an appended key, unless it has already given up, and has published that.
@@ -100,9 +106,12 @@ pub fn warn_at_prompt(paths: &Paths) {
     if with_appended_keys(paths, &state).is_some() && !published.iter().any(|problem| problem.text == about_keys) {
         warnings.retain(|text| *text != about_keys);
     }
+    // A script's SSH command, whose stderr nobody reads, must not use up the warning of the owner's shell.
+    let session = format!("{}\n", getsid(None).map_or(0, i32::from));
     let shown = fs::read_to_string(&record).unwrap_or_default();
+    let shown = shown.strip_prefix(&session).unwrap_or_default();
     warnings.iter().filter(|text| !shown.contains(*text)).for_each(|text| warn!("{text}"));
-    drop(fs::write(record, warnings.join("\n")));
+    drop(fs::write(record, session + &warnings.join("\n")));
 }
 
 /// The node.yaml with the appended keys, unless storing it would end a trial or overwrite an edit of the copy.
