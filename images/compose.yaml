@@ -36,6 +36,9 @@ x-environment: &environment
   CLUSTER_AUTH_KEY: ${CLUSTER_AUTH_KEY:?not set; make one with "head -c 32 /dev/urandom | base64"}
   NODE_K3S_ENABLED: "${NODE_K3S_ENABLED:-true}"
   NODE_K3S_IGNORE: "${NODE_K3S_IGNORE:-}"
+  NODE_ALERT_URL: "${NODE_ALERT_URL:-}"
+  NODE_ALERT_HEARTBEAT: "${NODE_ALERT_HEARTBEAT:-}"
+  NODE_ALERT_AFTER: "${NODE_ALERT_AFTER:-}"
   SERF_BIND_PORT: "7946"
   WIREGUARD_PORT: "51820"
 

@@ -8,6 +8,7 @@
 //!   performs its actions on a host, and `tests/together` in a simulation.
 //! - [`membership`] replicates the members and the cluster key as signed statements.
 //! - [`pathfinder`] finds a path to each peer behind NAT: direct, by hole punching, or through a relay.
+//! - [`alerts`] decides which node tells the owner about a fault, and when.
 //! - [`k3s`] has the requirements and the configuration of k3s.
 //!
 //! `docs/development/cluster-design.md` covers partitions, reboots, tunnels and paths.

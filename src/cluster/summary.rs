@@ -156,8 +156,10 @@ pub fn reply(nonce: Nonce, is_final: bool, summary: &Summary) -> Vec<u8> {
         let datagram = [&REPLY[..], &nonce, &[is_final.into()], &json].concat();
         summary.warnings.retain(|text| text != MORE_WARNINGS);
         match summary.warnings.last_mut() {
-            Some(last) if datagram.len() > MAX_DATAGRAM_BYTES => MORE_WARNINGS.clone_into(last),
-            _ => return datagram,
+            _ if datagram.len() <= MAX_DATAGRAM_BYTES => return datagram,
+            Some(last) => MORE_WARNINGS.clone_into(last),
+            None if summary.findings.pop().is_some() => {}
+            None => return datagram,
         }
     }
 }

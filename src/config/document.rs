@@ -332,7 +332,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 13] = [
+pub(crate) const SECTIONS: [&str; 14] = [
     "identity",
     "discovery",
     "networking",
@@ -345,5 +345,6 @@ pub(crate) const SECTIONS: [&str; 13] = [
     "k3s",
     "disks",
     "virtual_ip",
+    "alerts",
     "kernel_arguments",
 ];

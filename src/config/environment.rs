@@ -1,12 +1,12 @@
 //! The environment variables that configure a node, as ClusterOS names them, and the keys of node.yaml that they set.
 
 use crate::auth_key::AuthKey;
-use crate::{Config, Invalid, value, virtual_ip};
+use crate::{Config, Invalid, alerts, value, virtual_ip};
 use base::suggest::nearest;
 use mesh::Subnet;
 
 /// The variables, in the order in which they are applied, each with the key that it sets.
-pub const VARIABLES: [(&str, &str); 14] = [
+pub const VARIABLES: [(&str, &str); 17] = [
     ("NODE_NAME", "discovery.node_name"),
     ("NODE_BOOTSTRAP", "discovery.bootstrap"),
     ("NODE_EXPECT", "discovery.expect"),
@@ -21,6 +21,9 @@ pub const VARIABLES: [(&str, &str); 14] = [
     ("NODE_ADVERTISE", "discovery.advertise"),
     ("NODE_SUBNET", "networking.subnet"),
     ("NODE_VIRTUAL_IP", "virtual_ip"),
+    ("NODE_ALERT_URL", "alerts.url"),
+    ("NODE_ALERT_HEARTBEAT", "alerts.heartbeat"),
+    ("NODE_ALERT_AFTER", "alerts.after"),
 ];
 
 /// The variables that set no key of node.yaml.
@@ -94,6 +97,9 @@ fn set(config: &mut Config, variable: &str, key: &str, text: &str) -> Result<(),
         "NODE_ROLES" => config.roles.enabled = value::parts(text),
         "NODE_EPHEMERAL" => config.roles.set_ephemeral(boolean(text)?),
         "NODE_VIRTUAL_IP" => config.roles.set_virtual_ip(virtual_ip::parse(text)?),
+        "NODE_ALERT_URL" | "NODE_ALERT_HEARTBEAT" | "NODE_ALERT_AFTER" => {
+            alerts::set(config, key.trim_start_matches("alerts."), text)?;
+        }
         "SERF_BIND_PORT" => config.discovery.bind_port = port(text)?,
         "WIREGUARD_PORT" => config.networking.listen_port = port(text)?,
         "CLUSTER_AUTH_KEY" => config.cluster.auth_key = Some(AuthKey::parse(text)?),

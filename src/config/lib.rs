@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod advertise;
+pub mod alerts;
 pub mod auth_key;
 pub mod disks;
 mod document;
@@ -83,7 +84,8 @@ impl NodeYaml {
     /// Reads the values. The mistakes stay in `reader`.
     fn read(reader: &mut Reader, root: &document::Node, unreadable: &[&str]) -> NodeYaml {
         let sections = reader.fields(&reader::Field::root(root), &SECTIONS);
-        let config = Config::read(reader, &sections);
+        let mut config = Config::read(reader, &sections);
+        alerts::read(reader, &sections, &mut config);
         let network = network::Settings::read(reader, &sections.get("network"));
         if let Some(conflict) = config.roles.virtual_ip().and_then(|ip| virtual_ip::network_conflict(ip, &network)) {
             reader.report(&virtual_ip::field(&sections), conflict);

@@ -411,7 +411,7 @@ impl Roles {
         self.set_capability(virtual_ip::KEY, address.to_string().into());
     }
 
-    fn set_capability(&mut self, name: &str, value: Value) {
+    pub(crate) fn set_capability(&mut self, name: &str, value: Value) {
         let mut all = self.capabilities.as_ref().and_then(Value::as_object).cloned().unwrap_or_default();
         all.insert(name.to_owned(), value);
         self.capabilities = Some(all.into());

@@ -14,6 +14,8 @@ use crate::{Invalid, tree};
 
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "virtual_ip";
+/// The top-level keys that are stored below `roles.capabilities`.
+pub const MOVED_KEYS: &[&str] = &[KEY, "alerts"];
 
 pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     let cause = match text.parse() {
@@ -52,17 +54,23 @@ pub(crate) fn network_conflict(address: Ipv4Addr, network: &Settings) -> Option<
     Some(Invalid::new(format!("{address} is {cause}"), "write a free address of the nodes' LAN"))
 }
 
-/// The file with its top-level `virtual_ip` moved below `roles.capabilities`; `None` if it has no such key, or a syntax
-/// error.
+/// The file with each of the [`MOVED_KEYS`] moved below `roles.capabilities`; `None` if it has no such key, or a syntax
+/// error. A section keeps the stored keys that it does not have itself.
 pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let moved = tree::edit(content, |sections| {
-        let Some(address) = sections.remove(KEY).filter(|address| !address.is_null()) else { return };
-        let map = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
-        let mut roles = map(sections.get("roles"));
-        let mut capabilities = map(roles.get("capabilities"));
-        capabilities.insert(KEY.to_owned(), address);
-        roles.insert("capabilities".to_owned(), capabilities.into());
-        sections.insert("roles".to_owned(), roles.into());
+        for key in MOVED_KEYS {
+            let Some(mut value) = sections.remove(*key).filter(|value| !value.is_null()) else { continue };
+            let map = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
+            let mut roles = map(sections.get("roles"));
+            let mut capabilities = map(roles.get("capabilities"));
+            if let Value::Object(section) = value {
+                let written = section.into_iter().filter(|(_, value)| !value.is_null());
+                value = map(capabilities.get(*key)).into_iter().chain(written).collect();
+            }
+            capabilities.insert((*key).to_owned(), value);
+            roles.insert("capabilities".to_owned(), capabilities.into());
+            sections.insert("roles".to_owned(), roles.into());
+        }
     });
     moved.ok().map(Zeroizing::new).filter(|moved| **moved != content)
 }

@@ -7,6 +7,7 @@
 mod kit;
 
 mod advice;
+mod alerts;
 mod churn;
 mod clock;
 mod cluster;

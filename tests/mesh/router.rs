@@ -42,6 +42,11 @@ impl Router {
         Router(router)
     }
 
+    /// The router's own network.
+    pub fn namespace(&self) -> &Namespace {
+        &self.0
+    }
+
     /// The address of the node with this number.
     pub fn address(number: u8) -> Ipv4Addr {
         Ipv4Addr::new(198, 51, 100, 4 * number + 2)

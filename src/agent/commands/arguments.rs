@@ -176,6 +176,14 @@ pub(super) enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Show which node sends the alerts, or send one.
+    ///
+    /// `test` posts a message from this node to `alerts.url`, and requests `alerts.heartbeat`. It exits with 1 and the
+    /// cause if either fails.
+    Alerts {
+        /// What to do.
+        action: Option<super::alerts::Action>,
+    },
     /// Print the mesh as metrics for Prometheus.
     ///
     /// Prints this node's health, its members and the tunnel to each peer in the text format, for the textfile

@@ -133,16 +133,19 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     }
 }
 
-/// Stores `virtual_ip` in the form that older versions accept.
+/// Stores `virtual_ip` and the like in the form that older versions accept.
 fn move_virtual_ip(path: &Path) {
     let content = files::read_bytes(path).ok().flatten();
     let Some(moved) = content.and_then(|content| config::virtual_ip::stored_form(&content)) else { return };
+    let written = files::read_bytes(path).ok().flatten().and_then(|content| config::tree::parse(&content).ok());
+    let keys = config::virtual_ip::MOVED_KEYS.iter().filter(|key| written.iter().any(|tree| tree.get(**key).is_some()));
+    let keys = keys.copied().collect::<Vec<_>>().join(", ");
     match files::replace_bytes(path, &moved, true, Location::Configuration) {
         Ok(()) => {
-            info!("{}: virtual_ip is now below roles.capabilities, where older versions accept it", path.display())
+            info!("{}: {keys} is now below roles.capabilities, where older versions accept it", path.display())
         }
         Err(error) => warn!(
-            "unable to write {}: {error}; move virtual_ip below roles.capabilities, or older versions refuse the file",
+            "unable to write {}: {error}; move {keys} below roles.capabilities, or older versions refuse the file",
             path.display()
         ),
     }

@@ -26,6 +26,7 @@ const FILES: [(&str, &str); 12] = [
     ),
     ("/var/lib/cluster-os/joined", "The addresses and names that were given to join."),
     ("/var/lib/cluster-os/last-seen.json", "When and where each member was last seen."),
+    ("/var/lib/cluster-os/alerts.json", "The faults that were seen, and which of them were reported."),
     ("/var/lib/cluster-os/seeds", "Addresses at which the gossip of other nodes was last reached."),
     (
         "/var/lib/cluster-os/k3s-vote",

@@ -127,6 +127,7 @@ impl Agent<'_> {
             }
             Action::Report { device_failed, new_members } => {
                 self.publish(device_failed, new_members).await;
+                self.alerts.update(&self.reconciler, self.present_config());
                 self.handle(Event::Reported);
             }
         }
@@ -193,7 +194,8 @@ impl Agent<'_> {
         self.clock.store_if_due();
         peer_clocks::serve(&mut self.time_requests, self.paths, self.node.address, self.node.subnet).await;
         self.path_io.check(self.paths, &self.settings).await;
-        responder::serve(&mut self.summary_requests, self.paths, self.node.address, self.node.subnet).await;
+        let alerts = &self.alerts.datagrams;
+        responder::serve(&mut self.summary_requests, self.paths, self.node.address, self.node.subnet, alerts).await;
         self.check_overlap().await;
         self.host_firewall.check(self.paths, self.interface);
         if !std::mem::replace(&mut self.k3s_follows, true) {

@@ -9,7 +9,7 @@ use super::path_io::PathIo;
 use crate::diagnostics::{Reasons, host_firewall};
 use crate::membership::Performer;
 use crate::servers::responder::Responder;
-use crate::{gossip_client, own_record};
+use crate::{alerts, gossip_client, own_record};
 use cluster::Reconciler;
 use cluster::k3s::address_change::LanWatch;
 use cluster::membership::Setup;
@@ -58,6 +58,7 @@ pub(crate) struct Agent<'a> {
     pub clock: clock::TimeStore,
     pub time_requests: UdpServer,
     pub summary_requests: UdpServer,
+    pub alerts: alerts::task::Task,
     pub advertised_name: advertised_name::Follower,
     pub path_mtu: path_mtu::Prober,
     pub outputs: Outputs,
@@ -92,6 +93,7 @@ impl<'a> Agent<'a> {
             settings: Settings::of(node),
             advertised_name: advertised_name::Follower::start(&node.config),
             path_mtu: path_mtu::Prober::start(),
+            alerts: alerts::task::Task::spawn(paths, &reconciler, &node.config),
             reconciler,
             paths,
             node,

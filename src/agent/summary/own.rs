@@ -2,11 +2,10 @@
 
 use std::{fs, thread};
 
-use nix::sys::statvfs::statvfs;
 use nix::unistd::{SysconfVar, sysconf};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::findings;
+use super::{findings, hardware};
 use cluster::summary::{Kubernetes, Summary, Usage};
 use node::health::{self, current};
 use node::machine::image;
@@ -21,13 +20,19 @@ pub(crate) type Stage = (bool, Summary);
 /// Collects in a thread, and sends each stage. A gossip, a disk or a k3s that hangs delays only the stages after it.
 pub(crate) fn collect(paths: &Paths, stages: &UnboundedSender<Stage>) {
     let (paths, sender) = (paths.clone(), stages.clone());
-    if let Err(error) = thread::Builder::new().spawn(move || run(&paths, |stage| drop(sender.send(stage)))) {
+    if let Err(error) = thread::Builder::new().spawn(move || drop(run(&paths, true, |stage| drop(sender.send(stage)))))
+    {
         let problem = Some(format!("unable to start its health check: {error}"));
         drop(stages.send((true, Summary { problem, ..Summary::default() })));
     }
 }
 
-fn run(paths: &Paths, send: impl Fn(Stage)) {
+/// The summary without the warnings about Kubernetes, which take several runs of kubectl.
+pub(crate) fn health(paths: &Paths) -> Summary {
+    run(paths, false, drop)
+}
+
+fn run(paths: &Paths, with_warnings: bool, send: impl Fn(Stage)) -> Summary {
     let mut summary = Summary {
         problem: Some("its health check has not finished: 'node-agent status' there waits for it".to_owned()),
         version: Some(image::version(paths)),
@@ -39,7 +44,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         ..Summary::default()
     };
     send((false, summary.clone()));
-    summary.disk = disk(paths);
+    summary.disk = paths.keyring().parent().and_then(hardware::usage);
     let config = config_file::load(paths);
     let config = config.as_ref();
     summary.kubernetes =
@@ -63,11 +68,12 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         summary.problem = problem(&document.map(|document| Document { kubernetes, ..document }));
     }
     summary.healthy = Some(summary.problem.is_none());
-    if let Some(config) = config.ok().filter(|config| k3s::is_server(paths, config).unwrap_or(false)) {
+    if let Some(config) = config.ok().filter(|config| with_warnings && k3s::is_server(paths, config).unwrap_or(false)) {
         send((false, Summary { warnings: k3s::inspection::stored(paths), ..summary.clone() }));
         summary.warnings = k3s::inspection::recent(paths, config);
     }
-    send((true, summary));
+    send((true, summary.clone()));
+    summary
 }
 
 fn read(path: &str) -> String {
@@ -99,12 +105,4 @@ fn memory() -> Option<Usage> {
         }
         None => Usage { used_bytes: total.saturating_sub(available), total_bytes: total },
     })
-}
-
-/// The file system of the node's state. As in df(1), the blocks that are reserved for root do not count.
-fn disk(paths: &Paths) -> Option<Usage> {
-    let found = statvfs(paths.keyring().parent()?).ok()?;
-    let used = found.blocks().saturating_sub(found.blocks_free());
-    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-    Some(Usage { used_bytes: bytes(used), total_bytes: bytes(used.saturating_add(found.blocks_available())) })
 }

@@ -1,4 +1,5 @@
 //! Answers the requests of `node-agent nodes` on other nodes. Nodes at rest send and collect nothing for this.
+//! The datagrams of alerts arrive on the same port, and are passed on.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::own::{self, Stage};
+use cluster::alerts::message;
 use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT, Summary};
 use mesh::Subnet;
 use node::Paths;
@@ -22,13 +24,24 @@ const MAX_AGE: Duration = Duration::from_secs(15);
 /// The number of requests that wait for a collection. A further one is repeated by its sender.
 const MAX_WAITING: usize = 64;
 
+/// A datagram, with the mesh address that it is from.
+pub(crate) type Datagram = (Ipv4Addr, Vec<u8>);
+
 /// Has `server` answer the requests on the mesh address.
-pub(crate) async fn serve(server: &mut UdpServer, paths: &Paths, address: Ipv4Addr, subnet: Subnet) {
+pub(crate) async fn serve(
+    server: &mut UdpServer,
+    paths: &Paths,
+    address: Ipv4Addr,
+    subnet: Subnet,
+    alerts: &mpsc::Sender<Datagram>,
+) {
     let effect = "'node-agent nodes' gets no answer from here";
-    server.listen((address, PORT), effect, |socket| respond(paths.clone(), socket, address, subnet)).await;
+    server
+        .listen((address, PORT), effect, |socket| respond(paths.clone(), socket, address, subnet, alerts.clone()))
+        .await;
 }
 
-async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet) {
+async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet, alerts: mpsc::Sender<Datagram>) {
     let (sender, mut stages) = mpsc::unbounded_channel::<Stage>();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     // The last finished collection, and the last stage of the running one.
@@ -39,6 +52,10 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet)
             received = socket.recv_from(&mut buffer) => {
                 let Ok((length, from)) = received else { return };
                 let request = buffer.get(..length).filter(|_| subnet.contains(from.ip()));
+                if let (SocketAddr::V4(from), Some(datagram)) = (from, request) && datagram.starts_with(&message::PREFIX) {
+                    drop(alerts.try_send((*from.ip(), datagram.to_vec())));
+                    continue;
+                }
                 let Some(nonce) = request.and_then(|request| authenticate(&paths, from, own, request)) else { continue };
                 if running.is_none() && finished.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH_AGE) {
                     running = Some(Summary::default());

@@ -9,7 +9,9 @@ use base::url::redacted;
 use config::{NodeYaml, Part, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
-const SECRET_KEYS: [&str; 8] = [
+const SECRET_KEYS: [&str; 12] = [
+    "alerts.heartbeat",
+    "alerts.url",
     "cluster.auth_key",
     "discovery.encrypt_key",
     "k3s.agent",
@@ -18,6 +20,8 @@ const SECRET_KEYS: [&str; 8] = [
     "login.password_hash",
     "network.proxy",
     "networking.wifi",
+    "roles.capabilities.alerts.heartbeat",
+    "roles.capabilities.alerts.url",
 ];
 
 /// Something that has to be done for a change to take effect, besides writing the files.

@@ -4,6 +4,6 @@ pub(crate) mod clock;
 pub mod inspection;
 pub(crate) mod ports;
 pub mod readiness;
-mod renewal;
+pub(crate) mod renewal;
 pub(crate) mod steward;
 pub(crate) mod task;

@@ -9,6 +9,7 @@ use log::{info, warn};
 use super::clock;
 use crate::installation::enabled_role;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use cluster::alerts::finding::Finding;
 use cluster::k3s::Role;
 use cluster::k3s::certificates::Certificates;
 use cluster::k3s::facts::DATA_DIR;
@@ -25,6 +26,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub fn certificate_warnings(paths: &Paths, config: &Config) -> Vec<String> {
     let Some(role) = enabled_role(config) else { return Vec::new() };
     certificates(paths, role).warnings(node::clock::now(), stored_attempt(paths).is_some())
+}
+
+/// The certificates of k3s that need the owner.
+pub fn certificate_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    config.and_then(enabled_role).map(|role| certificates(paths, role).findings(node::clock::now())).unwrap_or_default()
 }
 
 fn certificates(paths: &Paths, role: Role) -> Certificates {

@@ -14,11 +14,13 @@ use crate::machine::problems::Problems;
 use crate::probe::passage::{self, Passage};
 use crate::report::{Document, Peer, VERSION};
 use crate::rpc::{self, Client};
+use crate::state::alert_files::AlertFile;
 use crate::state::config_file;
 use crate::state::serf_config::Gossip;
 use crate::wg::{self, Device, LinkStatus, Mode};
 use crate::{Failure, Paths, runtime};
 use cluster::Status;
+use cluster::alerts::status::Status as AlertStatus;
 use cluster::pathfinder::Outage;
 
 /// Timeout for a query to the device or to gossip. On a busy host an answer can take a few seconds.
@@ -35,6 +37,7 @@ pub fn current_report(paths: &Paths, now: u64) -> Result<Document, Failure> {
     *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
     document.warnings.extend(drops.warning(&document.own.interface));
     document.warnings.extend(document.missing_warnings());
+    document.warnings.extend(AlertStatus::read(paths).unwrap_or_default().warnings());
     let removals = std::fs::read_to_string(paths.k3s_removals()).unwrap_or_default();
     document.warnings.extend(removals.lines().map(str::to_owned));
     let runtime = runtime()?;

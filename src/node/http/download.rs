@@ -60,17 +60,23 @@ pub fn open_url(paths: &Paths, url: &str, route: Route) -> Result<Stream, String
         Broken::Transfer(error) => format!("unable to download it: {}", explain(error)),
         Broken::Changed => "unable to download it: the file on the server has changed meanwhile; try again".to_owned(),
     };
+    let mut download = Download::start(agent(paths, url.is_https, route)?, url, route).map_err(failed)?;
+    Ok(Stream { total: download.total, read: Box::new(move |buffer| download.read(buffer).map_err(failed)) })
+}
+
+/// A client with this node's CA certificates and proxies.
+pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> Result<Agent, String> {
     #[expect(
         deprecated,
         reason = "ring lacks post-quantum key exchange, but the file is verified by its signature or checksum"
     )]
     let provider = rustls::crypto::ring::default_provider();
     // A damaged file of certificates must not stop a download by http, which needs them only after a redirect.
-    let roots = certificates(paths).or_else(|cause| if url.is_https { Err(cause) } else { Ok(Vec::new()) })?;
+    let roots = certificates(paths).or_else(|cause| if is_https { Err(cause) } else { Ok(Vec::new()) })?;
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(provider));
-    let (tls, is_https) = (tls.build(), url.is_https);
+    let tls = tls.build();
     let configure = move |proxy| {
         Agent::config_builder()
             .tls_config(tls.clone())
@@ -85,8 +91,7 @@ pub fn open_url(paths: &Paths, url: &str, route: Route) -> Result<Stream, String
             .build()
     };
     let proxies = if route == Route::Environment { proxies(paths) } else { Proxies::default() };
-    let mut download = Download::start(proxy::agent(proxies, configure), url, route).map_err(failed)?;
-    Ok(Stream { total: download.total, read: Box::new(move |buffer| download.read(buffer).map_err(failed)) })
+    Ok(proxy::agent(proxies, configure))
 }
 
 /// Whether [`Route::Environment`] leads to `url` through a proxy.
@@ -131,7 +136,7 @@ fn certificates(paths: &Paths) -> Result<Vec<Certificate<'static>>, String> {
 }
 
 /// The cause of an error, and its remedy.
-fn explain(error: Error) -> String {
+pub(super) fn explain(error: Error) -> String {
     match error {
         Error::StatusCode(code @ (401 | 403)) => {
             format!(

@@ -94,7 +94,7 @@ impl Connector for Router {
         let host = details.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
         let mut start =
-            format!("GET http://{}/{} HTTP/1.1\r\n", host.unwrap_or_default(), path.strip_prefix('/').unwrap_or(path));
+            format!(" http://{}/{} HTTP/1.1\r\n", host.unwrap_or_default(), path.strip_prefix('/').unwrap_or(path));
         start.extend(
             proxy.credentials.map(|bytes| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(bytes))),
         );
@@ -137,7 +137,7 @@ impl Resolver for ProxyResolver {
 /// A connection to a proxy for one request by plain http.
 struct Forwarded {
     inner: Box<dyn Transport>,
-    /// What replaces the request line: one with the whole URL (RFC 9112, section 3.2.2), and the proxy's password.
+    /// What follows the method in the request line: the whole URL (RFC 9112, section 3.2.2), and the proxy's password.
     start: Option<String>,
 }
 
@@ -156,7 +156,8 @@ impl Transport for Forwarded {
         let Some(start) = self.start.take() else { return self.inner.transmit_output(amount, timeout) };
         let output = self.inner.buffers().output();
         let headers = output.iter().take(amount).skip_while(|byte| **byte != b'\n').skip(1);
-        let request: Vec<u8> = start.bytes().chain(headers.copied()).collect();
+        let method = output.iter().take(amount).copied().take_while(|byte| *byte != b' ');
+        let request: Vec<u8> = method.chain(start.bytes()).chain(headers.copied()).collect();
         output.get_mut(..request.len()).ok_or(Error::BadUri(String::new()))?.copy_from_slice(&request);
         self.inner.transmit_output(request.len(), timeout)
     }

@@ -1,6 +1,7 @@
 //! The files that define this node: its configuration, identity, address and keys.
 
 pub mod advertised_name;
+pub mod alert_files;
 pub mod config_file;
 pub mod config_summary;
 pub mod expelled;

@@ -47,6 +47,7 @@ const FILES: &[&str] = &[
     "/proc/net/dev",
     "/run/appliance/status.json",
     "/run/cluster-os/status.json",
+    "/run/cluster-os/alerts.json",
     "/run/cluster-os/network.json",
     "/run/cluster-os/clock.json",
     "/var/lib/cluster-os/address.json",

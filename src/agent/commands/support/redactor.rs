@@ -42,6 +42,8 @@ const SECRET_NAMES: &[&str] = &[
     "rpcauth",
     "vpnauth",
     "psk",
+    "alerturl",
+    "alertheartbeat",
 ];
 /// A name that ends with one of these is that of a path.
 const PATH_NAMES: &[&str] = &["file", "path", "dir"];
@@ -116,6 +118,9 @@ impl Redactor {
                         self.strip(value);
                         *value = REDACTED.into();
                         continue;
+                    }
+                    for key in ["url", "heartbeat"].into_iter().filter(|_| name == "alerts") {
+                        value.get_mut(key).into_iter().for_each(|url| self.take(url));
                     }
                     // The values of a unit's `secrets` are paths.
                     if !is_secret_name(name) || has_unit_keys(value) {

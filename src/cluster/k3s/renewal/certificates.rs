@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::alerts::finding::{Finding, Kind};
 use crate::k3s::role::Role;
 
 /// The seconds of a day.
@@ -213,14 +214,27 @@ impl Certificates {
                 leaf.expiry(now)
             ));
         }
-        let first = self.authorities.iter().min_by_key(|ca| ca.validity.not_after);
-        if let Some(ca) = first.filter(|ca| ca.validity.not_after.saturating_sub(now) < CA_WARNING_SECS) {
-            warnings.push(format!(
-                "the k3s CA certificate {}; no restart renews it: on a server, see 'k3s certificate rotate-ca --help'",
-                ca.expiry(now)
-            ));
-        }
+        warnings.extend(self.authority_warning(now));
         warnings
+    }
+
+    /// The faults for alerts. A leaf counts only when the node has long failed to renew it by itself.
+    pub fn findings(&self, now: u64) -> Vec<Finding> {
+        let leaf = self.oldest(now).filter(|leaf| leaf.validity.stage(now) >= Stage::Urgent).map(|leaf| {
+            let text = format!("the k3s certificate {}; to renew it, run there: initctl restart k3s", leaf.expiry(now));
+            Finding::fault(Kind::Certificates, "leaf", text)
+        });
+        let authority = self.authority_warning(now).map(|text| Finding::fault(Kind::Certificates, "ca", text));
+        leaf.into_iter().chain(authority.map(Finding::cluster_wide)).collect()
+    }
+
+    fn authority_warning(&self, now: u64) -> Option<String> {
+        let first = self.authorities.iter().min_by_key(|ca| ca.validity.not_after);
+        let ca = first.filter(|ca| ca.validity.not_after.saturating_sub(now) < CA_WARNING_SECS)?;
+        Some(format!(
+            "the k3s CA certificate {}; no restart renews it: on a server, see 'k3s certificate rotate-ca --help'",
+            ca.expiry(now)
+        ))
     }
 }
 

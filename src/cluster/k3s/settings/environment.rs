@@ -30,7 +30,7 @@ const K3S_VARIABLES: &[&str] = &[
 ];
 
 /// Secrets that only the agent needs.
-const SECRET_VARIABLES: &[&str] = &["CLUSTER_AUTH_KEY"];
+const SECRET_VARIABLES: &[&str] = &["CLUSTER_AUTH_KEY", "NODE_ALERT_URL", "NODE_ALERT_HEARTBEAT"];
 
 /// The directories where k3s looks for iptables, modprobe and mount.
 const PATH_DIRECTORIES: &[&str] = &["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
@@ -57,7 +57,15 @@ mod tests {
 
     #[test]
     fn k3s_is_not_misled() {
-        for name in ["INVOCATION_ID", "WATCHDOG_USEC", "LISTEN_FDS", "K3S_URL", "K3S_TOKEN", "CLUSTER_AUTH_KEY"] {
+        for name in [
+            "INVOCATION_ID",
+            "WATCHDOG_USEC",
+            "LISTEN_FDS",
+            "K3S_URL",
+            "K3S_TOKEN",
+            "CLUSTER_AUTH_KEY",
+            "NODE_ALERT_URL",
+        ] {
             assert!(is_withheld(name), "{name}");
         }
         for name in ["NOTIFY_SOCKET", "PATH", "HOME", "NO_PROXY", "CONTAINERD_HTTP_PROXY", "NODE_NAME"] {

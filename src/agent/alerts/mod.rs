@@ -1,0 +1,5 @@
+//! Performs what [`cluster::alerts`] decides.
+
+pub(crate) mod delivery;
+mod smart;
+pub(crate) mod task;

@@ -1,0 +1,216 @@
+//! The task that runs [`Alerts`]. The main loop tells it the cluster and the settings, and the responder of the
+//! summaries passes on its datagrams.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::time::Duration;
+
+use log::{info, warn};
+use tokio::net::UdpSocket;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::{delivery, smart};
+use crate::summary::own;
+use crate::summary::responder::Datagram;
+use cluster::Reconciler;
+use cluster::alerts::journal::Stored;
+use cluster::alerts::machine::{Action, Alerts, Event};
+use cluster::alerts::message::{Health, Message};
+use cluster::alerts::post::Outcome;
+use cluster::alerts::status::Status;
+use cluster::alerts::view::{Settings, View};
+use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
+use config::Config;
+use mesh::Keyring;
+use node::state::alert_files::AlertFile;
+use node::{Paths, clock};
+
+/// Further datagrams are dropped, and the next round makes up for them.
+const MAX_QUEUED_DATAGRAMS: usize = 256;
+
+/// What the task knows from the main loop.
+#[derive(Clone)]
+struct Input {
+    settings: Settings,
+    view: Option<View>,
+    /// The mesh addresses of the peers, by their names.
+    addresses: BTreeMap<String, Ipv4Addr>,
+    keyring: Keyring,
+}
+
+impl Input {
+    fn new(reconciler: &Reconciler, config: &Config) -> Input {
+        let (alerts, peers) = (config.alerts(), reconciler.roster().verified());
+        Input {
+            settings: Settings {
+                has_url: alerts.url.is_some(),
+                has_heartbeat: alerts.heartbeat.is_some(),
+                after_ms: alerts.after.as_millis() as u64,
+                urls_digest: BuildHasherDefault::<DefaultHasher>::default().hash_one((&alerts.url, &alerts.heartbeat)),
+            },
+            view: View::of(reconciler),
+            addresses: peers.map(|peer| (peer.record().name.clone(), peer.record().address)).collect(),
+            keyring: reconciler.membership().keyring(),
+        }
+    }
+}
+
+/// The main loop's end of the task, which runs until this is dropped.
+pub(crate) struct Task {
+    input: watch::Sender<Input>,
+    /// Takes the datagrams of alerts that arrive on the port of the summaries.
+    pub datagrams: mpsc::Sender<Datagram>,
+}
+
+impl Task {
+    pub(crate) fn spawn(paths: &Paths, reconciler: &Reconciler, config: &Config) -> Task {
+        let (input, own) = (Input::new(reconciler, config), &reconciler.local().record);
+        let performer = Performer {
+            machine: Alerts::new(clock::clocks().boot_ms, own.name.clone(), input.settings, Stored::read(paths)),
+            paths: paths.clone(),
+            address: own.address,
+            input: input.clone(),
+            socket: None,
+            nonce: Nonce::default(),
+            jobs: JoinSet::new(),
+            smart: smart::Monitor::default(),
+            status: Status::read(paths).unwrap_or_default(),
+            is_unsaved: false,
+        };
+        let ((input, inputs), (datagrams, received)) = (watch::channel(input), mpsc::channel(MAX_QUEUED_DATAGRAMS));
+        tokio::spawn(performer.run(inputs, received));
+        Task { input, datagrams }
+    }
+
+    /// Tells the task the present state.
+    pub(crate) fn update(&self, reconciler: &Reconciler, config: &Config) {
+        self.input.send_replace(Input::new(reconciler, config));
+    }
+}
+
+struct Performer {
+    machine: Alerts,
+    paths: Paths,
+    address: Ipv4Addr,
+    input: Input,
+    /// Sends all datagrams, and receives the summaries of older nodes. It is bound at its first use.
+    socket: Option<UdpSocket>,
+    nonce: Nonce,
+    /// The running inspection, post and heartbeat.
+    jobs: JoinSet<Event>,
+    smart: smart::Monitor,
+    status: Status,
+    is_unsaved: bool,
+}
+
+impl Performer {
+    async fn run(mut self, mut inputs: watch::Receiver<Input>, mut datagrams: mpsc::Receiver<Datagram>) {
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+        loop {
+            let left = self.machine.deadline().map(|deadline| deadline.saturating_sub(clock::clocks().boot_ms));
+            let event = tokio::select! {
+                changed = inputs.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    self.input = inputs.borrow_and_update().clone();
+                    self.machine.handle(clock::clocks().boot_ms, Event::Settings(self.input.settings));
+                    Some(Event::View(self.input.view.clone()))
+                }
+                Some((from, datagram)) = datagrams.recv() => {
+                    let message = Message::parse(&self.input.keyring, from, self.address, &datagram);
+                    self.name_of(from).zip(message).map(|(name, message)| Event::Message(name, message))
+                }
+                Some(Ok((length, from))) = async { Some(self.socket.as_ref()?.recv_from(&mut buffer).await) } => {
+                    self.summary(from, &buffer[..length])
+                }
+                Some(done) = self.jobs.join_next() => done.ok(),
+                () = sleep(Duration::from_millis(left.unwrap_or_default())), if left.is_some() => Some(Event::Wake),
+            };
+            let Some(event) = event else { continue };
+            self.machine.handle(clock::clocks().boot_ms, event);
+            while let Some(action) = self.machine.next_action() {
+                self.perform(action).await;
+            }
+            self.publish();
+        }
+    }
+
+    fn name_of(&self, address: Ipv4Addr) -> Option<String> {
+        self.input.addresses.iter().find(|(_, known)| **known == address).map(|(name, _)| name.clone())
+    }
+
+    fn summary(&self, from: SocketAddr, datagram: &[u8]) -> Option<Event> {
+        let SocketAddr::V4(from) = from else { return None };
+        let (_, summary) = summary::parse_reply(self.nonce, datagram).filter(|_| from.port() == PORT)?;
+        summary.healthy?;
+        Some(Event::Summary(self.name_of(*from.ip())?, summary.into()))
+    }
+
+    async fn perform(&mut self, action: Action) {
+        let paths = self.paths.clone();
+        match action {
+            Action::Send(name, message) => {
+                self.send(&name, |keyring, from, to, _| message.datagrams(keyring, *from.ip(), to)).await;
+            }
+            Action::AskSummary(name) => {
+                self.send(&name, |keyring, from, to, nonce| vec![summary::request(keyring, from, to, nonce)]).await;
+            }
+            Action::Inspect => {
+                self.smart.check_if_due(&paths);
+                self.jobs.spawn_blocking(move || Event::Inspected(Health::from(own::health(&paths))));
+            }
+            Action::Post(post) => {
+                self.jobs.spawn_blocking(move || {
+                    let outcome = delivery::send_in_child(&paths, Some(&post.text));
+                    if outcome == Outcome::Delivered {
+                        info!("posted an alert: {}", post.text.replace('\n', " | "));
+                    }
+                    Event::Posted(outcome)
+                });
+            }
+            Action::Heartbeat => {
+                self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, None)));
+            }
+            Action::Store(stored) => {
+                let error = stored.write(&paths).err();
+                let had_failed = std::mem::replace(&mut self.is_unsaved, error.is_some());
+                if let Some(error) = error.filter(|_| !had_failed) {
+                    warn!("unable to write {}: {error}; alerts may be repeated after a restart", Stored::PATH);
+                }
+            }
+        }
+    }
+
+    /// Sends what `make` returns. Without the interface or a path the datagrams are lost.
+    async fn send(&mut self, name: &str, make: impl FnOnce(&Keyring, SocketAddrV4, Ipv4Addr, Nonce) -> Vec<Vec<u8>>) {
+        if self.socket.is_none() && getrandom::fill(&mut self.nonce).is_ok() {
+            self.socket = UdpSocket::bind((self.address, 0)).await.ok();
+        }
+        let (Some(socket), Some(to)) = (&self.socket, self.input.addresses.get(name)) else { return };
+        let Ok(SocketAddr::V4(from)) = socket.local_addr() else { return };
+        for datagram in make(&self.input.keyring, from, *to, self.nonce) {
+            drop(socket.send_to(&datagram, (*to, PORT)).await);
+        }
+    }
+
+    /// Writes the status if it has changed, and logs what is new.
+    fn publish(&mut self) {
+        let status = self.machine.status();
+        if status == self.status {
+            return;
+        }
+        let known = self.status.warnings();
+        status.warnings().iter().filter(|text| !known.contains(text)).for_each(|text| warn!("{text}"));
+        if status.sender != self.status.sender && self.machine.is_sender() {
+            info!("this node sends the alerts now");
+        }
+        if let Err(error) = status.write(&self.paths) {
+            warn!("unable to write {}: {error}; 'node-agent status' shows what was", Status::PATH);
+        }
+        self.status = status;
+    }
+}

@@ -1,0 +1,250 @@
+//! What has been seen, for how long, and what the owner has been told. The nodes with a URL replicate and store it.
+//!
+//! Of two entries for one subject the one with more posts wins, and then the later one. So the halves of a partition
+//! agree afterwards, and neither loses a recovery that it owes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::finding::{Finding, Kind};
+
+/// The number of the stored format.
+const FORMAT: u32 = 1;
+/// Beyond this number, the entries that have been settled for the longest time are dropped.
+pub const MAX_ENTRIES: usize = 1024;
+/// What the start of a fault adds to [`Entry::flaps`]. A planned one adds half of it.
+pub(super) const FLAP_WEIGHT: u8 = 2;
+/// From this sum on a fault is reported although it never lasts.
+const FLAPPING_WEIGHT: u8 = 4 * FLAP_WEIGHT;
+/// In multiples of `after`: how long a fault has to be absent until its returns are forgotten, and until one that has
+/// returned counts as ended.
+const CALM_FACTOR: u64 = 3;
+const RELAPSE_FACTOR: u64 = 6;
+
+/// Identifies a fault or an event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct Subject {
+    /// Its kind.
+    pub kind: Kind,
+    /// The name of its node; empty if it concerns the whole cluster.
+    pub node: String,
+    /// The key of its finding.
+    pub key: String,
+}
+
+/// The state of a subject. The order of the fields decides which of two entries wins.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Entry {
+    /// How often the owner was told. The number is odd while the owner knows of a fault, and not of its end.
+    pub(super) posts: u32,
+    /// The journal's logical time at the last change.
+    pub(super) version: u64,
+    pub(super) is_event: bool,
+    /// Whether the fault was there in the last round.
+    pub(super) is_present: bool,
+    /// How long it has been there, or absent. It stops growing when that no longer matters.
+    pub(super) for_ms: u64,
+    /// The weights of its recent starts.
+    pub(super) flaps: u8,
+    /// The node that has it.
+    pub(super) node: String,
+    pub(super) text: String,
+}
+
+/// What a line of a post says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum News {
+    /// A fault has lasted.
+    Fault,
+    /// A fault keeps returning.
+    Flapping,
+    /// Something has happened.
+    Event,
+    /// A fault has ended.
+    Recovery,
+}
+
+/// Something that the owner has to be told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// What is new.
+    pub news: News,
+    /// What it is about.
+    pub subject: Subject,
+    /// The node that has it.
+    pub node: String,
+    /// The problem, and what to do.
+    pub text: String,
+    pub(super) posts: u32,
+}
+
+impl Entry {
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_event && self.posts % 2 == 1
+    }
+
+    /// Whether nothing follows from it any more.
+    pub(super) fn is_settled(&self) -> bool {
+        if self.is_event { self.posts > 0 } else { !self.is_open() && !self.is_present && self.text.is_empty() }
+    }
+
+    /// The fault is there. `weight` counts if it has just begun.
+    pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed_ms: u64, after_ms: u64) {
+        if std::mem::replace(&mut self.is_present, true) {
+            self.for_ms = self.for_ms.saturating_add(elapsed_ms).min(after_ms);
+        } else {
+            (self.for_ms, self.flaps) = (0, self.flaps.saturating_add(weight));
+        }
+        node.clone_into(&mut self.node);
+        if !self.is_open() {
+            text.clone_into(&mut self.text);
+        }
+    }
+
+    /// The fault is not there.
+    pub(super) fn miss(&mut self, elapsed_ms: u64, after_ms: u64) {
+        let was_present = std::mem::take(&mut self.is_present);
+        self.for_ms =
+            if was_present { 0 } else { self.for_ms.saturating_add(elapsed_ms).min(RELAPSE_FACTOR * after_ms) };
+        if !self.is_open() && self.for_ms >= CALM_FACTOR * after_ms {
+            self.close();
+        }
+    }
+
+    /// Settles a fault without a post.
+    pub(super) fn close(&mut self) {
+        let posts = self.posts.saturating_add(self.is_open().into());
+        *self = Entry { posts, version: self.version, ..Entry::default() };
+    }
+
+    fn news(&self, after_ms: u64) -> Option<News> {
+        let hold_ms = if self.flaps > FLAP_WEIGHT { RELAPSE_FACTOR * after_ms } else { after_ms };
+        match (self.is_open(), self.is_present) {
+            _ if self.is_event => (self.posts == 0).then_some(News::Event),
+            (false, true) if self.for_ms >= after_ms => Some(News::Fault),
+            (false, true) if self.flaps >= FLAPPING_WEIGHT => Some(News::Flapping),
+            (true, false) if self.for_ms >= hold_ms => Some(News::Recovery),
+            _ => None,
+        }
+    }
+}
+
+/// The content of `alerts.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Stored {
+    format: u32,
+    entries: Vec<(Subject, Entry)>,
+}
+
+/// The entries of one node.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    entries: BTreeMap<Subject, Entry>,
+    /// The highest version.
+    clock: u64,
+    /// The subjects that this node has changed, and not yet sent.
+    changed: BTreeSet<Subject>,
+    /// `None` after a change.
+    digest: Option<u32>,
+    pub(super) is_unsaved: bool,
+}
+
+impl Journal {
+    /// A journal of another format is dropped, which at worst repeats an alert.
+    pub(super) fn load(stored: Option<Stored>) -> Journal {
+        let mut journal = Journal::default();
+        journal.merge(stored.filter(|stored| stored.format == FORMAT).map(|stored| stored.entries).unwrap_or_default());
+        Journal { is_unsaved: false, ..journal }
+    }
+
+    pub(super) fn stored(&self) -> Stored {
+        Stored { format: FORMAT, entries: self.all() }
+    }
+
+    pub(super) fn entries(&self) -> &BTreeMap<Subject, Entry> {
+        &self.entries
+    }
+
+    pub(super) fn all(&self) -> Vec<(Subject, Entry)> {
+        self.entries.clone().into_iter().collect()
+    }
+
+    pub(super) fn take_changes(&mut self) -> Vec<(Subject, Entry)> {
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        changed.filter_map(|subject| self.entries.get(&subject).cloned().map(|entry| (subject, entry))).collect()
+    }
+
+    /// Equal on two nodes if their entries are.
+    pub(super) fn digest(&mut self) -> u32 {
+        *self.digest.get_or_insert_with(|| {
+            let hash = Sha256::digest(serde_json::to_vec(&Vec::from_iter(&self.entries)).unwrap_or_default());
+            hash.iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte))
+        })
+    }
+
+    /// Changes the entry of `subject`, or creates it.
+    pub(super) fn update(&mut self, subject: &Subject, change: impl FnOnce(&mut Entry)) {
+        let old = self.entries.get(subject);
+        let mut entry = old.cloned().unwrap_or_default();
+        change(&mut entry);
+        if old != Some(&entry) {
+            self.clock = self.clock.saturating_add(1);
+            self.entries.insert(subject.clone(), Entry { version: self.clock, ..entry });
+            self.changed.insert(subject.clone());
+            (self.digest, self.is_unsaved) = (None, true);
+        }
+    }
+
+    /// Takes the entries of another node that are ahead.
+    pub(super) fn merge(&mut self, offered: Vec<(Subject, Entry)>) {
+        let short = |text: &str| Finding::fault(Kind::Other, text, "").key;
+        for (Subject { kind, node, key }, entry) in offered {
+            let Finding { key, text, .. } = Finding::fault(kind, key, entry.text);
+            let (subject, entry) =
+                (Subject { kind, node: short(&node), key }, Entry { node: short(&entry.node), text, ..entry });
+            self.clock = self.clock.max(entry.version);
+            if self.entries.get(&subject).is_none_or(|own| *own < entry) {
+                self.entries.insert(subject, entry);
+                (self.digest, self.is_unsaved) = (None, true);
+            }
+        }
+        self.trim();
+    }
+
+    /// Keeps the size limit. Nodes with the same entries drop the same ones.
+    pub(super) fn trim(&mut self) {
+        while self.entries.len() > MAX_ENTRIES {
+            let oldest = self.entries.iter().min_by_key(|(_, entry)| (!entry.is_settled(), entry.version));
+            let Some(subject) = oldest.map(|(subject, _)| subject.clone()) else { return };
+            self.entries.remove(&subject);
+        }
+    }
+
+    /// What the owner has to be told, the faults first.
+    pub(super) fn due(&self, after_ms: u64) -> Vec<Item> {
+        let item = |(subject, entry): (&Subject, &Entry)| {
+            let (news, posts) = (entry.news(after_ms)?, entry.posts);
+            Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
+        };
+        let mut items: Vec<Item> = self.entries.iter().filter_map(item).collect();
+        items.sort_by_key(|item| item.news);
+        items
+    }
+
+    /// Records that `item` was delivered.
+    pub(super) fn confirm(&mut self, item: &Item) {
+        if self.entries.get(&item.subject).is_some_and(|entry| entry.posts == item.posts) {
+            self.update(&item.subject, |entry| {
+                entry.posts = entry.posts.saturating_add(1);
+                match item.news {
+                    News::Event => entry.text.clear(),
+                    News::Recovery => entry.flaps = entry.flaps.min(FLAP_WEIGHT),
+                    News::Fault | News::Flapping => {}
+                }
+            });
+        }
+    }
+}

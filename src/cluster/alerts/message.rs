@@ -1,0 +1,150 @@
+//! The messages about alerts between nodes, and their datagrams. They go to the port of the summaries, where an older
+//! node ignores them. Like a request for a summary, each proves the cluster's key.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use super::finding::Finding;
+use super::journal::{Entry, Subject};
+use crate::summary::{MAX_DATAGRAM_BYTES, Summary};
+use mesh::Keyring;
+use mesh::keyring::MAC_BYTES;
+
+/// The first bytes of a datagram.
+pub const PREFIX: [u8; 4] = *b"ALR1";
+/// Separates the MAC from all others.
+const LABEL: &[u8] = b"clusteros-init alerts 1";
+const MAX_BODY_BYTES: usize = MAX_DATAGRAM_BYTES - PREFIX.len() - MAC_BYTES;
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Health {
+    /// Why it is not healthy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// What else its owner should hear of.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
+}
+
+impl From<Summary> for Health {
+    fn from(summary: Summary) -> Health {
+        let Summary { healthy, problem, findings, .. } = summary.sanitized();
+        Health { problem: problem.filter(|_| healthy != Some(true)), findings }
+    }
+}
+
+/// How the sender is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Delivery {
+    /// Nothing is asked of the others.
+    Ok,
+    /// The sender has no heartbeat URL, or does not reach it. The others send the heartbeats.
+    NeedsHeartbeat,
+    /// Alerts are waiting after a failed post.
+    Failing,
+    /// The service has asked for a pause of this many more seconds.
+    Paused(u64),
+}
+
+/// What a node with a URL adds to its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Standby {
+    /// The digest of its journal.
+    pub digest: u32,
+    /// Whether it would try a post now.
+    pub is_ready: bool,
+    /// The time since its last post failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_ms_ago: Option<u64>,
+}
+
+/// A message between two nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Message {
+    /// The sender asks for an answer. It has the sender's term, which grows with each change of the sender, and the
+    /// digest of its journal. The fields have no names, because this is nearly all that a sender at rest sends.
+    Poll(u64, u32, Delivery),
+    /// The answer to a poll.
+    Answer(Health, Option<Standby>),
+    /// A part of a journal.
+    Entries(Vec<(Subject, Entry)>),
+    /// The sender of this term is unable to post, and asks the receiver to take over.
+    Handover(u64),
+}
+
+impl Message {
+    /// The datagrams from the mesh address `from` to `to`. Entries take as many as they need, and an answer loses the
+    /// findings that do not fit into one.
+    pub fn datagrams(self, keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr) -> Vec<Vec<u8>> {
+        let body = serde_json::to_vec(&self).unwrap_or_default();
+        let parts = match self {
+            _ if body.len() <= MAX_BODY_BYTES => {
+                return vec![[&PREFIX[..], &keyring.tag(&authenticated(from, to, &body)), &body].concat()];
+            }
+            Message::Entries(mut first) if first.len() > 1 => {
+                let second = first.split_off(first.len() / 2);
+                vec![Message::Entries(first), Message::Entries(second)]
+            }
+            Message::Answer(mut health, standby) if !health.findings.is_empty() => {
+                health.findings.pop();
+                vec![Message::Answer(health, standby)]
+            }
+            _ => Vec::new(),
+        };
+        parts.into_iter().flat_map(|part| part.datagrams(keyring, from, to)).collect()
+    }
+
+    /// The message in a datagram; `None` unless it was made for these addresses with a key of `keyring`.
+    pub fn parse(keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr, datagram: &[u8]) -> Option<Message> {
+        let (tag, body) = datagram.strip_prefix(&PREFIX)?.split_first_chunk()?;
+        keyring.verify_tag(&authenticated(from, to, body), tag).then(|| serde_json::from_slice(body).ok())?
+    }
+}
+
+fn authenticated(from: Ipv4Addr, to: Ipv4Addr, body: &[u8]) -> Vec<u8> {
+    [LABEL, &from.octets(), &to.octets(), body].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Entry, Finding, Health, Ipv4Addr, Keyring, MAX_DATAGRAM_BYTES, Message, Subject};
+    use crate::alerts::finding::Kind;
+
+    const ONE: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 1);
+    const OTHER: Ipv4Addr = Ipv4Addr::new(10, 42, 0, 2);
+
+    #[test]
+    fn a_message_needs_a_key_of_the_cluster_and_its_own_addresses() {
+        let keyring = Keyring::new([&[1; 32][..]]);
+        let datagram = Message::Handover(7).datagrams(&keyring, ONE, OTHER).remove(0);
+        assert_eq!(Message::parse(&keyring, ONE, OTHER, &datagram), Some(Message::Handover(7)));
+        assert_eq!(Message::parse(&Keyring::new([&[2; 32][..]]), ONE, OTHER, &datagram), None);
+        assert_eq!(Message::parse(&keyring, OTHER, ONE, &datagram), None);
+        for at in 0..datagram.len() {
+            let mut changed = datagram.clone();
+            changed[at] ^= 1;
+            assert!([&changed, &datagram[..at]].iter().all(|it| Message::parse(&keyring, ONE, OTHER, it).is_none()));
+        }
+    }
+
+    #[test]
+    fn long_messages_fit_into_datagrams() {
+        let keyring = Keyring::new([&[1; 32][..]]);
+        let received = |message: Message| -> Vec<Message> {
+            let datagrams = message.datagrams(&keyring, ONE, OTHER);
+            assert!(datagrams.iter().all(|datagram| datagram.len() <= MAX_DATAGRAM_BYTES));
+            datagrams.iter().map(|datagram| Message::parse(&keyring, ONE, OTHER, datagram).unwrap()).collect()
+        };
+        let finding = Finding::fault(Kind::Smart, "🚀".repeat(999), "🚀".repeat(999));
+        let subject = Subject { kind: Kind::Smart, node: finding.key.clone(), key: finding.key.clone() };
+        let entry = Entry { text: finding.text.clone(), ..Entry::default() };
+        assert_eq!(received(Message::Entries(vec![(subject, entry); 9])).len(), 9);
+        let answer = |count| Message::Answer(Health { problem: None, findings: vec![finding.clone(); count] }, None);
+        assert_eq!(received(answer(9)), [answer(2)]);
+    }
+}

@@ -1,0 +1,189 @@
+//! The text of a post, and its body for each service.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::finding::Kind;
+use super::journal::{Item, News};
+use base::text::printable;
+
+/// Discord takes 2,000 characters, a section of Slack 3,000, and ntfy 4,096 bytes.
+pub const MAX_TEXT_BYTES: usize = 1900;
+/// The part of a text for whole lines, and the part that is kept for the count at its end.
+const MAX_LINES_BYTES: usize = 1400;
+const COUNT_BYTES: usize = 80;
+const MAX_NAME_CHARS: usize = 63;
+/// Discord's flag `SUPPRESS_EMBEDS`.
+const SUPPRESS_EMBEDS: u32 = 1 << 2;
+
+/// One message to the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Post {
+    /// What it covers.
+    pub items: Vec<Item>,
+    /// Its text.
+    pub text: String,
+}
+
+/// The result of a request to a service.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The service has taken it.
+    Delivered,
+    /// It has answered with HTTP 429, and wants a pause of this many seconds.
+    Limited(u64),
+    /// The cause and the remedy, without the URL.
+    Failed(String),
+}
+
+impl Outcome {
+    /// Why the request has failed.
+    pub fn cause(&self) -> Option<String> {
+        match self {
+            Outcome::Delivered => None,
+            Outcome::Limited(seconds) => Some(format!("the service asks for a pause of {seconds} s (HTTP 429)")),
+            Outcome::Failed(cause) => Some(cause.clone()),
+        }
+    }
+}
+
+impl Post {
+    /// The post of `sender`. Faults and recoveries that get no line are named or counted. Such events stay due.
+    pub(super) fn new(sender: &str, due: Vec<Item>) -> Post {
+        let (mut text, mut items, mut rest) = (String::new(), Vec::new(), Vec::new());
+        for item in due {
+            let line = line(&item);
+            if items.is_empty() || text.len() + line.len() <= MAX_LINES_BYTES {
+                text += &line;
+                items.push(item);
+            } else if item.news != News::Event {
+                rest.push(item);
+            }
+        }
+        let (signature, mut unnamed) = (signature(sender), 0);
+        for item in &rest {
+            let state = if item.news == News::Recovery { "ended" } else { "fault" };
+            let line = format!("{}: {state}: {}\n", plain_name(&item.node), topic(item.subject.kind));
+            if text.len() + line.len() + COUNT_BYTES + signature.len() <= MAX_TEXT_BYTES {
+                text += &line;
+            } else {
+                unnamed += 1;
+            }
+        }
+        if unnamed > 0 {
+            text += &format!("and {unnamed} more; run 'node-agent nodes'\n");
+        }
+        items.extend(rest);
+        Post { items, text: text + &signature }
+    }
+}
+
+/// The text of `node-agent alerts test`.
+pub fn test_text(sender: &str) -> String {
+    format!("This is a test: alerts arrive here.\n{}", signature(sender))
+}
+
+fn signature(sender: &str) -> String {
+    format!("(sent by {})", plain_name(sender))
+}
+
+fn line(item: &Item) -> String {
+    // Apps make a link of a URL even in plain text.
+    let text = printable(&item.text).replace("://", ":/ /");
+    let text = match (item.news, item.subject.kind) {
+        (News::Recovery, Kind::Missing) => "recovered: it is back".to_owned(),
+        (News::Recovery, Kind::Unhealthy) => "recovered: it is healthy again".to_owned(),
+        (News::Recovery, _) => format!("recovered from: {}", text.split("; ").next().unwrap_or_default()),
+        (News::Flapping, _) => format!("again and again: {text}"),
+        (News::Fault | News::Event, _) => text,
+    };
+    format!("{}: {text}\n", plain_name(&item.node))
+}
+
+const fn topic(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Missing => "missing",
+        Kind::Unhealthy => "unhealthy",
+        Kind::DiskFull => "full disk",
+        Kind::Smart => "failing disk",
+        Kind::Certificates => "certificates",
+        Kind::OldImage => "old image",
+        Kind::Upgrade | Kind::Rollback => "upgrade",
+        Kind::Config => "configuration",
+        _ => "other",
+    }
+}
+
+/// Another node has chosen the name, and the owner pastes the advice into a shell.
+pub(super) fn plain_name(name: &str) -> String {
+    let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.".contains(letter) { letter } else { '_' };
+    name.chars().take(MAX_NAME_CHARS).map(plain).collect()
+}
+
+/// The content type and the body with which the service at `location` shows `text` as it is. `location` is a URL
+/// without credentials.
+pub fn body(location: &str, text: &str) -> (&'static str, String) {
+    let host = location.split(['/', '?']).nth(2).and_then(|host| host.split(':').next()).unwrap_or_default();
+    let host = format!(".{}", host.to_ascii_lowercase());
+    let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));
+    let json = if is_below([".slack.com", ".slack-gov.com"]) {
+        // Slack's mentions and links are in angle brackets. Its entities for those could exceed the section's limit.
+        let text = text.replace('<', "‹").replace('>', "›");
+        let section = json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
+        json!({"text": text.replace('&', "&amp;"), "mrkdwn": false, "blocks": [section]})
+    } else if is_below([".discord.com", ".discordapp.com"]) {
+        // Discord has no plain text. A code block shows no markup, and only a backtick ends it.
+        let content = format!("```\n{}\n```", text.replace('`', "'"));
+        json!({"content": content, "allowed_mentions": {"parse": []}, "flags": SUPPRESS_EMBEDS})
+    } else {
+        return ("text/plain; charset=utf-8", text.to_owned());
+    };
+    ("application/json", json.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::{Item, Kind, MAX_TEXT_BYTES, News, Post, body};
+    use crate::alerts::finding::Finding;
+    use crate::alerts::journal::Subject;
+
+    fn item(news: News, node: &str, text: &str) -> Item {
+        let subject = Subject { kind: Kind::Smart, node: node.to_owned(), key: String::new() };
+        Item { news, subject, node: node.to_owned(), text: Finding::fault(Kind::Smart, "", text).text, posts: 0 }
+    }
+
+    #[test]
+    fn names_and_messages_stay_text() {
+        let text = Post::new("a", vec![item(News::Fault, "@here\n", "<!channel> ``` [x](http://e) & @everyone")]).text;
+        assert_eq!(text, "_here_: <!channel> ``` [x](http:/ /e) & @everyone\n(sent by a)");
+        for url in ["https://ntfy.sh/discord.com", "http://notslack.com:80", "http://a?.slack.com"] {
+            assert_eq!(body(url, &text), ("text/plain; charset=utf-8", text.clone()));
+        }
+        let parsed = |url| {
+            let (content_type, body) = body(url, &text);
+            assert_eq!(content_type, "application/json");
+            serde_json::from_str::<Value>(&body).unwrap()
+        };
+        let slack = parsed("https://Hooks.Slack.com/services/T/B/X");
+        assert!(!slack.to_string().contains(['<', '>']) && slack["text"].as_str().unwrap().contains(" &amp; "));
+        assert_eq!((&slack["mrkdwn"], &slack["blocks"][0]["text"]["type"]), (&json!(false), &json!("plain_text")));
+        let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
+        let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});
+        assert_eq!(parsed("https://discord.com:443/api/webhooks/1/x"), discord);
+    }
+
+    #[test]
+    fn many_faults_make_one_bounded_post_and_events_wait() {
+        for text in ["🚀".repeat(999), "://".repeat(999), "short".to_owned()] {
+            let name = "n".repeat(999);
+            let due = [News::Flapping, News::Event, News::Recovery].map(|news| vec![item(news, &name, &text); 300]);
+            let post = Post::new(&name, due.concat());
+            assert!(post.text.len() <= MAX_TEXT_BYTES && post.text.contains(" more; "), "{}", post.text);
+            assert_eq!(post.items.iter().filter(|item| item.news != News::Event).count(), 600);
+            assert!(post.items.len() < 602);
+        }
+    }
+}

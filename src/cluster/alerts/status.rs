@@ -1,0 +1,37 @@
+//! What `node-agent status` says about alerts.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of alerts on one node. It has no URL.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Status {
+    /// The node that sends the alerts, as far as this one knows.
+    pub sender: Option<String>,
+    /// Whether alerts are waiting there because posts fail.
+    pub is_failing: bool,
+    /// Why the last post from this node has failed, with a remedy.
+    pub post_failure: Option<String>,
+    /// The same for the last heartbeat.
+    pub heartbeat_failure: Option<String>,
+    /// On the sender: the members whose version tells it no findings.
+    pub older: Vec<String>,
+}
+
+impl Status {
+    /// The warnings for the owner.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(cause) = &self.post_failure {
+            warnings.push(format!("posts of alerts from this node fail: {cause}; 'node-agent alerts test' tries one"));
+        } else if let Some(sender) = self.sender.as_ref().filter(|_| self.is_failing) {
+            warnings.push(format!("posts of alerts fail on {sender}; 'node-agent status' there says why"));
+        }
+        warnings.extend(self.heartbeat_failure.iter().map(|cause| format!("heartbeats from this node fail: {cause}")));
+        if !self.older.is_empty() {
+            let names = self.older.join(", ");
+            warnings.push(format!("alerts do not cover the disks, certificates and images of {names}; upgrade them"));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,112 @@
+//! What a node knows of the cluster and of its own configuration, as far as alerts depend on it.
+
+use std::collections::BTreeMap;
+
+use crate::{Reconciler, Status};
+use mesh::record::{self, SOFTWARE_TAG};
+
+/// The longest interval of the rounds.
+const MAX_INTERVAL_MS: u64 = 60_000;
+/// A fault is seen in at least this many rounds before it is reported.
+const MIN_ROUNDS: u64 = 5;
+
+/// The section `alerts:` of a node, without its secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// Whether the node has a URL for alerts. Only such a node becomes the sender.
+    pub has_url: bool,
+    /// Whether it has a URL for heartbeats.
+    pub has_heartbeat: bool,
+    /// How long a fault lasts before it is reported.
+    pub after_ms: u64,
+    /// Changes with the URLs. The failures of the previous ones are then forgotten.
+    pub urls_digest: u64,
+}
+
+impl Settings {
+    /// The interval of the rounds.
+    pub fn interval_ms(&self) -> u64 {
+        (self.after_ms / MIN_ROUNDS).clamp(1, MAX_INTERVAL_MS)
+    }
+}
+
+/// Whether a member is there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It is alive, and answers polls or requests for its summary.
+    Alive,
+    /// It is alive, and of a version that answers neither.
+    Mute,
+    /// It has announced its leave, as a node does that shuts down.
+    Left,
+    /// It has vanished, or is refused.
+    Lost,
+}
+
+/// A member of the ledger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Its id.
+    pub id: String,
+    /// Whether it is there.
+    pub presence: Presence,
+    /// Whether it is ephemeral, and so causes no alert.
+    pub is_ephemeral: bool,
+}
+
+/// The cluster as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct View {
+    /// The members by their names, with this node.
+    pub members: BTreeMap<String, Member>,
+    /// The names of the guests, by their public keys.
+    pub guests: BTreeMap<String, String>,
+}
+
+impl View {
+    /// The view of a node; `None` while its gossip is silent, or if it is no member.
+    pub fn of(reconciler: &Reconciler) -> Option<View> {
+        let (membership, own) = (reconciler.membership(), &reconciler.local().record);
+        let is_informed = reconciler.history().silent_since.is_none() && membership.ledger().is_member(&own.node_id);
+        let listed = reconciler.members().filter(|_| is_informed)?;
+        let tags: BTreeMap<&str, _> = listed.iter().map(|member| (member.name.as_str(), &member.tags)).collect();
+        let member =
+            |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
+        let mut members = BTreeMap::new();
+        // Of several identities with one name, the later loops have the one that counts.
+        for join in membership.ledger().members() {
+            members.insert(join.name.clone(), member(&join.node, Presence::Lost));
+        }
+        for missing in reconciler.sightings().missing() {
+            let presence = if missing.left { Presence::Left } else { Presence::Lost };
+            members.insert(missing.name.clone(), member(&missing.node_id, presence));
+        }
+        for peer in reconciler.roster().verified().filter(|peer| membership.ledger().is_member(&peer.record().node_id))
+        {
+            let name = &peer.record().name;
+            let has_version =
+                tags.get(name.as_str()).is_some_and(|tags| record::announced(tags, SOFTWARE_TAG).is_some());
+            let presence = match peer.status() {
+                Status::Alive if has_version => Presence::Alive,
+                Status::Alive => Presence::Mute,
+                Status::Leaving => Presence::Left,
+                _ => continue,
+            };
+            members.insert(name.clone(), member(&peer.record().node_id, presence));
+        }
+        members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
+        // A member that was renamed still has its former name in the ledger.
+        let living = members.values().filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute));
+        let living: Vec<String> = living.map(|member| member.id.clone()).collect();
+        members.retain(|_, member| {
+            matches!(member.presence, Presence::Alive | Presence::Mute) || !living.contains(&member.id)
+        });
+        let guests = membership.guests().into_iter().map(|guest| (guest.key.to_string(), guest.name.clone()));
+        Some(View { members, guests: guests.collect() })
+    }
+
+    /// The names of the members that have this presence.
+    pub fn names(&self, presence: Presence) -> impl Iterator<Item = &String> {
+        self.members.iter().filter(move |(_, member)| member.presence == presence).map(|(name, _)| name)
+    }
+}

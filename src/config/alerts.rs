@@ -1,0 +1,109 @@
+//! `alerts:`. Like [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use crate::reader::{Fields, Reader};
+use crate::{Config, Invalid};
+use base::duration;
+use base::url::Url;
+
+/// The name of the section, at the top level and below `roles.capabilities`.
+pub(crate) const KEY: &str = "alerts";
+const KEYS: [&str; 3] = ["url", "heartbeat", "after"];
+const DEFAULT_AFTER: Duration = Duration::from_secs(300);
+const MIN_AFTER: Duration = Duration::from_secs(10);
+const MAX_AFTER: Duration = Duration::from_secs(24 * 3600);
+const MAX_URL_BYTES: usize = 2048;
+
+/// The settings of alerts. The URLs are secrets, so there is no `Debug`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Alerts {
+    /// Where alerts are posted.
+    pub url: Option<String>,
+    /// What is requested while alerts work.
+    pub heartbeat: Option<String>,
+    /// How long a fault lasts before it is reported.
+    pub after: Duration,
+}
+
+impl Config {
+    /// The settings of alerts.
+    pub fn alerts(&self) -> Alerts {
+        let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
+        Alerts {
+            url: text("url").map(str::to_owned),
+            heartbeat: text("heartbeat").map(str::to_owned),
+            after: text("after").and_then(duration::parse).unwrap_or(DEFAULT_AFTER),
+        }
+    }
+}
+
+/// Reads the section. Each key at the top level takes precedence over its stored form.
+pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) {
+    for section in [sections.get("roles").child("capabilities").child(KEY), sections.get(KEY)] {
+        let keys = reader.fields(&section, &KEYS);
+        for key in KEYS {
+            reader.parsed(&keys.get(key), |text| set(config, key, text));
+        }
+    }
+}
+
+/// Validates one key, and stores it. An empty text stands for the default.
+pub(crate) fn set(config: &mut Config, key: &str, text: &str) -> Result<(), Invalid> {
+    match key {
+        _ if text.is_empty() => {}
+        "after" if duration::parse(text).is_some_and(|span| (MIN_AFTER..=MAX_AFTER).contains(&span)) => {}
+        "after" => return Err(Invalid::new("not a duration from 10s to 24h", "write one such as 5m")),
+        _ => check_url(text)?,
+    }
+    let stored = config.roles.capabilities.as_ref().and_then(|all| all.get(KEY)?.as_object());
+    let mut section: Map<String, Value> = stored.cloned().unwrap_or_default();
+    section.insert(key.to_owned(), text.into());
+    config.roles.set_capability(KEY, section.into());
+    Ok(())
+}
+
+fn check_url(text: &str) -> Result<(), Invalid> {
+    if !["http://", "https://"].iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme)) {
+        return Err(Invalid::new("not an http or https URL", "write one such as https://ntfy.sh/TOPIC"));
+    }
+    if text.len() > MAX_URL_BYTES || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let cause = "the URL is too long, or has a space or a character outside of ASCII";
+        return Err(Invalid::new(cause, "copy it again, and write a space as %20"));
+    }
+    Url::parse(text).map(drop).map_err(Invalid::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::virtual_ip::stored_form;
+    use crate::{NodeYaml, joined, tree};
+
+    #[test]
+    fn the_section_is_stored_where_older_versions_accept_it() {
+        let written =
+            b"alerts: {url: 'https://a/new'}\nroles: {capabilities: {alerts: {url: 'http://old', after: 1m}}}\n";
+        let file = NodeYaml::parse(written);
+        let alerts = file.config.alerts();
+        assert_eq!((alerts.url.as_deref(), alerts.after.as_secs(), file.mistakes), (Some("https://a/new"), 60, vec![]));
+        for stored in [stored_form(written).unwrap().to_vec(), file.config.text().unwrap().as_bytes().to_vec()] {
+            assert!(tree::parse(&stored).unwrap().get("alerts").is_none());
+            assert!(NodeYaml::parse(&stored).config.alerts() == alerts);
+        }
+    }
+
+    #[test]
+    fn a_mistake_has_its_place_and_no_url() {
+        for line in
+            ["url: ntfy.sh/secret", "heartbeat: http://a/secret b", "url: http://a:secret", "after: 5", "after: 1s"]
+        {
+            let text = joined(&NodeYaml::parse(format!("alerts:\n  {line}\n").as_bytes()).mistakes);
+            assert!(text.starts_with("line 2: alerts.") && !text.contains("secret"), "{text}");
+        }
+        let read = |name: &str| (name == "NODE_ALERT_URL").then(|| "secret".to_owned());
+        let text = NodeYaml::default().apply_environment(read).unwrap_err().concat();
+        assert!(text.starts_with("NODE_ALERT_URL: not an http") && !text.contains("secret"), "{text}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Posts an alert, or requests a heartbeat URL. No result contains a part of the URL.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ureq::Error;
+use ureq::http::Request;
+
+use super::Route;
+use super::download::{agent, explain};
+use crate::Paths;
+use base::url::Url;
+use cluster::alerts::post::{self, Outcome};
+
+/// Timeout for a whole request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause after HTTP 429, if the service names none in seconds.
+const DEFAULT_PAUSE_SECS: u64 = 60;
+
+/// Posts `text` in the form that the service at `url` takes. Without a text it is a GET.
+pub fn notify(paths: &Paths, url: &str, text: Option<&str>) -> Outcome {
+    request(paths, url, text).unwrap_or_else(Outcome::Failed)
+}
+
+fn request(paths: &Paths, url: &str, text: Option<&str>) -> Result<Outcome, String> {
+    let url = Url::parse(url)?;
+    let agent = agent(paths, url.is_https, Route::Environment)?;
+    let mut request = Request::builder().uri(&url.location);
+    if let Some(credentials) = &url.credentials {
+        request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
+    }
+    // A redirect would turn a post into a GET, whose success proves nothing.
+    macro_rules! run {
+        ($request:expr) => {{
+            let request = agent.configure_request($request.map_err(|error| explain(error.into()))?);
+            let request = request.max_redirects(0).http_status_as_error(false).timeout_global(Some(REQUEST_TIMEOUT));
+            agent.run(request.build())
+        }};
+    }
+    let response = match text.map(|text| post::body(&url.location, text)) {
+        Some((content_type, body)) => run!(request.method("POST").header("Content-Type", content_type).body(body)),
+        None => run!(request.body(())),
+    };
+    let response = response.map_err(|error| match error {
+        Error::Timeout(_) => format!("no answer for {} s; check the server and the network", REQUEST_TIMEOUT.as_secs()),
+        error => explain(error),
+    })?;
+    match response.status().as_u16() {
+        200..300 => Ok(Outcome::Delivered),
+        code @ 300..400 => Err(format!("the server redirects (HTTP {code}); write the URL that it leads to")),
+        429 => {
+            let header = response.headers().get("Retry-After").and_then(|value| value.to_str().ok());
+            let seconds = header.and_then(|text| text.trim().parse::<f64>().ok());
+            Ok(Outcome::Limited(seconds.map_or(DEFAULT_PAUSE_SECS, |seconds| seconds.ceil() as u64)))
+        }
+        code => Err(explain(Error::StatusCode(code))),
+    }
+}
