@@ -14,7 +14,7 @@ const OTHERS: [(&str, &str); 3] = [
     ("NOTIFY_SOCKET", "The socket for the message of sd_notify that `wg0`, `start` or `k3s` is ready."),
 ];
 
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 13] = [
     ("/etc/cluster-os/node.yaml", "The configuration."),
     ("/var/lib/cluster-os/identity.json", "The identity of the node: its private key."),
     ("/var/lib/cluster-os/keyring", "The keys of the cluster, the one in use first. Gossip keeps it."),
