@@ -21,7 +21,7 @@ pub use {logd, pid1, sys};
 pub mod agent {
     pub use agent::{command, gossip_client as gossip};
     pub use k3s;
-    pub use node::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure, paths, rpc, wg};
+    pub use node::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure, machine, paths, rpc, wg};
 }
 
 /// The units, with the parts of them that are in the crate `base`.

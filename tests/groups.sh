@@ -29,7 +29,8 @@ declare -A packages=(
     [sample]=''
     [ns]="$namespaces tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps"
     [lab]="$network serf:serf iptables:iptables update-ca-certificates:ca-certificates jq:jq $static_busybox"
-    [mesh]="$network serf:serf iptables-restore:iptables nft:nftables sysctl:procps wireguard-go:wireguard-go strace:strace"
+    [mesh]="$network serf:serf iptables-restore:iptables nft:nftables sysctl:procps wireguard-go:wireguard-go strace:strace
+        ssh-agent:openssh-client"
     [rest]=$network
     [build]="$namespaces readelf:binutils script:bsdutils python3:python3"
     [gate]="$namespaces valgrind:valgrind"

@@ -19,6 +19,7 @@ mod health;
 mod membership;
 mod own_record;
 mod servers;
+mod shared_config;
 mod summary;
 mod upgrade;
 

@@ -54,6 +54,8 @@ pub enum Subsystem {
     Install,
     /// `node.yaml` and `units.d`.
     Config,
+    /// `cluster.yaml`.
+    SharedConfig,
     /// Addresses, routes and name servers.
     Network,
     /// The system clock.

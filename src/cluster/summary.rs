@@ -55,12 +55,47 @@ pub struct Summary {
     pub disk: Option<Usage>,
     /// Its state in Kubernetes; `None` if k3s does not run there.
     pub kubernetes: Option<Kubernetes>,
+    /// Its cluster.yaml; `None` if its version has no such file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config: Option<SharedConfig>,
     /// The warnings about the whole Kubernetes cluster, if it is a server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// What its owner should hear of, besides its health.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,
+}
+
+/// The state of cluster.yaml on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SharedConfig {
+    /// Whether the node takes the file. Only a machine does.
+    pub is_machine: bool,
+    /// The name of the version that is in force.
+    pub version: Option<String>,
+    /// The name of a later version that is not in force yet.
+    pub pending: Option<String>,
+    /// The start of the SHA-256 of each key in its `authorized_keys`.
+    pub logins: Vec<String>,
+}
+
+impl SharedConfig {
+    /// The length of an entry of `logins`, and the limit of their number.
+    pub const LOGIN_CHARS: usize = 8;
+    const MAX_LOGINS: usize = 40;
+    const MAX_NAME_CHARS: usize = 28;
+
+    fn sanitized(self) -> SharedConfig {
+        let short =
+            |text: &str, limit| text.chars().filter(|it| it.is_ascii_hexdigit() || *it == '-').take(limit).collect();
+        SharedConfig {
+            version: self.version.map(|name| short(&name, Self::MAX_NAME_CHARS)),
+            pending: self.pending.map(|name| short(&name, Self::MAX_NAME_CHARS)),
+            logins: self.logins.iter().take(Self::MAX_LOGINS).map(|it| short(it, Self::LOGIN_CHARS)).collect(),
+            ..self
+        }
+    }
 }
 
 /// How much of a resource is in use.
@@ -125,6 +160,7 @@ impl Summary {
             problem: short(self.problem, MAX_PROBLEM_CHARS),
             version: short(self.version, MAX_VERSION_CHARS),
             commit: short(self.commit, MAX_VERSION_CHARS),
+            config: self.config.map(SharedConfig::sanitized),
             warnings: self.warnings.iter().map(|text| printable(text)).collect(),
             findings: self.findings.into_iter().map(Finding::sanitized).collect(),
             ..self

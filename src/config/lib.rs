@@ -20,6 +20,7 @@ mod node;
 mod platform;
 pub mod proxy;
 mod reader;
+pub mod shared;
 mod ssh_keys;
 pub mod tree;
 pub mod value;

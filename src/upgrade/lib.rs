@@ -19,7 +19,7 @@ mod power_cuts;
 pub mod progress;
 pub mod rollout;
 pub mod signers;
-mod ssh_format;
+pub mod ssh_format;
 pub mod ssh_signature;
 mod status;
 pub mod trial;

@@ -3,10 +3,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ed25519_dalek::Signature;
+use ed25519_dalek::{Signature, VerifyingKey};
 
 use crate::TrustedKeys;
-use crate::ssh_format::{take, typed};
+use crate::ssh_format::{field, take, typed};
 
 /// The end of a file in which a signature is searched. That of a large RSA key fits, so that it gets its message.
 pub const MAX_SIGNATURE_BYTES: u64 = 8192;
@@ -18,6 +18,50 @@ const MAGIC: &[u8] = b"SSHSIG";
 const VERSION: [u8; 4] = 1_u32.to_be_bytes();
 const BEGIN: &str = "-----BEGIN SSH SIGNATURE-----";
 const END: &str = "-----END SSH SIGNATURE-----";
+
+/// An Ed25519 signature, and the key that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SshSignature {
+    /// The public key.
+    pub key: [u8; 32],
+    /// The signature of [`signed_data`].
+    pub signature: [u8; 64],
+}
+
+impl SshSignature {
+    /// Parses what `ssh-keygen -Y sign -n NAMESPACE` writes. It does not verify it.
+    ///
+    /// # Errors
+    /// The cause, about the file that has the signature.
+    pub fn parse(text: &[u8], namespace: &str) -> Result<SshSignature, &'static str> {
+        let blob = decode(text).ok_or("its SSH signature is damaged, or there are two")?;
+        let mut rest = blob.strip_prefix(MAGIC).and_then(|rest| rest.strip_prefix(&VERSION)).unwrap_or_default();
+        let [Some(key), Some(named), Some(_reserved), Some(hash), Some(signature)] = [(); 5].map(|()| take(&mut rest))
+        else {
+            return Err("its SSH signature is damaged");
+        };
+        if named != namespace.as_bytes() || hash != HASH.as_bytes() {
+            return Err("its SSH signature has another namespace or hash");
+        }
+        SshSignature::of_blobs(key, signature).ok_or("its SSH signature is not of a key of the type ed25519")
+    }
+
+    /// Parses a key and a signature in SSH's wire format; `None` unless both are of Ed25519.
+    pub fn of_blobs(key: &[u8], signature: &[u8]) -> Option<SshSignature> {
+        Some(SshSignature { key: typed(key)?.try_into().ok()?, signature: typed(signature)?.try_into().ok()? })
+    }
+
+    /// Whether its key has signed the content that has this SHA-512.
+    pub fn is_valid(&self, namespace: &str, sha512: &[u8]) -> bool {
+        let (signed, signature) = (signed_data(namespace, sha512), Signature::from_bytes(&self.signature));
+        VerifyingKey::from_bytes(&self.key).is_ok_and(|key| key.verify_strict(&signed, &signature).is_ok())
+    }
+}
+
+/// The bytes that the key signs for the content that has this SHA-512.
+pub fn signed_data(namespace: &str, sha512: &[u8]) -> Vec<u8> {
+    [MAGIC.to_vec(), [namespace.as_bytes(), b"", HASH.as_bytes(), sha512].map(field).concat()].concat()
+}
 
 /// The offset of the signature in the `tail` of a file.
 pub fn find(tail: &[u8]) -> Option<usize> {
@@ -32,21 +76,8 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), S
     let refused = |cause: &str| {
         format!("{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes")
     };
-    let blob = decode(text).ok_or_else(|| refused("its SSH signature is damaged, or there are two"))?;
-    let mut rest = blob.strip_prefix(MAGIC).and_then(|rest| rest.strip_prefix(&VERSION)).unwrap_or_default();
-    let [Some(_key), Some(namespace), Some(_reserved), Some(hash), Some(signature)] = [(); 5].map(|()| take(&mut rest))
-    else {
-        return Err(refused("its SSH signature is damaged"));
-    };
-    if namespace != NAMESPACE.as_bytes() || hash != HASH.as_bytes() {
-        return Err(refused("its SSH signature has another namespace or hash"));
-    }
-    let signature = typed(signature).and_then(|bytes| Signature::from_slice(bytes).ok());
-    let signature = signature.ok_or_else(|| refused("its SSH signature is not of a key of the type ed25519"))?;
-    let mut signed = MAGIC.to_vec();
-    for field in [namespace, b"", hash, sha512] {
-        signed.extend(u32::try_from(field.len()).unwrap_or_default().to_be_bytes().iter().chain(field));
-    }
+    let signature = Signature::from_bytes(&SshSignature::parse(text, NAMESPACE).map_err(refused)?.signature);
+    let signed = signed_data(NAMESPACE, sha512);
     if trusted.have_signed(&signed, &signature) {
         return Ok(());
     }

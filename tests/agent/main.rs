@@ -12,6 +12,7 @@ mod metrics_docs;
 mod node_yaml_docs;
 mod page;
 mod refusal_docs;
+mod shared_config;
 mod shells;
 #[path = "../kit/skip.rs"]
 mod skip;

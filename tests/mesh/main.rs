@@ -42,6 +42,7 @@ mod rest;
 mod roaming;
 mod router;
 mod running_node;
+mod shared_config;
 mod stream;
 mod tunnels;
 mod underlay;

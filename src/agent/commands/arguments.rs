@@ -68,6 +68,11 @@ pub(super) enum Command {
     /// On a machine, `config apply FILE` and `config edit` check a new file, show the difference, and put it in force.
     /// A change that can cut you off is rolled back after two minutes, or by a reboot, unless you type `config
     /// confirm`.
+    ///
+    /// With --all they change cluster.yaml, which all machines share. Your SSH agent signs it, so log in with `ssh -A`.
+    /// Without an agent, sign what `config statement FILE` prints with `ssh-keygen -Y sign -n clusteros-config`, and
+    /// append the signature to FILE. `config export` prints cluster.yaml with its secrets. `config show` prints each
+    /// setting of this node and its source, without secrets.
     Config(ConfigArgs),
     /// Move this node from a stick to a disk.
     ///
@@ -328,7 +333,7 @@ pub(super) struct MeshArgs {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("option"))]
 pub(super) struct ConfigArgs {
-    /// The file to check; or `apply FILE`, `edit` or `confirm`.
+    /// The file to check; or `apply FILE`, `edit`, `confirm`, `show`, `export` or `statement FILE`.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub operands: Vec<OsString>,
     /// Print the node's name, if the file sets one.
@@ -343,6 +348,9 @@ pub(super) struct ConfigArgs {
     /// Print the hash of the password for a login.
     #[arg(long, group = "option")]
     pub password_hash: bool,
+    /// With apply or edit: change cluster.yaml, for all machines.
+    #[arg(long)]
+    pub all: bool,
     /// The time to confirm a change; default: 120.
     #[arg(long, group = "option", value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(10..=3600))]
     pub timeout: Option<u64>,
@@ -547,6 +555,23 @@ pub(super) enum Request<'a> {
     Edit(u64),
     /// Keeps the change that is on trial.
     Confirm,
+    /// Prints each setting with its source.
+    Show,
+    /// Concerns cluster.yaml.
+    Shared(SharedRequest<'a>),
+}
+
+/// A request about cluster.yaml.
+#[derive(Clone, Copy)]
+pub(super) enum SharedRequest<'a> {
+    /// Applies a file, with the seconds to confirm it.
+    Apply(&'a OsStr, u64),
+    /// Edits the newest version, with the seconds to confirm it.
+    Edit(u64),
+    /// Prints what has to be signed for a file.
+    Statement(&'a OsStr),
+    /// Prints the newest version.
+    Export,
 }
 
 impl Request<'_> {
@@ -555,7 +580,15 @@ impl Request<'_> {
         let timeout = args.timeout.unwrap_or(CONFIRM_TIMEOUT_SECONDS);
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let request = match (&*word, args.operands.as_slice()) {
-            ("apply", [_]) => return Err("config apply needs a file, or '-' for standard input".to_owned()),
+            ("apply" | "statement", [_]) => {
+                return Err(format!("config {word} needs a file, or '-' for standard input"));
+            }
+            ("apply", [_, file]) if args.all => Request::Shared(SharedRequest::Apply(file, timeout)),
+            ("edit", [_]) if args.all => Request::Shared(SharedRequest::Edit(timeout)),
+            ("statement", [_, file]) => Request::Shared(SharedRequest::Statement(file)),
+            ("export", [_]) => Request::Shared(SharedRequest::Export),
+            _ if args.all => return Err("--all is for config apply FILE and config edit".to_owned()),
+            ("show", [_]) => Request::Show,
             ("apply", [_, file]) => Request::Apply(file, timeout),
             ("edit", [_]) => Request::Edit(timeout),
             ("confirm", [_]) => Request::Confirm,
@@ -569,7 +602,7 @@ impl Request<'_> {
             (args.password_hash, "--password-hash", Query::PasswordHash),
         ];
         match (request, queries.into_iter().find(|(is_given, ..)| *is_given)) {
-            (Request::Check(_) | Request::Confirm, _) if args.timeout.is_some() => {
+            _ if args.timeout.is_some() && !matches!(&*word, "apply" | "edit") => {
                 Err("--timeout is for config apply and config edit".to_owned())
             }
             (Request::Check(file), Some((.., query))) => Ok(Request::Print(query, file)),

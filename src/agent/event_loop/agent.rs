@@ -9,7 +9,7 @@ use super::path_io::PathIo;
 use crate::diagnostics::{Reasons, host_firewall};
 use crate::membership::Performer;
 use crate::servers::responder::Responder;
-use crate::{alerts, gossip_client, own_record};
+use crate::{alerts, gossip_client, own_record, shared_config};
 use cluster::Reconciler;
 use cluster::k3s::address_change::LanWatch;
 use cluster::membership::Setup;
@@ -82,12 +82,13 @@ impl<'a> Agent<'a> {
         );
         let (tags, advertise) = (watch::Sender::new(reconciler.tags().clone()), watch::Sender::default());
         let mut responder = Responder::new(paths, &node.identity);
+        let shared = shared_config::Task::spawn(paths, node);
         Agent {
             membership: Performer::start(
                 paths,
                 own(node, &tags, &advertise),
                 events.clone(),
-                Box::new(move |request| responder.respond(request)),
+                Box::new(move |request| responder.respond(request).or_else(|| shared.respond(request))),
             ),
             tags,
             settings: Settings::of(node),

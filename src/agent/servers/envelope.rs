@@ -12,21 +12,21 @@ pub(super) const REQUEST: u8 = 16;
 pub(super) const RESPONSE: u8 = 17;
 
 /// Identifies a request. Gossip closes a connection after ten seconds, so the sender repeats a request until it is done.
-pub(super) type Nonce = [u8; 32];
+pub(crate) type Nonce = [u8; 32];
 
 /// The body of a response; `None` while the server works.
 pub(super) type Outcome = Option<Result<Answer, String>>;
 
 /// A request or a response.
 #[derive(Deserialize, Serialize)]
-pub(super) struct Envelope<T> {
+pub(crate) struct Envelope<T> {
     pub nonce: Nonce,
     /// When it was sealed, in seconds since 1970.
     pub at: u64,
     pub body: T,
 }
 
-pub(super) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: impl Serialize) -> Option<Vec<u8>> {
+pub(crate) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: impl Serialize) -> Option<Vec<u8>> {
     let (mut text, mut salt) = (vec![kind], [0; 32]);
     random(&mut salt).ok()?;
     serde_json::to_writer(&mut text, &Envelope { nonce, at: clock::now(), body }).ok()?;
@@ -34,7 +34,7 @@ pub(super) fn seal(kind: u8, from: &Identity, to: WgKey, nonce: Nonce, body: imp
 }
 
 /// Returns the key of the sender, and its message.
-pub(super) fn open<T: DeserializeOwned>(kind: u8, to: &Identity, bytes: &[u8]) -> Option<(WgKey, Envelope<T>)> {
+pub(crate) fn open<T: DeserializeOwned>(kind: u8, to: &Identity, bytes: &[u8]) -> Option<(WgKey, Envelope<T>)> {
     let (from, text) = sealed::open(to, bytes.strip_prefix(&[kind])?)?;
     Some((from, serde_json::from_slice(text.strip_prefix(&[kind])?).ok()?))
 }

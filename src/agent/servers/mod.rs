@@ -3,6 +3,6 @@
 
 pub(crate) mod census;
 pub(crate) mod client;
-mod envelope;
+pub(crate) mod envelope;
 pub(crate) mod remover;
 pub(crate) mod responder;

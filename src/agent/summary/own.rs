@@ -45,6 +45,7 @@ fn run(paths: &Paths, with_warnings: bool, send: impl Fn(Stage)) -> Summary {
     };
     send((false, summary.clone()));
     summary.disk = paths.keyring().parent().and_then(hardware::usage);
+    summary.config = Some(crate::shared_config::summary::own(paths));
     let config = config_file::load(paths);
     let config = config.as_ref();
     summary.kubernetes =

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::difference::{Difference, Effect};
+use super::shared::link::Link;
 use crate::status::{ApplianceStatus, Problem, Subsystem};
+use config::shared::{self, Layer};
 use config::{Mistake, NodeYaml};
 
 /// The seconds after which an unconfirmed change is rolled back.
@@ -20,7 +22,15 @@ pub const CONFIRM_TIMEOUT_SECONDS: u64 = 120;
 pub struct State {
     /// The file to which a trial rolls back.
     confirmed: Vec<u8>,
+    /// The cluster.yaml to which a trial rolls back.
+    shared: Option<Layer>,
     trial: Option<Trial>,
+    /// The wanted node.yaml, merged with the wanted cluster.yaml.
+    merged: Vec<u8>,
+    /// When an activation last restarted k3s.
+    k3s_restarted: Option<u64>,
+    /// Whether cluster.yaml has just got another k3s. The unit `k3s-binary` switches to it only after the trial.
+    has_new_k3s: bool,
     /// The file that the units have, once `due` is done.
     active: Vec<u8>,
     /// The effects of an activation that has not finished.
@@ -39,6 +49,32 @@ pub struct State {
 struct Trial {
     content: Vec<u8>,
     deadline: u64,
+    shared: Option<SharedTrial>,
+}
+
+/// The trial of a version of cluster.yaml.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct SharedTrial {
+    /// The version.
+    pub link: Link,
+    /// Its file.
+    pub layer: Layer,
+    /// What keeps it.
+    pub proof: Proof,
+}
+
+/// What shows that a version of cluster.yaml works on this machine.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Proof {
+    /// The owner confirms it. No other node knows the version until then.
+    Owner,
+    /// The machine works as before.
+    Health {
+        /// One of these peers must answer again, unless there is none.
+        witnesses: BTreeSet<String>,
+        /// Whether k3s must be ready again.
+        needs_k3s: bool,
+    },
 }
 
 /// What to do with a valid file.
@@ -84,10 +120,76 @@ pub enum Step {
 impl State {
     /// The state of a machine that has booted with `content`.
     pub fn booted(content: &[u8]) -> State {
-        State { confirmed: content.to_vec(), active: content.to_vec(), ..State::default() }
+        State::booted_with(content, None)
     }
 
-    /// The file that is in force, or is about to be.
+    /// The same, with the cluster.yaml that is in force.
+    pub fn booted_with(content: &[u8], shared: Option<Layer>) -> State {
+        let merged = shared::effective(content, shared.as_ref());
+        State { confirmed: content.to_vec(), shared, active: merged.clone(), merged, ..State::default() }
+    }
+
+    /// What the units get: [`State::wanted`], merged with [`State::wanted_shared`].
+    pub fn effective(&self) -> &[u8] {
+        &self.merged
+    }
+
+    /// What the units would get with this node.yaml.
+    pub fn effective_with(&self, content: &[u8]) -> Vec<u8> {
+        shared::effective(content, self.shared.as_ref())
+    }
+
+    /// The cluster.yaml to which a trial rolls back.
+    pub fn shared(&self) -> Option<&Layer> {
+        self.shared.as_ref()
+    }
+
+    /// The cluster.yaml that is in force, or is about to be.
+    pub fn wanted_shared(&self) -> Option<&Layer> {
+        self.shared_trial().map(|trial| &trial.layer).or(self.shared.as_ref())
+    }
+
+    /// The trial, if it is one of cluster.yaml.
+    pub fn shared_trial(&self) -> Option<&SharedTrial> {
+        self.trial.as_ref()?.shared.as_ref()
+    }
+
+    /// Puts a cluster.yaml in force until `deadline`. It replaces an earlier trial.
+    pub fn begin_shared_trial(&mut self, trial: SharedTrial, deadline: u64) {
+        self.trial = Some(Trial { content: self.confirmed.clone(), deadline, shared: Some(trial) });
+        self.is_rolled_back = false;
+        self.merge();
+    }
+
+    /// Records that this cluster.yaml is stored as the one in force. That ends a trial of cluster.yaml.
+    pub fn stored_shared(&mut self, layer: Option<Layer>) {
+        self.trial.take_if(|trial| trial.shared.is_some());
+        let binary = |layer: &Option<Layer>| layer.as_ref().map(|it| NodeYaml::parse(it.file.as_bytes()).k3s_binary);
+        self.has_new_k3s |= binary(&self.shared).unwrap_or_default() != binary(&layer).unwrap_or_default();
+        self.shared = layer;
+        self.merge();
+    }
+
+    /// The confirmed node.yaml with the shared SSH keys in place of its own; `None` if it has exactly those.
+    pub fn with_shared_keys(&self) -> Option<Vec<u8>> {
+        self.shared.as_ref()?.mirrored(&self.confirmed)
+    }
+
+    /// When an activation last restarted k3s.
+    pub fn k3s_restarted(&self) -> Option<u64> {
+        self.k3s_restarted
+    }
+
+    /// Whether the units have the wanted file, and have changed the kernel for it.
+    pub fn is_applied(&self) -> bool {
+        self.is_converged() && self.activated_ticks.is_some()
+    }
+
+    fn merge(&mut self) {
+        self.merged = shared::effective(self.wanted(), self.wanted_shared());
+    }
+
+    /// The node.yaml that is in force, or is about to be.
     pub fn wanted(&self) -> &[u8] {
         self.trial.as_ref().map_or(&self.confirmed, |trial| &trial.content)
     }
@@ -109,7 +211,7 @@ impl State {
 
     /// Whether the units have the wanted file.
     pub fn is_converged(&self) -> bool {
-        self.due.is_none() && self.active == self.wanted()
+        self.due.is_none() && self.active == self.merged && !self.has_new_k3s
     }
 
     /// Decides on a new file. It is compared with the confirmed one, so that a harmless change cannot confirm a trial.
@@ -118,17 +220,21 @@ impl State {
         if !mistakes.is_empty() {
             return Err(mistakes);
         }
-        Ok(if Difference::between(&self.confirmed, content).can_cut_off { Procedure::Try } else { Procedure::Store })
+        let merged = self.shared.as_ref().map_or_else(|| Ok(content.to_vec()), |layer| layer.below(content))?;
+        let difference = Difference::between(&self.effective_with(&self.confirmed), &merged);
+        Ok(if difference.can_cut_off { Procedure::Try } else { Procedure::Store })
     }
 
     /// Puts a file in force until `deadline`. It replaces an earlier trial.
     pub fn begin_trial(&mut self, content: &[u8], deadline: u64) {
-        (self.trial, self.is_rolled_back) = (Some(Trial { content: content.to_vec(), deadline }), false);
+        (self.trial, self.is_rolled_back) = (Some(Trial { content: content.to_vec(), deadline, shared: None }), false);
+        self.merge();
     }
 
     /// The file to store for a confirmation at `now`. `connection_ticks` is the start of its SSH connection, if any.
     pub fn confirm(&self, now: u64, connection_ticks: Option<u64>) -> Result<&[u8], NoTrial> {
         match &self.trial {
+            Some(_) if self.is_following() => Err(NoTrial::None),
             Some(trial) if now >= trial.deadline => Err(NoTrial::RolledBack),
             Some(_) if !self.is_converged() => Err(NoTrial::NotActive),
             Some(_) if connection_ticks.is_some() && self.activated_ticks.is_none() => Err(NoTrial::NotApplied),
@@ -139,21 +245,35 @@ impl State {
         }
     }
 
+    /// Whether the trial is of a cluster.yaml that the owner has confirmed on another machine.
+    fn is_following(&self) -> bool {
+        self.shared_trial().is_some_and(|trial| trial.proof != Proof::Owner)
+    }
+
     /// Records that the partition has this good file now.
     pub fn stored(&mut self, content: &[u8]) {
         (self.confirmed, self.trial, self.is_rolled_back) = (content.to_vec(), None, false);
         self.file_problems.clear();
+        self.merge();
     }
 
     /// Decides the next step. The state must be saved before the step is performed: after a crash it is repeated.
     pub fn next(&mut self, now: u64) -> Step {
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            (self.trial, self.is_rolled_back) = (None, true);
+            (self.is_rolled_back, self.trial) = (!self.is_following(), None);
+            self.merge();
         }
-        if self.active != self.wanted() {
-            let effects = Difference::between(&self.active, self.wanted()).effects;
+        if std::mem::take(&mut self.has_new_k3s) {
+            self.k3s_restarted = Some(now);
+        }
+        if self.active != self.merged {
+            let difference = Difference::between(&self.active, &self.merged);
+            if difference.restarts_k3s() {
+                self.k3s_restarted = Some(now);
+            }
+            let effects = difference.effects;
             self.due.get_or_insert_default().extend(effects);
-            self.active = self.wanted().to_vec();
+            self.active.clone_from(&self.merged);
         }
         match &self.due {
             Some(effects) => Step::Activate(self.active.clone(), effects.clone()),
@@ -170,12 +290,16 @@ impl State {
     /// Everything that the status shows of the configuration.
     pub fn problems(&self) -> Vec<Problem> {
         let note = match self.trial {
+            Some(_) if self.is_following() => None,
+            Some(Trial { shared: Some(_), .. }) => {
+                Some("a change of cluster.yaml is on trial; keep it with 'node-agent config confirm'")
+            }
             Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
             None => self.is_rolled_back.then_some(
                 "a change of node.yaml was rolled back, because it was not confirmed in time; correct it, and apply it again",
             ),
         };
-        let notes = NodeYaml::parse(self.wanted()).ignored_keys().into_iter().chain(note.map(str::to_owned));
+        let notes = NodeYaml::parse(&self.merged).ignored_keys().into_iter().chain(note.map(str::to_owned));
         let notes = notes.map(|text| Problem::warning(Subsystem::Config, text));
         self.file_problems.iter().chain(&self.unit_problems).cloned().chain(notes).collect()
     }

@@ -104,6 +104,11 @@ impl Difference {
         difference
     }
 
+    /// Whether k3s restarts, on a machine that runs it.
+    pub fn restarts_k3s(&self) -> bool {
+        self.effects.contains(&Effect::K3s) || self.effects.contains(&Effect::K3sBinary)
+    }
+
     fn add(&mut self, applies: bool, effects: &[Effect], can_cut_off: bool) {
         if applies {
             self.effects.extend(effects);
@@ -133,7 +138,7 @@ fn consequences(key: &str) -> (&'static [Effect], bool) {
 }
 
 /// The values of a file by the paths of their keys, without the SSH keys.
-fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
+pub(super) fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
     let mut values = BTreeMap::new();
     let mut config = file.config.clone();
     // The section as it is written may have a password below a wrong key.
@@ -142,7 +147,7 @@ fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
     values
 }
 
-fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Value>) {
+pub(super) fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Value>) {
     match value {
         Value::Object(entries) => {
             for (key, value) in entries {
@@ -154,7 +159,7 @@ fn flatten(path: &str, value: Value, into: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn shown(key: &str, value: &Value) -> String {
+pub(super) fn shown(key: &str, value: &Value) -> String {
     match value {
         _ if SECRET_KEYS.iter().any(|secret| key.starts_with(secret)) => "(not shown)".to_owned(),
         Value::String(text) if key.starts_with(k3s_binary::KEY) => redacted(text),

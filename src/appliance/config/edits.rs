@@ -17,6 +17,8 @@ pub enum Edit {
     Password,
     /// `authorized_keys` has other keys.
     SshKeys,
+    /// `authorized_keys` has other keys than cluster.yaml.
+    SharedSshKeys,
     /// This file of `units.d` is new or changed.
     Unit(String),
     /// This file of `units.d` is removed.
@@ -43,6 +45,10 @@ impl Edit {
             Edit::Password => "the new password; set login.password_hash with 'node-agent config edit'".to_owned(),
             Edit::SshKeys => {
                 "the edit of authorized_keys; change login.ssh_authorized_keys with 'node-agent config edit'".to_owned()
+            }
+            Edit::SharedSshKeys => {
+                "the edit of authorized_keys; change the keys of cluster.yaml with 'node-agent config edit --all'"
+                    .to_owned()
             }
             Edit::Unit(name) => copy(name, "units.d/"),
             Edit::RemovedUnit(name) => format!(

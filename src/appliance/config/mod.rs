@@ -5,7 +5,9 @@ pub mod change;
 pub mod difference;
 pub mod edits;
 pub mod legacy_last_good;
+pub mod origins;
 pub mod repair;
+pub mod shared;
 pub mod source;
 pub mod store;
 

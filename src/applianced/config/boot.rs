@@ -13,6 +13,7 @@ use appliance::status::{Disks, Problem, Subsystem};
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
+use node::machine::shared_config;
 
 /// What the boot needs of the configuration.
 #[derive(Debug, Default)]
@@ -54,8 +55,8 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
         let text = "a change of node.yaml was rolled back, because it was not confirmed before the reboot";
         state.file_problems.push(Problem::warning(Subsystem::Config, text));
     }
-    let file = NodeYaml::parse(state.wanted());
-    let written = [remembered, activation::write_files(paths, state.wanted(), &file), lock.save(&state)];
+    let file = NodeYaml::parse(state.effective());
+    let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
     Loaded {
         runs_k3s: file.config.is_k3s_enabled(),
         kernel_arguments: file.is_bootable().then(|| file.config.kernel_arguments.clone()),
@@ -114,7 +115,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
         state::keep_as_last_good(paths, content);
     }
-    let mut state = State::booted(content);
+    let mut state = State::booted_with(content, shared_config::history(paths).layer().cloned());
     state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
     state.unit_problems = unit_problems;
     state

@@ -2,12 +2,10 @@
 //! partition.
 
 use std::fs;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
 
-use log::{error, warn};
+use log::warn;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
@@ -22,20 +20,13 @@ use base::logging::reason;
 use config::{NodeYaml, Platform, joined};
 use node::clock;
 use node::files::{self, Location};
-use node::machine::appliance_status;
+use node::machine::config_editor::{self, await_activation, refusal};
+use node::machine::{appliance_status, shared_config};
 use node::state::config_summary;
 use node::{Failure, Paths, print_text};
 
-/// The seconds that a command waits for the unit `node-yaml`, which may wait 30 s for units to stop, and 20 s
-/// for their effect.
-const ACTIVATION_TIMEOUT_SECONDS: u64 = 120;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The name under which a trial keeps a node.yaml that was edited on the partition, and has never been in force.
 const UNTRIED: &str = "before-trial.yaml";
-
-fn refusal(text: String) -> Failure {
-    Failure { code: 1, text }
-}
 
 /// The device of this machine's partition `config`.
 fn device(paths: &Paths) -> Result<PathBuf, Failure> {
@@ -71,14 +62,14 @@ pub fn check(paths: &Paths) -> Result<(), Failure> {
     let content = stored
         .content
         .map_err(|cause| Failure::configuration(format!("{cause}; write it with 'node-agent config edit'")))?;
-    let file = NodeYaml::parse(&content);
-    let mistakes = file.mistakes_alone();
-    if !mistakes.is_empty() {
+    if let Err(mistakes) = state.propose(&content) {
         return Err(Failure::configuration(Platform::Machine.unusable(&paths.node_yaml(), &mistakes)));
     }
+    let content = state.effective_with(&content);
+    let file = NodeYaml::parse(&content);
     let note = match state.deadline().map(|deadline| deadline.saturating_sub(clock::since_boot())) {
         Some(left) => format!("another file is on trial for {left} s more; keep it with 'node-agent config confirm'\n"),
-        None if Difference::between(state.wanted(), &content).lines.is_empty() => String::new(),
+        None if Difference::between(state.effective(), &content).lines.is_empty() => String::new(),
         None => "it is not in force yet: reboot, or run 'node-agent config edit'\n".to_owned(),
     };
     print_text(&(config_summary::summary(Platform::MACHINE_FILE, &file) + &note))
@@ -123,6 +114,8 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
         return Err(Failure::configuration(format!("unable to use {name}: {cause}; nothing was changed")));
     }
     print_text(&preview(paths, &state, content, procedure, timeout))?;
+    let mirrored = state.shared().and_then(|layer| layer.mirrored(content)).map(Zeroizing::new);
+    let content = mirrored.as_deref().map_or(content, Vec::as_slice);
 
     let (lock, mut state) = lock_state(paths)?;
     // A trial that could not be stored must not begin.
@@ -168,14 +161,19 @@ fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
 
 /// Describes a change before it is made, because the session may not survive it.
 fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, timeout: u64) -> String {
-    let Difference { mut lines, mut effects, .. } = Difference::between(state.wanted(), content);
+    let own_keys = NodeYaml::parse(content).login.keys;
+    let content = &state.effective_with(content);
+    let Difference { mut lines, mut effects, .. } = Difference::between(state.effective(), content);
     let status = appliance_status::read(paths).unwrap_or_default();
     let file = NodeYaml::parse(content);
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
     }
-    let changes_keys = file.login.keys != NodeYaml::parse(state.wanted()).login.keys;
-    if changes_keys && !edits::has_keys_of(paths, state.wanted()) && !edits::has_keys_of(paths, content) {
+    if own_keys != file.login.keys {
+        lines.push("the SSH keys of cluster.yaml replace those of this file; change them with --all".to_owned());
+    }
+    let changes_keys = file.login.keys != NodeYaml::parse(state.effective()).login.keys;
+    if changes_keys && !edits::has_keys_of(paths, state.effective()) && !edits::has_keys_of(paths, content) {
         lines.push("the edit of authorized_keys is undone: exactly the keys of this file can log in".to_owned());
     }
     if effects.remove(&Effect::Ssh) {
@@ -217,22 +215,6 @@ fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]
     Ok(())
 }
 
-/// Waits until the unit `node-yaml` has put the wanted file in force.
-fn await_activation(paths: &Paths) -> Result<State, Failure> {
-    let deadline = clock::since_boot() + ACTIVATION_TIMEOUT_SECONDS;
-    while clock::since_boot() < deadline {
-        let (_, state) = lock_state(paths)?;
-        if state.is_converged() {
-            return Ok(state);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Err(refusal(
-        "unable to put the change in force: the unit node-yaml has not done it; see 'initctl status node-yaml'"
-            .to_owned(),
-    ))
-}
-
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
@@ -256,6 +238,11 @@ pub fn confirm(paths: &Paths) -> Result<(), Failure> {
                     confirm again when the line 'system' of 'node-agent status' no longer says 'on trial'";
         return Err(refusal(text.to_owned()));
     }
+    if state.shared_trial().is_some() {
+        shared_config::confirm(paths, &lock, &mut state)?;
+        drop(lock);
+        return print_text("confirmed, and stored; the other machines follow one at a time: see 'node-agent nodes'\n");
+    }
     store(paths, &open_writable(paths, &lock)?, &mut state, &content)?;
     lock.publish(paths, &state).map_err(failure)?;
     drop(lock);
@@ -266,43 +253,10 @@ pub fn confirm(paths: &Paths) -> Result<(), Failure> {
 pub fn edit(paths: &Paths, timeout: u64) -> Result<(), Failure> {
     let (lock, state) = lock_state(paths)?;
     let stored = open_writable(paths, &lock)?.node_yaml().content.ok().filter(|_| state.deadline().is_none());
-    let draft = lock.directory().join(format!("node-{}.yaml", std::process::id()));
-    fs::write(&draft, stored.as_deref().map_or(state.wanted(), Vec::as_slice)).map_err(failure)?;
     drop(lock);
-    let edited = edit_until_good(&draft);
-    drop(fs::remove_file(&draft));
-    apply(paths, "the edited file", &edited?, timeout)
-}
-
-/// Runs the editor until the file has no mistake, or the owner gives up. Returns the content.
-fn edit_until_good(draft: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let named = |variable| std::env::var(variable).ok().filter(|editor| !editor.trim().is_empty());
-    let editor = named("VISUAL").or_else(|| named("EDITOR")).unwrap_or_else(|| "vi".to_owned());
-    let mut words = editor.split_whitespace();
-    let mut command = Command::new(words.next().unwrap_or_default());
-    command.args(words).arg(draft);
-    loop {
-        match command.status() {
-            Ok(status) if status.success() => {}
-            Ok(status) => {
-                return Err(refusal(format!("unable to edit: {editor} ended with {status}; nothing was changed")));
-            }
-            Err(error) => {
-                return Err(refusal(format!("unable to execute {editor}: {}; set EDITOR=vi", reason(&error))));
-            }
-        }
-        let content = files::read_bytes(draft).map_err(failure)?.unwrap_or_default();
-        let mistakes = NodeYaml::parse(&content).mistakes_alone();
-        if mistakes.is_empty() || !io::stdin().is_terminal() {
-            return Ok(content);
-        }
-        mistakes.iter().for_each(|mistake| error!("{mistake}"));
-        print_text("Edit it again? [Y/n] ")?;
-        let mut answer = String::new();
-        if io::stdin().read_line(&mut answer).unwrap_or(0) == 0 || answer.trim_start().starts_with(['n', 'N']) {
-            return Ok(content);
-        }
-    }
+    let content = stored.as_deref().map_or(state.wanted(), Vec::as_slice);
+    let edited = config_editor::edit(paths, content, |content| NodeYaml::parse(content).mistakes_alone())?;
+    apply(paths, "the edited file", &edited, timeout)
 }
 
 /// Copies `units.d` and the files for k3s from the partition, for a reload. Fails only if the table has a mistake.

@@ -55,12 +55,16 @@ fn is_copy_edited(paths: &Paths, state: &State) -> bool {
         drop(file.apply_environment(variable));
         (file.config, file.mistakes.len())
     };
-    *copy != state.wanted() && settings(&copy) != settings(state.wanted())
+    *copy != state.effective() && settings(&copy) != settings(state.effective())
 }
 
 /// Whether `authorized_keys` has exactly the keys of the node.yaml `content`.
 pub fn has_keys_of(paths: &Paths, content: &[u8]) -> bool {
     edits::has_keys_of(&NodeYaml::parse(content), &text(paths, AUTHORIZED_KEYS))
+}
+
+fn has_shared_keys(state: &State) -> bool {
+    state.wanted_shared().is_some_and(|layer| layer.replaces_keys)
 }
 
 /// The names of the files that differ, each with whether it exists.
@@ -74,8 +78,11 @@ pub fn warnings(paths: &Paths, state: &State) -> Vec<String> {
     if !state.is_converged() {
         return Vec::new();
     }
-    let file = NodeYaml::parse(state.wanted());
+    let file = NodeYaml::parse(state.effective());
     let mut found = edits::of_logins(&file, &text(paths, AUTHORIZED_KEYS), &text(paths, "/etc/shadow"));
+    for edit in found.iter_mut().filter(|edit| **edit == Edit::SshKeys && has_shared_keys(state)) {
+        *edit = Edit::SharedSshKeys;
+    }
     found.extend(is_copy_edited(paths, state).then_some(Edit::NodeYaml));
     let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
     let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
@@ -116,6 +123,9 @@ pub fn warn_at_prompt(paths: &Paths) {
 
 /// The node.yaml with the appended keys, unless storing it would end a trial or overwrite an edit of the copy.
 fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>> {
+    if has_shared_keys(state) {
+        return None;
+    }
     let keys = text(paths, AUTHORIZED_KEYS);
     let content = Zeroizing::new(edits::with_appended_keys(state.wanted(), &keys)?);
     let is_settled = state.is_converged() && state.deadline().is_none() && !state::may_roll_back(paths);
@@ -147,8 +157,13 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
     let mut state = lock.load().map_err(state::failure)?;
     store_appended_keys(paths, &lock, &mut state);
     lock.publish(paths, &state).map_err(state::failure)?;
-    if has_keys_of(paths, state.wanted()) {
+    if has_keys_of(paths, state.effective()) {
         return Ok(());
+    }
+    if has_shared_keys(&state) {
+        let text = "unable to keep the key beyond a reboot: the SSH keys are those of cluster.yaml; add the key with \
+                    'node-agent config edit --all'";
+        return Err(Failure { code: 1, text: text.to_owned() });
     }
     let cause = match state.deadline().is_some() || state::may_roll_back(paths) {
         true => "a change is on trial",

@@ -12,6 +12,7 @@ mod partition;
 mod repair;
 pub mod reset;
 mod service;
+mod shared_keys;
 mod state;
 mod units;
 mod upgrade_keys;

@@ -12,8 +12,10 @@ use super::state::{self, Lock};
 use appliance::config::repair::{self, Machine};
 use appliance::config::store::Write;
 use appliance::status::{Problem, Subsystem};
+use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
+use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
 
@@ -48,6 +50,9 @@ pub fn repair(
                 continue;
             }
             state::keep_as_last_good(paths, &content);
+            if let Err(error) = shared_config::repair(paths, lock, &content) {
+                warn(format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {}", reason(&error)));
+            }
             let renamed = Partition::open_writable(lock, device).and_then(|stick| {
                 fs::rename(stick.path(&name), stick.path(&repair::used_name(&target)))?;
                 stick.sync()

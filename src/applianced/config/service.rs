@@ -14,10 +14,10 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::activation::{self, Awaited};
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{edits, repair};
+use super::{edits, repair, shared_keys};
 use appliance::config::change::{State, Step};
 use base::logging::reason;
-use node::machine::appliance_status;
+use node::machine::{appliance_status, shared_config};
 use node::{Failure, Paths, clock};
 
 /// The time that the kernel gets to read the partition table of a new disk.
@@ -86,10 +86,11 @@ fn next_step(paths: &Paths) -> io::Result<Step> {
     let mut state = before.clone();
     search_new_media(paths, &lock, &mut state);
     edits::store_appended_keys(paths, &lock, &mut state);
+    shared_keys::store(paths, &lock, &mut state);
     let was_on_trial = state.deadline().is_some();
     let step = state.next(clock::since_boot());
     if was_on_trial && state.deadline().is_none() {
-        warn!("the change of node.yaml was not confirmed in time; rolling it back");
+        warn!("the change of the configuration was not confirmed in time; rolling it back");
     }
     if state != before {
         lock.publish(paths, &state)?;
@@ -120,6 +121,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
         // An edit of authorized_keys may be what has locked the owner out.
         drop(std::fs::remove_file(activation::written_keys(paths)));
         state.stored(&content);
+        state.stored_shared(shared_config::history(paths).layer().cloned());
     }
     for problem in problems {
         warn!("{}", problem.text);

@@ -114,6 +114,14 @@ impl Stored {
         ledger.expelled().iter().map(|one| &one.node_id).chain(forgotten).map(ToString::to_string).collect()
     }
 
+    /// The id of the cluster's first key, which rotations and summaries preserve, and the ids of all its known keys.
+    pub fn lineage(&self) -> (String, BTreeSet<String>) {
+        let ledger = self.ledger();
+        let origin = ledger.origin().unwrap_or(self.key.id()).0.to_string();
+        let all = ledger.keys().iter().map(|key| key.0.to_string()).chain([origin.clone()]).collect();
+        (origin, all)
+    }
+
     /// The names of the members, also of those that gossip has forgotten.
     pub fn member_names(&self) -> BTreeSet<String> {
         self.ledger().members().map(|join| join.name.clone()).collect()

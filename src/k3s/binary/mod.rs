@@ -22,7 +22,7 @@ use config::k3s_binary::{Binary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use node::files::{self, Location};
 use node::http::{self, Route, Stream};
-use node::machine::appliance_status;
+use node::machine::{appliance_status, config_state};
 use node::probe::peer_clocks;
 use node::report::Document;
 use node::state::config_file;
@@ -65,6 +65,26 @@ pub fn supply(paths: &Paths) -> Supply {
         (true, false) => Supply::Tools,
         (true, true) => Supply::Program,
     }
+}
+
+/// Whether no rollback takes the binary back. A file that is on trial is not the last good one yet.
+fn is_confirmed(paths: &Paths, wanted: Option<&Binary>) -> bool {
+    let checksum = |binary: Option<&Binary>| binary.map(|binary| binary.sha256);
+    let layer = config_state::peek(paths).ok().and_then(|state| state.shared().cloned());
+    files::read_bytes(&paths.last_good_node_yaml()).ok().flatten().is_none_or(|content| {
+        let file = NodeYaml::parse(&config::shared::effective(&content, layer.as_ref()));
+        checksum(file.k3s_binary.of(ARCHITECTURE)) == checksum(wanted)
+    })
+}
+
+/// Whether the unit has done all that it may: it has fetched the wanted binary, and has switched to a confirmed one.
+pub fn is_settled(paths: &Paths) -> bool {
+    let named = config_file::read(paths).ok().flatten().unwrap_or_default().k3s_binary;
+    let Some(wanted) = named.of(ARCHITECTURE).filter(|_| supply(paths) != Supply::Nothing) else { return true };
+    let store = Store::new(paths);
+    let is_switching = [MUST_RESTART, MUST_UNCORDON].iter().any(|mark| paths.resolve(Path::new(mark)).exists());
+    let has_switched = store.selected() == Some(wanted.sha256) && !is_switching;
+    has_switched || store.list().contains(&wanted.sha256) && !is_confirmed(paths, Some(wanted))
 }
 
 /// Runs the unit. A change of the key restarts it.
@@ -115,10 +135,6 @@ impl Host<'_> {
     }
 
     fn facts(&self, document: Option<&Document>) -> Facts {
-        let checksum = |binary: Option<&Binary>| binary.map(|binary| binary.sha256);
-        // A file that is on trial is not the last good one yet.
-        let confirmed = files::read_bytes(&self.paths.last_good_node_yaml()).ok().flatten();
-        let confirmed = confirmed.map(|content| checksum(NodeYaml::parse(&content).k3s_binary.of(ARCHITECTURE)));
         Facts {
             now: self.began.elapsed().as_secs(),
             stored: self.store.list(),
@@ -131,7 +147,7 @@ impl Host<'_> {
                 Some(ActiveState::Inactive | ActiveState::Failed | ActiveState::NotFound) => Service::Down,
                 _ => Service::Starting,
             },
-            is_confirmed: confirmed.is_none_or(|confirmed| confirmed == checksum(self.wanted.as_ref())),
+            is_confirmed: is_confirmed(self.paths, self.wanted.as_ref()),
             must_restart: self.path(MUST_RESTART).exists(),
             must_uncordon: self.path(MUST_UNCORDON).exists(),
             peers: document.into_iter().flat_map(peer_clocks::reachable).map(|(_, address)| address).collect(),

@@ -1,6 +1,9 @@
 //! What a node knows of the machine that it runs on, if that has booted from the disk image.
 
 pub mod appliance_status;
+pub mod config_editor;
+pub mod config_state;
 pub mod disk_facts;
 pub mod image;
 pub mod problems;
+pub mod shared_config;

@@ -1,5 +1,6 @@
 //! `node-agent nodes`: asks every node for its summary through the mesh, and prints them.
 
+mod logins;
 mod table;
 
 use std::collections::BTreeMap;
@@ -115,6 +116,8 @@ fn survey(paths: &Paths) -> Result<Nodes, Failure> {
         }
     }
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    let warnings = logins::warnings(paths, &nodes);
+    nodes.iter_mut().filter(|row| row.is_own).for_each(|row| row.summary.warnings.extend(warnings.clone()));
     Ok(Nodes { version: 1, nodes })
 }
 

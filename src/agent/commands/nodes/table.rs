@@ -3,13 +3,19 @@
 use base::duration::format_secs;
 use base::render::columns::{table, truncated};
 use base::render::size;
-use cluster::summary::{Summary, Usage};
+use cluster::summary::{SharedConfig, Summary, Usage};
 use serde::Serialize;
 use std::net::Ipv4Addr;
 
 /// A line for each node, and then the first problem of each that has one. Lines of the table are cut at `width`.
 pub(super) fn text(nodes: &[Row], width: usize) -> String {
-    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES"].map(str::to_owned);
+    let has_config = nodes
+        .iter()
+        .filter_map(|node| node.summary.config.as_ref())
+        .any(|it| it.version.is_some() || it.pending.is_some());
+    let last = if has_config { "CONFIG" } else { "" };
+    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", last].map(str::to_owned);
+    let row = |node| row(node, has_config);
     let rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
     let mut text: String = table(&rows).lines().map(|line| truncated(line, width) + "\n").collect();
     let problem = |node: &Row| {
@@ -27,7 +33,7 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     text
 }
 
-fn row(Row { name, answered, summary, .. }: &Row) -> [String; 8] {
+fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 9] {
     let health = match (answered, summary.healthy) {
         (false, _) => "no answer",
         (true, Some(true)) => "healthy",
@@ -43,8 +49,16 @@ fn row(Row { name, answered, summary, .. }: &Row) -> [String; 8] {
         summary.memory.and_then(usage),
         summary.disk.and_then(usage),
         summary.kubernetes.map(|state| state.word().to_owned()),
+        if has_config { config(summary.config.as_ref()) } else { Some(String::new()) },
     ]
     .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+/// The version of cluster.yaml that is in force on a machine, and the one that waits.
+fn config(config: Option<&SharedConfig>) -> Option<String> {
+    let SharedConfig { version, pending, .. } = config.filter(|config| config.is_machine)?;
+    let pending = pending.as_ref().map(|name| format!(" ({name} waits)")).unwrap_or_default();
+    Some(format!("{}{pending}", version.as_deref().unwrap_or("none")))
 }
 
 fn usage(Usage { used_bytes, total_bytes }: Usage) -> Option<String> {
@@ -88,6 +102,7 @@ mod tests {
             memory: Some(Usage { used_bytes: 1 << 30, total_bytes: 4 << 30 }),
             disk: Some(Usage { used_bytes: 27 << 30, total_bytes: 30 << 30 }),
             kubernetes: Some(Kubernetes::Ready),
+            config: None,
             warnings: vec!["a port".to_owned(); 2],
             ..Summary::default()
         };

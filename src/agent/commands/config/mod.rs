@@ -1,18 +1,24 @@
 //! `node-agent config`: validates a node.yaml, and prints single values of it. `applianced` performs what only a
 //! machine can do.
 
+mod shared;
+mod source;
+mod ssh_agent;
+
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use super::arguments::{ConfigArgs, Query, Request, usage_error};
+use appliance::config::origins;
 use base::logging::reason;
+use base::render::columns::table;
 use config::{NodeYaml, Platform, joined, value};
+use node::machine::config_state;
 use node::state::config_file;
-use node::state::config_summary::{read_all, summary, unreadable};
-use node::{Failure, Paths, print_text};
+use node::state::config_summary::{summary, unreadable};
+use node::{Failure, Paths, files, print_text};
+use source::{name_of, open};
 
 /// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
 pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
@@ -22,6 +28,8 @@ pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Resul
         Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
         Request::Check(None) => check_own(paths),
         Request::Print(query, source) => print_value(paths, query, source),
+        Request::Show => show(paths),
+        Request::Shared(request) => shared::command(paths, request),
         _ if !is_machine => Err(Failure {
             code: 1,
             text: format!(
@@ -39,25 +47,29 @@ pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Resul
     }
 }
 
+/// Prints each setting that is in force, and its source.
+fn show(paths: &Paths) -> Result<(), Failure> {
+    let variable = |name: &str| std::env::var(name).ok();
+    let mut rows = vec![["KEY", "FROM", "VALUE"].map(str::to_owned)];
+    if config_file::platform(paths) == Platform::Machine {
+        let state = config_state::peek(paths).map_err(config_state::failure)?;
+        rows.extend(origins::rows(state.wanted(), state.wanted_shared(), variable));
+    } else {
+        let path = paths.node_yaml();
+        let content = files::read_bytes(&path).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
+        rows.extend(origins::rows(&content.unwrap_or_default(), None, variable));
+    }
+    print_text(&table(&rows))
+}
+
 /// Executes `applianced config`. Returns only if that fails.
 fn applianced(words: &[&str], stdin: Stdio) -> Failure {
     let error = Command::new("/usr/bin/applianced").arg("config").args(words).stdin(stdin).exec();
     Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))
 }
 
-fn name_of(source: &OsStr) -> String {
-    if source == "-" { "standard input".to_owned() } else { source.to_string_lossy().into_owned() }
-}
-
-/// Opens a file that the user has named. It may be a link or a pipe.
-fn open(source: &OsStr) -> Result<File, Failure> {
-    File::open(source).map_err(|error| unreadable(&name_of(source), &error))
-}
-
 fn parse_file(source: &OsStr) -> Result<NodeYaml, Failure> {
-    let name = name_of(source);
-    let content = if source == "-" { read_all(&name, io::stdin()) } else { read_all(&name, open(source)?) };
-    content.map(|content| NodeYaml::parse(&content))
+    source::read(source).map(|content| NodeYaml::parse(&content))
 }
 
 /// Fails if the file that the user has named has a mistake.

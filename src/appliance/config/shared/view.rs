@@ -1,0 +1,118 @@
+//! What a machine's agent knows about cluster.yaml, for the commands, the status and the alerts.
+
+use serde::{Deserialize, Serialize};
+
+use super::history::Refusal;
+
+/// A peer's version that this machine does not take.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Rival {
+    /// The name of the peer.
+    pub node: String,
+    /// The name of the version.
+    pub version: String,
+    /// Why it is refused.
+    pub refusal: Refusal,
+}
+
+/// Why the newest version is not in force.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Obstacle {
+    /// It waits for its turn, or is on trial.
+    Turn,
+    /// The image is on trial.
+    TrialBoot,
+    /// Its trial has failed.
+    RolledBack,
+    /// It has these mistakes together with this machine's node.yaml.
+    Mistakes(String),
+}
+
+/// The content of `/run/appliance/config/cluster-view.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct View {
+    /// The name of the newest version and what holds it up, unless it is in force.
+    pub pending: Option<(String, Obstacle)>,
+    /// The refused versions of peers.
+    pub rivals: Vec<Rival>,
+    /// The name of a peer that has its turn.
+    pub busy: Option<String>,
+    /// The living peers that have not answered for a long time.
+    pub silent: Vec<String>,
+    /// Whether the versions are of a cluster that this machine has left.
+    pub has_moved: bool,
+    /// Whether the keys of a repair file count.
+    pub is_repaired: bool,
+}
+
+/// The most names in one message.
+const MAX_NAMES: usize = 5;
+
+fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = names.collect();
+    let more = if names.len() > MAX_NAMES { " and others" } else { "" };
+    (!names.is_empty()).then(|| names.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ") + more)
+}
+
+impl View {
+    fn rivals_that(&self, is_meant: impl Fn(&Refusal) -> bool) -> Option<String> {
+        listed(self.rivals.iter().filter(|it| is_meant(&it.refusal)).map(|it| format!("{} on {}", it.version, it.node)))
+    }
+
+    /// The text about concurrent versions, if there are any.
+    pub fn conflict(&self) -> Option<String> {
+        let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Concurrent { .. }))?;
+        Some(format!(
+            "cluster.yaml has concurrent versions: this machine's, and {rivals}; compare 'node-agent config export' \
+             on both, and sign the right file with 'node-agent config edit --all'"
+        ))
+    }
+
+    /// The text about versions whose signer may not log in here, if there are any.
+    pub fn distrust(&self) -> Option<String> {
+        let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Untrusted { .. }))?;
+        Some(format!(
+            "this machine refuses cluster.yaml {rivals}: its signer may not log in here; sign the right file with a \
+             key that may log in on both, by 'node-agent config edit --all'"
+        ))
+    }
+
+    /// The text about a version that does not work on this machine, if there is one.
+    pub fn failure(&self) -> Option<String> {
+        let cause = match self.pending.as_ref()? {
+            (_, Obstacle::Turn | Obstacle::TrialBoot) => return None,
+            (version, Obstacle::RolledBack) => format!(
+                "{version} was rolled back, and is tried again later: this machine lost its peers, its k3s or its power"
+            ),
+            (version, Obstacle::Mistakes(text)) => format!("{version} does not go with this node.yaml: {text}"),
+        };
+        Some(format!(
+            "cluster.yaml {cause}; correct it with 'node-agent config edit --all', or override it in node.yaml"
+        ))
+    }
+
+    /// Everything that the status shows.
+    pub fn warnings(&self) -> Vec<String> {
+        let waiting = self.pending.as_ref().and_then(|(version, obstacle)| match obstacle {
+            Obstacle::Turn => Some(format!("cluster.yaml {version} is not in force yet: the machines take turns")),
+            Obstacle::TrialBoot => Some(format!("cluster.yaml {version} waits until the image is marked good")),
+            _ => None,
+        });
+        let unusable = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster));
+        let unusable = unusable.map(|it| format!("cluster.yaml {it} is invalid, or of another cluster; it is ignored"));
+        let silent = listed(self.silent.iter().cloned()).map(|names| {
+            format!(
+                "no answer about cluster.yaml from {names}; a machine with an older image needs an upgrade to take it"
+            )
+        });
+        let moved = self.has_moved.then_some(
+            "cluster.yaml is of this machine's former cluster; it stays until 'node-agent config edit --all' replaces it",
+        );
+        let repaired = self.is_repaired.then_some(
+            "the SSH keys of a repair file replace those of cluster.yaml, until one of them signs the next version with \
+             'node-agent config edit --all'",
+        );
+        let texts = [self.conflict(), self.distrust(), self.failure(), waiting, unusable, silent].into_iter().flatten();
+        texts.chain([moved, repaired].into_iter().flatten().map(str::to_owned)).collect()
+    }
+}

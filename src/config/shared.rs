@@ -1,0 +1,142 @@
+//! `cluster.yaml`: the keys that it may have, and how it is merged below a machine's node.yaml.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::document::{Document, Entry};
+use crate::ssh_keys::KEYS;
+use crate::{Invalid, Mistake, NodeYaml, tree};
+
+/// The size limit of the file.
+pub const MAX_FILE_BYTES: usize = 64 << 10;
+
+/// The keys that all machines can share, each with all that is below it.
+const SHARED_KEYS: [&str; 7] =
+    ["login", "firewall", "k3s", "roles.capabilities.k3s_binary", "virtual_ip", "alerts", "upgrade"];
+
+/// A cluster.yaml on a machine.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Layer {
+    /// Its text.
+    pub file: String,
+    /// Whether its SSH keys replace those of node.yaml. They do, except after a repair from a stick.
+    pub replaces_keys: bool,
+}
+
+impl Layer {
+    /// The layer of a file whose SSH keys replace those of node.yaml.
+    pub fn new(file: &str) -> Layer {
+        Layer { file: file.to_owned(), replaces_keys: true }
+    }
+
+    /// The node.yaml `own`, with the shared values for which it has none.
+    ///
+    /// # Errors
+    /// The mistakes that only the two files together have. They have no line.
+    pub fn below(&self, own: &[u8]) -> Result<Vec<u8>, Vec<Mistake>> {
+        let shared = tree::parse(self.file.as_bytes())?;
+        let keys = self.keys();
+        let merged = tree::edit(own, |sections| {
+            let mut file = Value::Object(std::mem::take(sections));
+            for key in SHARED_KEYS {
+                let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
+                // A key that older images refuse is stored below `roles.capabilities`, and must still override.
+                let stored = format!("roles.capabilities.{key}");
+                let has = |key: &str| file.pointer(&pointer(key)).is_some_and(|value| !value.is_null());
+                let path = if has(&stored) && !has(key) { stored.as_str() } else { key };
+                fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
+            }
+            *sections = file.as_object().cloned().unwrap_or_default();
+            keys.iter().for_each(|keys| set_keys(sections, keys));
+        });
+        let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.into())])?;
+        let invalidating = |content: &[u8]| {
+            let all = NodeYaml::parse(content).mistakes.into_iter().filter(Mistake::invalidates);
+            all.map(|mistake| Mistake { line: None, ..mistake }).collect::<Vec<_>>()
+        };
+        let (known, mut mistakes) = (invalidating(own), invalidating(&merged));
+        mistakes.retain(|mistake| !known.contains(mistake));
+        if mistakes.is_empty() { Ok(merged) } else { Err(mistakes) }
+    }
+
+    /// The node.yaml `own` with the shared SSH keys in place of its own; `None` if it has exactly those.
+    pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let keys = self.keys().filter(|keys| *keys != NodeYaml::parse(own).login.keys)?;
+        with_keys(own, &keys).filter(|edited| NodeYaml::parse(edited).login.keys == keys)
+    }
+
+    /// The SSH keys that replace those of node.yaml. An empty list would lock the owner out, so it replaces nothing.
+    fn keys(&self) -> Option<Vec<String>> {
+        let keys = self.replaces_keys.then(|| NodeYaml::parse(self.file.as_bytes()).login.keys);
+        keys.filter(|keys| !keys.is_empty())
+    }
+}
+
+/// What the units of a machine get. If the two files do not go together, only the shared SSH keys apply.
+pub fn effective(own: &[u8], layer: Option<&Layer>) -> Vec<u8> {
+    layer.and_then(|layer| layer.below(own).ok().or_else(|| layer.mirrored(own))).unwrap_or_else(|| own.to_vec())
+}
+
+/// A file with these SSH keys in place of its own; `None` if it has a syntax error.
+pub fn with_keys(content: &[u8], keys: &[String]) -> Option<Vec<u8>> {
+    tree::edit(content, |sections| set_keys(sections, keys)).ok()
+}
+
+/// Every mistake of a cluster.yaml.
+pub fn mistakes(content: &[u8]) -> Vec<Mistake> {
+    let whole = |cause: &str, remedy: &str| vec![Mistake::new(None, "", Invalid::new(cause, remedy))];
+    if content.len() > MAX_FILE_BYTES {
+        return whole("the file is larger than 64 KiB", "shorten it");
+    }
+    if std::str::from_utf8(content).is_err() {
+        return whole("the file is not in UTF-8", "save it as UTF-8");
+    }
+    let file = NodeYaml::parse(content);
+    let mut mistakes = file.mistakes;
+    find_unshared("", Document::parse(content).root.entries(), &mut mistakes);
+    if mistakes.is_empty() && file.login.keys.is_empty() {
+        let invalid = Invalid::new("there is no SSH key", "list every key that may log in, also the one that signs");
+        mistakes.push(Mistake::new(None, &format!("login.{KEYS}"), invalid));
+    }
+    mistakes.sort_by_key(|mistake| mistake.line);
+    mistakes
+}
+
+fn find_unshared(prefix: &str, entries: &[Entry], mistakes: &mut Vec<Mistake>) {
+    for entry in entries {
+        let path = format!("{prefix}{}", entry.key);
+        let inner = format!("{path}.");
+        if SHARED_KEYS.iter().any(|key| key.starts_with(&inner)) {
+            find_unshared(&inner, entry.value.entries(), mistakes);
+        } else if !SHARED_KEYS.contains(&path.as_str()) && mistakes.iter().all(|known| known.line != Some(entry.line)) {
+            let remedy = format!("write it into node.yaml; cluster.yaml takes {}", SHARED_KEYS.join(", "));
+            mistakes.push(Mistake::new(
+                Some(entry.line),
+                &path,
+                Invalid::new("machines cannot share this key", remedy),
+            ));
+        }
+    }
+}
+
+fn pointer(key: &str) -> String {
+    format!("/{}", key.replace('.', "/"))
+}
+
+/// Adds to `own` what it lacks of `shared`. A list is one value.
+fn fill(own: &mut Value, shared: &Value) {
+    match (own, shared) {
+        (Value::Object(own), Value::Object(shared)) => {
+            shared.iter().for_each(|(key, value)| fill(own.entry(key.as_str()).or_insert(Value::Null), value));
+        }
+        (own @ Value::Null, _) => *own = shared.clone(),
+        _ => {}
+    }
+}
+
+fn set_keys(sections: &mut Map<String, Value>, keys: &[String]) {
+    let mut login = sections.get("login").and_then(Value::as_object).cloned().unwrap_or_default();
+    login.insert(KEYS.to_owned(), json!(keys));
+    login.retain(|_, value| !value.is_null());
+    sections.insert("login".to_owned(), login.into());
+}
