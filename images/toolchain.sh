@@ -68,6 +68,8 @@ build_with_toolchain() {
         --remap-path-prefix={"$repo=.","${CARGO_HOME:-$HOME/.cargo}=cargo"}
     say "building the programs for $arch (some minutes the first time)"
     cd "$repo" || exit
+    # The programs have the date of the commit. Another date for the image would make cargo compile them again.
+    [ ! -e .git ] || unset SOURCE_DATE_EPOCH
     # The crate ring has C code. A compiler cache daemon would keep the lock on descriptor 8.
     env CARGO_ENCODED_RUSTFLAGS="${flags:1}" "CC_${triple//-/_}=$directory/bin/cc" "AR_${triple//-/_}=$directory/bin/ar" \
         cargo build --release --locked --target "$triple" --target-dir "$directory/cargo" "${@:2}" 8>&- ||
