@@ -174,6 +174,8 @@ impl Alerts {
     pub fn handle(&mut self, now: u64, event: Event) {
         let shown_ms = FAILURE_ROUNDS * self.settings.interval_ms();
         self.post_failure.take_if(|failure| now > (failure.at + shown_ms).max(self.paused_until));
+        // A node without a URL has no deadline at which it would notice that the polls have ended.
+        self.sender.take_if(|_| !self.settings.has_url && now > self.round_at);
         match event {
             Event::Wake => {}
             Event::Settings(settings) => self.configure(now, settings),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::membership::Standing;
 use crate::{Reconciler, Status};
 use mesh::record::{self, SOFTWARE_TAG};
 
@@ -68,7 +69,9 @@ impl View {
     pub fn of(reconciler: &Reconciler) -> Option<View> {
         let (membership, own) = (reconciler.membership(), &reconciler.local().record);
         let is_informed = reconciler.history().silent_since.is_none() && membership.ledger().is_member(&own.node_id);
-        let listed = reconciler.members().filter(|_| is_informed)?;
+        // A node that is shut out would report all others as missing.
+        let listed =
+            reconciler.members().filter(|_| is_informed && membership.status().standing == Standing::Member)?;
         let tags: BTreeMap<&str, _> = listed.iter().map(|member| (member.name.as_str(), &member.tags)).collect();
         let member =
             |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
