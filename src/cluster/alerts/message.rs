@@ -143,7 +143,8 @@ mod tests {
         let finding = Finding::fault(Kind::Smart, "🚀".repeat(999), "🚀".repeat(999));
         let subject = Subject { kind: Kind::Smart, node: finding.key.clone(), key: finding.key.clone() };
         let entry = Entry { text: finding.text.clone(), ..Entry::default() };
-        assert_eq!(received(Message::Entries(vec![(subject, entry); 9])).len(), 9);
+        let entries = |count| Message::Entries(vec![(subject.clone(), entry.clone()); count]);
+        assert_eq!(received(entries(9)), [2, 2, 2, 1, 2].map(entries));
         let answer = |count| Message::Answer(Health { problem: None, findings: vec![finding.clone(); count] }, None);
         assert_eq!(received(answer(9)), [answer(2)]);
     }
