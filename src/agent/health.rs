@@ -5,39 +5,48 @@ use config::Config;
 use k3s::readiness::with_kubernetes;
 use node::health::assess;
 use node::machine::problems::Problems;
+use node::report::Document;
 use node::state::config_file;
 use node::{Failure, Paths, clock};
 
 /// The line of [`check`].
 pub fn health(paths: &Paths) -> Result<String, Failure> {
-    health_and_unreachable(paths, config_file::load(paths).as_ref()).0
+    health_and_excuse(paths, config_file::load(paths).as_ref()).0
 }
 
-/// Like [`health`], with the names of the members that this node has no path to, if it is healthy apart from them.
-pub(super) fn health_and_unreachable(
-    paths: &Paths,
-    config: Result<&Config, &Failure>,
-) -> (Result<String, Failure>, Vec<String>) {
+/// What alone makes a node unhealthy.
+#[derive(Default)]
+pub(super) struct Excuse {
+    /// The members that it has no path to.
+    pub unreachable: Vec<String>,
+    /// Whether it is Kubernetes.
+    pub is_kubernetes_down: bool,
+}
+
+/// Like [`health`], with the excuse.
+pub(super) fn health_and_excuse(paths: &Paths, config: Result<&Config, &Failure>) -> (Result<String, Failure>, Excuse) {
     let problems = Problems::read(paths);
     if let Err(failure) = problems.check() {
-        return (Err(failure), Vec::new());
+        return (Err(failure), Excuse::default());
     }
     let document = with_kubernetes(paths, config.ok(), clock::now(), true);
     let warnings = document.as_ref().map_or(&problems.warnings, |document| &document.warnings);
     let warnings: String = warnings.iter().map(|text| format!("; warning: {}", printable(text))).collect();
-    let mut unreachable = Vec::new();
+    let mut excuse = Excuse::default();
     let health = document.and_then(|mut document| {
         let health = assess(paths, config, &document);
+        let without_kubernetes = || assess(paths, config, &Document { kubernetes: None, ..document.clone() });
+        excuse.is_kubernetes_down = health.is_err() && without_kubernetes().is_ok();
         let names: Vec<String> =
             document.peers.extract_if(.., |peer| peer.is_cut_off()).map(|peer| peer.name).collect();
         if !names.is_empty() && assess(paths, config, &document).is_ok() {
-            unreachable = names;
+            excuse.unreachable = names;
         }
         health
     });
     match health {
-        Ok(text) => (Ok(text + &warnings), unreachable),
-        Err(Failure { code, text }) => (Err(Failure { code, text: text + &warnings }), unreachable),
+        Ok(text) => (Ok(text + &warnings), excuse),
+        Err(Failure { code, text }) => (Err(Failure { code, text: text + &warnings }), excuse),
     }
 }
 

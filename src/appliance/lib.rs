@@ -11,6 +11,7 @@ pub mod action;
 pub mod aliases;
 #[cfg(feature = "applianced")]
 pub mod boot;
+pub mod channel;
 pub mod config;
 #[cfg(feature = "applianced")]
 pub mod console;

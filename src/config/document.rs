@@ -332,7 +332,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 14] = [
+pub(crate) const SECTIONS: [&str; 15] = [
     "identity",
     "discovery",
     "networking",
@@ -347,4 +347,5 @@ pub(crate) const SECTIONS: [&str; 14] = [
     "virtual_ip",
     "alerts",
     "kernel_arguments",
+    "upgrade",
 ];

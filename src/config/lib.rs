@@ -23,6 +23,7 @@ mod reader;
 pub mod shared;
 mod ssh_keys;
 pub mod tree;
+pub mod upgrade;
 pub mod value;
 pub mod virtual_ip;
 pub mod warnings;
@@ -87,6 +88,7 @@ impl NodeYaml {
         let sections = reader.fields(&reader::Field::root(root), &SECTIONS);
         let mut config = Config::read(reader, &sections);
         alerts::read(reader, &sections, &mut config);
+        upgrade::read(reader, &sections, &mut config);
         let network = network::Settings::read(reader, &sections.get("network"));
         if let Some(conflict) = config.roles.virtual_ip().and_then(|ip| virtual_ip::network_conflict(ip, &network)) {
             reader.report(&virtual_ip::field(&sections), conflict);

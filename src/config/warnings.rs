@@ -21,11 +21,12 @@ pub const IGNORED_KEYS: [(&str, &str); 6] = [
 pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
     let mut reader = Reader::new(Vec::new());
-    reader.fields(&at("roles.capabilities"), &["k3s_binary", "ephemeral", "virtual_ip", "alerts"]);
+    reader.fields(&at("roles.capabilities"), &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade"]);
     let mut capabilities = reader.finish();
     for warning in &mut capabilities {
         warning.invalid.cause =
-            "ignored, because only k3s_binary, ephemeral, alerts and virtual_ip have an effect here".to_owned();
+            "ignored, because only k3s_binary, ephemeral, alerts, upgrade and virtual_ip have an effect here"
+                .to_owned();
     }
     let mut reader = Reader::new(capabilities);
     for (key, reason) in IGNORED_KEYS.into_iter().filter(|(key, _)| at(key).node.is_some()) {

@@ -46,4 +46,4 @@ pub use stop::port_holders::{free_gossip_ports, free_port};
 pub use token::{server_token, token};
 pub use watch::readiness::{self, condition, kubernetes_node};
 pub use watch::renewal::certificate_findings;
-pub use watch::{clock::clock_obstacle, inspection, ports::unblock_ports, steward::steward, task::watch};
+pub use watch::{clock::clock_obstacle, evidence, inspection, ports::unblock_ports, steward::steward, task::watch};

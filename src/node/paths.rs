@@ -135,6 +135,26 @@ impl Paths {
         self.root.join("run/cluster-os/upgrade-all.lock")
     }
 
+    /// This node's copy of what the cluster remembers of upgrades.
+    pub fn upgrade_ledger(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/upgrade-ledger.json")
+    }
+
+    /// What this machine knows of its channel.
+    pub fn upgrade_schedule(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os/upgrade-schedule.json")
+    }
+
+    /// The releases of the channel. They are outside of `/var/lib/cluster-os`, which may be copied to memory.
+    pub fn channel_files(&self) -> PathBuf {
+        self.root.join("var/lib/cluster-os-channel")
+    }
+
+    /// Exists, and is locked, while a rollout drains this node.
+    pub fn rollout_drain(&self) -> PathBuf {
+        self.root.join("run/cluster-os/upgrade-drain.lock")
+    }
+
     /// The record of a trial boot: the health baseline before the upgrade, and the last failure.
     pub fn trial(&self) -> PathBuf {
         self.root.join("var/lib/cluster-os/trial.json")

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use base::text::printable;
 
 /// An architecture by the kernel's name, such as `aarch64`. It is shown by Debian's name, which the release files have.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(transparent)]
 pub struct Architecture(String);
 

@@ -1,9 +1,11 @@
 //! Assesses a trial boot. A new image is good if the units that make this machine a node are up, provided that they
-//! were up before the upgrade. Only a local failure causes a rollback: other nodes, the state of Kubernetes and the
-//! operator's own units do not count. On a machine without an address, only the units that need none count.
+//! were up before the upgrade. Only a local failure causes a rollback: other nodes and the operator's own units do not
+//! count. On a machine without an address, only the units that need none count. [`crate::pod_evidence`] assesses
+//! Kubernetes.
 
 use serde::{Deserialize, Serialize};
 
+use crate::pod_evidence::Expectation;
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
 
@@ -29,6 +31,9 @@ pub struct Baseline {
     /// Whether the trial fails without an address. A kernel argument can break a card whose driver still loads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_address: bool,
+    /// What worked in Kubernetes before the upgrade. The new image removes it when that has worked again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Expectation>,
     /// The last problem that the new image has recorded; `None` if its units never started.
     #[serde(default)]
     pub wrong: Option<String>,

@@ -69,6 +69,7 @@ pub struct Coordinator {
     since: Duration,
     has_shown_drain: bool,
     lines: Vec<String>,
+    cause: Option<String>,
 }
 
 /// The cause for a node whose drain forbids its reboot.
@@ -86,8 +87,18 @@ impl Coordinator {
         now: Duration,
     ) -> (Coordinator, Action) {
         let (step, lines) = (Step::Installing, Vec::new());
-        let mut coordinator =
-            Coordinator { plan, versions, urls, without, at: 0, step, since: now, has_shown_drain: false, lines };
+        let mut coordinator = Coordinator {
+            plan,
+            versions,
+            urls,
+            without,
+            at: 0,
+            step,
+            since: now,
+            has_shown_drain: false,
+            lines,
+            cause: None,
+        };
         let action = coordinator.begin_node(now);
         (coordinator, action)
     }
@@ -97,6 +108,11 @@ impl Coordinator {
         std::mem::take(&mut self.lines)
     }
 
+    /// Why the last node has failed, without the advice for the command.
+    pub fn cause(&self) -> Option<&str> {
+        self.cause.as_deref()
+    }
+
     /// Takes the result of the previous action, and returns the next one.
     pub fn handle(&mut self, now: Duration, event: Event) -> Action {
         let target = self.plan.others[self.at].clone();
@@ -104,7 +120,7 @@ impl Coordinator {
             let behind = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
             let behind: Vec<&str> = behind.map(|target| target.name.as_str()).collect();
             let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
-            let name = &target.name;
+            let (name, cause) = (&target.name, self.cause.insert(cause));
             Action::End(Err(format!("{name}: {cause}{stay}; correct that, and run the same command again to go on")))
         })
     }
@@ -191,7 +207,12 @@ impl Coordinator {
             self.show(now, target, &printable(outcome));
             self.has_shown_drain = true;
         }
-        report.excused(&self.without).is_back(&self.versions[target.file])
+        let mut report = report.excused(&self.without);
+        // Kubernetes was broken on this node before the upgrade.
+        if self.without.contains(&target.name) && report.is_kubernetes_down && !report.is_unproven {
+            report.problem = None;
+        }
+        report.is_back(&self.versions[target.file])
     }
 
     fn end_node(&mut self, now: Duration, target: &Target) -> Action {

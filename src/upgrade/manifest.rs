@@ -13,6 +13,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::Signature;
+use serde::{Deserialize, Serialize};
 
 use crate::{Architecture, TrustedKeys, Version};
 use base::text::printable;
@@ -120,7 +121,7 @@ impl Manifest {
 }
 
 /// What a manifest names, unverified: for a node that has no key to check the signature.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Claim {
     /// The architecture of the image.
     pub architecture: Architecture,

@@ -65,8 +65,23 @@ impl Participant {
         &self.phase
     }
 
+    /// Whether this node installs an image, or drains itself.
+    pub fn is_busy(&self) -> bool {
+        matches!(self.phase, Phase::Installing | Phase::Restarting)
+    }
+
+    /// Ends the rollout `run`, whose coordinator has not had the image booted. Returns whether that image is to be
+    /// removed, since the next power cut would otherwise boot it.
+    pub fn abandon(&mut self, run: &str) -> bool {
+        let is_abandoned = self.run == run && !self.is_busy();
+        if is_abandoned {
+            self.phase = Phase::Refused("the rollout has not booted the image in time".to_owned());
+        }
+        is_abandoned
+    }
+
     /// Handles a request.
-    pub fn handle(&mut self, Request { run, act }: Request, image: &ImageFacts) -> Reaction {
+    pub fn handle(&mut self, Request { run, act, .. }: Request, image: &ImageFacts) -> Reaction {
         let is_current = self.run == run;
         let is_known = self.runs.contains(&run);
         let phase = match act {
@@ -74,11 +89,12 @@ impl Participant {
                 self.phase = Phase::Restarting;
                 return Reaction::Reboot;
             }
+            RemoteAction::Share(_) | RemoteAction::CountEtcd => Phase::Idle,
             _ if is_current => self.phase.clone(),
             RemoteAction::Report => Phase::Idle,
             RemoteAction::Install { .. } if is_known => Phase::Idle,
             RemoteAction::Restart if is_known && !image.is_pending => Phase::Idle,
-            _ if matches!(self.phase, Phase::Installing | Phase::Restarting) => {
+            _ if self.is_busy() => {
                 Phase::Refused(format!("it is busy with the upgrade that {} has begun", coordinator(&self.run)))
             }
             // The previous image has installed this one, and earlier versions store no id.
@@ -108,11 +124,11 @@ mod tests {
     use crate::rollout::{Phase, RemoteAction, Request};
 
     fn install(run: &str) -> Request {
-        Request { run: run.to_owned(), act: RemoteAction::Install { version: "2".into(), url: "http://a/b".into() } }
+        request(run, RemoteAction::Install { version: "2".into(), url: "http://a/b".into() })
     }
 
     fn request(run: &str, act: RemoteAction) -> Request {
-        Request { run: run.to_owned(), act }
+        Request { run: run.to_owned(), act, is_unattended: false }
     }
 
     fn image(running: &str, is_pending: bool) -> ImageFacts {
@@ -133,6 +149,16 @@ mod tests {
         assert!(is_refused(node.handle(request("b 1", RemoteAction::Restart), &old)));
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Reboot);
         assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Answer(Phase::Restarting));
+    }
+
+    #[test]
+    fn an_abandoned_image_is_not_booted() {
+        let (mut node, old) = (Participant::default(), image("1", true));
+        node.handle(install("a 1"), &old);
+        assert!(!node.abandon("a 1"));
+        node.finish(Phase::Installed);
+        assert!(!node.abandon("b 1") && node.abandon("a 1"));
+        assert!(node.handle(request("a 1", RemoteAction::Restart), &old) != Reaction::Reboot);
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! The rolling upgrade of all nodes: its requests and reports, the order of the nodes, and what stops it. The
 //! coordinator is the node on which the command runs. Requests and reports are JSON in gossip queries.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use crate::ledger::Ledger;
 use crate::manifest::Claim;
 use crate::progress::Transfer;
 use crate::{Architecture, UpgradeStatus, Version};
@@ -14,6 +17,9 @@ pub struct Request {
     pub run: String,
     /// What to do.
     pub act: RemoteAction,
+    /// Whether no owner has begun the rollout. The node then removes an image that the rollout does not boot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unattended: bool,
 }
 
 /// What the coordinator asks a node to do. The node always answers with a [`Report`].
@@ -31,6 +37,10 @@ pub enum RemoteAction {
     },
     /// Drains and reboots the machine, if this rollout has installed an image on it.
     Restart,
+    /// Merges this ledger into the node's. The report has only the result, the image, and [`Report::has_channel`].
+    Share(Ledger),
+    /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
+    CountEtcd,
 }
 
 /// The progress of a node in the current rollout.
@@ -70,6 +80,24 @@ pub struct Report {
     /// The living members that it has no path to, if that is all of its problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,
+    /// Whether all of its problem is that Kubernetes does not work on it.
+    #[serde(rename = "down", skip_serializing_if = "std::ops::Not::not")]
+    pub is_kubernetes_down: bool,
+    /// Whether its image is marked good, although its pods have not run with it yet. That is a problem.
+    #[serde(rename = "unproven", skip_serializing_if = "std::ops::Not::not")]
+    pub is_unproven: bool,
+    /// Whether it installs an image or drains itself for another rollout.
+    #[serde(rename = "busy", skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
+    /// Whether etcd would lose its quorum without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_needed_by_etcd: Option<bool>,
+    /// Its ledger.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ledger: Option<Ledger>,
+    /// Whether it is a machine that can keep the releases of a channel.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_channel: bool,
     /// Its name in Kubernetes, if k3s runs there.
     pub kubernetes: Option<String>,
     /// Whether that k3s is a server.
@@ -148,9 +176,10 @@ impl Report {
     }
 
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
-    fn blocker(&self) -> Option<String> {
+    pub(crate) fn blocker(&self) -> Option<String> {
         let on_trial = || "it is in a trial boot, and its units are not up yet".to_owned();
-        self.problem.clone().or_else(|| self.on_trial.then(on_trial))
+        let busy = || "it is busy with another upgrade".to_owned();
+        self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
     }
 }
 
@@ -194,6 +223,8 @@ pub struct Plan {
     pub others: Vec<Target>,
     /// The coordinator, if it gets one, too, after them.
     pub own: Option<Target>,
+    /// Both together, for a rollout that outlives the reboot of its coordinator.
+    pub order: Vec<Target>,
     /// The nodes that have theirs already.
     pub done: Vec<Target>,
     /// The members that do not get it, each with the reason.
@@ -235,7 +266,7 @@ impl Plan {
             )));
         }
         let mut plan = Plan::default();
-        let (mut servers, mut agents, mut has_pods) = (Vec::new(), Vec::new(), None);
+        let (mut waiting, mut has_pods, mut tested) = (Vec::new(), None, BTreeSet::new());
         let (mut unserved, mut drains) = (None, false);
         for (name, state) in members {
             let advice = format!("; correct that, or leave it out by '--without {name}'");
@@ -279,19 +310,15 @@ impl Plan {
             };
             let kubernetes_name = report.kubernetes.clone().filter(|_| !report.drains_itself);
             let target = Target { name: name.clone(), file, kubernetes_name };
+            let runs_pods = report.kubernetes.is_some() && !report.is_kubernetes_down;
             if *running == version.to_string() {
+                tested.extend(runs_pods.then_some(file));
                 plan.done.push(target);
                 continue;
             }
             drains |= report.kubernetes.is_some();
             has_pods = has_pods.or_else(|| target.kubernetes_name.clone());
-            if name == own {
-                plan.own = Some(target);
-            } else {
-                // Kubernetes does not support a kubelet that is newer than the servers.
-                let list = if report.is_server { &mut servers } else { &mut agents };
-                list.push(target);
-            }
+            waiting.push((!report.is_server, !runs_pods, name == own, target));
         }
         if let Some(name) = has_pods.filter(|_| !moves_pods) {
             let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
@@ -303,10 +330,15 @@ impl Plan {
         if !drains {
             plan.strict_budgets = Some(Vec::new());
         }
-        servers.sort_unstable();
-        agents.sort_unstable();
-        servers.append(&mut agents);
-        plan.others = servers;
+        // One agent tests each file, where a failure costs least. The servers follow, because Kubernetes does not
+        // support a kubelet that is newer than they are.
+        waiting.sort_unstable();
+        let testers =
+            waiting.extract_if(.., |(is_agent, is_idle, _, it)| *is_agent && !*is_idle && tested.insert(it.file));
+        plan.order = testers.map(|(.., target)| target).collect();
+        plan.order.extend(waiting.into_iter().map(|(.., target)| target));
+        plan.others = plan.order.iter().filter(|target| target.name != own).cloned().collect();
+        plan.own = plan.order.iter().find(|target| target.name == own).cloned();
         if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
             return Err(permanent(
                 unserved.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
@@ -385,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_first_and_the_node_of_the_command_is_last() {
+    fn an_agent_is_first_and_the_node_of_the_command_is_last() {
         let server = |name: &str| Report { kubernetes: Some(name.to_owned()), is_server: true, ..node("1") };
         let agent = Report { kubernetes: Some("a".to_owned()), ..node("1") };
         let mut all = members(&[
@@ -398,8 +430,11 @@ mod tests {
         ]);
         all.push(("printer".to_owned(), MemberState::Stranger));
         let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
-        assert_eq!((names(&plan), plan.own.is_some()), (vec!["d", "e", "a"], true));
-        assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
+        assert_eq!((names(&plan), plan.own.is_some()), (vec!["a", "d", "e"], true));
+        assert_eq!(plan.others[1].kubernetes_name.as_deref(), Some("d"));
+        // Once a node runs pods with the image, the servers are first.
+        let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
+        assert_eq!(names(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "a"]);
         assert_eq!((plan.done.len(), plan.done[0].name.as_str()), (1, "b"));
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);
@@ -496,7 +531,8 @@ mod tests {
             version: "0.1.0-20270101.000000".to_owned(),
             url: "http://10.0.0.1:1/x".to_owned(),
         };
-        let text = serde_json::to_string(&Request { run: "node1 1798761600".to_owned(), act }).unwrap();
+        let text =
+            serde_json::to_string(&Request { run: "node1 1798761600".to_owned(), act, is_unattended: true }).unwrap();
         assert!(text.len() < 200, "{text}");
     }
 }

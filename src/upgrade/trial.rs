@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::boot_assessment::Assessment;
 use crate::boot_entry::is_on_trial;
+use crate::pod_evidence::{Expectation, Observation, STEADY_TIME, Streak, Verdict};
 use crate::{Baseline, BootEntry, UpgradeStatus, Version};
 use units::control::status::UnitStatus;
 
@@ -13,6 +14,10 @@ pub const DEFAULT_TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Number of consecutive polls that must find all units up.
 const REQUIRED_GOOD_POLLS: u32 = 3;
+
+/// While the other servers are off, a trial waits for this many times its timeout. It then marks the image good, because
+/// the image may be the fix that the cluster needs. A rollout still waits for the evidence.
+const TIMEOUTS_WITHOUT_SERVERS: u32 = 6;
 
 /// What is known after a boot.
 #[derive(Clone, Debug)]
@@ -38,7 +43,7 @@ pub enum Boot {
     /// not count the attempt. A reboot would then only boot the same image again.
     Uncounted,
     /// The image is on trial.
-    Trial(Trial),
+    Trial(Box<Trial>),
 }
 
 /// The health of the machine at one poll.
@@ -52,6 +57,8 @@ pub struct Health {
     pub has_address: bool,
     /// What the image lacks for the k3s that is in use, with the remedy.
     pub k3s_shortfall: Option<String>,
+    /// Kubernetes, if the trial has an [expectation](Trial::expectation) and k3s is enabled.
+    pub kubernetes: Option<Observation>,
 }
 
 /// A step of a trial boot.
@@ -74,6 +81,12 @@ pub struct Trial {
     baseline: Baseline,
     timeout: Duration,
     good_polls: u32,
+    /// Whether k3s runs during the trial.
+    runs_k3s: bool,
+    /// When the timeout began. It begins again while the trial waits for others.
+    counted_from: Duration,
+    has_units_up: bool,
+    streak: Streak,
 }
 
 impl BootFacts {
@@ -89,29 +102,52 @@ impl BootFacts {
         }
         let version = self.running.to_string();
         let baseline = self.baseline.filter(|baseline| baseline.version == version);
-        Boot::Trial(Trial { baseline: baseline.unwrap_or_else(|| Baseline::unknown(version)), timeout, good_polls: 0 })
+        Boot::Trial(Box::new(Trial {
+            baseline: baseline.unwrap_or_else(|| Baseline::unknown(version)),
+            timeout,
+            good_polls: 0,
+            runs_k3s: false,
+            counted_from: Duration::ZERO,
+            has_units_up: false,
+            streak: Streak::default(),
+        }))
     }
 }
 
 impl Trial {
+    /// Makes Kubernetes count. The caller has seen that [`Expectation::allows_trial`].
+    pub fn include_kubernetes(&mut self) {
+        self.runs_k3s = true;
+    }
+
+    /// What must work in Kubernetes before the image is marked good.
+    pub fn expectation(&self) -> Option<&Expectation> {
+        self.baseline.kubernetes.as_ref().filter(|_| self.runs_k3s)
+    }
+
     /// Handles a poll, `elapsed` after the trial began.
     pub fn poll(&mut self, elapsed: Duration, health: &Health) -> Vec<TrialAction> {
         let assessment = match &health.k3s_shortfall {
             Some(shortfall) if !self.baseline.lacked_k3s => Assessment::Bad(shortfall.clone()),
             _ => self.baseline.assess(&health.units, health.cards, health.has_address),
         };
+        let verdict = self.expectation().and_then(|expectation| match assessment {
+            Assessment::Good => Some(expectation.assess(health.kubernetes.as_ref())),
+            Assessment::NoAddress => Some(Verdict::Unknown),
+            Assessment::Bad(_) => None,
+        });
+        if let Some(verdict) = verdict {
+            return self.follow_kubernetes(elapsed, verdict, assessment == Assessment::NoAddress);
+        }
+        self.streak = Streak::default();
         self.good_polls = if assessment == Assessment::Good { self.good_polls + 1 } else { 0 };
         let problem = match &assessment {
             Assessment::Good => None,
             Assessment::NoAddress => Some("it had no address".to_owned()),
             Assessment::Bad(problem) => Some(problem.clone()),
         };
-        let mut actions = Vec::new();
-        if problem.is_some() && problem != self.baseline.wrong {
-            self.baseline.wrong = problem;
-            actions.push(TrialAction::StoreBaseline(self.baseline.clone()));
-        }
-        let is_late = elapsed >= self.timeout;
+        let mut actions = Vec::from_iter(problem.and_then(|problem| self.record(problem)));
+        let is_late = elapsed >= self.counted_from + self.timeout;
         actions.extend(match assessment {
             Assessment::Good if self.good_polls >= REQUIRED_GOOD_POLLS => {
                 Some(TrialAction::MarkGood { lacks_address: false })
@@ -122,6 +158,39 @@ impl Trial {
         });
         actions
     }
+
+    /// Handles a poll that has found no failure of the units.
+    fn follow_kubernetes(&mut self, elapsed: Duration, verdict: Verdict, lacks_address: bool) -> Vec<TrialAction> {
+        if !std::mem::replace(&mut self.has_units_up, true) || verdict == Verdict::Unknown {
+            self.counted_from = elapsed;
+        }
+        if self.streak.extend(elapsed, &verdict, STEADY_TIME.min(self.timeout / 4)) {
+            self.baseline.kubernetes = None;
+            return vec![TrialAction::StoreBaseline(self.baseline.clone()), TrialAction::MarkGood { lacks_address }];
+        }
+        let (problem, end) = match verdict {
+            Verdict::Working => return Vec::new(),
+            Verdict::Unknown => {
+                let is_late = elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS;
+                (
+                    "it waited for the servers of k3s".to_owned(),
+                    is_late.then_some(TrialAction::MarkGood { lacks_address }),
+                )
+            }
+            Verdict::Broken(problem) => {
+                let is_late = elapsed >= self.counted_from + self.timeout;
+                (problem.clone(), is_late.then_some(TrialAction::Reboot(problem)))
+            }
+        };
+        self.record(problem).into_iter().chain(end).collect()
+    }
+
+    /// Stores a problem, if it is another than the last.
+    fn record(&mut self, problem: String) -> Option<TrialAction> {
+        let is_new = self.baseline.wrong.as_ref() != Some(&problem);
+        self.baseline.wrong = Some(problem);
+        is_new.then(|| TrialAction::StoreBaseline(self.baseline.clone()))
+    }
 }
 
 #[cfg(test)]
@@ -129,6 +198,7 @@ pub(super) mod tests {
     use std::time::Duration;
 
     use super::{Boot, BootFacts, Health, Trial, TrialAction};
+    use crate::pod_evidence::{Expectation, Observation, Pods};
     use crate::{Baseline, BootEntry};
     use units::control::status::UnitStatus;
     use units::unit::UnitState;
@@ -142,7 +212,7 @@ pub(super) mod tests {
             UnitStatus { name: name.to_owned(), state, ..UnitStatus::default() }
         };
         let units = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"].map(unit).to_vec();
-        Health { units, cards: 1, has_address: true, k3s_shortfall: None }
+        Health { units, cards: 1, has_address: true, ..Health::default() }
     }
 
     fn facts(baseline: Option<Baseline>) -> BootFacts {
@@ -158,7 +228,7 @@ pub(super) mod tests {
 
     fn trial(baseline: Option<Baseline>) -> Trial {
         let Boot::Trial(trial) = facts(baseline).classify(TIMEOUT) else { panic!("no trial") };
-        trial
+        *trial
     }
 
     #[test]
@@ -182,6 +252,39 @@ pub(super) mod tests {
         };
         assert_eq!(end(old.clone()), Some(TrialAction::Reboot("no k3s".to_owned())));
         assert_eq!(end(Baseline { lacked_k3s: true, ..old }), Some(TrialAction::MarkGood { lacks_address: false }));
+    }
+
+    /// Polls each second, with the number of servers and whether the probe runs. Returns the time and the last action,
+    /// and whether the stored baseline still expects something.
+    fn with_kubernetes(state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
+        let expectation = Expectation { servers: 3, probe_image: Some("pause".to_owned()), ..Expectation::default() };
+        let mut stored = Baseline { kubernetes: Some(expectation), ..Baseline::unknown("2".to_owned()) };
+        let mut trial = trial(Some(stored.clone()));
+        trial.include_kubernetes();
+        for second in 0..1000 {
+            let (servers, has_probe) = state(second);
+            let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, others: Vec::new() }) });
+            for action in trial.poll(Duration::from_secs(second), &Health { kubernetes, ..health(UnitState::Up) }) {
+                match action {
+                    TrialAction::StoreBaseline(baseline) => stored = baseline,
+                    end => return (second, end, stored.kubernetes.is_some()),
+                }
+            }
+        }
+        panic!("the trial does not end");
+    }
+
+    #[test]
+    fn an_image_that_breaks_only_pods_is_rolled_back_unless_the_servers_are_off() {
+        let good = || TrialAction::MarkGood { lacks_address: false };
+        let reboot = || TrialAction::Reboot("no new pod started on it".to_owned());
+        assert_eq!(with_kubernetes(|second| (3, second >= 10)), (25, good(), false));
+        assert_eq!(with_kubernetes(|_| (3, false)), (60, reboot(), true));
+        assert_eq!(with_kubernetes(|second| (3, second % 10 != 0)), (60, reboot(), true));
+        // The servers return late after a power cut, or never.
+        assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, second >= 230)), (245, good(), false));
+        assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, false)), (260, reboot(), true));
+        assert_eq!(with_kubernetes(|_| (1, false)), (360, good(), true));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Tests `node-agent upgrade --all`. A directory stands in for each machine's ESP, and the test simulates its firmware,
 //! boot loader and reboots. A script stands in for k3s; everything else is real.
 
+mod channel;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -55,11 +57,23 @@ struct Machine {
     name: String,
     root: PathBuf,
     number: u8,
+    /// More lines of its node.yaml.
+    settings: &'static str,
 }
 
 impl Machine {
     /// Starts a node. `kubernetes` is the directory of the cluster's state in Kubernetes.
     fn new(router: &Router, number: u8, kubernetes: &Path, has_disk: bool) -> Machine {
+        Machine::with_settings(router, number, kubernetes, has_disk, "")
+    }
+
+    fn with_settings(
+        router: &Router,
+        number: u8,
+        kubernetes: &Path,
+        has_disk: bool,
+        settings: &'static str,
+    ) -> Machine {
         let node = Node::new();
         router.plug(&node.namespace, number);
         let (root, name) = (node.root.clone(), node.interface.clone());
@@ -91,7 +105,7 @@ impl Machine {
             let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
             fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
         }
-        let mut machine = Machine { running: None, name, root, number };
+        let mut machine = Machine { running: None, name, root, number, settings };
         machine.start(node);
         machine
     }
@@ -113,13 +127,15 @@ impl Machine {
             fs::write(self.root.join("run/appliance/status.json"), status.to_string()).expect("the status");
         }
         // The coordinator is an agent, too.
-        let roles = "roles:\n  k3s: true\n  enabled: [compute]\n";
+        let roles = &format!("roles:\n  k3s: true\n  enabled: [compute]\n{}", self.settings);
         let running = RunningNode::start_with(node, &Router::address(self.number).to_string(), Gossip::Ours, roles);
-        if has_disk {
-            let (code, _, err) = running.cli(&["upgrade", "--confirm"]);
-            assert_eq!(code, Some(0), "{err}");
-        }
+        let trial = has_disk.then(|| running.cli(&["upgrade", "--confirm=8"]));
         self.running = Some(running);
+        if let Some((_, _, err)) = trial.filter(|(code, ..)| *code != Some(0)) {
+            assert!(fs::remove_file(self.root.join("reboot")).is_ok(), "{err}");
+            let node = self.power_off();
+            self.start(node);
+        }
     }
 
     /// Chooses an image and counts the boot attempt. Returns whether it comes up.
@@ -147,7 +163,7 @@ impl Machine {
         if fs::remove_file(self.root.join("reboot")).is_err() {
             return false;
         }
-        let node = self.running.take().expect("it runs").end();
+        let node = self.power_off();
         let is_down = || peer(witness.running(), &self.name)["status"] != "alive";
         kit::wait_until("gossip sees the machine down", SETTLE_TIMEOUT, is_down);
         self.start(node);

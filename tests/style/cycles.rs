@@ -15,6 +15,7 @@ const MACHINES: &[(&str, &str, &str)] = &[
     ("gossip", "crate::swim::machine", "Swim"),
     ("pid1", "crate::event_loop", "Node"),
     ("units", "crate::unit::machine", "Machine"),
+    ("upgrade", "crate::scheduler", "Scheduler"),
 ];
 
 /// The paths that each module names, from the root of the crate, each with whether it is only re-exported.

@@ -486,7 +486,7 @@ impl KeysArgs {
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArgs {
     /// The .upgrade file of a release or a build, or its http or https URL.
-    #[arg(required_unless_present = "confirm", value_hint = ValueHint::FilePath)]
+    #[arg(required_unless_present_any = ["confirm", "channel"], value_hint = ValueHint::FilePath)]
     pub file: Option<OsString>,
     /// With --all: the files or URLs for the machines of other architectures.
     #[arg(requires = "all", value_hint = ValueHint::FilePath)]
@@ -497,6 +497,9 @@ pub(super) struct UpgradeArgs {
     /// With --all: leave node NAME as it is; may be repeated.
     #[arg(long, value_name = "NAME", requires = "all", value_parser = lossy_text(), allow_hyphen_values = true)]
     pub without: Vec<String>,
+    /// Read upgrade.channel of node.yaml now, and do what is due; a machine does that by itself.
+    #[arg(long, conflicts_with_all = ["file", "all", "without", "confirm"])]
+    pub channel: bool,
     /// As a unit: mark a new image good once its units are up, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]

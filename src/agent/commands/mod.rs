@@ -102,6 +102,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(paths, &name, force, json),
         Command::Expel { name: None, dry_run, json, .. } => expel::expel_left(paths, dry_run, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
+        Command::Upgrade(args) if args.channel => upgrade::channel::follow(paths),
         Command::Upgrade(args) if args.all => {
             rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)
         }

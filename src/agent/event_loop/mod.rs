@@ -31,6 +31,7 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     runtime.spawn(k3s::watch(paths.clone()));
     let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
     runtime.spawn(k3s::unblock_ports(paths.clone(), node::firewall::host(&node)));
+    runtime.spawn(upgrade::task::run(paths.clone()));
     runtime.spawn(k3s::steward(paths.clone()));
     runtime.spawn(servers::remover::run(paths.clone()));
     let ended = loop {

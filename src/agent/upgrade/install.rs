@@ -78,3 +78,10 @@ pub(crate) fn call(
         run().unwrap_or_else(|error| Err(format!("unable to run applianced: {}; nothing was changed", reason(&error))));
     result.map_err(|cause| refused(&upgrade.source.name, cause))
 }
+
+/// Removes the image `version`, if it still waits for its first boot. `applianced` logs its own failure.
+pub(crate) fn discard(paths: &Paths, version: &str) {
+    if let Err(error) = applianced(paths, &["upgrade", "discard", version]).stdin(Stdio::null()).status() {
+        log::warn!("unable to run applianced: {}; the next boot tries {version}", reason(&error));
+    }
+}

@@ -2,6 +2,11 @@
 //! rollout's coordinator. The crate [`upgrade`] makes the decisions.
 
 pub(crate) mod install;
+pub(crate) mod notices;
+pub(crate) mod peers;
 pub(crate) mod progress;
+pub(crate) mod reboot;
+mod report;
 pub(crate) mod rollout_requests;
 pub(crate) mod source;
+pub(crate) mod task;

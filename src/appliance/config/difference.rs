@@ -9,7 +9,7 @@ use base::url::redacted;
 use config::{NodeYaml, Part, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
-const SECRET_KEYS: [&str; 12] = [
+const SECRET_KEYS: [&str; 14] = [
     "alerts.heartbeat",
     "alerts.url",
     "cluster.auth_key",
@@ -22,6 +22,8 @@ const SECRET_KEYS: [&str; 12] = [
     "networking.wifi",
     "roles.capabilities.alerts.heartbeat",
     "roles.capabilities.alerts.url",
+    "roles.capabilities.upgrade.channel",
+    "upgrade.channel",
 ];
 
 /// Something that has to be done for a change to take effect, besides writing the files.

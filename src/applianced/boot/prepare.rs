@@ -82,7 +82,10 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
     if loader.is_trial {
-        drop(fs::copy("/usr/libexec/cluster-os/trial.toml", "/etc/cluster-os/units.d/99-trial.toml"));
+        let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
+        let hold =
+            if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
+        drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
     }
     crate::guest_agent::link_port();
     let generated = generated_name();

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use log::warn;
-
 use appliance::k3s_binary::supply::Demand;
 use k3s::binary;
-use node::files::{self, Location};
+use node::files;
+use node::machine::image::RunningImage;
+pub(super) use node::machine::upgrade_state::{store_baseline, stored_baseline};
 use node::{Paths, supervisor};
 use sys::socket::address::addresses;
+use upgrade::pod_evidence::Expectation;
 use upgrade::trial::Health;
 use upgrade::{Baseline, Version};
 
@@ -22,7 +23,8 @@ pub(super) fn current(paths: &Paths, demand: Demand) -> Health {
         !is_local && name != "lo"
     });
     let k3s_shortfall = binary::supply(paths).shortfall(demand);
-    Health { units: supervisor::fresh_status().unwrap_or_default().units, cards: cards(), has_address, k3s_shortfall }
+    let units = supervisor::fresh_status().unwrap_or_default().units;
+    Health { units, cards: cards(), has_address, k3s_shortfall, kubernetes: None }
 }
 
 /// The number of network cards that have a driver.
@@ -31,21 +33,15 @@ pub(super) fn cards() -> usize {
 }
 
 /// Stores the present health as the baseline for a trial boot of `version`.
-pub(super) fn store_present(paths: &Paths, demand: Demand, version: &Version) {
+pub(super) fn store_present(paths: &Paths, demand: Demand, version: &Version, kubernetes: Option<Expectation>) {
     let health = current(paths, demand);
     let baseline = Baseline::new(version.to_string(), &health.units, health.cards);
-    store_baseline(paths, &Baseline { lacked_k3s: health.k3s_shortfall.is_some(), ..baseline });
+    store_baseline(paths, &Baseline { lacked_k3s: health.k3s_shortfall.is_some(), kubernetes, ..baseline });
 }
 
-/// The baseline that an earlier boot has stored.
-pub(super) fn stored_baseline(paths: &Paths) -> Option<Baseline> {
-    serde_json::from_str(&files::read(&paths.trial()).ok()??).ok()
-}
-
-/// Stores the baseline for the next boot.
-pub(super) fn store_baseline(paths: &Paths, baseline: &Baseline) {
-    let text = serde_json::to_string(baseline).unwrap_or_default();
-    if let Err(error) = files::replace(&paths.trial(), &text, false, Location::State) {
-        warn!("unable to write {}: {error}; if the trial boot fails, the reason is lost", paths.trial().display());
-    }
+/// Whether k3s runs during the trial boot of the running image. Otherwise it starts when the image is marked good.
+pub(crate) fn trial_includes_k3s(paths: &Paths) -> bool {
+    let running = RunningImage::read(paths).map(|image| image.version.to_string());
+    let baseline = stored_baseline(paths).filter(|baseline| Some(&baseline.version) == running.as_ref());
+    baseline.and_then(|it| it.kubernetes).is_some_and(|it| it.allows_trial(|| binary::fingerprint(paths)))
 }

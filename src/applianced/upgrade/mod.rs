@@ -4,12 +4,13 @@
 //! applianced trial-boot [SECONDS] [--root DIR]     the unit `upgrade`, and `node-agent upgrade --confirm`
 //! applianced upgrade verify|install [--root DIR]   called by node-agent, with the upgrade file as standard input
 //! applianced upgrade rollback                      `node-agent rollback`
+//! applianced upgrade discard VERSION [--root DIR]  called by node-agent, for an image that a rollout has abandoned
 //! ```
 //!
 //! `upgrade` writes [`Message`]s to standard output. It gets no URL, so it has no password and no TLS client.
 
 mod esp;
-mod health;
+pub(crate) mod health;
 mod image;
 pub(crate) mod kernel_arguments;
 mod payload;
@@ -47,6 +48,7 @@ pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["trial-boot"] => trial::confirm(paths, DEFAULT_TRIAL_TIMEOUT),
         ["trial-boot", seconds] => trial::confirm(paths, Duration::from_secs(seconds.parse().map_err(|_| usage())?)),
         ["upgrade", "rollback"] => rollback::run(paths),
+        ["upgrade", "discard", version] => rollback::discard(paths, version),
         ["upgrade", step @ ("verify" | "install")] => {
             let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error));
             let progress = |transfer| send(&Message::Progress(transfer));
@@ -241,6 +243,17 @@ mod tests {
         let stick = |disks: &mut Disks| disks.boot = "/dev/sda".into();
         appliance_status::update(&machine.paths, |status| status.disks.iter_mut().for_each(stick)).unwrap();
         assert_eq!(line(), "2; the next start tries 4");
+    }
+
+    #[test]
+    fn an_abandoned_image_is_removed() {
+        let machine = Machine::new("abandoned");
+        machine.install(&file("4", b"image"), &drop).unwrap();
+        for (version, status) in [("3", UpgradeStatus::Pending("4".to_owned())), ("4", UpgradeStatus::Good)] {
+            assert!(command(&machine.paths, &["upgrade", "discard", version]).is_ok());
+            assert_eq!(machine.status(), Some(status));
+        }
+        assert_eq!(machine.files(), ["2.efi", "clusteros-2.conf"]);
     }
 
     #[test]

@@ -12,8 +12,8 @@ use super::publication::{publish, publish_current};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
-use node::machine::appliance_status;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
+use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, print_text, supervisor};
 use upgrade::boot_loader::{BootLoader, Part};
 use upgrade::esp::{EspFacts, Rollback};
@@ -49,6 +49,7 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     let previous = match facts.rollback(&running) {
         Rollback::Try(previous) => previous,
         Rollback::Discard(newer) => {
+            upgrade_state::record_rollback(paths, &newer);
             esp.change(&running, &[EspFacts::discard_newer]).map_err(failed)?;
             publish_current(paths, &esp, &running).map_err(failed)?;
             return print_text(&format!("{newer} is removed. This machine stays with {running}.\n"));
@@ -64,7 +65,8 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
     // An image that does not know kernel_arguments marks itself good without them, so its trial must lack them too.
     let arguments = NodeYaml::parse(&content).config.kernel_arguments;
     let plan = facts.try_again(&running, &previous, if arguments.is_empty() { &[] } else { &facts.arguments });
-    health::store_present(paths, k3s::binary::demand(paths), &previous);
+    health::store_present(paths, k3s::binary::demand(paths), &previous, None);
+    upgrade_state::record_rollback(paths, &running);
     esp.perform(&plan.ok_or_else(on_trial)?, None).map_err(failed)?;
     publish(paths, UpgradeStatus::Pending(previous.to_string()));
     drop(esp);
@@ -72,6 +74,22 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
         "This machine reboots into {previous}. If that trial boot fails, it returns to {running}.\n"
     )));
     supervisor::reboot().map_err(|cause| Failure::internal(format!("unable to reboot: {cause}; type 'reboot'")))
+}
+
+/// Removes the image `version`, if it waits for its first boot. That is no rollback: the image was never tried.
+pub(super) fn discard(paths: &Paths, version: &str) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to remove {version}: {cause}") };
+    let machine = appliance_status::read(paths).zip(RunningImage::read(paths));
+    let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| failed(NOT_AN_APPLIANCE.into()))?;
+    let esp = Esp::open(paths, status.esp_for_upgrade().map_err(failed)?, true).map_err(failed)?;
+    let discard = || {
+        if UpgradeStatus::of(&esp.facts()?.entries(), &running, None) == UpgradeStatus::Pending(version.to_owned()) {
+            esp.change(&running, &[EspFacts::discard_newer])?;
+            publish_current(paths, &esp, &running)?;
+        }
+        io::Result::Ok(())
+    };
+    discard().map_err(|error| failed(reason(&error)))
 }
 
 /// Fails with cause and remedy unless the previous image accepts the node.yaml `content`, with all its SSH keys,

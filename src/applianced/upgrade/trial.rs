@@ -10,16 +10,19 @@ use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
 use super::{health, kernel_arguments};
 use base::logging::reason;
-use node::machine::appliance_status;
+use k3s::evidence::{self, Observer};
 use node::machine::image::RunningImage;
+use node::machine::{appliance_status, upgrade_state};
 use node::supervisor::reboot;
 use node::{Failure, Paths};
 use upgrade::esp::EspFacts;
-use upgrade::trial::{Boot, BootFacts, Trial, TrialAction};
+use upgrade::trial::{Boot, BootFacts, Health, Trial, TrialAction};
 use upgrade::{UpgradeStatus, Version};
 
 /// Interval between polls of the units.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The same if Kubernetes is asked, too. kubectl takes much CPU time from a node that is starting its pods.
+const KUBERNETES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a good image does to the ESP.
 const TIDY: [Plan; 2] = [EspFacts::remove_leftovers, EspFacts::extend_loader];
@@ -57,6 +60,12 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
                 UpgradeStatus::Skipped(..) => warn!("{}", status.text(&version)),
                 _ => {}
             }
+            if let UpgradeStatus::RolledBack(failed, _) = &status
+                && let Some(failed) = failed.parse::<Version>().ok().filter(|failed| *failed > version)
+            {
+                upgrade_state::record_rollback(paths, &failed);
+            }
+            evidence::remove_probe(paths);
             publish(paths, status);
             if !is_in_memory && TIDY.iter().any(|plan| !plan(&facts, &version).is_empty()) {
                 match change(paths, &disks.esp, &version, &TIDY) {
@@ -74,7 +83,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             info!("trial boot of {version}: it is marked good if its units are up within {} s", timeout.as_secs());
             publish(paths, UpgradeStatus::OnTrial);
             let unable = |cause: String| format!("unable to mark {version} good: {cause}");
-            await_healthy(paths, trial, timeout).map_err(|cause| Failure { code: 1, text: unable(cause) })?;
+            await_healthy(paths, *trial, timeout).map_err(|cause| Failure { code: 1, text: unable(cause) })?;
             let esp =
                 change(paths, &disks.esp, &version, &[EspFacts::mark_good]).map_err(|cause| failed(unable(cause)))?;
             kernel_arguments::forget_trial(paths);
@@ -99,9 +108,16 @@ fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> Re
 
 /// Returns when the image is to be marked good. Otherwise reboots, and fails with the cause.
 fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(), String> {
+    if health::trial_includes_k3s(paths) {
+        info!("this node must also be Ready in Kubernetes, and run its pods");
+        trial.include_kubernetes();
+    }
+    let observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
     let began = Instant::now();
     loop {
-        for action in trial.poll(began.elapsed(), &health::current(paths, k3s::binary::demand(paths))) {
+        let kubernetes = observer.as_ref().and_then(Observer::observe);
+        let health = Health { kubernetes, ..health::current(paths, k3s::binary::demand(paths)) };
+        for action in trial.poll(began.elapsed(), &health) {
             match action {
                 TrialAction::StoreBaseline(baseline) => health::store_baseline(paths, &baseline),
                 TrialAction::MarkGood { lacks_address } => {
@@ -121,6 +137,6 @@ fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(
                 }
             }
         }
-        sleep(POLL_INTERVAL);
+        sleep(if observer.is_some() { KUBERNETES_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 }

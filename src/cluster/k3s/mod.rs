@@ -8,6 +8,7 @@ pub mod election;
 mod etcd;
 pub mod exposure;
 pub mod kubeconfig;
+pub mod probe;
 pub mod removal;
 pub mod rename;
 pub mod renewal;

@@ -87,6 +87,11 @@ pub fn is_settled(paths: &Paths) -> bool {
     has_switched || store.list().contains(&wanted.sha256) && !is_confirmed(paths, Some(wanted))
 }
 
+/// Identifies the program `k3s`, as far as the image decides it.
+pub fn fingerprint(paths: &Paths) -> String {
+    Store::new(paths).built_in().map_or_else(|| "not in the image".to_owned(), |checksum| checksum.to_string())
+}
+
 /// Runs the unit. A change of the key restarts it.
 pub fn fetch(paths: &Paths) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {

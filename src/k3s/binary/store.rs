@@ -67,6 +67,12 @@ impl Store {
         linked(&self.program).filter(|_| self.has_program())
     }
 
+    /// The checksum of the program `k3s`, if that is the image's own.
+    pub fn built_in(&self) -> Option<Checksum> {
+        let mut file = File::open(&self.program).ok().filter(|_| self.selected().is_none())?;
+        copy(&mut |buffer| file.read(buffer).map_err(|error| reason(&error)), &mut |_| Ok(())).ok()
+    }
+
     /// The binary that was last selected, perhaps in an earlier boot.
     pub fn last_selected(&self) -> Option<Checksum> {
         Checksum::parse(&fs::read_to_string(self.directory.join(LAST_SELECTED)).ok()?)

@@ -29,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether etcd on this server accepts connections from its peers.
-pub(super) fn listens(server: Ipv4Addr) -> bool {
+pub(crate) fn listens(server: Ipv4Addr) -> bool {
     TcpStream::connect_timeout(&(server, ETCD_PEER_PORT).into(), CONNECT_TIMEOUT).is_ok()
 }
 

@@ -1,6 +1,7 @@
 //! Observes a running k3s: its readiness, its certificates, the clock and the cluster.
 
 pub(crate) mod clock;
+pub mod evidence;
 pub mod inspection;
 pub(crate) mod ports;
 pub mod readiness;

@@ -7,3 +7,4 @@ pub mod disk_facts;
 pub mod image;
 pub mod problems;
 pub mod shared_config;
+pub mod upgrade_state;

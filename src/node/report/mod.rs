@@ -92,6 +92,9 @@ pub struct Document {
     /// The version and upgrade status of the image, on a disk appliance. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
+    /// The state of the upgrade channel, on a machine that has one. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upgrade: Vec<String>,
     /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firewall: Option<crate::firewall::Status>,
@@ -185,6 +188,7 @@ impl Document {
             kubernetes: None,
             virtual_ip: None,
             system: None,
+            upgrade: Vec::new(),
             firewall: None,
             expelled_by: local.expelled.of(&record.node_id).map(|one| one.by.clone()),
         }

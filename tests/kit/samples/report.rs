@@ -81,6 +81,7 @@ pub fn document() -> Document {
         kubernetes: None,
         virtual_ip: None,
         system: None,
+        upgrade: Vec::new(),
         firewall: None,
     };
     for peer in &mut document.peers {

@@ -49,7 +49,10 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
             let config = if nix::unistd::geteuid().is_root() { config_file::or_warn(config) } else { config.ok() };
             match with_kubernetes(paths, config.as_ref(), now, false) {
                 Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
-                document => with_clocks(paths, config.as_ref(), document?)?,
+                document => {
+                    let upgrade = crate::upgrade::notices::lines(paths, config.as_ref());
+                    with_clocks(paths, config.as_ref(), Document { upgrade, ..document? })?
+                }
             }
         }
     };
@@ -154,6 +157,7 @@ fn status(document: &Document, now: u64, since_boot: u64) -> String {
     if let Some(system) = &document.system {
         text.push_str(&format!("system     {}\n", printable(system)));
     }
+    text.push_str(&labelled("upgrade", &document.upgrade));
     if let Some(condition) = &document.kubernetes {
         text.push_str(&format!("kubernetes {}\n", printable(&condition.text())));
     }

@@ -55,6 +55,8 @@ const FILES: &[&str] = &[
     "/var/lib/cluster-os/joined",
     "/var/lib/cluster-os/last-seen.json",
     "/var/lib/cluster-os/trial.json",
+    "/var/lib/cluster-os/upgrade-ledger.json",
+    "/var/lib/cluster-os/upgrade-schedule.json",
 ];
 
 /// A path in the archive, and the content.

@@ -122,6 +122,11 @@ impl Redactor {
                     for key in ["url", "heartbeat"].into_iter().filter(|_| name == "alerts") {
                         value.get_mut(key).into_iter().for_each(|url| self.take(url));
                     }
+                    // The query of a channel's URL may be a token.
+                    if let Some(url) = value.as_str().filter(|_| name == "channel") {
+                        url.split_once('?').into_iter().for_each(|(_, query)| self.add_text(query));
+                        *value = base::url::redacted(url).into();
+                    }
                     // The values of a unit's `secrets` are paths.
                     if !is_secret_name(name) || has_unit_keys(value) {
                         self.strip(value);

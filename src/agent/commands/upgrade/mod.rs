@@ -1,5 +1,7 @@
 //! `node-agent upgrade`: upgrades this machine, or with `--all` every machine of the cluster.
 
+pub(crate) mod channel;
+mod channel_files;
 pub(crate) mod rollout;
 
 use std::ffi::OsStr;

@@ -38,6 +38,12 @@ impl Shortfall {
     }
 }
 
+/// Whether a reboot of the server at `address` would end a quorum. The only server has to reboot at some time.
+pub fn is_needed(members: &[EtcdMember], address: Ipv4Addr) -> bool {
+    Shortfall::of(members.iter().copied()).is_none()
+        && Shortfall::after_expulsion(members, address).is_some_and(|shortfall| shortfall.voters > 1)
+}
+
 /// Why the cluster still needs a server's copy of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
@@ -76,5 +82,20 @@ impl Display for Shortfall {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Shortfall { up, voters } = self;
         write!(f, "etcd would have {up} of {voters} servers up, and its quorum is {}", voters / 2 + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EtcdMember, is_needed};
+
+    #[test]
+    fn a_server_is_needed_if_its_reboot_ends_the_quorum() {
+        let first_is_needed = |up: &[bool]| {
+            let member = |(at, &is_up)| EtcdMember { address: [10, 0, 0, at].into(), is_up, votes: true };
+            is_needed(&Vec::from_iter((1..).zip(up).map(member)), [10, 0, 0, 1].into())
+        };
+        assert!(first_is_needed(&[true, true, false]) && first_is_needed(&[true, true]));
+        assert!(![&[true][..], &[true; 3], &[true, false, false], &[]].into_iter().any(first_is_needed));
     }
 }

@@ -1,0 +1,180 @@
+//! `node-agent upgrade --channel`: performs the steps of the [`Scheduler`] until none is due.
+
+use std::fs::File;
+use std::time::Duration;
+
+use log::{info, warn};
+
+use super::channel_files::Channel;
+use super::rollout::{Rollout, lock};
+use crate::upgrade::install::discard;
+use crate::upgrade::peers::Peers;
+use base::logging::reason;
+use cluster::clocks::Source;
+use node::files::{self, Location};
+use node::machine::image::NOT_AN_APPLIANCE;
+use node::machine::upgrade_state;
+use node::probe::peer_clocks;
+use node::report::Document;
+use node::state::config_file;
+use node::{Failure, Paths, clock, runtime};
+use upgrade::ledger::Ledger;
+use upgrade::rollout::{MemberState, RemoteAction};
+use upgrade::scheduler::{KEEPERS, Now, PollError, Scheduler, Settings, Step};
+use upgrade::turn::{Survey, Turn};
+
+/// Timeout for the time of the peers.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+fn failed(cause: &str) -> Failure {
+    Failure { code: 1, text: format!("unable to follow the channel: {cause}") }
+}
+
+/// Performs what is due. If nothing is, the owner has typed the command, and the channel is read at once.
+pub fn follow(paths: &Paths) -> Result<(), Failure> {
+    if !paths.appliance_json().exists() {
+        return Err(failed(NOT_AN_APPLIANCE));
+    }
+    let path = paths.rollout_lock().with_file_name("upgrade-channel.lock");
+    let single = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
+    let single = single.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
+    // The rollout lock is held from one turn to the next.
+    let (mut scheduler, mut rollout_lock, mut is_first) = (upgrade_state::scheduler(paths), None, true);
+    loop {
+        // The owner may end a rollout by changing node.yaml.
+        let config = config_file::load(paths)?;
+        let (settings, url) = appliance::channel::settings(&config)
+            .zip(config.upgrade().channel)
+            .ok_or_else(|| failed("upgrade.channel is not set; add it with 'node-agent config edit'"))?;
+        let ledger = upgrade_state::ledger(paths).ledger;
+        let step = scheduler.step(clock::now(), &settings, &ledger);
+        let mut peers = Peers::open(paths)?;
+        peers.is_unattended = true;
+        let mut keeper = Keeper { peers, channel: Channel { paths, url }, settings, scheduler: &mut scheduler, ledger };
+        match step {
+            Step::Survey => {
+                rollout_lock = rollout_lock.or_else(|| lock(paths).ok());
+                match rollout_lock {
+                    Some(_) => keeper.survey()?,
+                    None => keeper.scheduler.postpone(clock::now()),
+                }
+            }
+            Step::Sleep(_) if !is_first => return Ok(()),
+            Step::Poll | Step::Sleep(_) => keeper.poll()?,
+        }
+        keeper.store()?;
+        is_first = false;
+    }
+}
+
+/// This machine during one step.
+struct Keeper<'a> {
+    peers: Peers<'a>,
+    channel: Channel<'a>,
+    settings: Settings,
+    scheduler: &'a mut Scheduler,
+    ledger: Ledger,
+}
+
+impl Keeper<'_> {
+    fn store(&self) -> Result<(), Failure> {
+        let paths = self.peers.paths;
+        let stored = upgrade_state::update_ledger(paths, |own| own.ledger.merge(&self.ledger))
+            .and_then(|_| upgrade_state::store_scheduler(paths, self.scheduler));
+        stored.map_err(|error| failed(&format!("unable to store its state: {}; check the disk", reason(&error))))?;
+        self.channel.keep_only(self.scheduler.files());
+        Ok(())
+    }
+
+    fn now(&self) -> Result<Now, Failure> {
+        let paths = self.peers.paths;
+        let document = Document::read(paths).ok().flatten();
+        let comparison = runtime()?.block_on(peer_clocks::compare(paths, document.as_ref(), CLOCK_TIMEOUT));
+        let reading = clock::reading(paths);
+        // Soon after a boot, a time server may still correct the hardware clock.
+        let is_set = reading.source == Source::Server || reading.source == Source::Hardware && reading.is_established;
+        Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.warning().is_none() })
+    }
+
+    fn poll(&mut self) -> Result<(), Failure> {
+        let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
+        let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
+        let keepers: Vec<_> = keepers.take(KEEPERS).collect();
+        if !self.scheduler.ranked(clock::now(), &self.settings, keepers.len()) {
+            keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
+            return Ok(());
+        }
+        // A machine that cannot store must not download the same file every minute.
+        self.store()?;
+        self.scheduler.learn(self.peers.share_with_all(&self.ledger).values(), &mut self.ledger);
+        let wanted = self.channel.index().map(|index| self.scheduler.wanted(index, &self.ledger));
+        let files = wanted.and_then(|wanted| wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect());
+        if let Err(PollError::Unavailable(cause) | PollError::Refused(cause)) = &files {
+            warn!("unable to use the channel {}: {cause}", self.settings.channel);
+        }
+        self.scheduler.polled(self.now()?, &self.settings, &self.ledger, files);
+        Ok(())
+    }
+
+    /// All members with their states, their ledgers, and whether etcd needs them.
+    fn members(&self) -> Result<Vec<(String, MemberState)>, Failure> {
+        let (peers, paths) = (&self.peers, self.peers.paths);
+        let mut members = peers.members()?;
+        for (name, state) in &mut members {
+            let MemberState::Report(report) = state else { continue };
+            if report.is_server {
+                report.is_needed_by_etcd = match *name == peers.own.name {
+                    true => k3s::evidence::is_needed_by_etcd(paths, &peers.own.config),
+                    false => peers.ask(name, RemoteAction::CountEtcd).and_then(|answer| answer.is_needed_by_etcd),
+                };
+            }
+            match peers.share(name, &self.ledger) {
+                Some(answer) => report.ledger = answer.ledger,
+                None => *state = MemberState::Silent,
+            }
+        }
+        // Gossip forgets a dead member after a day.
+        for missing in node::health::current::read(paths)?.missing {
+            if members.iter().all(|(name, _)| *name != missing.name) {
+                members.push((missing.name, MemberState::Away("missing")));
+            }
+        }
+        Ok(members)
+    }
+
+    fn survey(&mut self) -> Result<(), Failure> {
+        let (members, own, before) = (self.members()?, &self.peers.own, self.ledger.clone());
+        let can_drain = k3s::is_server(self.peers.paths, &own.config)?;
+        let survey = Survey { own: &own.name, members: &members, can_drain };
+        let turn = self.scheduler.surveyed(self.now()?, &self.settings, survey, &mut self.ledger);
+        self.store()?;
+        if self.ledger == before {
+            return Ok(());
+        }
+        let answers = self.peers.share_with_all(&self.ledger).into_iter();
+        let ledgers = answers.filter_map(|(name, answer)| Some((name, answer.ledger?))).collect();
+        if let Some(turn) = turn.filter(|turn| turn.is_granted(&ledgers)) {
+            self.perform(&turn);
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, turn: &Turn) {
+        let mut files = Vec::new();
+        for claim in &turn.files {
+            let Some(file) = self.channel.open(claim) else { return self.scheduler.lose(claim) };
+            files.push(file);
+        }
+        info!("upgrading {} to {}, from the channel", turn.attempt.node, turn.attempt.version);
+        let rollout = Rollout { peers: &self.peers, files: &files, claims: &turn.files };
+        let result = rollout.run(turn.plan.clone(), &turn.excused).map_err(|stop| stop.cause);
+        if let Err(cause) = &result {
+            warn!("unable to upgrade {}: {cause}", turn.attempt.node);
+            if turn.plan.own.is_some() {
+                discard(self.peers.paths, &turn.attempt.version.to_string());
+            }
+        }
+        self.scheduler.turn_ended(turn, result);
+    }
+}

@@ -1,0 +1,121 @@
+//! Downloads the files of a channel, verifies them, and keeps them on the data partition.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use log::info;
+use nix::sys::statvfs::statvfs;
+
+use crate::upgrade::install::{Step, call};
+use crate::upgrade::source::{Source, UpgradeFile};
+use base::logging::reason;
+use node::files::{self, Location};
+use node::http::{Route, open_url};
+use node::{Failure, Paths};
+use upgrade::channel::{INDEX_NAME, Listing, MAX_INDEX_BYTES, file_url, parse_index};
+use upgrade::manifest::Claim;
+use upgrade::scheduler::PollError;
+use upgrade::ssh_signature::MAX_SIGNATURE_BYTES;
+
+/// The file that is being received.
+const INCOMING: &str = "incoming";
+/// The time for one file. A server that sends a byte a minute must not hold the command for ever.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The space that a download leaves free, so that the node and its pods can still write.
+const RESERVE_BYTES: u64 = 256 << 20;
+
+/// A channel, and this machine's copies of its files.
+pub(super) struct Channel<'a> {
+    pub paths: &'a Paths,
+    /// The URL with its secrets.
+    pub url: &'a str,
+}
+
+impl Channel<'_> {
+    fn path(&self, claim: &Claim) -> PathBuf {
+        self.paths.channel_files().join(format!("{}-{}.upgrade", claim.version, claim.architecture))
+    }
+
+    /// Copies the file `name` of the channel to `out`.
+    fn download(&self, name: &str, max_bytes: u64, out: &mut dyn Write) -> Result<(), String> {
+        let (began, mut buffer, mut done) = (Instant::now(), vec![0; 1 << 16], 0);
+        let failed = |cause: &str| format!("{name}: {cause}");
+        let url = file_url(self.url, name);
+        let mut stream = open_url(self.paths, &url, Route::Environment).map_err(|cause| failed(&cause))?;
+        loop {
+            let count = (stream.read)(&mut buffer).map_err(|cause| failed(&cause))?;
+            done += count as u64;
+            if done.max(stream.total.unwrap_or_default()) > max_bytes {
+                return Err(failed(&format!("there is room for only {max_bytes} bytes; check that file, and /var")));
+            }
+            if began.elapsed() > DOWNLOAD_TIMEOUT {
+                return Err(failed("its download takes more than an hour; check the server and the network"));
+            }
+            let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { return Ok(()) };
+            out.write_all(chunk).map_err(|error| failed(&self.unwritable(&error)))?;
+        }
+    }
+
+    fn unwritable(&self, error: &io::Error) -> String {
+        format!("unable to write to {}: {}; check the disk", self.paths.channel_files().display(), reason(error))
+    }
+
+    /// Reads the index.
+    pub fn index(&self) -> Result<Vec<Listing>, PollError> {
+        let mut bytes = Vec::new();
+        let index = self.download(INDEX_NAME, MAX_INDEX_BYTES, &mut bytes).and_then(|()| parse_index(&bytes));
+        index.map_err(PollError::Unavailable)
+    }
+
+    /// Stores the verified file of `listing`, unless it is here already.
+    pub fn fetch(&self, Listing { claim, file: name }: Listing) -> Result<Claim, PollError> {
+        if self.path(&claim).exists() {
+            return Ok(claim);
+        }
+        let incoming = self.paths.channel_files().join(INCOMING);
+        let unwritable = |error: io::Error| PollError::Unavailable(self.unwritable(&error));
+        let refused = |failure: Failure| PollError::Refused(failure.text);
+        files::create_parent(&incoming, Location::State).map_err(unwritable)?;
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&incoming);
+        let mut upgrade = UpgradeFile { source: Source::new(name.as_str().into()), file: file.map_err(unwritable)? };
+        let free = statvfs(&incoming).map_or(u64::MAX, |it| it.blocks_available().saturating_mul(it.fragment_size()));
+        self.download(&name, free.saturating_sub(RESERVE_BYTES), &mut upgrade.file).map_err(PollError::Unavailable)?;
+        if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
+            let mut signature = Vec::new();
+            self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, &mut signature).map_err(|_| refused(failure))?;
+            upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
+            call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
+        }
+        let found = upgrade.claim().map_err(refused)?;
+        if found != claim {
+            return Err(PollError::Refused(format!(
+                "{name} is {} for {}, and {INDEX_NAME} says otherwise; copy both from one release",
+                found.version, found.architecture
+            )));
+        }
+        upgrade.file.sync_all().and_then(|()| fs::rename(incoming, self.path(&claim))).map_err(unwritable)?;
+        info!("the channel has {} for {}", claim.version, claim.architecture);
+        Ok(claim)
+    }
+
+    /// Opens a stored file, and verifies it again. A file that fails is removed.
+    pub fn open(&self, claim: &Claim) -> Option<UpgradeFile> {
+        let path = self.path(claim);
+        let upgrade = UpgradeFile { file: File::open(&path).ok()?, source: Source::new(path.clone().into()) };
+        if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
+            log::warn!("{}", failure.text);
+            drop(fs::remove_file(path));
+            return None;
+        }
+        Some(upgrade)
+    }
+
+    /// Removes all files but `kept`.
+    pub fn keep_only<'a>(&self, kept: impl Iterator<Item = &'a Claim>) {
+        let kept: Vec<PathBuf> = kept.map(|claim| self.path(claim)).collect();
+        let others = files::entries(self.paths.channel_files()).filter(|entry| !kept.contains(&entry.path()));
+        others.for_each(|entry| drop(fs::remove_file(entry.path())));
+    }
+}

@@ -1,0 +1,45 @@
+//! Drains this node for a rollout and reboots it. A drain that ends without a reboot is undone.
+
+use std::fs::{self, File};
+
+use log::warn;
+
+use config::Config;
+use node::files::{self, Location};
+use node::machine::upgrade_state;
+use node::{Paths, supervisor};
+use upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
+
+/// Drains this node, passes the outcome to `announce`, and reboots. The error is the cause.
+pub(crate) fn drain_and_reboot(
+    paths: &Paths,
+    config: &Config,
+    announce: impl FnOnce(Option<String>) -> Result<(), String>,
+) -> Result<(), String> {
+    // A node that the owner has drained stays so.
+    let _mark = (!paths.k3s_drained().exists()).then(|| mark(paths));
+    // Without Kubernetes no drain can succeed, and the image may be the fix.
+    let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
+    let is_broken = was_broken && k3s::condition(paths, config, false).is_some_and(|it| it.ready != Some(true));
+    let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
+    announce(outcome.map_err(not_rebooted)?)?;
+    supervisor::reboot().map_err(|cause| format!("unable to reboot: {cause}; type: initctl reboot"))?;
+    drop(fs::remove_file(paths.rollout_drain()));
+    Ok(())
+}
+
+/// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
+fn mark(paths: &Paths) -> Option<File> {
+    files::create_parent(&paths.rollout_drain(), Location::Run).ok()?;
+    File::create(paths.rollout_drain()).ok().filter(|file| file.lock().is_ok())
+}
+
+/// Uncordons this node, if a rollout has drained it and has not rebooted it.
+pub(super) fn undo_drain(paths: &Paths, config: &Config) {
+    let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(|file| file.try_lock().is_ok()) else { return };
+    // The owner drains a node by stopping that unit.
+    match if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) } {
+        Ok(()) => drop(fs::remove_file(paths.rollout_drain())),
+        Err(failure) => warn!("{}", failure.text),
+    }
+}

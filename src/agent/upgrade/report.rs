@@ -1,0 +1,106 @@
+//! Collects the state of this node for a rollout's coordinator.
+
+use std::fs::{File, TryLockError};
+use std::io;
+
+use log::warn;
+
+use crate::health::{self, Excuse};
+use node::Paths;
+use node::machine::image::RunningImage;
+use node::machine::{appliance_status, upgrade_state};
+use node::state::config_file;
+use upgrade::ledger::Ledger;
+use upgrade::rollout::Report;
+use upgrade::{Architecture, Baseline, UpgradeStatus, Version};
+
+/// Length limit of a cause in a report. Serf limits a response to 1,024 bytes.
+const MAX_CAUSE_CHARS: usize = 250;
+/// The room in a report for the names of unreachable members.
+const MAX_UNREACHABLE_BYTES: usize = 140;
+
+/// Truncates a text so that it fits into a response.
+pub(super) fn truncated(text: &str, max_chars: usize) -> String {
+    text.chars().take(max_chars).collect()
+}
+
+/// The baseline of the running image, if that is marked good and its pods have not run with it yet.
+pub(super) fn unproven(paths: &Paths) -> Option<Baseline> {
+    let (version, status) = running_image(paths)?;
+    status.filter(|status| *status != UpgradeStatus::OnTrial)?;
+    upgrade_state::stored_baseline(paths).filter(|it| it.version == version.to_string() && it.kubernetes.is_some())
+}
+
+/// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
+pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
+    let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
+    let ledger =
+        merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
+    let has_disk = appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok());
+    Report {
+        ledger,
+        version: running_image(paths).map(|(version, _)| version.to_string()),
+        architecture: Architecture::from(std::env::consts::ARCH),
+        has_channel: has_disk && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
+        ..Report::default()
+    }
+}
+
+/// The version and the status of the running image; `None` if this node is not a disk appliance.
+pub(super) fn running_image(paths: &Paths) -> Option<(Version, Option<UpgradeStatus>)> {
+    let status = appliance_status::read(paths)?;
+    Some((RunningImage::read(paths)?.version, status.upgrade))
+}
+
+/// The state of this node.
+pub(super) fn report(paths: &Paths) -> Report {
+    let mut report = Report { is_coordinator: is_locked(paths).unwrap_or(false), ..Report::default() };
+    let config = config_file::load(paths);
+    let budgets = || k3s::inspection::strict_budgets(paths, config.as_ref().ok()?).map(first_names);
+    // A server that gets no image still knows the budgets that stop the drains of the machines.
+    let Some((version, status)) = running_image(paths) else { return Report { strict_budgets: budgets(), ..report } };
+    report.running(&version, status);
+    report.architecture = Architecture::from(std::env::consts::ARCH);
+    report.drains_itself = true;
+    report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
+    let (health, Excuse { unreachable, is_kubernetes_down }) = health::health_and_excuse(paths, config.as_ref());
+    report.is_kubernetes_down = is_kubernetes_down;
+    report.problem = health.err().map(|failure| truncated(&failure.text, MAX_CAUSE_CHARS));
+    if let Some(baseline) = unproven(paths) {
+        report.is_unproven = true;
+        if report.problem.is_none() {
+            let cause = baseline.wrong.map(|cause| format!(": {cause}")).unwrap_or_default();
+            report.problem = Some(truncated(&format!("its pods have not run with its image{cause}"), MAX_CAUSE_CHARS));
+            report.is_kubernetes_down = true;
+        }
+    }
+    // A part of the names would excuse too much, so a list that is too long is left out.
+    if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
+        report.unreachable = unreachable;
+    }
+    // The names take the room of the problem.
+    if report.problem.is_none() {
+        report.strict_budgets = budgets();
+    }
+    if let Ok(config) = config
+        && let Some((name, is_server)) = k3s::kubernetes_node(paths, &config)
+    {
+        (report.kubernetes, report.is_server) = (Some(name), is_server);
+    }
+    report
+}
+
+/// As many of the names as fit into a response, and at least one.
+fn first_names(names: Vec<String>) -> Vec<String> {
+    let mut bytes = 0;
+    let fits = |name: &String| {
+        bytes += name.len() + r#""","#.len();
+        bytes <= MAX_CAUSE_CHARS
+    };
+    names.into_iter().map(|name| truncated(&name, MAX_CAUSE_CHARS / 2)).take_while(fits).collect()
+}
+
+/// Whether a command on this node holds the rollout lock.
+fn is_locked(paths: &Paths) -> io::Result<bool> {
+    Ok(matches!(File::open(paths.rollout_lock())?.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}

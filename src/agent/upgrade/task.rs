@@ -1,0 +1,103 @@
+//! The task of `node-agent start` that does what upgrades leave for later, and starts `node-agent upgrade --channel`
+//! when that is due. That command is a process of its own, so that the agent stays small.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::peers::Peers;
+use super::reboot::undo_drain;
+use super::report::unproven;
+use k3s::evidence::Observer;
+use node::files::watch::FileWatch;
+use node::machine::upgrade_state;
+use node::state::config_file;
+use node::{Paths, clock};
+use upgrade::Baseline;
+use upgrade::pod_evidence::{STEADY_TIME, Streak, Verdict};
+use upgrade::scheduler::Step;
+
+/// The interval between looks. The first one waits for it, too, so that gossip has found the other nodes.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+struct Task {
+    /// Watches the pods of an image that was marked good without them.
+    evidence: Option<(Observer, Instant, Streak)>,
+    command: Option<Child>,
+}
+
+/// Runs for ever on a machine.
+pub(crate) async fn run(paths: Paths) {
+    if !paths.appliance_json().exists() {
+        return;
+    }
+    // After the owner's rollback only seconds are left to tell the other nodes.
+    let mut ledger = FileWatch::new(&[paths.upgrade_ledger()]);
+    let mut task = Task::default();
+    loop {
+        drop(timeout(INTERVAL, ledger.changed()).await);
+        let paths = paths.clone();
+        let Ok(returned) = spawn_blocking(move || task.look(&paths)).await else { return };
+        task = returned;
+    }
+}
+
+impl Task {
+    fn look(mut self, paths: &Paths) -> Task {
+        tell_rollback(paths);
+        self.gather_evidence(paths);
+        self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        let Ok(config) = config_file::load(paths) else { return self };
+        undo_drain(paths, &config);
+        let Some(settings) = appliance::channel::settings(&config) else {
+            drop(std::fs::remove_dir_all(paths.channel_files()));
+            return self;
+        };
+        let step = upgrade_state::scheduler(paths).step(clock::now(), &settings, &upgrade_state::ledger(paths).ledger);
+        if self.command.is_none() && !matches!(step, Step::Sleep(_)) {
+            let mut command = Command::new("/proc/self/exe");
+            command.args(["upgrade", "--channel", "--root"]).arg(paths.resolve("/".as_ref())).stdin(Stdio::null());
+            let spawned = command.arg0("node-agent").spawn();
+            self.command = spawned.inspect_err(|error| warn!("unable to read the channel: {error}; trying again")).ok();
+        }
+        self
+    }
+
+    fn gather_evidence(&mut self, paths: &Paths) {
+        let Some((baseline, expectation)) = unproven(paths).and_then(|it| Some((it.clone(), it.kubernetes?))) else {
+            self.evidence = None;
+            return;
+        };
+        let begin = || (Observer::new(paths, expectation.probe_image.clone()), Instant::now(), Streak::default());
+        let (observer, began, streak) = self.evidence.get_or_insert_with(begin);
+        let verdict = expectation.assess(observer.observe().as_ref());
+        let changed = match verdict {
+            _ if streak.extend(began.elapsed(), &verdict, STEADY_TIME) => {
+                info!("the pods of this node run with {}", baseline.version);
+                Baseline { kubernetes: None, ..baseline.clone() }
+            }
+            Verdict::Broken(problem) => Baseline { wrong: Some(problem), ..baseline.clone() },
+            Verdict::Working | Verdict::Unknown => return,
+        };
+        // An install may have replaced the baseline meanwhile.
+        if changed != baseline && unproven(paths) == Some(baseline) {
+            upgrade_state::store_baseline(paths, &changed);
+        }
+    }
+}
+
+/// Sends a rollback of this machine to the other nodes, until one has stored it.
+fn tell_rollback(paths: &Paths) {
+    let own = upgrade_state::ledger(paths);
+    let Some(peers) = own.has_news.then(|| Peers::open(paths).ok()).flatten() else { return };
+    let answers = peers.share_with_all(&own.ledger);
+    if answers.iter().any(|(name, answer)| *name != peers.own.name && answer.ledger.is_some()) {
+        // If this fails, the next look tells them again.
+        drop(upgrade_state::update_ledger(paths, |now| now.has_news &= now.ledger != own.ledger));
+    }
+}

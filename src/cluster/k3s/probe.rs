@@ -1,0 +1,70 @@
+//! The *probe*, a pod that shows whether a node can start pods. It is a static pod, so it needs no rights in the API and
+//! runs on a cordoned node, too. Its image is that of the sandbox, which every pod needs anyway.
+
+use serde_json::json;
+
+use super::drain::objects::{Node, Pod};
+
+/// The probe's manifest, in the directory that k3s gives to kubelet.
+pub const MANIFEST_FILE: &str = "/var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json";
+/// The configuration that k3s writes for containerd.
+pub const CONTAINERD_FILE: &str = "/var/lib/rancher/k3s/agent/etc/containerd/config.toml";
+const PREFIX: &str = "clusteros-probe-";
+
+/// The image of the sandbox, from the configuration of containerd 1 or 2.
+pub fn sandbox_image(configuration: &str) -> Option<String> {
+    let mut settings = configuration.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = settings.find(|(key, _)| matches!(key.trim(), "sandbox_image" | "sandbox"))?;
+    Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|image| !image.is_empty())
+}
+
+/// The manifest of the probe `id`. It meets the strictest Pod Security Standard, or the API might refuse to list it.
+pub fn manifest(id: u64, image: &str) -> String {
+    let security = json!({
+        "runAsNonRoot": true,
+        "runAsUser": 65535,
+        "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let container =
+        json!({"name": "probe", "image": image, "imagePullPolicy": "IfNotPresent", "securityContext": security});
+    json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": format!("{PREFIX}{id:016x}"), "namespace": "kube-system"},
+        "spec": {"containers": [container], "terminationGracePeriodSeconds": 1, "tolerations": [{"operator": "Exists"}]},
+    })
+    .to_string()
+}
+
+/// Whether the list has a node, and that is `Ready`.
+pub fn is_ready(nodes: &[Node]) -> bool {
+    nodes.first().is_some_and(Node::is_ready)
+}
+
+/// Whether the probe `id` runs. The API may still show a probe of an earlier boot as running.
+pub fn runs(id: u64, pods: &[Pod]) -> bool {
+    pods.iter().any(|pod| pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}")) && pod.is_serving())
+}
+
+/// The other pods that should serve: the name, the uid of the controller or else of the pod, and whether it serves.
+pub fn workloads(pods: &[Pod]) -> impl Iterator<Item = (String, String, bool)> {
+    let lasts = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
+    pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX)).map(|pod| {
+        (pod.name(), pod.controller().map_or(&pod.metadata.uid, |owner| &owner.uid).clone(), pod.is_serving())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::sandbox_image;
+
+    #[test]
+    fn both_versions_of_containerd_name_the_sandbox() {
+        for text in ["[plugins.cri]\n  sandbox_image = \"a/pause:3\"\n", "sandboxer = 'x'\n  sandbox = 'a/pause:3'"] {
+            assert_eq!(sandbox_image(text).as_deref(), Some("a/pause:3"));
+        }
+        assert_eq!(sandbox_image("version = 3"), None);
+    }
+}

@@ -1,0 +1,105 @@
+//! `upgrade:`, which has a machine take its upgrades from a channel. Like [`crate::virtual_ip`], it is stored below
+//! `roles.capabilities`, where older versions accept it.
+
+use serde_json::{Map, Value};
+
+use crate::reader::{Fields, Reader};
+use crate::{Config, Invalid};
+use base::url::Url;
+use units::jobs::Schedule;
+
+/// The name of the section, at the top level and below `roles.capabilities`.
+const KEY: &str = "upgrade";
+const KEYS: [&str; 4] = ["channel", "window", "window_length", "wait"];
+const DAY_SECS: u64 = 86_400;
+const DEFAULT_WAIT_SECS: u64 = 3 * DAY_SECS;
+const DEFAULT_LENGTH_SECS: u64 = 4 * 3600;
+/// A rollout waits half an hour for a missing member, which must leave time for the others.
+const MIN_LENGTH_SECS: u64 = 3600;
+
+/// The settings of upgrades. It has no `Debug`, because the URL may have a password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Upgrade<'a> {
+    /// The URL of the channel's directory.
+    pub channel: Option<&'a str>,
+    /// When the window opens, and for how many seconds.
+    pub window: Option<(Schedule, u64)>,
+    /// How long a release must have been known.
+    pub wait_secs: u64,
+}
+
+impl Config {
+    /// The settings of upgrades.
+    pub fn upgrade(&self) -> Upgrade<'_> {
+        let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
+        let duration = |key, default| text(key).and_then(|text| seconds(text).ok()).unwrap_or(default);
+        let schedule = text("window").and_then(|text| Schedule::parse(text).ok());
+        Upgrade {
+            channel: text("channel"),
+            window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH_SECS))),
+            wait_secs: duration("wait", DEFAULT_WAIT_SECS),
+        }
+    }
+}
+
+/// Reads the section. Each key at the top level takes precedence over its stored form.
+pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) {
+    let stored = sections.get("roles").child("capabilities").child(KEY);
+    let mut values: Map<String, Value> = stored.to_value().and_then(|it| it.as_object().cloned()).unwrap_or_default();
+    for section in [stored, sections.get(KEY)] {
+        let keys = reader.fields(&section, &KEYS);
+        for key in KEYS {
+            let text = reader.parsed(&keys.get(key), |text| check(key, text).map(|()| Value::from(text)));
+            values.extend(text.map(|text| (key.to_owned(), text)));
+        }
+    }
+    if !values.is_empty() {
+        config.roles.set_capability(KEY, values.into());
+    }
+}
+
+/// Validates one key. An empty text stands for the default.
+fn check(key: &str, text: &str) -> Result<(), Invalid> {
+    match key {
+        _ if text.is_empty() => Ok(()),
+        "channel" => Url::parse(text).map(drop).map_err(|_| {
+            let remedy = "write one such as https://USER:PASSWORD@HOST/DIRECTORY, with %2F for a / in the password";
+            Invalid::new("not an http or https URL", remedy)
+        }),
+        "window" => Schedule::parse(text).map(drop).map_err(|(cause, _)| {
+            Invalid::new(cause, "write \"MINUTE HOUR DAY MONTH WEEKDAY\" in UTC, such as \"0 3 * * 0\"")
+        }),
+        "window_length" if seconds(text)? < MIN_LENGTH_SECS => {
+            Err(Invalid::new("shorter than an hour", "write 1h or more"))
+        }
+        _ => seconds(text).map(drop),
+    }
+}
+
+/// Parses a duration of the unit table, or a number of days.
+fn seconds(text: &str) -> Result<u64, Invalid> {
+    let days = text.strip_suffix('d').and_then(base::text::number::<u64>).filter(|days| *days <= 365);
+    let seconds = days.map(|days| days * DAY_SECS).or_else(|| Some(base::duration::parse(text)?.as_secs()));
+    seconds.ok_or_else(|| Invalid::new("not a duration of at most a year", "write one such as 3d, 12h or 0s"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::NodeYaml;
+
+    #[test]
+    fn the_section_is_checked_and_no_mistake_shows_the_password() {
+        let parse = |keys: &str| NodeYaml::parse(format!("upgrade: {{{keys}}}").as_bytes());
+        let file = parse("channel: 'https://me:pw@host/a', window: '0 3 * * 0', wait: 2d");
+        let text = file.config.text().unwrap();
+        let stored = NodeYaml::parse(text.as_bytes());
+        let upgrade = stored.config.upgrade();
+        assert!(file.mistakes.is_empty() && upgrade == file.config.upgrade() && !text.contains("\nupgrade:"));
+        assert_eq!((upgrade.wait_secs, upgrade.window.unwrap().1), (2 * 86_400, 4 * 3600));
+        for keys in ["channel: 'ftp://me:secret@host'", "window: sunday", "wait: 3", "wait: 999d", "window_length: 5m"]
+        {
+            let mistakes = parse(keys).mistakes;
+            assert!(mistakes.len() == 1 && !mistakes[0].to_string().contains("secret"), "{keys}: {mistakes:?}");
+        }
+    }
+}

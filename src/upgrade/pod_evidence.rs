@@ -1,0 +1,138 @@
+//! Decides whether Kubernetes works with a new image. `Ready` proves little: a drained node has few pods or none, and
+//! the API shows a node as ready for most of a minute after it has gone. So the node must also start a new pod, the
+//! *probe*, and the pods that served before the upgrade must serve again. Only what worked before is expected.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// How long everything must work without a break. Kubernetes needs up to 50 s to notice a kubelet that has failed.
+pub const STEADY_TIME: Duration = Duration::from_secs(60);
+
+/// A pod of this node that should serve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PodState {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// The uid of its controller, or else its own.
+    pub workload: String,
+    /// Whether it is ready.
+    pub is_serving: bool,
+}
+
+/// The pods of a node that is `Ready`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pods {
+    /// Whether the probe runs.
+    pub has_probe: bool,
+    /// The other pods.
+    pub others: Vec<PodState>,
+}
+
+/// Kubernetes on this node, at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Observation {
+    /// The number of servers that gossip shows as alive, including this node.
+    pub servers: usize,
+    /// The pods, or why the node is not known to be `Ready`.
+    pub pods: Result<Pods, String>,
+}
+
+/// What worked before the upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Expectation {
+    /// On a server, what identifies its program `k3s`. An agent has no data that another k3s could convert.
+    pub server_program: Option<String>,
+    /// The number of servers that were alive.
+    pub servers: usize,
+    /// The container image of the probe, if that ran.
+    pub probe_image: Option<String>,
+    /// The workloads that served on this node.
+    pub workloads: Vec<String>,
+}
+
+/// What an observation says about the image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Everything works as before.
+    Working,
+    /// No image could work, because too many servers are off.
+    Unknown,
+    /// This does not work.
+    Broken(String),
+}
+
+impl Expectation {
+    /// What `observation` shows to work; `None` if Kubernetes is broken already.
+    pub fn of(observation: &Observation, probe_image: Option<String>, server_program: Option<String>) -> Option<Self> {
+        let pods = observation.pods.as_ref().ok()?;
+        let workloads = pods.others.iter().filter(|pod| pod.is_serving).map(|pod| pod.workload.clone()).collect();
+        let probe_image = probe_image.filter(|_| pods.has_probe);
+        Some(Expectation { server_program, servers: observation.servers, probe_image, workloads })
+    }
+
+    /// Whether k3s may start while the old image can still return. Another k3s may convert a server's data, which the
+    /// old one could not read any more. `program` identifies the k3s of the new image.
+    pub fn allows_trial(&self, program: impl FnOnce() -> String) -> bool {
+        self.server_program.as_ref().is_none_or(|before| *before == program())
+    }
+
+    /// Compares an observation with the time before. It is `None` if the owner has turned k3s off.
+    pub fn assess(&self, observation: Option<&Observation>) -> Verdict {
+        let Some(Observation { servers, pods }) = observation else { return Verdict::Working };
+        let problem = match pods {
+            Err(cause) => format!("it was not Ready in Kubernetes: {cause}"),
+            Ok(pods) if self.probe_image.is_some() && !pods.has_probe => "no new pod started on it".to_owned(),
+            Ok(Pods { others, .. }) => {
+                let serves = |workload: &str| others.iter().any(|pod| pod.workload == workload && pod.is_serving);
+                match others.iter().find(|pod| self.workloads.contains(&pod.workload) && !serves(&pod.workload)) {
+                    Some(pod) => format!("its pod {} was not ready", pod.name),
+                    None => return Verdict::Working,
+                }
+            }
+        };
+        if self.servers > 0 && servers * 2 <= self.servers { Verdict::Unknown } else { Verdict::Broken(problem) }
+    }
+}
+
+/// Measures how long Kubernetes has worked without a break.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Streak(Option<Duration>);
+
+impl Streak {
+    /// Takes the verdict at the time `now`, and returns whether the streak has lasted for `length`.
+    pub fn extend(&mut self, now: Duration, verdict: &Verdict, length: Duration) -> bool {
+        self.0 = (*verdict == Verdict::Working).then(|| self.0.unwrap_or(now));
+        self.0.is_some_and(|since| now.saturating_sub(since) >= length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Expectation, Observation, PodState, Pods, Verdict};
+
+    fn ready(has_probe: bool, pods: &[(&str, bool)]) -> Observation {
+        let pod = |&(workload, is_serving): &(&str, bool)| PodState {
+            name: format!("d/{workload}"),
+            workload: workload.to_owned(),
+            is_serving,
+        };
+        Observation { servers: 3, pods: Ok(Pods { has_probe, others: pods.iter().map(pod).collect() }) }
+    }
+
+    #[test]
+    fn only_what_worked_before_is_expected() {
+        let expect = |before: &Observation| Expectation::of(before, Some("pause".to_owned()), None);
+        let expectation = expect(&ready(true, &[("web", true), ("broken", false)])).unwrap();
+        let assess = |after: Observation| expectation.assess(Some(&after));
+        assert_eq!(assess(ready(true, &[("broken", false), ("new", false)])), Verdict::Working);
+        assert_eq!(assess(ready(true, &[("web", false), ("web", true)])), Verdict::Working);
+        assert_eq!(assess(ready(false, &[])), Verdict::Broken("no new pod started on it".to_owned()));
+        assert_eq!(assess(ready(true, &[("web", false)])), Verdict::Broken("its pod d/web was not ready".to_owned()));
+        let silent = |servers| Observation { servers, pods: Err("no answer".to_owned()) };
+        assert!(matches!([assess(silent(1)), assess(silent(2))], [Verdict::Unknown, Verdict::Broken(_)]));
+        assert_eq!(expect(&silent(3)), None);
+        assert_eq!(expect(&ready(false, &[])).unwrap().assess(Some(&ready(false, &[]))), Verdict::Working);
+    }
+}

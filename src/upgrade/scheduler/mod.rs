@@ -1,0 +1,331 @@
+//! Upgrades by themselves: when a machine reads its channel, and when it coordinates the turn of the next machine.
+//!
+//! The first [`KEEPERS`] living machines that have a channel are its *keepers*. Each downloads and verifies the
+//! releases, and counts their wait. In a window, a keeper takes the rollout lock, surveys the members, and performs
+//! one [`Turn`] after another. It stores nothing that the rollout needs: if it dies, the other keeper goes on.
+//!
+//! ```text
+//! Step::Poll     ask the machines with smaller names  -> ranked   (a keeper goes on)
+//!                exchange ledgers with all members    -> learn
+//!                read the index                       -> wanted
+//!                download and verify the files        -> polled
+//! Step::Survey   ask all members                      -> surveyed
+//!                send the ledger to all               -> Turn::is_granted
+//!                run a Coordinator                    -> turn_ended
+//! ```
+
+mod notices;
+#[cfg(test)]
+mod simulation;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::channel::Listing;
+use crate::ledger::Ledger;
+use crate::manifest::Claim;
+use crate::releases::{Release, Releases};
+use crate::rollout::{Plan, Report};
+use crate::turn::{Choice, MAX_TRIAL_SECS, Survey, Troubles, Turn};
+use crate::window::Window;
+use crate::{Architecture, Version};
+pub use notices::Notice;
+use notices::{ChannelFailure, Outcome};
+
+/// The number of machines that download the releases.
+pub const KEEPERS: usize = 2;
+/// The interval between reads of the channel; after a refused file, which is large; and with a doubtful clock.
+const POLL_SECS: u64 = 3600;
+const REFUSED_POLL_SECS: u64 = 3 * 3600;
+const DOUBTFUL_POLL_SECS: u64 = 600;
+/// The interval between surveys while a member is awaited, and while nothing can be done.
+const BUSY_SURVEY_SECS: u64 = 60;
+const IDLE_SURVEY_SECS: u64 = 20 * 60;
+/// A machine that has not come back from its turn after this time is reported.
+const OVERDUE_SECS: u64 = 3600;
+/// A machine deletes its files when it has not been a keeper for this many polls.
+const MAX_STANDBY_POLLS: u32 = 24;
+
+/// The section `upgrade:`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// The URL of the channel, without its secrets.
+    pub channel: String,
+    /// When machines may begin; `None` if a release is only reported.
+    pub window: Option<Window>,
+    /// How long a release must have been known.
+    pub wait_secs: u64,
+}
+
+/// The wall clock.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Seconds since 1970.
+    pub unix: u64,
+    /// Whether the time is more than a guess, and agrees with that of the peers.
+    pub is_trusted: bool,
+}
+
+/// What is to be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Reads the channel.
+    Poll,
+    /// Asks all members for their state.
+    Survey,
+    /// Nothing until this time, unless the settings or the ledger change.
+    Sleep(u64),
+}
+
+/// Why a poll has failed, with the remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PollError {
+    /// The index or a file cannot be had.
+    Unavailable(String),
+    /// A file has no trusted signature, or is not what the index says.
+    Refused(String),
+}
+
+/// The state of one machine. It is stored after each change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Scheduler {
+    channel: String,
+    /// The number of keepers before this machine.
+    rank: usize,
+    standby_polls: u32,
+    doubtful_polls: u32,
+    polled_at: Option<u64>,
+    failure: Option<ChannelFailure>,
+    /// When the channel last had something new.
+    news_at: Option<u64>,
+    /// The architectures of the machines, and the oldest version that runs on each.
+    oldest: Vec<Claim>,
+    releases: Releases,
+    surveyed_at: Option<u64>,
+    is_idle: bool,
+    /// The end of the window in which `troubles` began.
+    window_end: u64,
+    troubles: Troubles,
+    /// The release of the rollout whose result is not reported yet.
+    rolling: Option<Release>,
+    blocked: Option<String>,
+    outcome: Option<Outcome>,
+}
+
+/// The time `pause` after `last`. A `last` in the future is that of a wrong clock.
+fn after(last: Option<u64>, pause: u64, now: u64) -> u64 {
+    last.filter(|last| *last <= now).map_or(now, |last| last.saturating_add(pause))
+}
+
+impl Scheduler {
+    /// What is due at the time `now`.
+    pub fn step(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Step {
+        let pause = match &self.failure {
+            Some(failure) if failure.is_refusal => REFUSED_POLL_SECS,
+            _ if self.doubtful_polls > 0 => DOUBTFUL_POLL_SECS,
+            _ => POLL_SECS,
+        };
+        let poll = after(self.polled_at.filter(|_| self.channel == settings.channel), pause, now);
+        match self.next_survey(now, settings, ledger).unwrap_or(u64::MAX) {
+            _ if poll <= now => Step::Poll,
+            survey if survey <= now => Step::Survey,
+            survey => Step::Sleep(poll.min(survey)),
+        }
+    }
+
+    fn next_survey(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Option<u64> {
+        let window = settings.window.as_ref().filter(|_| self.is_keeper())?;
+        // The pauses of the keepers differ, so that they do not keep meeting at the lock.
+        let stagger = self.rank as u64 * BUSY_SURVEY_SECS;
+        let pause = if self.is_idle { IDLE_SURVEY_SECS } else { BUSY_SURVEY_SECS };
+        let earliest = after(self.surveyed_at, pause + stagger, now).max(now);
+        let is_awaited = ledger.open_attempt().is_some_and(|attempt| now.abs_diff(attempt.began) < MAX_TRIAL_SECS);
+        if is_awaited || self.rolling.is_some() {
+            return Some(earliest);
+        }
+        let due = self.releases.usable(ledger).map(|release| release.due(settings.wait_secs)).min()?.max(earliest);
+        Some(due.max(window.start(due).saturating_add(stagger)))
+    }
+
+    fn is_keeper(&self) -> bool {
+        self.rank < KEEPERS
+    }
+
+    /// Begins a poll. `rank` living machines with smaller names have a channel; counting may stop at [`KEEPERS`].
+    /// Returns whether this machine is a keeper. Otherwise the poll is over.
+    pub fn ranked(&mut self, now: u64, settings: &Settings, rank: usize) -> bool {
+        self.standby_polls = if rank < KEEPERS { 0 } else { self.standby_polls.saturating_add(1) };
+        if self.channel != settings.channel || self.standby_polls == MAX_STANDBY_POLLS {
+            *self = Scheduler { channel: settings.channel.clone(), ..Scheduler::default() };
+        }
+        (self.rank, self.polled_at) = (rank, Some(now));
+        if !self.is_keeper() {
+            (self.failure, self.blocked, self.rolling, self.doubtful_polls) = (None, None, None, 0);
+        }
+        self.is_keeper()
+    }
+
+    /// Notes the images and the ledgers of the members that have answered, including this machine.
+    pub fn learn<'a>(&mut self, reports: impl Iterator<Item = &'a Report>, ledger: &mut Ledger) {
+        let mut images = Vec::new();
+        for report in reports {
+            report.ledger.iter().for_each(|other| ledger.merge(other));
+            let Some(version) = report.version.as_ref().and_then(|text| text.parse::<Version>().ok()) else { continue };
+            // An older image keeps no ledger.
+            let failed = report.rolled_back.as_ref().and_then(|(failed, _)| failed.parse().ok());
+            failed.into_iter().filter(|failed| *failed > version).for_each(|failed| ledger.bar(failed));
+            images.push(Claim { architecture: report.architecture.clone(), version });
+        }
+        // The machines of an architecture may all be off for a while.
+        let seen: BTreeSet<Architecture> = images.iter().map(|image| image.architecture.clone()).collect();
+        self.oldest.retain(|image| !seen.contains(&image.architecture));
+        self.oldest.extend(images);
+        self.oldest.sort();
+        self.oldest.dedup_by(|later, first| later.architecture == first.architecture);
+    }
+
+    /// The files of `index` that this cluster needs.
+    pub fn wanted(&self, mut index: Vec<Listing>, ledger: &Ledger) -> Vec<Listing> {
+        if index.iter().any(|listing| ledger.bars(&listing.claim.version)) {
+            return Vec::new();
+        }
+        index.retain(|listing| self.oldest.iter().any(|image| image.architecture == listing.claim.architecture));
+        index.sort_by(|a, b| a.claim.cmp(&b.claim));
+        index
+    }
+
+    /// Ends a poll with the wanted files, each of which is verified and stored.
+    pub fn polled(&mut self, now: Now, settings: &Settings, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
+        self.polled_at = Some(now.unix);
+        match result {
+            Ok(files) => {
+                self.failure = None;
+                if self.releases.offer(files) {
+                    (self.news_at, self.is_idle) = (None, false);
+                }
+            }
+            Err(error) => self.failure = Some(ChannelFailure::after(self.failure.as_ref(), now.unix, error)),
+        }
+        self.doubtful_polls = if now.is_trusted { 0 } else { self.doubtful_polls.saturating_add(1) };
+        if now.is_trusted {
+            self.releases.date(now.unix);
+            self.news_at = Some(self.news_at.map_or(now.unix, |at| at.min(now.unix)));
+        }
+        self.releases.prune(now.unix, settings.wait_secs, ledger);
+        if !self.releases.0.iter().any(|release| self.is_news(release)) {
+            self.blocked = None;
+        }
+    }
+
+    /// Whether a machine lacks `release`.
+    fn is_news(&self, release: &Release) -> bool {
+        self.oldest.iter().any(|image| release.version_for(&image.architecture).is_none_or(|new| *new > image.version))
+    }
+
+    /// The files to keep.
+    pub fn files(&self) -> impl Iterator<Item = &Claim> {
+        self.releases.0.iter().flat_map(|release| &release.files)
+    }
+
+    /// Forgets the releases with a file that is lost or damaged, and has the channel read again.
+    pub fn lose(&mut self, file: &Claim) {
+        self.releases.0.retain(|release| !release.files.contains(file));
+        self.polled_at = None;
+    }
+
+    /// Records that no survey was possible, as while another command on this machine has the rollout lock.
+    pub fn postpone(&mut self, now: u64) {
+        (self.surveyed_at, self.is_idle) = (Some(now), false);
+    }
+
+    /// Takes a survey that was made under the rollout lock. If `ledger` changes, it is to be stored and sent to all.
+    pub fn surveyed(&mut self, now: Now, settings: &Settings, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Turn> {
+        self.postpone(now.unix);
+        self.learn(survey.reports().map(|(_, report)| report), ledger);
+        if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
+            return None;
+        }
+        if let Some(attempt) = ledger.open_attempt().filter(|attempt| survey.settles(attempt)) {
+            let release = self.releases.0.iter().rfind(|release| release.has(&attempt.version));
+            self.rolling = release.cloned().or(self.rolling.take());
+            ledger.settle();
+        }
+        if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
+            (self.outcome, self.blocked) = (Some(Outcome::rolled_back(now.unix, &release, survey)), None);
+        }
+        // Two coordinators may have left different attempts with one serial.
+        let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
+        let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
+        let open = others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned();
+        let overdue = |node: &str, version: &Version| {
+            format!("{node} has not come back healthy from its upgrade to {version}; look at that machine")
+        };
+        if now.unix >= self.window_end || self.window_end - now.unix > settings.window.as_ref()?.length_secs {
+            self.troubles.end_window();
+            // Windows may overlap, and then a period without a break counts as one.
+            self.window_end = now.unix.saturating_add(settings.window.as_ref()?.length_secs);
+        }
+        if let Some(attempt) = open.as_ref().filter(|attempt| now.unix.abs_diff(attempt.began) < MAX_TRIAL_SECS) {
+            self.troubles.observe(now.unix, survey);
+            if now.unix.abs_diff(attempt.began) >= OVERDUE_SECS {
+                (self.blocked, self.is_idle) = (Some(overdue(&attempt.node, &attempt.version)), true);
+            }
+            return None;
+        }
+        // A rollout whose last machine has not come back has no result but that.
+        self.rolling.take_if(|_| open.is_some());
+        let start = settings.window.as_ref()?.start(now.unix);
+        let release = self.releases.usable(ledger).filter(|release| release.due(settings.wait_secs) <= now.unix).last();
+        let Some(release) = release.filter(|_| start <= now.unix && now.is_trusted).cloned() else {
+            self.troubles.end_window();
+            if self.rolling.is_some() {
+                self.blocked = None;
+            }
+            return self.rest(now.unix, survey);
+        };
+        if let Some(attempt) = open.as_ref().filter(|attempt| release.has(&attempt.version)) {
+            self.blocked = Some(overdue(&attempt.node, &attempt.version));
+            return self.rest(now.unix, survey);
+        }
+        match self.troubles.choose(now.unix, start, survey, &release) {
+            Choice::Wait => None,
+            Choice::Done => {
+                self.blocked = None;
+                self.rest(now.unix, survey)
+            }
+            Choice::Blocked(cause) => {
+                self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
+                self.rest(now.unix, survey)
+            }
+            Choice::Next { target, was_healthy, excused } => {
+                // The new attempt replaces the record of one from which a machine has never returned.
+                open.into_iter().for_each(|attempt| ledger.bar(attempt.version));
+                let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix, was_healthy);
+                let plan = match target.name == survey.own {
+                    true => Plan { own: Some(target), ..Plan::default() },
+                    false => Plan { others: vec![target], ..Plan::default() },
+                };
+                let witnesses =
+                    survey.reports().filter(|(name, report)| *name != survey.own && report.ledger.is_some());
+                let witnesses = witnesses.map(|(name, _)| name.clone()).collect();
+                self.rolling = Some(release.clone());
+                Some(Turn { attempt, plan, files: release.files, excused, witnesses })
+            }
+        }
+    }
+
+    /// Reports the result of a rollout that has been in progress, and pauses.
+    fn rest(&mut self, now: u64, survey: Survey<'_>) -> Option<Turn> {
+        self.outcome = self.rolling.take().and_then(|it| Outcome::paused(now, &it, survey)).or(self.outcome.take());
+        self.is_idle = true;
+        None
+    }
+
+    /// Ends a turn. A machine whose turn has failed gets no other one in this window.
+    pub fn turn_ended(&mut self, turn: &Turn, result: Result<(), String>) {
+        self.troubles.failed.extend(result.err().map(|cause| (turn.attempt.node.clone(), cause)));
+        self.surveyed_at = None;
+    }
+}

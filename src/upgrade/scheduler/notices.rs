@@ -1,0 +1,143 @@
+//! What the owner hears of upgrades by themselves: in alerts, and in `node-agent status`.
+
+use serde::{Deserialize, Serialize};
+
+use super::{PollError, Scheduler, Settings};
+use crate::ledger::Ledger;
+use crate::releases::Release;
+use crate::turn::Survey;
+use units::logs::line::date;
+
+/// A channel that has failed for this long is reported. A release that is being copied fails for a while, too.
+const FAILING_SECS: u64 = 3 * 3600;
+/// A channel without a new release for this many days is reported.
+const STALE_DAYS: u64 = 60;
+/// A clock is reported after this many polls in a row. It is doubtful for some minutes after a boot.
+const MAX_DOUBTFUL_POLLS: u32 = 6;
+/// How long the result of a rollout is listed.
+const OUTCOME_SECS: u64 = 3 * 86_400;
+
+/// Something to tell the owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    /// Identifies it. Both keepers use the same key for the same matter.
+    pub key: String,
+    /// Whether it has happened once. Otherwise it is a fault, which is listed while it lasts.
+    pub is_event: bool,
+    /// The matter, and what to do.
+    pub text: String,
+}
+
+/// The polls that have failed in a row.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct ChannelFailure {
+    since: u64,
+    last: u64,
+    cause: String,
+    pub is_refusal: bool,
+}
+
+impl ChannelFailure {
+    pub fn after(earlier: Option<&ChannelFailure>, now: u64, error: PollError) -> ChannelFailure {
+        let is_refusal = matches!(error, PollError::Refused(_));
+        let (PollError::Refused(cause) | PollError::Unavailable(cause)) = error;
+        ChannelFailure { since: earlier.map_or(now, |it| it.since.min(now)), last: now, cause, is_refusal }
+    }
+}
+
+/// The result of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Outcome {
+    at: u64,
+    key: String,
+    text: String,
+}
+
+impl Outcome {
+    pub fn rolled_back(at: u64, release: &Release, survey: Survey<'_>) -> Outcome {
+        let name = release.name();
+        let mut failures = survey.reports().filter_map(|(node, report)| Some((node, &report.rolled_back.as_ref()?.0)));
+        let node = failures.find(|(_, version)| version.parse().is_ok_and(|version| release.has(&version)));
+        let node = node.map_or("a machine", |(node, _)| node);
+        let text = format!("the upgrade to {name} has stopped: {node} has rolled back; a later version will be tried");
+        Outcome { at, key: format!("stopped {name}"), text }
+    }
+
+    /// `None` if no machine has the release.
+    pub fn paused(at: u64, release: &Release, survey: Survey<'_>) -> Option<Outcome> {
+        let (name, (done, behind)) = (release.name(), survey.count(release));
+        let text = match behind {
+            0 => format!("the upgrade to {name} is done: {done} of {done} running machines have it"),
+            _ => format!("{done} of {} running machines have {name}; the next window goes on", done + behind),
+        };
+        (done > 0).then(|| Outcome { at, key: format!("done {name} {done} {behind}"), text })
+    }
+}
+
+impl Scheduler {
+    /// What the alerts report.
+    pub fn notices(&self, now: u64, settings: &Settings, ledger: &Ledger) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        if self.channel != settings.channel {
+            return notices;
+        }
+        let mut add = |key: &str, is_event, text| notices.push(Notice { key: key.to_owned(), is_event, text });
+        if let Some(outcome) = self.outcome.as_ref().filter(|outcome| now.abs_diff(outcome.at) < OUTCOME_SECS) {
+            add(&outcome.key, true, outcome.text.clone());
+        }
+        // The age is that at the last poll: a machine that was off knows nothing of the time since.
+        let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.saturating_sub(news) / 86_400);
+        match &self.failure {
+            Some(failure) if failure.last - failure.since >= FAILING_SECS => {
+                add("channel", false, format!("unable to use the upgrade channel: {}", failure.cause));
+            }
+            _ if self.is_keeper() && days >= STALE_DAYS => {
+                add("stale", false, format!("the upgrade channel has had nothing new for {days} days; add a release"));
+            }
+            _ => {}
+        }
+        if settings.window.is_none() {
+            if let Some(name) = self.awaited(ledger).last().map(Release::name) {
+                let text = format!("{name} is available; set upgrade.window, or type 'node-agent upgrade --all URL'");
+                add(&format!("available {name}"), true, text);
+            }
+        } else if self.doubtful_polls > MAX_DOUBTFUL_POLLS {
+            add("clock", false, "upgrades are blocked, because the clock may be wrong; check the time server".into());
+        } else if let Some(text) = &self.blocked {
+            add("blocked", false, text.clone());
+        }
+        notices
+    }
+
+    /// The releases that a machine lacks.
+    fn awaited<'a>(&'a self, ledger: &'a Ledger) -> impl Iterator<Item = &'a Release> {
+        self.releases.usable(ledger).filter(|release| self.is_keeper() && self.is_news(release))
+    }
+
+    /// The line of `node-agent status`.
+    pub fn line(&self, now: u64, settings: &Settings, ledger: &Ledger) -> String {
+        let first = self.awaited(ledger).next();
+        let due = self.awaited(ledger).filter(|release| release.due(settings.wait_secs) <= now).last();
+        let state = match (due.or(first), &settings.window, &self.failure) {
+            _ if self.channel != settings.channel => "not read yet".to_owned(),
+            _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
+            (.., Some(failure)) => failure.cause.clone(),
+            (None, ..) => "nothing to install".to_owned(),
+            (Some(release), None, _) => format!("{} is available", release.name()),
+            (Some(Release { seen: None, .. }), ..) => "waiting for a clock that can be trusted".to_owned(),
+            (Some(release), Some(window), _) => {
+                let earliest = release.due(settings.wait_secs).max(now);
+                match window.start(earliest).max(earliest) {
+                    start if start <= now => format!("{} is due now", release.name()),
+                    start => format!("{} is due at {}", release.name(), utc(start)),
+                }
+            }
+        };
+        format!("{}: {state}", settings.channel)
+    }
+}
+
+fn utc(time: u64) -> String {
+    let (year, month, day) = date(time / 86_400);
+    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", time / 3600 % 24, time / 60 % 60)
+}

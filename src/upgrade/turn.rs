@@ -1,0 +1,227 @@
+//! Chooses the machine whose turn it is in a rollout that no owner watches. The choice depends only on the present state
+//! of the members, so any coordinator can continue the rollout.
+//!
+//! Where `upgrade --all` refuses to begin, this waits for [`PATIENCE_SECS`], and then goes on without the troubled
+//! member. That member may be alive behind a partition, so the coordinator needs a majority.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Version;
+use crate::ledger::{Attempt, Ledger};
+use crate::manifest::Claim;
+use crate::releases::Release;
+use crate::rollout::{MemberState, Plan, Report, Target};
+
+/// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
+pub const PATIENCE_SECS: u64 = 30 * 60;
+/// The longest time that the three trial boots of an image can take.
+pub const MAX_TRIAL_SECS: u64 = 4 * 3600;
+
+/// The members, as a coordinator has just seen them.
+#[derive(Clone, Copy, Debug)]
+pub struct Survey<'a> {
+    /// The coordinator.
+    pub own: &'a str,
+    /// All members, including the coordinator and those that gossip has forgotten.
+    pub members: &'a [(String, MemberState)],
+    /// Whether the coordinator can drain other nodes.
+    pub can_drain: bool,
+}
+
+/// The upgrade of one machine, which a [`Coordinator`](crate::coordinator::Coordinator) performs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Turn {
+    /// What the ledger has of it.
+    pub attempt: Attempt,
+    /// A plan with only that machine.
+    pub plan: Plan,
+    /// The files to which the plan refers.
+    pub files: Vec<Claim>,
+    /// The members whose troubles do not stop it.
+    pub excused: Vec<String>,
+    /// The other members that keep a ledger. Each must store the attempt first.
+    pub witnesses: Vec<String>,
+}
+
+impl Turn {
+    /// Whether the turn may begin, after the witnesses have merged the coordinator's ledger into these.
+    pub fn is_granted(&self, ledgers: &BTreeMap<String, Ledger>) -> bool {
+        let agrees = |ledger: &Ledger| {
+            ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
+        };
+        self.witnesses.iter().all(|name| ledgers.get(name).is_some_and(agrees))
+    }
+}
+
+/// What a survey leads to.
+#[derive(Debug)]
+pub(crate) enum Choice {
+    /// Every living machine has the release.
+    Done,
+    /// A member may still recover.
+    Wait,
+    /// No machine can begin, for this cause and with this remedy.
+    Blocked(String),
+    /// This machine is next.
+    Next { target: Target, was_healthy: bool, excused: Vec<String> },
+}
+
+/// What a coordinator has noticed of the members in the present window.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Troubles {
+    /// Since when each member has been away or unhealthy.
+    since: BTreeMap<String, u64>,
+    /// Since when each member has been on trial. That may outlast a window.
+    on_trial_since: BTreeMap<String, u64>,
+    /// The machines whose turn has failed, with the cause.
+    pub failed: BTreeMap<String, String>,
+}
+
+impl<'a> Survey<'a> {
+    /// The members that have answered.
+    pub(crate) fn reports(self) -> impl Iterator<Item = (&'a String, &'a Report)> {
+        self.members.iter().filter_map(|(name, state)| match state {
+            MemberState::Report(report) => Some((name, &**report)),
+            _ => None,
+        })
+    }
+
+    /// Whether the result of `attempt` is known: its machine works with the version, or runs another one.
+    pub(crate) fn settles(self, attempt: &Attempt) -> bool {
+        match self.members.iter().find(|(name, _)| *name == attempt.node).map(|(_, state)| state) {
+            None | Some(MemberState::Stranger) => true,
+            Some(MemberState::Silent | MemberState::Away(_)) => false,
+            Some(MemberState::Report(report)) => {
+                let is_as_before = !attempt.was_healthy && report.is_kubernetes_down && !report.is_unproven;
+                let works = report.problem.is_none() || is_as_before;
+                !report.is_busy && !report.on_trial && (works || running(report).as_ref() != Some(&attempt.version))
+            }
+        }
+    }
+
+    /// The number of machines that have answered and have `release`, and the number of those that lack it.
+    pub(crate) fn count(self, release: &Release) -> (usize, usize) {
+        let machines = self.reports().filter(|(_, report)| report.version.is_some());
+        let (done, behind): (Vec<_>, Vec<_>) = machines.partition(|(_, report)| has(report, release));
+        (done.len(), behind.len())
+    }
+
+    /// Whether the members that are not away are a majority. Of two halves, each has about every second window.
+    fn has_majority(self, window_start: u64) -> bool {
+        let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
+        let is_present = |(_, state): &&(String, MemberState)| !matches!(state, MemberState::Away(_));
+        let has_first = voters().min_by_key(|(name, _)| name).is_some_and(|first| is_present(&first));
+        let is_first_half = base::text::hash(window_start.to_le_bytes()).count_ones().is_multiple_of(2);
+        let (twice, all) = (2 * voters().filter(is_present).count(), voters().count());
+        twice > all || twice == all && has_first == is_first_half
+    }
+}
+
+fn running(report: &Report) -> Option<Version> {
+    report.version.as_ref()?.parse().ok()
+}
+
+/// Whether a machine runs `release`, or something newer.
+fn has(report: &Report, release: &Release) -> bool {
+    running(report).zip(release.version_for(&report.architecture)).is_some_and(|(running, new)| running >= *new)
+}
+
+/// Why a member keeps the others from rebooting.
+fn trouble(state: &MemberState) -> Option<String> {
+    match state {
+        MemberState::Report(report) => report.version.as_ref().and_then(|_| report.blocker()),
+        MemberState::Silent => Some("it does not answer".to_owned()),
+        MemberState::Away(_) => Some("it is missing".to_owned()),
+        MemberState::Stranger => None,
+    }
+}
+
+impl Troubles {
+    /// Forgets what has happened in the last window.
+    pub fn end_window(&mut self) {
+        self.since.clear();
+        self.failed.clear();
+    }
+
+    /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
+    pub fn observe(&mut self, now: u64, survey: Survey<'_>) -> bool {
+        let since = |times: &BTreeMap<String, u64>, name: &String| {
+            (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
+        };
+        let troubled = survey.members.iter().filter(|(_, state)| trouble(state).is_some());
+        self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
+        let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
+        self.on_trial_since = on_trial.map(|(name, _)| since(&self.on_trial_since, name)).collect();
+        self.since.values().all(|since| now - since >= PATIENCE_SECS)
+            && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
+    }
+
+    /// Chooses the next machine for `release`, in the window that began at `window_start`.
+    pub fn choose(&mut self, now: u64, window_start: u64, survey: Survey<'_>, release: &Release) -> Choice {
+        let has_waited = self.observe(now, survey);
+        if survey.count(release).1 == 0 {
+            return Choice::Done;
+        }
+        if !has_waited {
+            return Choice::Wait;
+        }
+        let is_doubtful = |report: &Report| {
+            (report.on_trial || report.is_unproven) && running(report).is_some_and(|version| release.has(&version))
+        };
+        if let Some((name, _)) = survey.reports().find(|(_, report)| is_doubtful(report)) {
+            return Choice::Blocked(format!("it does not work on {name}; see 'node-agent status' there"));
+        }
+        if !survey.has_majority(window_start) {
+            return Choice::Blocked(
+                "half of the members or more are missing; start them, or type 'node-agent remove NAME'".to_owned(),
+            );
+        }
+        // A machine on which only Kubernetes is broken takes part, because the release may be the fix.
+        let (mut members, mut left_out) = (survey.members.to_vec(), BTreeMap::new());
+        for (name, state) in &mut members {
+            let mut cause = None;
+            if let MemberState::Report(report) = state {
+                report.problem.take_if(|_| report.is_kubernetes_down);
+                if has(report, release) {
+                    report.version = release.version_for(&report.architecture).map(Version::to_string);
+                } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
+                    cause = Some("it is too old to drain itself; type 'node-agent upgrade --all' on a server".into());
+                } else {
+                    cause = self.failed.get(name).cloned();
+                }
+            }
+            left_out.extend(trouble(state).or(cause).map(|cause| (name.clone(), cause)));
+        }
+        let without: Vec<String> = left_out.keys().cloned().collect();
+        let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
+        for target in plan.iter().flat_map(|plan| &plan.order) {
+            let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };
+            if !report.is_server || self.can_spare(survey, report) {
+                let excused = self.since.keys().cloned().collect();
+                return Choice::Next { target: target.clone(), was_healthy: report.problem.is_none(), excused };
+            }
+            let cause = "Kubernetes cannot spare this server; have three healthy servers, or upgrade it by command";
+            left_out.insert(target.name.clone(), cause.to_owned());
+        }
+        let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
+        let cause = behind.find_map(|(name, report)| {
+            let no_file = format!("the channel has no file for {}; add one", report.architecture);
+            let no_file = release.version_for(&report.architecture).is_none().then_some(no_file);
+            Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))
+        });
+        Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
+    }
+
+    /// Whether Kubernetes keeps working while this server reboots, if it works now.
+    fn can_spare(&self, survey: Survey<'_>, server: &Report) -> bool {
+        // The etcd of a server whose k3s keeps failing is up at times, and must not be counted on.
+        let has_failing = survey.reports().any(|(_, other)| other.is_server && other.is_kubernetes_down);
+        match server.is_needed_by_etcd {
+            Some(is_needed) => !is_needed && (server.is_kubernetes_down || !has_failing),
+            None => self.since.is_empty(),
+        }
+    }
+}
