@@ -32,8 +32,12 @@ const INITCTL: Program = Program {
 };
 
 #[cfg(feature = "agent")]
-const NODE_AGENT: Program =
-    Program { name: "node-agent", path: env!("CARGO_BIN_EXE_node-agent"), source: "src/agent", hidden: &[] };
+const NODE_AGENT: Program = Program {
+    name: "node-agent",
+    path: env!("CARGO_BIN_EXE_node-agent"),
+    source: "src/agent",
+    hidden: &[("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use")],
+};
 
 /// The groups of the unit keys: the first key of each in [`KEYS`], and the title.
 const GROUPS: &[(&str, &str)] = &[

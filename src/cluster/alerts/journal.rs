@@ -94,7 +94,14 @@ impl Entry {
     /// The fault is there. `weight` counts if it has just begun.
     pub(super) fn see(&mut self, node: &str, text: &str, weight: u8, elapsed_ms: u64, after_ms: u64) {
         if std::mem::replace(&mut self.is_present, true) {
-            self.for_ms = self.for_ms.saturating_add(elapsed_ms).min(after_ms);
+            self.for_ms = self.for_ms.saturating_add(elapsed_ms);
+            // A fault that has become permanent no longer flaps.
+            if self.for_ms >= RELAPSE_FACTOR * after_ms {
+                self.flaps = self.flaps.min(FLAP_WEIGHT);
+            }
+            if self.flaps <= FLAP_WEIGHT {
+                self.for_ms = self.for_ms.min(after_ms);
+            }
         } else {
             (self.for_ms, self.flaps) = (0, self.flaps.saturating_add(weight));
         }
@@ -118,6 +125,12 @@ impl Entry {
     pub(super) fn close(&mut self) {
         let posts = self.posts.saturating_add(self.is_open().into());
         *self = Entry { posts, version: self.version, ..Entry::default() };
+    }
+
+    /// Whether the change from `old` is worth a write. Of the times only that of an untold fault is.
+    fn must_be_stored(&self, old: Option<&Entry>) -> bool {
+        self.is_present && !self.is_open()
+            || old.is_none_or(|old| *self != Entry { version: self.version, for_ms: self.for_ms, ..old.clone() })
     }
 
     fn news(&self, after_ms: u64) -> Option<News> {
@@ -191,10 +204,11 @@ impl Journal {
         let mut entry = old.cloned().unwrap_or_default();
         change(&mut entry);
         if old != Some(&entry) {
+            self.is_unsaved |= entry.must_be_stored(old);
             self.clock = self.clock.saturating_add(1);
             self.entries.insert(subject.clone(), Entry { version: self.clock, ..entry });
             self.changed.insert(subject.clone());
-            (self.digest, self.is_unsaved) = (None, true);
+            self.digest = None;
         }
     }
 
@@ -207,8 +221,9 @@ impl Journal {
                 (Subject { kind, node: short(&node), key }, Entry { node: short(&entry.node), text, ..entry });
             self.clock = self.clock.max(entry.version);
             if self.entries.get(&subject).is_none_or(|own| *own < entry) {
+                self.is_unsaved |= entry.must_be_stored(self.entries.get(&subject));
                 self.entries.insert(subject, entry);
-                (self.digest, self.is_unsaved) = (None, true);
+                self.digest = None;
             }
         }
         self.trim();
@@ -232,6 +247,11 @@ impl Journal {
         let mut items: Vec<Item> = self.entries.iter().filter_map(item).collect();
         items.sort_by_key(|item| item.news);
         items
+    }
+
+    /// Whether a fault will be due as flapping at its next return.
+    pub(super) fn has_untold_flapping(&self) -> bool {
+        self.entries.values().any(|entry| !entry.is_open() && entry.flaps >= FLAPPING_WEIGHT)
     }
 
     /// Records that `item` was delivered.

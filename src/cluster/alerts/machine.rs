@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::journal::{Item, Journal, Stored};
+use super::finding::Kind;
+use super::journal::{Item, Journal, News, Stored};
 use super::message::{Delivery, Health, Message, Standby};
 use super::observation::Round;
 use super::post::{Outcome, Post};
@@ -22,6 +23,8 @@ const FAILURE_ROUNDS: u64 = 60;
 const MAX_GAP_ROUNDS: u64 = 4;
 /// The longest pause that a service can ask for. The limits of ntfy.sh last a day.
 const MAX_PAUSE_SECS: u64 = 86_400;
+/// A post ends earlier by itself, unless the node's disk hangs.
+const POST_TIMEOUT_MS: u64 = 45_000;
 
 /// What happens to a node.
 #[derive(Clone, Debug)]
@@ -103,8 +106,12 @@ pub struct Alerts {
     older: BTreeSet<String>,
     /// The nodes that wait for the running inspection; `None` if none runs.
     askers: Option<BTreeSet<String>>,
-    /// The items of the running post.
-    posting: Option<Vec<Item>>,
+    /// When the running post began, and its items.
+    posting: Option<(u64, Vec<Item>)>,
+    /// Until when gossip may find the members again, after this node has posted that it was cut off.
+    reunion_at: Option<u64>,
+    /// Whether no node was able to post a flapping fault. That is due only while it is present.
+    owes_flapping: bool,
     post_failure: Option<Failure>,
     /// Until when the service wants no post from any node.
     paused_until: u64,
@@ -132,6 +139,8 @@ impl Alerts {
             older: BTreeSet::new(),
             askers: None,
             posting: None,
+            reunion_at: None,
+            owes_flapping: false,
             post_failure: None,
             paused_until: 0,
             heartbeat_at: 0,
@@ -230,7 +239,7 @@ impl Alerts {
 
     /// Leaves the sending to another node, for as long as its polls arrive.
     fn listen(&mut self, now: u64, sender: Option<String>) {
-        (self.sender, self.polling) = (sender, None);
+        (self.sender, self.polling, self.reunion_at, self.owes_flapping) = (sender, None, None, false);
         self.round_at = now + self.settings.interval_ms() * 5 / 2 + self.turn_ms();
         self.answers.clear();
     }
@@ -272,8 +281,9 @@ impl Alerts {
                 self.answers.insert(from, health);
             }
             Message::Entries(entries) if self.settings.has_url => self.journal.merge(entries),
-            Message::Handover(term) if term >= self.term && !self.is_sender() => {
-                (self.term, self.round_at) = (term, now)
+            // A sender that has restarted counts its terms anew, so its term may be lower than this node's.
+            Message::Handover(term) if self.sender.as_ref() == Some(&from) => {
+                (self.term, self.round_at) = (self.term.max(term), now);
             }
             Message::Answer(..) | Message::Entries(_) | Message::Handover(_) => {}
         }
@@ -288,7 +298,7 @@ impl Alerts {
 
     fn answer(&mut self, now: u64, health: &Health) {
         let failed_ms_ago = self.post_failure.as_ref().map(|failure| now.saturating_sub(failure.at));
-        let is_ready = self.is_ready(now);
+        let is_ready = self.is_ready(now) && self.view.is_some() && self.posting.is_none();
         let standby = self.settings.has_url.then(|| Standby { digest: self.journal.digest(), is_ready, failed_ms_ago });
         for asker in self.askers.take().unwrap_or_default() {
             if asker != self.own {
@@ -303,7 +313,11 @@ impl Alerts {
         self.round_at = now + self.settings.interval_ms();
         if !self.settings.has_url {
             self.sender = None;
-            return self.beat(now);
+            // The missing member may be the one with the URL, and then only silence tells the owner.
+            if self.view.as_ref().is_some_and(|view| view.count(&[Presence::Left, Presence::Lost]) == 0) {
+                self.beat(now);
+            }
+            return;
         }
         if !self.is_sender() {
             (self.sender, self.term) = (Some(self.own.clone()), self.term.saturating_add(1));
@@ -335,7 +349,7 @@ impl Alerts {
     }
 
     fn own_poll(&mut self, now: u64) -> Message {
-        let is_waiting = !self.journal.due(self.settings.after_ms).is_empty();
+        let is_waiting = self.owes_flapping || !self.journal.due(self.settings.after_ms).is_empty();
         let delivery = if now < self.paused_until {
             Delivery::Paused((self.paused_until - now).div_ceil(1000))
         } else if is_waiting && self.post_failure.is_some() {
@@ -353,18 +367,36 @@ impl Alerts {
         let (after_ms, answers) = (self.settings.after_ms, std::mem::take(&mut self.answers));
         let gap = began.saturating_sub(std::mem::replace(&mut self.last_round, began));
         let elapsed_ms = gap.min(MAX_GAP_ROUNDS * self.settings.interval_ms());
-        Round { own: &self.own, view, answers: &answers, elapsed_ms, after_ms }.record(&mut self.journal);
         self.older.retain(|name| answers.contains_key(name));
+        Round { own: &self.own, view, answers: &answers, older: &self.older, elapsed_ms, after_ms }
+            .record(&mut self.journal);
+        let lost = view.count(&[Presence::Lost]);
+        let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
+        self.reunion_at.take_if(|at| now >= *at && !is_cut_off);
         self.replicate();
         let due = self.journal.due(after_ms);
+        self.owes_flapping = self.post_failure.is_some()
+            && self.standbys.values().all(|standby| standby.failed_ms_ago.is_some())
+            && self.journal.has_untold_flapping();
         if due.is_empty() {
-            self.beat(began);
-        } else if self.posting.is_none() && now >= self.paused_until {
+            if !self.owes_flapping {
+                self.beat(began);
+            }
+        } else if let Some((since, _)) = self.posting {
+            if now >= since + POST_TIMEOUT_MS {
+                self.hand_over();
+            }
+        } else if now >= self.paused_until.max(self.reunion_at.unwrap_or_default()) {
             if !self.is_ready(now) {
                 return self.hand_over();
             }
-            let post = Post::new(&self.own, due);
-            self.posting = Some(post.items.clone());
+            // When the network of a node returns, its post gets through before its gossip has found the others.
+            let is_doubtful = is_cut_off
+                && self.post_failure.is_some()
+                && self.reunion_at.is_none()
+                && due.iter().any(|item| item.subject.kind == Kind::Missing && item.news != News::Recovery);
+            let post = if is_doubtful { Post::cut_off(&self.own, lost) } else { Post::new(&self.own, due) };
+            self.posting = Some((now, post.items.clone()));
             self.actions.push_back(Action::Post(post));
         }
     }
@@ -386,9 +418,10 @@ impl Alerts {
     }
 
     fn posted(&mut self, now: u64, outcome: Outcome) {
-        let Some(items) = self.posting.take() else { return };
+        let Some((_, items)) = self.posting.take() else { return };
         let count = self.post_failure.take().map_or(1, |failure| failure.count.saturating_add(1));
         match outcome {
+            Outcome::Delivered if items.is_empty() => self.reunion_at = Some(now + self.settings.interval_ms() * 5 / 2),
             Outcome::Delivered => {
                 items.iter().for_each(|item| self.journal.confirm(item));
                 self.replicate();

@@ -1,6 +1,6 @@
 //! Enters the result of a round into the journal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Finding, Kind};
 use super::journal::{Entry, FLAP_WEIGHT, Journal, MAX_ENTRIES, Subject};
@@ -14,6 +14,8 @@ pub(super) struct Round<'a> {
     pub view: &'a View,
     /// The answers, by the names of their nodes.
     pub answers: &'a BTreeMap<String, Health>,
+    /// The nodes whose version tells its health, and no findings.
+    pub older: &'a BTreeSet<String>,
     /// The time since the previous round of any sender.
     pub elapsed_ms: u64,
     pub after_ms: u64,
@@ -62,7 +64,11 @@ impl Round<'_> {
         let Some(member) = self.view.members.get(&entry.node).filter(|member| !member.is_ephemeral) else {
             return entry.close();
         };
-        let has_answered = self.answers.contains_key(&entry.node) || member.presence == Presence::Mute;
+        let has_answered = if subject.kind == Kind::Unhealthy {
+            self.answers.contains_key(&entry.node) || member.presence == Presence::Mute
+        } else {
+            self.answers.contains_key(&entry.node) && !self.older.contains(&entry.node)
+        };
         let is_off = matches!(member.presence, Presence::Left | Presence::Lost);
         if has_answered
             || subject.kind == Kind::Missing
@@ -81,6 +87,8 @@ impl Round<'_> {
                 && !(entry.is_open() && entry.is_present && entry.flaps <= FLAP_WEIGHT)
         });
         let unhealthy_weight = if is_in_flux { 0 } else { FLAP_WEIGHT };
+        // If several living members are all silent, the fault is the sender's, such as a lack of tunnels.
+        let is_deaf = self.view.names(Presence::Alive).count() > 2 && self.answers.keys().all(|name| name == self.own);
         let mut seen = BTreeMap::new();
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
             let mut add = |finding: Finding, weight| {
@@ -95,6 +103,7 @@ impl Round<'_> {
             let unhealthy = |text: String| Finding::fault(Kind::Unhealthy, "", text);
             match (member.presence, self.answers.get(node)) {
                 (Presence::Mute, _) => {}
+                (Presence::Alive, None) if is_deaf && node != self.own => {}
                 (Presence::Left, _) => add(missing("missing since it was shut down; switch it on"), FLAP_WEIGHT / 2),
                 (Presence::Lost, _) => add(missing("missing; check its power and its network"), FLAP_WEIGHT),
                 (Presence::Alive, None) => {
@@ -108,6 +117,9 @@ impl Round<'_> {
                             unhealthy(format!("unhealthy: {problem}; run 'node-agent status' there")),
                             unhealthy_weight,
                         );
+                    } else if is_deaf {
+                        let text = "gets no answer from any other member; run 'node-agent nodes' there";
+                        add(unhealthy(text.to_owned()), unhealthy_weight);
                     }
                     findings.iter().for_each(|finding| add(finding.clone().sanitized(), FLAP_WEIGHT));
                 }

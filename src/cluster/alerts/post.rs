@@ -19,7 +19,7 @@ const SUPPRESS_EMBEDS: u32 = 1 << 2;
 /// One message to the owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Post {
-    /// What it covers.
+    /// What it covers. The post of a node that was cut off covers nothing.
     pub items: Vec<Item>,
     /// Its text.
     pub text: String,
@@ -76,6 +76,13 @@ impl Post {
         }
         items.extend(rest);
         Post { items, text: text + &signature }
+    }
+
+    /// The post of a `sender` that has been unable to post, and misses `lost` members.
+    pub(super) fn cut_off(sender: &str, lost: usize) -> Post {
+        let (name, signature) = (plain_name(sender), signature(sender));
+        let problem = format!("has been unable to post, and is cut off from {lost} of the members");
+        Post { items: Vec::new(), text: format!("{name}: {problem}; check the network\n{signature}") }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Runs the machines of a cluster in simulated time. Each node has a clock of its own, and gossip lags.
 
+mod mishaps;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use super::finding::{Finding, Kind};
@@ -28,6 +30,10 @@ struct Node {
     is_member: bool,
     is_ephemeral: bool,
     ignores_polls: bool,
+    has_tunnels: bool,
+    /// Whether its posts never end.
+    hangs: bool,
+    writes: usize,
 }
 
 struct House {
@@ -42,6 +48,8 @@ struct House {
     attempts: Vec<u64>,
     heartbeats: Vec<u64>,
     messages: usize,
+    /// Whether the service refuses all posts, while heartbeats work.
+    is_revoked: bool,
 }
 
 fn name(number: usize) -> String {
@@ -57,8 +65,19 @@ impl House {
     fn new(count: usize, seed: u64) -> House {
         let (nodes, told, attempts, heartbeats) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let (rng, guests) = (SplitMix64(seed), BTreeMap::from([("old".to_owned(), name(99))]));
-        let mut house =
-            House { now: 0, rng, loss_percent: 0, nodes, guests, told, posts: 0, attempts, heartbeats, messages: 0 };
+        let mut house = House {
+            now: 0,
+            rng,
+            loss_percent: 0,
+            nodes,
+            guests,
+            told,
+            posts: 0,
+            attempts,
+            heartbeats,
+            messages: 0,
+            is_revoked: false,
+        };
         (0..count).for_each(|_| house.add());
         house.run(10 * MINUTE);
         house
@@ -78,6 +97,9 @@ impl House {
             is_member: true,
             is_ephemeral: false,
             ignores_polls: false,
+            has_tunnels: true,
+            hangs: false,
+            writes: 0,
         });
         self.on(self.nodes.len() - 1);
     }
@@ -112,6 +134,10 @@ impl House {
 
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.nodes[to].machine.is_some() && self.nodes[from].side == self.nodes[to].side
+    }
+
+    fn has_tunnel(&self, from: usize, to: usize) -> bool {
+        self.reaches(from, to) && self.nodes[from].has_tunnels && self.nodes[to].has_tunnels
     }
 
     fn run(&mut self, span: u64) {
@@ -155,14 +181,16 @@ impl House {
             Action::Send(to, message) => {
                 let to = number(&to);
                 self.messages += 1;
-                let arrives = self.reaches(at, to) && self.rng.below(100) >= self.loss_percent;
+                let arrives = self.has_tunnel(at, to) && self.rng.below(100) >= self.loss_percent;
                 (arrives && !self.nodes[to].ignores_polls).then(|| (to, Event::Message(name(at), message)))
             }
             Action::AskSummary(to) => {
                 let health = self.nodes[number(&to)].health.clone();
-                self.reaches(at, number(&to)).then_some((at, Event::Summary(to, health)))
+                self.has_tunnel(at, number(&to)).then_some((at, Event::Summary(to, health)))
             }
             Action::Inspect => Some((at, Event::Inspected(self.nodes[at].health.clone()))),
+            Action::Post(_) if self.nodes[at].hangs => None,
+            Action::Post(_) if self.is_revoked => Some((at, Event::Posted(failed()))),
             Action::Post(post) => {
                 self.attempts.push(self.now);
                 if outcome == Outcome::Delivered {
@@ -179,6 +207,7 @@ impl House {
             }
             Action::Store(stored) => {
                 self.nodes[at].stored = Some(stored);
+                self.nodes[at].writes += 1;
                 None
             }
         }

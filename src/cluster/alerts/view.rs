@@ -108,6 +108,11 @@ impl View {
         Some(View { members, guests: guests.collect() })
     }
 
+    /// The number of the members that have one of these presences, and are not ephemeral.
+    pub(super) fn count(&self, presences: &[Presence]) -> usize {
+        self.members.values().filter(|member| !member.is_ephemeral && presences.contains(&member.presence)).count()
+    }
+
     /// The names of the members that have this presence.
     pub fn names(&self, presence: Presence) -> impl Iterator<Item = &String> {
         self.members.iter().filter(move |(_, member)| member.presence == presence).map(|(name, _)| name)
