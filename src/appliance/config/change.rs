@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::difference::{Difference, Effect};
+use super::origins;
 use super::shared::link::Link;
 use crate::status::{ApplianceStatus, Problem, Subsystem};
 use config::shared::{self, Layer};
@@ -296,11 +297,12 @@ impl State {
             }
             Some(_) => Some("a change of node.yaml is on trial; keep it with 'node-agent config confirm'"),
             None => self.is_rolled_back.then_some(
-                "a change of node.yaml was rolled back, because it was not confirmed in time; correct it, and apply it again",
+                "a change of the settings was rolled back, because it was not confirmed in time; correct it, and apply it again",
             ),
         };
+        let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
         let notes = NodeYaml::parse(&self.merged).ignored_keys().into_iter().chain(note.map(str::to_owned));
-        let notes = notes.map(|text| Problem::warning(Subsystem::Config, text));
+        let notes = notes.chain(overrides).map(|text| Problem::warning(Subsystem::Config, text));
         self.file_problems.iter().chain(&self.unit_problems).cloned().chain(notes).collect()
     }
 }

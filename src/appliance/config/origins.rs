@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 use super::difference::{flatten, shown, values};
 use base::text::printable;
 use config::shared::{self, Layer};
@@ -13,15 +15,10 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     let written = values(&file);
     drop(file.apply_environment(variable));
     let sources = [("node.yaml", own), ("cluster.yaml", layer.map(|layer| layer.file.as_bytes()).unwrap_or_default())];
-    let sources = sources.map(|(name, content)| {
-        let mut keys = BTreeMap::new();
-        flatten("", tree::parse(content).unwrap_or_default(), &mut keys);
-        (name, keys)
-    });
-    let plain = |key: &str| key.strip_prefix("roles.capabilities.").unwrap_or(key).to_owned();
+    let sources = sources.map(|(name, content)| (name, written_values(content)));
     let mut rows = Vec::new();
     for (key, value) in values(&file) {
-        let source = match sources.iter().find(|(_, keys)| keys.keys().any(|it| plain(it) == plain(&key))) {
+        let source = match sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))) {
             _ if written.get(&key) != Some(&value) => "environment",
             Some((name, _)) => *name,
             None => "default",
@@ -33,4 +30,29 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     rows.extend(file.login.keys.iter().map(|key| ["login.ssh_authorized_keys", source, key].map(str::to_owned)));
     rows.sort_by(|one, other| one.first().cmp(&other.first()));
     rows
+}
+
+/// The warning about the values of cluster.yaml that node.yaml overrides. An image and an invitation bring such values,
+/// so the owner may not know of them.
+pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {
+    let (own, mut shared) = (written_values(own), written_values(layer.file.as_bytes()));
+    shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
+    let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "node.yaml overrides {keys} of cluster.yaml; unless you want that, delete it with 'node-agent config edit'"
+        )
+    })
+}
+
+/// The values that a file has, by their [`plain`] keys.
+fn written_values(content: &[u8]) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    flatten("", tree::parse(content).unwrap_or_default(), &mut values);
+    values.into_iter().map(|(key, value)| (plain(&key).to_owned(), value)).collect()
+}
+
+/// A key without the prefix of its stored form.
+fn plain(key: &str) -> &str {
+    key.strip_prefix("roles.capabilities.").unwrap_or(key)
 }

@@ -1,7 +1,10 @@
 //! Tests the decisions about cluster.yaml. `SHARED_CONFIG_SEEDS` sets the number of random lifetimes.
 
+mod forks;
+mod turns;
 mod world;
 
+use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::origins;
 use clusteros_init::appliance::config::shared::history::{Chain, History, MAX_LINKS, Refusal};
 use clusteros_init::appliance::config::shared::link::Statement;
@@ -132,6 +135,11 @@ fn node_yaml_overrides_all_but_the_keys() {
     ] {
         assert!(rows.iter().any(|it| it.starts_with(row)), "{row}: {rows:#?}");
     }
+    let problems = State::booted_with(&own, Some(layer.clone())).problems();
+    assert!(
+        problems.iter().any(|it| it.text.starts_with("node.yaml overrides k3s.server.a, virtual_ip of cluster.yaml"))
+    );
+    assert!(State::booted_with(&node_yaml("A", "firewall: {allow: [22]}"), Some(layer.clone())).problems().is_empty());
     // An older image reads only node.yaml, and a clash of the two files must not bring the old key back.
     assert_eq!(letters(&layer.mirrored(&own).expect("other keys")), "B");
     let clashing = node_yaml("A", "network: {address: 10.0.0.50/24}");

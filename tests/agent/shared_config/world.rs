@@ -83,7 +83,8 @@ pub struct Machine {
     requests: Vec<(usize, Request)>,
     wake: u64,
     agent_up: u64,
-    k3s_up: u64,
+    /// When its k3s has started.
+    pub k3s_up: u64,
 }
 
 impl Machine {

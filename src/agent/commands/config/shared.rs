@@ -87,7 +87,7 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State, view: &View) -> Option<
         _ if state.deadline().is_some() && state.shared_trial().is_none() => {
             Some("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned())
         }
-        Some(name) if restarts_k3s => Some(format!("{name} is trying a change, and k3s restarts by turns; try again")),
+        Some(name) if restarts_k3s => Some(format!("k3s restarts by turns, and {name} is first; try again")),
         _ => None,
     }
 }
@@ -139,7 +139,7 @@ fn preview(draft: &Draft, state: &State, timeout: u64) -> String {
     let hidden = draft.shared.lines.iter().filter(is_hidden).filter_map(|line| line.get(2..)?.split(':').next());
     lines.extend(hidden.map(|key| format!("this machine does not try {key}: its node.yaml sets it")));
     if !draft.statement.ends.is_empty() {
-        lines.push("this version also replaces the concurrent ones".to_owned());
+        lines.push("this version also replaces the concurrent ones, with their settings and SSH keys".to_owned());
     }
     let merged = shared::effective(state.confirmed(), Some(&shared::Layer::new(&draft.file)));
     lines.extend(config_summary::warnings(&NodeYaml::parse(&merged)));

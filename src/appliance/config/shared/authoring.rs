@@ -68,6 +68,8 @@ impl Draft {
                         and remove the old one in a second version"
                 .to_owned());
         }
+        // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
+        let has_version = history.head().is_some() && !history.has_moved(cluster);
         let (mut ends, mut untrusted) = (Vec::new(), Vec::new());
         for rival in &view.rivals {
             match &rival.refusal {
@@ -78,7 +80,7 @@ impl Draft {
                     }
                     None => ends.extend(branch.iter().enumerate()),
                 },
-                Refusal::Untrusted { branch } => untrusted.extend(branch.iter().enumerate()),
+                Refusal::Untrusted { branch } if has_version => untrusted.extend(branch.iter().enumerate()),
                 _ => {}
             }
         }
@@ -91,10 +93,7 @@ impl Draft {
         }
         let head = history.head();
         let statement = Statement {
-            cluster: head
-                .filter(|_| !history.has_moved(cluster))
-                .map_or(&cluster.id, |it| &it.statement.cluster)
-                .clone(),
+            cluster: head.filter(|_| has_version).map_or(&cluster.id, |it| &it.statement.cluster).clone(),
             serial: head.map_or(1, |head| head.statement.serial.saturating_add(1)),
             parent: head.map(Link::digest),
             ends: ended,

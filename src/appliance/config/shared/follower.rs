@@ -116,7 +116,9 @@ impl Follower {
             (contact.refusal, contact.is_judged) = (None, false);
         }
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL_SECS };
-        contact.busy_since = (report.phase == Phase::Busy).then(|| contact.busy_since.unwrap_or(now));
+        let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
+        let since = contact.busy_since.filter(|_| was_busy == (report.phase == Phase::Busy));
+        contact.busy_since = (report.phase != Phase::Idle).then(|| since.unwrap_or(now));
         (contact.report, contact.silent_since) = (Some(report), None);
     }
 
@@ -182,10 +184,11 @@ impl Follower {
 
     fn follow_members(&mut self, facts: &Facts) {
         self.contacts.retain(|id, _| facts.peers.contains_key(id));
+        let awaits_peers = self.waiting.is_some_and(|(since, _)| facts.now < since + MAX_WAIT_SECS);
         for (id, peer) in facts.peers {
             if !self.contacts.contains_key(id) {
                 // The last poll of all peers has not included this one.
-                self.has_survey &= !peer.is_alive;
+                self.has_survey &= !(awaits_peers && peer.is_alive);
                 self.contacts.insert(id.clone(), Contact::default());
             }
             if let Some(contact) = self.contacts.get_mut(id).filter(|_| !peer.is_alive) {
@@ -294,7 +297,9 @@ impl Follower {
             return None;
         }
         let witnesses = if loads_firewall { self.witnesses(facts).cloned().collect() } else { BTreeSet::new() };
-        let needs_k3s = restarts_k3s && facts.is_k3s_ready.is_some_and(|is_ready| is_ready());
+        // A machine that was off gets the version before its k3s is ready. A new one may need the version for that.
+        let is_starting = facts.now < K3S_TIMEOUT_SECS && history.in_force().is_some();
+        let needs_k3s = restarts_k3s && (is_starting || facts.is_k3s_ready.is_some_and(|is_ready| is_ready()));
         let deadline = facts.now + if needs_k3s { K3S_TIMEOUT_SECS } else { CONFIRM_TIMEOUT_SECONDS };
         history.count_attempt();
         state.begin_shared_trial(SharedTrial { link, layer, proof: Proof::Health { witnesses, needs_k3s } }, deadline);
@@ -384,9 +389,8 @@ impl Follower {
             let refusal = contact.refusal.clone().filter(|refusal| *refusal != Refusal::Outdated)?;
             Some(Rival { node: peer.name.clone(), version: contact.head()?.name(), refusal })
         };
-        let is_busy = |it: &Contact| {
-            it.has_answered() && it.busy_since.is_some() && !has_lasted(it.busy_since, TURN_TIMEOUT_SECS)
-        };
+        // A peer that has waited at the last poll may have begun since, and its agent is silent while it restarts.
+        let is_busy = |it: &Contact| it.busy_since.is_some() && !has_lasted(it.busy_since, TURN_TIMEOUT_SECS);
         let is_silent =
             |it: &Contact| it.report.is_none() && it.due > 0 && has_lasted(it.silent_since, REPORTED_SILENCE_SECS);
         let silent = known().filter(|(peer, contact)| history.head().is_some() && peer.is_alive && is_silent(contact));

@@ -199,11 +199,11 @@ impl History {
         let new = chain.links.get(common.map_or(0, |at| at + 1)..).unwrap_or_default();
         let ancestor = common.and_then(|at| chain.links.get(at));
         let trusted = self.trusted(own);
-        // An entry is a link by a trusted key, after which each signer is a key of the version before.
+        // An entry is a link by a trusted key for this cluster, after which each signer is a key of the version before.
         let succession =
             new.windows(2).rposition(|pair| !matches!(pair, [a, b] if a.statement.signers.contains(&b.signer)));
-        let entries = new.iter().skip(succession.map_or(0, |at| at + 1)).filter(|link| trusted.contains(&link.signer));
-        let entries: Vec<&Link> = entries.collect();
+        let is_entry = |link: &&Link| trusted.contains(&link.signer) && link.statement.cluster == tip.statement.cluster;
+        let entries: Vec<&Link> = new.iter().skip(succession.map_or(0, |at| at + 1)).filter(is_entry).collect();
         let branch = || new.iter().rev().take(MAX_ENDED).map(Link::digest).collect();
         let (Some(head), Some(entry)) = (head, entries.first()) else {
             let is_valid = !entries.is_empty() && tip.statement.serial <= MAX_SERIAL_GAP;
@@ -215,27 +215,33 @@ impl History {
             let is_valid = self.is_repaired || entry.statement.parent == Some(digest);
             return if is_valid { Ok(()) } else { Err(Refusal::Untrusted { branch: branch() }) };
         }
-        if entries.iter().any(|link| link.statement.ends.contains(&digest)) {
+        let own_branch = self.chain.links.iter().rev().take_while(|link| ancestor.is_none_or(|it| !it.is_same(link)));
+        let removed_here = removed_keys(own_branch.clone().chain(ancestor), head);
+        let ends_head =
+            |link: &&Link| link.statement.ends.contains(&digest) && link.statement.signers.is_disjoint(&removed_here);
+        if entries.iter().any(ends_head) {
             return Ok(());
         }
-        // The chain does not name this machine's version, so it must not bring back a key that was removed here.
-        let signers = &tip.statement.signers;
-        let mut former = self.chain.links.iter().flat_map(|link| &link.statement.signers);
-        let revives = former.any(|key| signers.contains(key) && !head.statement.signers.contains(key));
+        // An obsolete version is no entry: the keys that it lists may have been removed since.
+        let oldest = self.chain.links.first().map_or(0, |first| first.statement.serial);
+        let Some(entry) = entries.iter().rfind(|link| link.statement.serial >= oldest && !self.has_passed(link)) else {
+            return Err(Refusal::Untrusted { branch: branch() });
+        };
+        // Nothing counts from the link on that a removed key has signed, unless a trusted key has built on it.
+        let retired = removed_keys(self.chain.links.iter(), head);
+        let counts = |link: &&Link| link.statement.serial <= entry.statement.serial || !retired.contains(&link.signer);
+        let credible = new.iter().take_while(counts);
+        let last = credible.clone().last().unwrap_or(tip);
+        let (signers, removed) = (&last.statement.signers, removed_keys(credible.chain(ancestor), last));
         let is_far_ahead = chain.links.first().is_some_and(|first| first.statement.serial > head.statement.serial)
             && tip.statement.serial - head.statement.serial <= MAX_SERIAL_GAP;
-        let mut own_branch =
-            self.chain.links.iter().rev().take_while(|link| ancestor.is_none_or(|it| !it.is_same(link)));
-        let removes_own_signers = own_branch.all(|link| !signers.contains(&link.signer));
-        let is_older = self.chain.links.first().is_some_and(|first| tip.statement.serial < first.statement.serial);
-        if !revives && (is_far_ahead || removes_own_signers && !is_older) {
+        // A chain that has never listed a key has not removed it.
+        let removes_own_signers = own_branch.clone().all(|link| !signers.contains(&link.signer))
+            && own_branch.last().is_some_and(|first| removed.contains(&first.signer));
+        if last == tip && signers.is_disjoint(&retired) && (is_far_ahead || removes_own_signers) {
             return Ok(());
         }
-        let before = ancestor.into_iter().chain(new).flat_map(|link| &link.statement.signers);
-        Err(Refusal::Concurrent {
-            branch: branch(),
-            removed: before.filter(|key| !signers.contains(key)).copied().collect(),
-        })
+        Err(Refusal::Concurrent { branch: branch(), removed })
     }
 
     /// Whether a chain is complete, within the limits, and authentic. A sender can leave out only its newest versions.
@@ -253,4 +259,10 @@ impl History {
                 tip.statement.file == digest_of(file) && tip.statement.signers == signers_of(file.as_bytes())
             })
     }
+}
+
+/// The keys that one of `links` lists, and `last` does not.
+fn removed_keys<'a>(links: impl Iterator<Item = &'a Link>, last: &Link) -> BTreeSet<Key> {
+    let listed = links.flat_map(|link| &link.statement.signers);
+    listed.filter(|key| !last.statement.signers.contains(key)).copied().collect()
 }

@@ -71,7 +71,7 @@ pub(super) struct Contact {
     pub report: Option<Report>,
     /// Since when it has not answered.
     pub silent_since: Option<u64>,
-    /// Since when it has reported [`Phase::Busy`].
+    /// Since when it has waited for its turn, or has had it.
     pub busy_since: Option<u64>,
     /// When it is polled next, if it is alive.
     pub due: u64,

@@ -35,7 +35,7 @@ pub struct View {
     pub pending: Option<(String, Obstacle)>,
     /// The refused versions of peers.
     pub rivals: Vec<Rival>,
-    /// The name of a peer that has its turn.
+    /// The name of a peer that has its turn, or waits for it.
     pub busy: Option<String>,
     /// The living peers that have not answered for a long time.
     pub silent: Vec<String>,
@@ -72,8 +72,8 @@ impl View {
     pub fn distrust(&self) -> Option<String> {
         let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Untrusted { .. }))?;
         Some(format!(
-            "this machine refuses cluster.yaml {rivals}: its signer may not log in here; sign the right file with a \
-             key that may log in on both, by 'node-agent config edit --all'"
+            "this machine refuses cluster.yaml {rivals}: its signer may not log in here; on the machine that has the \
+             right file, sign it with a key that may log in on both, by 'node-agent config edit --all'"
         ))
     }
 
