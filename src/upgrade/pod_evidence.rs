@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// How long everything must work without a break. Kubernetes needs up to 50 s to notice a kubelet that has failed.
 pub const STEADY_TIME: Duration = Duration::from_secs(60);
+/// How long a pod must have served before the upgrade to be expected. One that keeps crashing also serves at times.
+pub const SETTLED_TIME: Duration = Duration::from_secs(120);
 
 /// A pod of this node that should serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub struct PodState {
     pub workload: String,
     /// Whether it is ready.
     pub is_serving: bool,
+    /// Whether it has been ready for [`SETTLED_TIME`].
+    pub is_settled: bool,
 }
 
 /// The pods of a node that is `Ready`.
@@ -67,7 +71,7 @@ impl Expectation {
     /// What `observation` shows to work; `None` if Kubernetes is broken already.
     pub fn of(observation: &Observation, probe_image: Option<String>, server_program: Option<String>) -> Option<Self> {
         let pods = observation.pods.as_ref().ok()?;
-        let workloads = pods.others.iter().filter(|pod| pod.is_serving).map(|pod| pod.workload.clone()).collect();
+        let workloads = pods.others.iter().filter(|pod| pod.is_settled).map(|pod| pod.workload.clone()).collect();
         let probe_image = probe_image.filter(|_| pods.has_probe);
         Some(Expectation { server_program, servers: observation.servers, probe_image, workloads })
     }
@@ -117,6 +121,7 @@ mod tests {
             name: format!("d/{workload}"),
             workload: workload.to_owned(),
             is_serving,
+            is_settled: is_serving && workload != "crashing",
         };
         Observation { servers: 3, pods: Ok(Pods { has_probe, others: pods.iter().map(pod).collect() }) }
     }
@@ -124,9 +129,9 @@ mod tests {
     #[test]
     fn only_what_worked_before_is_expected() {
         let expect = |before: &Observation| Expectation::of(before, Some("pause".to_owned()), None);
-        let expectation = expect(&ready(true, &[("web", true), ("broken", false)])).unwrap();
+        let expectation = expect(&ready(true, &[("web", true), ("broken", false), ("crashing", true)])).unwrap();
         let assess = |after: Observation| expectation.assess(Some(&after));
-        assert_eq!(assess(ready(true, &[("broken", false), ("new", false)])), Verdict::Working);
+        assert_eq!(assess(ready(true, &[("broken", false), ("crashing", false), ("new", false)])), Verdict::Working);
         assert_eq!(assess(ready(true, &[("web", false), ("web", true)])), Verdict::Working);
         assert_eq!(assess(ready(false, &[])), Verdict::Broken("no new pod started on it".to_owned()));
         assert_eq!(assess(ready(true, &[("web", false)])), Verdict::Broken("its pod d/web was not ready".to_owned()));

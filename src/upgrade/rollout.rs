@@ -223,7 +223,7 @@ pub struct Plan {
     pub others: Vec<Target>,
     /// The coordinator, if it gets one, too, after them.
     pub own: Option<Target>,
-    /// Both together, for a rollout that outlives the reboot of its coordinator.
+    /// Both together, in the order for a channel. Its rollout outlives the reboot of its coordinator.
     pub order: Vec<Target>,
     /// The nodes that have theirs already.
     pub done: Vec<Target>,
@@ -330,15 +330,16 @@ impl Plan {
         if !drains {
             plan.strict_budgets = Some(Vec::new());
         }
-        // One agent tests each file, where a failure costs least. The servers follow, because Kubernetes does not
-        // support a kubelet that is newer than they are.
+        // Kubernetes does not support a kubelet that is newer than the servers.
         waiting.sort_unstable();
+        let targets = || waiting.iter().map(|(.., target)| target);
+        plan.others = targets().filter(|target| target.name != own).cloned().collect();
+        plan.own = targets().find(|target| target.name == own).cloned();
+        // Where no owner watches, one agent first tests each file, because a failure costs least there.
         let testers =
             waiting.extract_if(.., |(is_agent, is_idle, _, it)| *is_agent && !*is_idle && tested.insert(it.file));
         plan.order = testers.map(|(.., target)| target).collect();
         plan.order.extend(waiting.into_iter().map(|(.., target)| target));
-        plan.others = plan.order.iter().filter(|target| target.name != own).cloned().collect();
-        plan.own = plan.order.iter().find(|target| target.name == own).cloned();
         if plan.others.is_empty() && plan.done.is_empty() && plan.own.is_none() {
             return Err(permanent(
                 unserved.unwrap_or("no node boots from a disk of images/appliance/build".to_owned()),
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_first_and_the_node_of_the_command_is_last() {
+    fn servers_are_first_and_the_node_of_the_command_is_last() {
         let server = |name: &str| Report { kubernetes: Some(name.to_owned()), is_server: true, ..node("1") };
         let agent = Report { kubernetes: Some("a".to_owned()), ..node("1") };
         let mut all = members(&[
@@ -430,11 +431,13 @@ mod tests {
         ]);
         all.push(("printer".to_owned(), MemberState::Stranger));
         let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
-        assert_eq!((names(&plan), plan.own.is_some()), (vec!["a", "d", "e"], true));
-        assert_eq!(plan.others[1].kubernetes_name.as_deref(), Some("d"));
-        // Once a node runs pods with the image, the servers are first.
+        assert_eq!((names(&plan), plan.own.is_some()), (vec!["d", "e", "a"], true));
+        assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
+        // A channel begins with an agent, unless a node runs pods with the image already.
+        let order = |plan: &Plan| Vec::from_iter(plan.order.iter().map(|target| target.name.clone()));
+        assert_eq!(order(&plan), ["a", "d", "e", "c"]);
         let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
-        assert_eq!(names(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "a"]);
+        assert_eq!(order(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "c", "a"]);
         assert_eq!((plan.done.len(), plan.done[0].name.as_str()), (1, "b"));
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);

@@ -102,6 +102,12 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Whether the machine of `attempt` is no member any more, and no other one shows that the version works.
+    pub(crate) fn has_lost(self, attempt: &Attempt) -> bool {
+        self.members.iter().all(|(name, state)| *name != attempt.node || *state == MemberState::Stranger)
+            && self.reports().all(|(_, report)| running(report).as_ref() != Some(&attempt.version))
+    }
+
     /// The number of machines that have answered and have `release`, and the number of those that lack it.
     pub(crate) fn count(self, release: &Release) -> (usize, usize) {
         let machines = self.reports().filter(|(_, report)| report.version.is_some());
@@ -221,7 +227,7 @@ impl Troubles {
         let has_failing = survey.reports().any(|(_, other)| other.is_server && other.is_kubernetes_down);
         match server.is_needed_by_etcd {
             Some(is_needed) => !is_needed && (server.is_kubernetes_down || !has_failing),
-            None => self.since.is_empty(),
+            None => self.since.is_empty() && survey.reports().filter(|(_, other)| other.is_server).count() != 2,
         }
     }
 }

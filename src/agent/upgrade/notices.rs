@@ -1,5 +1,6 @@
 //! Reads the state of the channel for the alerts and for `node-agent status`.
 
+use super::report::{lack_of_proof, unproven};
 use appliance::channel;
 use cluster::alerts::finding::Finding;
 use config::Config;
@@ -19,7 +20,9 @@ pub(crate) fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
 
 /// The lines `upgrade` of the status.
 pub(crate) fn lines(paths: &Paths, config: Option<&Config>) -> Vec<String> {
-    let Some(settings) = settings(paths, config) else { return Vec::new() };
+    let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
+    let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
+    let Some(settings) = settings(paths, config) else { return Vec::from_iter(unproven) };
     let line = scheduler(paths).line(clock::now(), &settings, &ledger(paths).ledger);
-    [line].into_iter().chain(findings(paths, config).into_iter().map(|finding| finding.text)).collect()
+    [line].into_iter().chain(unproven).chain(findings(paths, config).into_iter().map(|finding| finding.text)).collect()
 }

@@ -14,6 +14,7 @@ use upgrade::coordinator::{DRAIN_TIMEOUT, not_rebooted};
 pub(crate) fn drain_and_reboot(
     paths: &Paths,
     config: &Config,
+    is_unattended: bool,
     announce: impl FnOnce(Option<String>) -> Result<(), String>,
 ) -> Result<(), String> {
     // A node that the owner has drained stays so.
@@ -22,7 +23,12 @@ pub(crate) fn drain_and_reboot(
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
     let is_broken = was_broken && k3s::condition(paths, config, false).is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
-    announce(outcome.map_err(not_rebooted)?)?;
+    let outcome = outcome.map_err(not_rebooted)?;
+    // Another server may have failed during the install or the drain.
+    if is_unattended && k3s::evidence::is_needed_by_etcd(paths, config) == Some(true) {
+        return Err(not_rebooted("etcd would lose its quorum without it".to_owned()));
+    }
+    announce(outcome)?;
     supervisor::reboot().map_err(|cause| format!("unable to reboot: {cause}; type: initctl reboot"))?;
     drop(fs::remove_file(paths.rollout_drain()));
     Ok(())

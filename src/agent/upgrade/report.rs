@@ -31,17 +31,27 @@ pub(super) fn unproven(paths: &Paths) -> Option<Baseline> {
     upgrade_state::stored_baseline(paths).filter(|it| it.version == version.to_string() && it.kubernetes.is_some())
 }
 
+/// The problem of an image whose baseline is [`unproven`].
+pub(super) fn lack_of_proof(baseline: Baseline) -> String {
+    let cause = baseline.wrong.map(|cause| format!(": {cause}")).unwrap_or_default();
+    format!("its pods have not run with its image{cause}")
+}
+
+/// Whether this machine runs from a disk that can take an image.
+pub(super) fn has_disk(paths: &Paths) -> bool {
+    appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok())
+}
+
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
 pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
     let ledger =
         merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
-    let has_disk = appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok());
     Report {
         ledger,
         version: running_image(paths).map(|(version, _)| version.to_string()),
         architecture: Architecture::from(std::env::consts::ARCH),
-        has_channel: has_disk && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
+        has_channel: has_disk(paths) && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
         ..Report::default()
     }
 }
@@ -69,8 +79,7 @@ pub(super) fn report(paths: &Paths) -> Report {
     if let Some(baseline) = unproven(paths) {
         report.is_unproven = true;
         if report.problem.is_none() {
-            let cause = baseline.wrong.map(|cause| format!(": {cause}")).unwrap_or_default();
-            report.problem = Some(truncated(&format!("its pods have not run with its image{cause}"), MAX_CAUSE_CHARS));
+            report.problem = Some(truncated(&lack_of_proof(baseline), MAX_CAUSE_CHARS));
             report.is_kubernetes_down = true;
         }
     }

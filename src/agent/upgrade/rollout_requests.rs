@@ -157,7 +157,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
             info!("this machine reboots into its new image, as {coordinator} asks");
             let (paths, task) = (paths.clone(), Arc::clone(task));
             let spawned = thread::Builder::new().spawn(move || {
-                if let Err(cause) = drain_and_reboot(&paths, &task) {
+                if let Err(cause) = drain_and_reboot(&paths, &task, unattended.is_some()) {
                     warn!("{cause}");
                     lock_task(&task).participant.finish(Phase::Refused(truncated(&cause, MAX_REFUSAL_CHARS)));
                 }
@@ -180,9 +180,9 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
 }
 
 /// Drains this node and reboots it, also if the coordinator has gone meanwhile. The error is the cause.
-fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>) -> Result<(), String> {
+fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>, is_unattended: bool) -> Result<(), String> {
     let config = config_file::load(paths).map_err(|failure| not_rebooted(failure.text))?;
-    reboot::drain_and_reboot(paths, &config, |outcome| {
+    reboot::drain_and_reboot(paths, &config, is_unattended, |outcome| {
         let Some(outcome) = outcome else { return Ok(()) };
         info!("{outcome}");
         lock_task(task).drained = Some(truncated(&outcome, MAX_REFUSAL_CHARS));

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::peers::Peers;
 use super::reboot::undo_drain;
-use super::report::unproven;
+use super::report::{has_disk, unproven};
 use k3s::evidence::Observer;
 use node::files::watch::FileWatch;
 use node::machine::upgrade_state;
@@ -59,7 +59,8 @@ impl Task {
             return self;
         };
         let step = upgrade_state::scheduler(paths).step(clock::now(), &settings, &upgrade_state::ledger(paths).ledger);
-        if self.command.is_none() && !matches!(step, Step::Sleep(_)) {
+        // A machine that runs without its disk would download into its memory.
+        if self.command.is_none() && !matches!(step, Step::Sleep(_)) && has_disk(paths) {
             let mut command = Command::new("/proc/self/exe");
             command.args(["upgrade", "--channel", "--root"]).arg(paths.resolve("/".as_ref())).stdin(Stdio::null());
             let spawned = command.arg0("node-agent").spawn();

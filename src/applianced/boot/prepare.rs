@@ -81,18 +81,19 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     if let Some(wanted) = loaded.kernel_arguments.as_ref().filter(|_| !is_after_crash) {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
-    if loader.is_trial {
-        let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
-        let hold =
-            if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
-        drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
-    }
     crate::guest_agent::link_port();
     let generated = generated_name();
     nix::unistd::sethostname(loaded.node_name.unwrap_or(generated)).unwrap_or_default();
     status.runs_k3s = loaded.runs_k3s && status.in_memory.is_none();
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none()));
+    // The stored k3s is linked by now. The unit `upgrade` must see the same program, or it waits for a held k3s.
+    if loader.is_trial {
+        let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
+        let hold =
+            if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
+        drop(fs::write("/etc/cluster-os/units.d/99-trial.toml", read("trial.toml") + &hold));
+    }
     for problem in &status.problems {
         Display::Boot.show(if problem.severity == Severity::Error { "error" } else { "warning" }, &problem.text);
     }

@@ -115,7 +115,8 @@ fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(
     let observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
     let began = Instant::now();
     loop {
-        let kubernetes = observer.as_ref().and_then(Observer::observe);
+        // The owner waives the test of Kubernetes by deleting the baseline.
+        let kubernetes = observer.as_ref().and_then(Observer::observe).filter(|_| paths.trial().exists());
         let health = Health { kubernetes, ..health::current(paths, k3s::binary::demand(paths)) };
         for action in trial.poll(began.elapsed(), &health) {
             match action {

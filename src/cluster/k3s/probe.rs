@@ -48,17 +48,33 @@ pub fn runs(id: u64, pods: &[Pod]) -> bool {
     pods.iter().any(|pod| pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}")) && pod.is_serving())
 }
 
-/// The other pods that should serve: the name, the uid of the controller or else of the pod, and whether it serves.
-pub fn workloads(pods: &[Pod]) -> impl Iterator<Item = (String, String, bool)> {
+/// The other pods that should serve: the name, the uid of the controller or else of the pod, whether it serves, and
+/// whether it has done so since before `time`.
+pub fn workloads(pods: &[Pod], time: &str) -> impl Iterator<Item = (String, String, bool, bool)> {
     let lasts = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
-    pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX)).map(|pod| {
-        (pod.name(), pod.controller().map_or(&pod.metadata.uid, |owner| &owner.uid).clone(), pod.is_serving())
+    pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX)).map(move |pod| {
+        let workload = pod.controller().map_or(&pod.metadata.uid, |owner| &owner.uid).clone();
+        (pod.name(), workload, pod.is_serving(), pod.serves_since_before(time))
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::sandbox_image;
+    use serde_json::json;
+
+    use super::{sandbox_image, workloads};
+
+    #[test]
+    fn a_pod_between_two_crashes_serves_but_not_steadily() {
+        let pod = |(status, minute)| {
+            let since = format!("2027-01-01T00:{minute}:00Z");
+            let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
+            serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap()
+        };
+        let pods = [("True", 10), ("True", 21), ("False", 10)].map(pod);
+        let states = workloads(&pods, "2027-01-01T00:20:00.000Z").map(|(_, _, serves, is_steady)| (serves, is_steady));
+        assert_eq!(Vec::from_iter(states), [(true, true), (true, false), (false, false)]);
+    }
 
     #[test]
     fn both_versions_of_containerd_name_the_sandbox() {

@@ -19,7 +19,8 @@ use node::Paths;
 use node::report::Document;
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
-use upgrade::pod_evidence::{Expectation, Observation, PodState, Pods};
+use units::logs::line::stamp;
+use upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
 
 /// How long Kubernetes gets before an upgrade to show that it works. kubelet reads its manifests every 20 s.
 const BASELINE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -72,8 +73,10 @@ impl Observer {
             return Err("kubelet did not report it".to_owned());
         }
         let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), until())?.items;
+        let settled = stamp(node::clock::now().saturating_sub(SETTLED_TIME.as_secs()) * 1000);
+        let others = probe::workloads(&pods, &settled);
         let others =
-            probe::workloads(&pods).map(|(name, workload, is_serving)| PodState { name, workload, is_serving });
+            others.map(|(name, workload, is_serving, is_settled)| PodState { name, workload, is_serving, is_settled });
         Ok(Pods { has_probe: probe::runs(self.id, &pods), others: others.collect() })
     }
 

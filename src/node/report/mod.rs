@@ -92,7 +92,7 @@ pub struct Document {
     /// The version and upgrade status of the image, on a disk appliance. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
-    /// The state of the upgrade channel, on a machine that has one. Only `node-agent status` adds it.
+    /// The state of a machine's channel, and of the test of its pods. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrade: Vec<String>,
     /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.

@@ -100,6 +100,8 @@ pub struct Scheduler {
     failure: Option<ChannelFailure>,
     /// When the channel last had something new.
     news_at: Option<u64>,
+    /// The newest version that the channel has offered. Its server may offer older ones in turn.
+    newest: Option<Version>,
     /// The architectures of the machines, and the oldest version that runs on each.
     oldest: Vec<Claim>,
     releases: Releases,
@@ -202,8 +204,12 @@ impl Scheduler {
         match result {
             Ok(files) => {
                 self.failure = None;
+                let newest = files.iter().map(|file| file.version.clone()).max();
+                if newest > self.newest {
+                    (self.newest, self.news_at) = (newest, None);
+                }
                 if self.releases.offer(files) {
-                    (self.news_at, self.is_idle) = (None, false);
+                    self.is_idle = false;
                 }
             }
             Err(error) => self.failure = Some(ChannelFailure::after(self.failure.as_ref(), now.unix, error)),
@@ -247,9 +253,13 @@ impl Scheduler {
         if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
             return None;
         }
-        if let Some(attempt) = ledger.open_attempt().filter(|attempt| survey.settles(attempt)) {
+        if let Some(attempt) = ledger.open_attempt().filter(|attempt| survey.settles(attempt)).cloned() {
             let release = self.releases.0.iter().rfind(|release| release.has(&attempt.version));
             self.rolling = release.cloned().or(self.rolling.take());
+            // The image may be why the owner had to remove the machine.
+            if survey.has_lost(&attempt) {
+                ledger.bar(attempt.version);
+            }
             ledger.settle();
         }
         if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {

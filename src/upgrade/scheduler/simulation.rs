@@ -40,6 +40,9 @@ struct Machine {
     /// The side of a partition.
     side: bool,
     has_wrong_clock: bool,
+    is_removed: bool,
+    /// Its image is too old to count the members of etcd.
+    cannot_count: bool,
     /// Kubernetes is broken until the machine gets another image.
     is_down: bool,
     /// When its turn began, and the version.
@@ -55,6 +58,8 @@ struct World {
     /// When each version was published; the index is the version.
     releases: Vec<(u64, Quality)>,
     is_channel_down: bool,
+    /// The version that the channel offers in place of the latest.
+    replayed: Option<u32>,
     /// The time, the machine and the version of each turn.
     turns: Vec<(u64, usize, u32)>,
     notices: BTreeSet<String>,
@@ -84,6 +89,7 @@ impl World {
                 .collect(),
             releases: vec![(START, Quality::Good)],
             is_channel_down: false,
+            replayed: None,
             turns: Vec::new(),
             notices: BTreeSet::new(),
         }
@@ -112,7 +118,7 @@ impl World {
             is_unproven,
             kubernetes: (voters > 0).then(|| name(index)),
             is_server: machine.is_server,
-            is_needed_by_etcd: Some(voters > 1 && up == voters / 2 + 1),
+            is_needed_by_etcd: (!machine.cannot_count).then_some(voters > 1 && up == voters / 2 + 1),
             drains_itself: true,
             ledger: Some(machine.ledger.clone()),
             ..Report::default()
@@ -137,7 +143,7 @@ impl World {
         let reports: Vec<Report> = reports.collect();
         let ledger = &mut self.machines[index].ledger;
         scheduler.learn(reports.iter(), ledger);
-        let version = version(self.releases.len() as u32 - 1);
+        let version = version(self.replayed.unwrap_or(self.releases.len() as u32 - 1));
         let listing =
             |it: &str| Listing { claim: Claim { architecture: it.into(), version: version.clone() }, file: it.into() };
         let wanted = scheduler.wanted(vec![listing("x86_64"), listing("aarch64")], ledger);
@@ -153,7 +159,8 @@ impl World {
             true => MemberState::Report(Box::new(self.report(at))),
             false => MemberState::Away("failed"),
         };
-        let members: Vec<_> = (0..self.machines.len()).map(|at| (name(at), state(at))).collect();
+        let members = (0..self.machines.len()).filter(|at| !self.machines[*at].is_removed);
+        let members: Vec<_> = members.map(|at| (name(at), state(at))).collect();
         let survey = Survey { own: &name(index), members: &members, can_drain: false };
         let turn = scheduler.surveyed(now, &self.settings, survey, &mut self.machines[index].ledger);
         let ledgers = self.share(index);
@@ -265,6 +272,36 @@ fn a_broken_release_reaches_one_machine_once_and_a_later_one_is_tried() {
         world.week(Quality::Good);
         assert_eq!(world.versions(), [2, 2, 2, if quality == Quality::Kills { 0 } else { 2 }, 2, 2]);
     }
+}
+
+#[test]
+fn a_release_that_has_killed_a_machine_stays_barred_after_its_removal() {
+    let mut world = World::new(3, 3);
+    world.week(Quality::Kills);
+    world.machines[world.turns[0].1].is_removed = true;
+    world.run(14 * DAY);
+    assert_eq!(world.turns.len(), 1);
+    world.week(Quality::Good);
+    assert_eq!(world.versions(), [2, 2, 2, 0, 2, 2]);
+}
+
+#[test]
+fn two_servers_that_cannot_count_etcd_are_left_out() {
+    let mut world = World::new(2, 1);
+    world.machines.iter_mut().for_each(|machine| machine.cannot_count = true);
+    world.week(Quality::Good);
+    assert_eq!(world.versions(), [0, 0, 1]);
+}
+
+#[test]
+fn a_channel_that_alternates_old_releases_is_reported() {
+    let mut world = World::new(0, 1);
+    world.publish(Quality::Good);
+    for day in 1..=62 {
+        world.replayed = Some(day % 2);
+        world.run(DAY);
+    }
+    assert_eq!(world.take_notices(), ["stale"]);
 }
 
 #[test]

@@ -194,11 +194,14 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
 
     // The first machine is Ready with this image, but starts no pod.
     list(&directory, "2");
-    let rebooted = run_until(&mut machines, "a rollback", says("the upgrade to 2 has stopped"));
+    let has_stopped = |machines: &[Machine]| {
+        machines.iter().all(|it| it.ledger()["barred"] == json!(["2"]))
+            && machines.iter().any(|it| it.status().contains("the upgrade to 2 has stopped"))
+    };
+    let rebooted = run_until(&mut machines, "a rollback", has_stopped);
     assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
     let status = machines.iter().find(|machine| machine.name == rebooted[0]).expect("a machine").status();
     assert!(status.contains("because 2 did not become good") && status.contains("no new pod started"), "{status}");
-    assert!(machines.iter().all(|machine| machine.ledger()["barred"] == json!(["2"])));
 
     // The coordinator is the last machine, so the result is reported after its reboot.
     publish(&directory, "3", "good");

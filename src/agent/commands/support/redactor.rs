@@ -123,9 +123,10 @@ impl Redactor {
                         value.get_mut(key).into_iter().for_each(|url| self.take(url));
                     }
                     // The query of a channel's URL may be a token.
-                    if let Some(url) = value.as_str().filter(|_| name == "channel") {
+                    if let Some(url) = value.as_str().filter(|_| name == "channel").map(str::to_owned) {
+                        self.strip(value);
                         url.split_once('?').into_iter().for_each(|(_, query)| self.add_text(query));
-                        *value = base::url::redacted(url).into();
+                        *value = base::url::redacted(&url).into();
                     }
                     // The values of a unit's `secrets` are paths.
                     if !is_secret_name(name) || has_unit_keys(value) {
@@ -345,6 +346,14 @@ mod tests {
         let text = format!("{unit} {}", redactor.redact("posting to https://h.example/four"));
         assert!(["one", "two", "three", "four"].iter().all(|secret| !text.contains(secret)), "{text}");
         assert!(text.contains("leave") && text.contains("redis-cli"), "{text}");
+    }
+
+    #[test]
+    fn the_secrets_of_a_channel_are_learned() {
+        let (mut redactor, mut upgrade) = (Redactor::default(), json!({"channel": "https://me:hunter2@h/c?sesame7"}));
+        redactor.strip(&mut upgrade);
+        let text = format!("{upgrade} {}", redactor.redact("hunter2 and sesame7"));
+        assert!(!text.contains("hunter2") && !text.contains("sesame7") && text.contains("h/c"), "{text}");
     }
 
     #[test]

@@ -230,7 +230,7 @@ impl Rollout<'_> {
             let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
             drained.into_iter().chain([last]).try_for_each(|line| print_line(&line)).map_err(|failure| failure.text)
         };
-        drain_and_reboot(paths, &own.config, announce).map_err(|cause| Stop {
+        drain_and_reboot(paths, &own.config, *is_unattended, announce).map_err(|cause| Stop {
             failure: failed(&format!("{name}: {cause}; correct that, and run the same command again to go on")),
             cause,
         })?;

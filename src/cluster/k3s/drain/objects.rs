@@ -75,7 +75,7 @@ objects! {
         #[serde(rename = "f:unschedulable")] unschedulable: Option<IgnoredAny>,
     }
     /// A condition of a node or a pod.
-    Condition { #[serde(rename = "type")] kind: String, status: String, }
+    Condition { #[serde(rename = "type")] kind: String, status: String, last_transition_time: Option<String>, }
 
     /// A node of Kubernetes.
     Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
@@ -306,6 +306,12 @@ impl Pod {
     /// Whether a Service sends it requests.
     pub(in crate::k3s) fn is_serving(&self) -> bool {
         is_ready(&self.status.conditions) && !self.is_terminating()
+    }
+
+    /// Whether it has served without a break since before `time`.
+    pub(in crate::k3s) fn serves_since_before(&self, time: &str) -> bool {
+        let ready = self.status.conditions.iter().find(|condition| condition.kind == "Ready");
+        self.is_serving() && ready.and_then(|it| it.last_transition_time.as_deref()).is_some_and(|since| since < time)
     }
 
     /// Whether its template names the node. The scheduler's binding leaves no entry in `managedFields`.
