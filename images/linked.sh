@@ -1,6 +1,6 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 # Finds out which glibc, libgcc and standard library of Rust are linked into our programs. The facts come from the
-# programs themselves, so they also hold for prebuilt ones. The caller defines `say`.
+# programs themselves, so they also hold for prebuilt ones. The caller defines $repo and `say`.
 
 # `elf_comments PROGRAM...` prints the lines that the compilers and toolchain.sh have left in these programs.
 elf_comments() { readelf --string-dump=.comment "$@" | sed -n 's/^ *\[ *[0-9a-f]*\]  //p' | sort -u; }
@@ -31,6 +31,10 @@ write_rust_licence() {
             printf 'The standard library of Rust %s, copyright The Rust Project Contributors: MIT OR Apache-2.0\n\n' "$version"
             cat /usr/share/common-licenses/Apache-2.0
         } >"$1/rust-std-$version-LICENSE"
+        # Debian's compiler, which cross.sh has unpacked, has the notices in its copyright file.
+        for notices in "$repo"/target/cross/rust-*/compiler/usr/share/doc/"libstd-rust-web-${version%.*}"/copyright; do
+            [ ! -e "$notices" ] || install -m 644 "$notices" "$1/rust-std-$version-COPYRIGHT"
+        done
         # rustup also installs the notices of the crates within that library.
         [[ $(rustc --version 2>/dev/null) == "rustc $version "* ]] || continue
         notices=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
