@@ -17,9 +17,10 @@ fn the_cost_at_rest() {
     let (count, seconds) = (number("REST_NODES", 10), 60 * u64::from(number("REST_MINUTES", 6)));
     let mut clusters = [Cluster::new(count), Cluster::new(count)];
     let receiver = Receiver::start(clusters[1].router.namespace());
+    let [without, with] = &mut clusters;
     for at in 1..=count {
-        clusters[0][at].restart_agent();
-        receiver.configure(&mut clusters[1][at], at, true, "5m");
+        without[at].restart_agent();
+        receiver.configure(&mut with[at], at, true, "5m");
     }
     assert!(within(ALERT_TIMEOUT * 2, || !receiver.requests().is_empty()));
     let sent = |node: &RunningNode| -> u64 {
