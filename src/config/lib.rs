@@ -432,7 +432,7 @@ mod tests {
             "telemetry: {port: 1}",
             "a_long_key_of_a_later_version: 1",
             "  offload: true",
-            "k3s: {channel: stable}",
+            "k3s: {maturity: stable}",
             "firewall: {allow: [22], rate_limit: 5}",
             "disks: {/data: {label: a, discard: true}}",
         ] {
@@ -445,6 +445,8 @@ mod tests {
         {
             assert!(!around(slip).is_bootable(), "{slip}");
         }
+        // This key belongs in the section `upgrade`.
+        assert!(!around("k3s: {channel: stable}").is_bootable());
         assert!(!parse("a_long_key_of_a_later_version: 1").is_bootable());
         for (alone, is_bootable) in [
             ("network: {static_ip: 10.0.0.7/24}", false),
