@@ -46,7 +46,7 @@ struct Nodes {
 /// Prints all nodes. Fails unless each is known to be healthy.
 pub(super) fn show(paths: &Paths, json: bool) -> Result<(), Failure> {
     let nodes = survey(paths)?;
-    if json { print_json(&nodes) } else { print_text(&table::text(&nodes.nodes, usize::MAX)) }?;
+    if json { print_json(&nodes) } else { print_text(&table::text(&nodes.nodes, width())) }?;
     let others = nodes.nodes.iter().filter(|row| row.summary.healthy != Some(true));
     match others.map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ") {
         names if names.is_empty() => Ok(()),
@@ -63,10 +63,9 @@ pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
     loop {
         let began = std::time::Instant::now();
         let is_screen = io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb");
-        let width = terminal::size(io::stdout()).map_or(usize::MAX, |(width, _)| width);
         let page = match survey(paths) {
             Ok(nodes) if json => serde_json::to_string(&nodes).unwrap_or_default() + "\n",
-            Ok(nodes) => table::text(&nodes.nodes, width),
+            Ok(nodes) => table::text(&nodes.nodes, width()),
             Err(failure) if is_first => return Err(failure),
             // The node's units may be restarting.
             Err(failure) if json => {
@@ -83,6 +82,11 @@ pub(super) fn watch(paths: &Paths, json: bool) -> Result<(), Failure> {
         is_first = false;
         std::thread::sleep(WATCH_INTERVAL.saturating_sub(began.elapsed()));
     }
+}
+
+/// The width of the terminal. A pipe has no limit.
+fn width() -> usize {
+    terminal::size(io::stdout()).map_or(usize::MAX, |(width, _)| width)
 }
 
 /// Asks all nodes once.

@@ -1,13 +1,16 @@
 //! The text of `node-agent nodes`.
 
 use base::duration::format_secs;
-use base::render::columns::{table, truncated};
+use base::render::columns::{self, table, truncated};
 use base::render::size;
 use cluster::summary::{SharedConfig, Summary, Usage};
 use serde::Serialize;
 use std::net::Ipv4Addr;
 
-/// A line for each node, and then the first problem of each that has one. Lines of the table are cut at `width`.
+/// The columns that a table loses, in this order, until it fits the terminal.
+const DISPENSABLE: [&str; 4] = ["LOAD", "UPTIME", "MEMORY", "DISK"];
+
+/// A line for each node, and then the first problem of each that has one. The table has at most `width` columns.
 pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let has_config = nodes
         .iter()
@@ -16,7 +19,12 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let last = if has_config { "CONFIG" } else { "" };
     let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", last].map(str::to_owned);
     let row = |node| row(node, has_config);
-    let rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
+    let mut rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(row)).collect();
+    for name in DISPENSABLE {
+        if table(&rows).lines().any(|line| columns::width(line) > width) {
+            remove_column(&mut rows, name);
+        }
+    }
     let mut text: String = table(&rows).lines().map(|line| truncated(line, width) + "\n").collect();
     let problem = |node: &Row| {
         let silent = if node.answered { "" } else { " did not answer" };
@@ -31,6 +39,15 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
         text += &format!("\n{problems}");
     }
     text
+}
+
+/// Empties the column with this heading, and moves it to the end, where it takes no room.
+fn remove_column(rows: &mut [[String; 9]], name: &str) {
+    let Some(at) = rows.first().and_then(|head| head.iter().position(|cell| cell == name)) else { return };
+    for cells in rows.iter_mut().filter_map(|row| row.get_mut(at..)) {
+        cells.iter_mut().take(1).for_each(String::clear);
+        cells.rotate_left(1);
+    }
 }
 
 fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 9] {
@@ -54,10 +71,11 @@ fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 
     .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
-/// The version of cluster.yaml that is in force on a machine, and the one that waits.
+/// The version of cluster.yaml that is in force on a machine, and the serial of the one that waits.
 fn config(config: Option<&SharedConfig>) -> Option<String> {
     let SharedConfig { version, pending, .. } = config.filter(|config| config.is_machine)?;
-    let pending = pending.as_ref().map(|name| format!(" ({name} waits)")).unwrap_or_default();
+    let serial = pending.as_ref().and_then(|name| name.split('-').next());
+    let pending = serial.map(|serial| format!(" ({serial} waits)")).unwrap_or_default();
     Some(format!("{}{pending}", version.as_deref().unwrap_or("none")))
 }
 
@@ -83,7 +101,7 @@ pub(crate) struct Row {
 #[cfg(test)]
 mod tests {
     use super::{Row, Usage, text};
-    use cluster::summary::{Kubernetes, Summary};
+    use cluster::summary::{Kubernetes, SharedConfig, Summary};
 
     fn row(name: &str, answered: bool, summary: Summary) -> Row {
         Row { name: name.to_owned(), address: None, is_own: false, answered, summary }
@@ -127,6 +145,28 @@ mod tests {
              three did not answer: gossip shows it as failed\n\
              warning: a port\n"
         );
+    }
+
+    #[test]
+    fn a_narrow_terminal_shows_the_whole_version_of_the_configuration() {
+        let shown = |pending: Option<&str>| {
+            let (version, pending) = (Some("7-3fa9c1".to_owned()), pending.map(str::to_owned));
+            let usage = Some(Usage { used_bytes: 1 << 30, total_bytes: 4 << 30 });
+            let summary = Summary {
+                version: Some("0.2.0-20270115.090000".to_owned()),
+                memory: usage,
+                disk: usage,
+                config: Some(SharedConfig { is_machine: true, version, pending, logins: Vec::new() }),
+                ..Summary::default()
+            };
+            text(&[row("node-3f9a2c", true, summary)], 80)
+        };
+        assert_eq!(
+            shown(None),
+            "NAME         HEALTH   VERSION                DISK       KUBERNETES  CONFIG\n\
+             node-3f9a2c  unknown  0.2.0-20270115.090000  25% of 4G  -           7-3fa9c1\n"
+        );
+        assert!(shown(Some("8-0b12de")).ends_with("  7-3fa9c1 (8 waits)\n"));
     }
 
     #[test]
