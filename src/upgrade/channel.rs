@@ -29,7 +29,7 @@ pub struct Listing {
 /// The cause and the remedy.
 pub fn parse_index(bytes: &[u8]) -> Result<Vec<Listing>, String> {
     let invalid = |line: usize| format!("line {line} of {INDEX_NAME} is not valid; copy that file from the release");
-    let text = String::from_utf8_lossy(bytes);
+    let text = base::text::decode(bytes).map_err(|error| invalid(error.line))?;
     let mut lines = (1..).zip(text.lines());
     if lines.next().map(|(_, line)| line.trim()) != Some(FORMAT_LINE) {
         return Err(invalid(1));
@@ -72,6 +72,11 @@ mod tests {
         assert_eq!(Vec::from_iter(listings.iter().map(|it| it.file.as_str())), ["a.upgrade", "b.upgrade"]);
         for lines in ["amd64 2 ..", "amd64 2 a/b", "amd64 2 a?b", "amd64 x a", "amd64 2", "amd64 2 a\namd64 3 b"] {
             assert!(parse(lines).is_err(), "{lines}");
+        }
+        // An editor of Windows, or `>` in PowerShell, may have saved the file.
+        let marked = "\u{feff}clusteros channel 1\namd64 2 a.upgrade\narm64 3 b.upgrade\n";
+        for bytes in [marked.as_bytes().to_vec(), marked.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            assert_eq!(parse_index(&bytes).unwrap(), listings);
         }
         assert!(parse_index(b"<html>").unwrap_err().starts_with("line 1 of channel.txt"));
         assert_eq!(file_url("https://me:pw@host/a/?t=1/#x", "f"), "https://me:pw@host/a/f?t=1/");
