@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use crate::action::Action;
 use crate::facts::Marker;
 use cluster::k3s::Role;
-use config::{NodeYaml, joined, tree};
+use config::{NodeYaml, inherited, joined, tree};
 
 /// The sections of node.yaml without which the owner could not reach the machine.
 const ACCESS_SECTIONS: [&str; 4] = ["network", "login", "firewall", "kernel_arguments"];
@@ -33,11 +33,11 @@ pub fn stays(name: &str) -> bool {
 
 /// The node.yaml of a machine that leaves its cluster. It has no key, and none of the comments, which may have one.
 pub fn leaving(current: &[u8]) -> Result<String, String> {
-    let current = tree::parse(current).map_err(|mistakes| joined(&mistakes))?;
-    let kept = ACCESS_SECTIONS.into_iter().filter_map(|name| Some((name.to_owned(), current.get(name)?.clone())));
+    let sections = tree::parse(current).map_err(|mistakes| joined(&mistakes))?;
+    let kept = ACCESS_SECTIONS.into_iter().filter_map(|name| Some((name.to_owned(), sections.get(name)?.clone())));
     let blank = "# This machine was reset. Paste the key of a cluster after \"auth_key:\" and a space.\ncluster:\n  \
                  auth_key:\ndiscovery:\n  lan: true\n";
-    text(&tree::edit(blank.as_bytes(), |file| file.extend(kept))?)
+    text(&inherited::invited(&tree::edit(blank.as_bytes(), |file| file.extend(kept))?, current, None)?)
 }
 
 /// The node.yaml of a machine that joins its cluster anew. The key in `current` may be outdated, and the addresses of
@@ -65,6 +65,7 @@ pub fn rejoining(current: &[u8], invitation: &[u8]) -> Result<String, String> {
             set(file, "k3s", "server", invited.k3s.server.into_iter().chain(own.k3s.server.clone()).collect());
         }
     })?;
+    let changed = inherited::invited(&changed, current, inherited::version(invitation).as_deref())?;
     let mistakes = NodeYaml::parse(&changed).mistakes_alone();
     if mistakes.is_empty() { text(&changed) } else { Err(joined(&mistakes)) }
 }

@@ -11,6 +11,7 @@ pub mod disks;
 mod document;
 pub mod environment;
 pub mod firewall;
+pub mod inherited;
 pub mod k3s_binary;
 mod kernel_arguments;
 mod login;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use crate::document::{Document, Entry};
 use crate::ssh_keys::KEYS;
-use crate::{Invalid, Mistake, NodeYaml, tree};
+use crate::{Invalid, Mistake, NodeYaml, inherited, tree};
 
 /// The size limit of the file.
 pub const MAX_FILE_BYTES: usize = 64 << 10;
@@ -13,6 +13,8 @@ pub const MAX_FILE_BYTES: usize = 64 << 10;
 /// The keys that all machines can share, each with all that is below it.
 const SHARED_KEYS: [&str; 7] =
     ["login", "firewall", "k3s", "roles.capabilities.k3s_binary", "virtual_ip", "alerts", "upgrade"];
+/// Those of them that are not copied into node.yaml, as the [`inherited`] ones are.
+const UNCOPIED_KEYS: [&str; 3] = ["login", "alerts", "upgrade"];
 
 /// A cluster.yaml on a machine.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -29,16 +31,15 @@ impl Layer {
         Layer { file: file.to_owned(), replaces_keys: true }
     }
 
-    /// The node.yaml `own`, with the shared values for which it has none.
+    /// The node.yaml `own`, with the shared values for which the owner has chosen none there.
     ///
     /// # Errors
     /// The mistakes that only the two files together have. They have no line.
     pub fn below(&self, own: &[u8]) -> Result<Vec<u8>, Vec<Mistake>> {
         let shared = tree::parse(self.file.as_bytes())?;
-        let keys = self.keys();
         let merged = tree::edit(own, |sections| {
             let mut file = Value::Object(std::mem::take(sections));
-            for key in SHARED_KEYS {
+            for key in UNCOPIED_KEYS {
                 let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
                 // A key that older images refuse is stored below `roles.capabilities`, and must still override.
                 let stored = format!("roles.capabilities.{key}");
@@ -47,7 +48,8 @@ impl Layer {
                 fill(&mut file, &path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner})));
             }
             *sections = file.as_object().cloned().unwrap_or_default();
-            keys.iter().for_each(|keys| set_keys(sections, keys));
+            self.copy_into(sections, own, &shared);
+            inherited::remove(sections, inherited::KEY);
         });
         let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.into())])?;
         let invalidating = |content: &[u8]| {
@@ -59,22 +61,39 @@ impl Layer {
         if mistakes.is_empty() { Ok(merged) } else { Err(mistakes) }
     }
 
-    /// The node.yaml `own` with the shared SSH keys in place of its own; `None` if it has exactly those.
+    /// The node.yaml `own` with the shared SSH keys and the [`inherited`] values; `None` if it has exactly those. If that
+    /// file would have a mistake, it gets only the keys.
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
-        let keys = self.keys().filter(|keys| *keys != NodeYaml::parse(own).login.keys)?;
+        let shared = tree::parse(self.file.as_bytes()).ok()?;
+        let copied = tree::edit(own, |sections| self.copy_into(sections, own, &shared)).ok().filter(|it| it != own)?;
+        let [before, after] = [own, &copied].map(|content| NodeYaml::parse(content).mistakes);
+        let is_good = after.len() <= before.len() && !before.iter().chain(&after).any(Mistake::invalidates);
+        if is_good { Some(copied) } else { self.with_only_keys(own) }
+    }
+
+    /// Changes the `sections` of `own`. A section `login` that has the right keys keeps its comments.
+    fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Value) {
+        shared.as_object().iter().for_each(|shared| inherited::follow(sections, shared));
+        self.other_keys(own).iter().for_each(|keys| set_keys(sections, keys));
+    }
+
+    /// The node.yaml `own` with the shared SSH keys in place of its own; `None` if it has exactly those.
+    fn with_only_keys(&self, own: &[u8]) -> Option<Vec<u8>> {
+        let keys = self.other_keys(own)?;
         with_keys(own, &keys).filter(|edited| NodeYaml::parse(edited).login.keys == keys)
     }
 
-    /// The SSH keys that replace those of node.yaml. An empty list would lock the owner out, so it replaces nothing.
-    fn keys(&self) -> Option<Vec<String>> {
+    /// The SSH keys that replace those of `own`, if they differ. An empty list would lock the owner out, so it replaces
+    /// nothing.
+    fn other_keys(&self, own: &[u8]) -> Option<Vec<String>> {
         let keys = self.replaces_keys.then(|| NodeYaml::parse(self.file.as_bytes()).login.keys);
-        keys.filter(|keys| !keys.is_empty())
+        keys.filter(|keys| !keys.is_empty() && *keys != NodeYaml::parse(own).login.keys)
     }
 }
 
 /// What the units of a machine get. If the two files do not go together, only the shared SSH keys apply.
 pub fn effective(own: &[u8], layer: Option<&Layer>) -> Vec<u8> {
-    layer.and_then(|layer| layer.below(own).ok().or_else(|| layer.mirrored(own))).unwrap_or_else(|| own.to_vec())
+    layer.and_then(|layer| layer.below(own).ok().or_else(|| layer.with_only_keys(own))).unwrap_or_else(|| own.to_vec())
 }
 
 /// A file with these SSH keys in place of its own; `None` if it has a syntax error.

@@ -6,12 +6,13 @@ use crate::document::{Document, Kind, Node, chunks, decode, has_content, lenient
 use crate::{Mistake, joined};
 
 /// Parses a file. A number or a boolean that is not spelt as in JSON stays text, so a name such as `007` survives.
+/// Only in `firewall` and `k3s`, where the text would mean something else, every spelling of a boolean counts.
 ///
 /// # Errors
 /// The syntax errors.
 pub fn parse(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
     let Document { root, mistakes, .. } = Document::parse(bytes);
-    if mistakes.is_empty() { Ok(as_written(&root)) } else { Err(mistakes) }
+    if mistakes.is_empty() { Ok(as_written(&root, None)) } else { Err(mistakes) }
 }
 
 /// Like [`parse`], for a file of cloud-init, which may have a key twice, and binary values.
@@ -19,18 +20,23 @@ pub fn parse(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
 /// # Errors
 /// The syntax errors.
 pub fn parse_leniently(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
-    parse(bytes).or_else(|mistakes| lenient_tree(bytes).map(|root| as_written(&root)).ok_or(mistakes))
+    parse(bytes).or_else(|mistakes| lenient_tree(bytes).map(|root| as_written(&root, None)).ok_or(mistakes))
 }
 
-fn as_written(node: &Node) -> Value {
+/// `section` is the top-level key above `node`.
+fn as_written(node: &Node, section: Option<&str>) -> Value {
     match &node.kind {
         Kind::Null => Value::Null,
+        Kind::Scalar(_, Some(Value::Bool(value))) if matches!(section, Some("firewall" | "k3s")) => (*value).into(),
         Kind::Scalar(text, typed) => {
             let is_plain = |value: &Value| serde_json::to_string(value).is_ok_and(|json| json == **text);
             typed.clone().filter(is_plain).unwrap_or_else(|| text.as_str().into())
         }
-        Kind::List(items) => items.iter().map(as_written).collect(),
-        Kind::Map(entries) => entries.iter().map(|entry| (entry.key.clone(), as_written(&entry.value))).collect(),
+        Kind::List(items) => items.iter().map(|item| as_written(item, section)).collect(),
+        Kind::Map(entries) => entries
+            .iter()
+            .map(|entry| (entry.key.clone(), as_written(&entry.value, section.or(Some(&entry.key)))))
+            .collect(),
     }
 }
 

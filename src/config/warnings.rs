@@ -21,7 +21,10 @@ pub const IGNORED_KEYS: [(&str, &str); 6] = [
 pub(super) fn find(root: &Field, config: &Config, login: &Login) -> Vec<Mistake> {
     let at = |key: &str| key.split('.').fold(root.clone(), |field, name| field.child(name));
     let mut reader = Reader::new(Vec::new());
-    reader.fields(&at("roles.capabilities"), &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade"]);
+    reader.fields(
+        &at("roles.capabilities"),
+        &["k3s_binary", "ephemeral", "virtual_ip", "alerts", "upgrade", "inherited"],
+    );
     let mut capabilities = reader.finish();
     for warning in &mut capabilities {
         warning.invalid.cause =

@@ -171,8 +171,8 @@ impl State {
         self.merge();
     }
 
-    /// The confirmed node.yaml with the shared SSH keys in place of its own; `None` if it has exactly those.
-    pub fn with_shared_keys(&self) -> Option<Vec<u8>> {
+    /// The confirmed node.yaml with its copies of the shared values; `None` if it has exactly those.
+    pub fn mirrored(&self) -> Option<Vec<u8>> {
         self.shared.as_ref()?.mirrored(&self.confirmed)
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use base::url::redacted;
-use config::{NodeYaml, Part, k3s_binary};
+use config::{NodeYaml, Part, inherited, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
 const SECRET_KEYS: [&str; 14] = [
@@ -139,13 +139,14 @@ fn consequences(key: &str) -> (&'static [Effect], bool) {
     }
 }
 
-/// The values of a file by the paths of their keys, without the SSH keys.
+/// The values of a file by the paths of their keys, without the SSH keys and the marks of inherited values.
 pub(super) fn values(file: &NodeYaml) -> BTreeMap<String, Value> {
     let mut values = BTreeMap::new();
     let mut config = file.config.clone();
     // The section as it is written may have a password below a wrong key.
     config.login = file.login.password_hash.as_ref().map(|hash| serde_json::json!({"password_hash": hash.as_str()}));
     flatten("", serde_json::to_value(config).unwrap_or_default(), &mut values);
+    values.retain(|key, _| !key.starts_with(inherited::KEY));
     values
 }
 

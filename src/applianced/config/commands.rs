@@ -14,6 +14,7 @@ use super::{edits, login, units, way_back};
 use crate::new_identity::NAME_FILE;
 use appliance::config::change::{NoTrial, Procedure, State};
 use appliance::config::difference::{Difference, Effect};
+use appliance::config::origins;
 use appliance::config::store::Write;
 use appliance::status::Severity;
 use base::logging::reason;
@@ -162,6 +163,7 @@ fn set_untried_aside(partition: &Partition, state: &State) -> io::Result<()> {
 /// Describes a change before it is made, because the session may not survive it.
 fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, timeout: u64) -> String {
     let own_keys = NodeYaml::parse(content).login.keys;
+    let replaced = state.shared().and_then(|layer| origins::replaced(content, layer));
     let content = &state.effective_with(content);
     let Difference { mut lines, mut effects, .. } = Difference::between(state.effective(), content);
     let status = appliance_status::read(paths).unwrap_or_default();
@@ -172,6 +174,7 @@ fn preview(paths: &Paths, state: &State, content: &[u8], procedure: Procedure, t
     if own_keys != file.login.keys {
         lines.push("the SSH keys of cluster.yaml replace those of this file; change them with --all".to_owned());
     }
+    lines.extend(replaced);
     let changes_keys = file.login.keys != NodeYaml::parse(state.effective()).login.keys;
     if changes_keys && !edits::has_keys_of(paths, state.effective()) && !edits::has_keys_of(paths, content) {
         lines.push("the edit of authorized_keys is undone: exactly the keys of this file can log in".to_owned());

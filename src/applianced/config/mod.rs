@@ -12,7 +12,7 @@ mod partition;
 mod repair;
 pub mod reset;
 mod service;
-mod shared_keys;
+mod shared_copies;
 mod state;
 mod units;
 mod upgrade_keys;

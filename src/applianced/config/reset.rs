@@ -27,7 +27,7 @@ pub fn current(paths: &Paths, device: &Path) -> Result<Zeroizing<Vec<u8>>, Strin
         return Err("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned());
     }
     Partition::open_writable(&lock, device).map_err(|error| format!("the partition config: {}", explain(&error)))?;
-    Ok(state.with_shared_keys().unwrap_or_else(|| state.confirmed().to_vec()).into())
+    Ok(state.mirrored().unwrap_or_else(|| state.confirmed().to_vec()).into())
 }
 
 /// Erases the files of the old cluster, and stores `node_yaml`. The boot repeats all of it after a power cut.

@@ -14,7 +14,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::activation::{self, Awaited};
 use super::state::{self, Lock, TRIAL_MARKER};
-use super::{edits, repair, shared_keys};
+use super::{edits, repair, shared_copies};
 use appliance::config::change::{State, Step};
 use base::logging::reason;
 use node::machine::{appliance_status, shared_config};
@@ -86,7 +86,7 @@ fn next_step(paths: &Paths) -> io::Result<Step> {
     let mut state = before.clone();
     search_new_media(paths, &lock, &mut state);
     edits::store_appended_keys(paths, &lock, &mut state);
-    shared_keys::store(paths, &lock, &mut state);
+    shared_copies::store(paths, &lock, &mut state);
     let was_on_trial = state.deadline().is_some();
     let step = state.next(clock::since_boot());
     if was_on_trial && state.deadline().is_none() {

@@ -1,6 +1,7 @@
 //! Tests the decisions about cluster.yaml. `SHARED_CONFIG_SEEDS` sets the number of random lifetimes.
 
 mod forks;
+mod inherited;
 mod turns;
 mod world;
 

@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use cluster::k3s::configuration::ExtraConfig;
 use cluster::k3s::{Role, cluster_settings};
-use config::Config;
 use config::auth_key::AuthKey;
+use config::{Config, inherited};
 
 const HEADER: &str = "\
 # /etc/cluster-os/node.yaml for a new node of the cluster, written by 'node-agent invite'.
@@ -124,13 +124,15 @@ impl Invitation {
         self.roles.as_ref()?.capabilities.as_ref()?.virtual_ip
     }
 
-    /// The text of node.yaml.
-    pub(super) fn yaml(&self) -> Result<Zeroizing<String>, String> {
+    /// The text of node.yaml, whose values yield to cluster.yaml. `version` names this machine's version of that.
+    pub(super) fn yaml(&self, version: Option<&str>) -> Result<Zeroizing<String>, String> {
         // By default a join key would go on a line of its own, and an operator who copies the line `auth_key:` would
         // miss it.
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let body = serde_saphyr::to_string_with_options(self, options);
         let body = Zeroizing::new(body.map_err(|error| error.to_string())?);
+        let body = Zeroizing::new(inherited::invited(body.as_bytes(), b"", version)?);
+        let body = String::from_utf8_lossy(&body);
         let has_k3s = self.roles.as_ref().is_some_and(|roles| roles.k3s);
         let virtual_ip_note = self.virtual_ip().map_or("", |_| VIRTUAL_IP_NOTE);
         Ok(Zeroizing::new([HEADER, if has_k3s { K3S_NOTE } else { "" }, virtual_ip_note, &body].concat()))
@@ -211,14 +213,14 @@ k3s:
             format!("capabilities: {{cpu: own, k3s_binary: {{source: k3s, sha256: {}}}}}", "ab".repeat(32));
         let invitation = invitation(&OWN.replace("k3s: true", &capabilities), true);
         assert!(invitation.only_in_yaml().contains(&"roles.capabilities.k3s_binary"));
-        let yaml = invitation.yaml().unwrap();
+        let yaml = invitation.yaml(None).unwrap();
         assert!(NodeYaml::parse(yaml.as_bytes()).k3s_binary.of("amd64").is_some() && !yaml.contains("own"));
     }
 
     #[test]
     fn an_invitation_has_the_settings_of_the_cluster_and_none_of_the_node() {
         let invitation = invitation(OWN, true);
-        let yaml = invitation.yaml().unwrap();
+        let yaml = invitation.yaml(None).unwrap();
         assert!(!yaml.contains("own"), "{}", *yaml);
         assert_golden("node-agent-invite.yaml", &yaml);
         assert_golden("node-agent-invite.env", &invitation.variables());
@@ -239,9 +241,10 @@ k3s:
             let (variables, mut config) = (invitation.variables(), Config::default());
             let value = |name: &str| variables.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
             apply(&mut config, |name| value(name).map(str::to_owned)).unwrap();
-            let mut expected = NodeYaml::parse(invitation.yaml().unwrap().as_bytes()).config;
+            let mut expected = NodeYaml::parse(invitation.yaml(None).unwrap().as_bytes()).config;
             expected.discovery.bind_addr = Config::default().discovery.bind_addr;
             (expected.firewall, expected.k3s) = Default::default();
+            expected.roles.capabilities.as_mut().unwrap().as_object_mut().unwrap().remove("inherited");
             assert_eq!(config.text(), expected.text());
             assert!(config.roles.is_ephemeral());
         }

@@ -16,6 +16,7 @@ use cluster::{Member, Status, reconciler};
 use config::Config;
 use config::auth_key::AuthKey;
 use invitation::Invitation;
+use node::machine::shared_config;
 use node::report::Document;
 use node::state::{host_address, seeds};
 use node::{Failure, Paths, failure, files, print_text};
@@ -43,8 +44,10 @@ pub(super) fn invite(paths: &Paths, config: &Config, form: Form, ephemeral: bool
     if ephemeral {
         invitation.make_ephemeral();
     }
+    let version =
+        shared_config::cluster(paths).ok().and_then(|it| shared_config::history(paths).invitation_version(&it));
     match form {
-        Form::Yaml => print_text(&invitation.yaml().map_err(|cause| {
+        Form::Yaml => print_text(&invitation.yaml(version.as_deref()).map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))
         })?),
         Form::Variables => {

@@ -8,7 +8,7 @@ use super::view::View;
 use crate::config::change::{Procedure, Proof, SharedTrial, State};
 use crate::config::difference::Difference;
 use config::shared::{self, Layer};
-use config::{NodeYaml, joined};
+use config::{NodeYaml, inherited, joined};
 use upgrade::ssh_format;
 
 /// A checked file that waits for its signature.
@@ -70,6 +70,14 @@ impl Draft {
         }
         // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
         let has_version = history.head().is_some() && !history.has_moved(cluster);
+        if !has_version && inherited::version(state.confirmed()).is_some() {
+            return Err(format!(
+                "this machine has not got the cluster.yaml of its invitation yet; use a machine that has it, or, if none \
+                 is left, delete {}.{} with 'node-agent config edit'",
+                inherited::KEY,
+                inherited::VERSION
+            ));
+        }
         let (mut ends, mut untrusted) = (Vec::new(), Vec::new());
         for rival in &view.rivals {
             match &rival.refusal {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::link::{Digest, Key, Link, MAX_ENDED, digest_of, signers_of};
-use config::NodeYaml;
 use config::shared::{Layer, MAX_FILE_BYTES};
+use config::{NodeYaml, inherited};
 
 /// The number of the stored format.
 const FORMAT: u32 = 1;
@@ -14,6 +14,8 @@ const FORMAT: u32 = 1;
 pub const MAX_LINKS: usize = 128;
 /// The limit of the versions that a machine may miss. It keeps a signer from using up the serials.
 const MAX_SERIAL_GAP: u64 = 1 << 32;
+/// The highest serial that a machine without versions takes. Gaps cannot add up to it.
+const MAX_FIRST_SERIAL: u64 = u64::MAX / 2;
 
 /// The cluster in which a machine is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -132,6 +134,11 @@ impl History {
         self.head().is_some_and(|head| !cluster.lineage.contains(&head.statement.cluster))
     }
 
+    /// How an invitation names the newest version, so that the new machine takes no older one.
+    pub fn invitation_version(&self, cluster: &Cluster) -> Option<String> {
+        self.head().filter(|_| !self.has_moved(cluster)).map(Link::full_name)
+    }
+
     /// The keys that may sign the next version. `own` is the machine's node.yaml. A key is void as soon as its removal
     /// is known, even while that version waits for its turn.
     pub fn trusted(&self, own: &[u8]) -> BTreeSet<Key> {
@@ -186,62 +193,24 @@ impl History {
         }
     }
 
+    /// Decides whether a chain replaces the machine's own.
     fn judge(&self, chain: &Chain, cluster: &Cluster, own: &[u8]) -> Result<(), Refusal> {
-        let tip = chain.links.last().filter(|_| self.is_intact(chain)).ok_or(Refusal::Invalid)?;
         let head = self.head().filter(|_| !self.has_moved(cluster));
+        let max_serial = head.map_or(MAX_FIRST_SERIAL, |head| head.statement.serial.saturating_add(MAX_SERIAL_GAP));
+        let tip = chain.links.last().filter(|tip| tip.statement.serial <= max_serial && self.is_intact(chain));
+        let tip = tip.ok_or(Refusal::Invalid)?;
         if tip.statement.cluster != cluster.id && head.is_none_or(|it| it.statement.cluster != tip.statement.cluster) {
             return Err(Refusal::OtherCluster);
         }
         if self.has_passed(tip) {
             return Err(Refusal::Outdated);
         }
-        let common = chain.links.iter().rposition(|link| self.chain.links.iter().any(|own| own.is_same(link)));
-        let new = chain.links.get(common.map_or(0, |at| at + 1)..).unwrap_or_default();
-        let ancestor = common.and_then(|at| chain.links.get(at));
-        let trusted = self.trusted(own);
-        // An entry is a link by a trusted key for this cluster, after which each signer is a key of the version before.
-        let succession =
-            new.windows(2).rposition(|pair| !matches!(pair, [a, b] if a.statement.signers.contains(&b.signer)));
-        let is_entry = |link: &&Link| trusted.contains(&link.signer) && link.statement.cluster == tip.statement.cluster;
-        let entries: Vec<&Link> = new.iter().skip(succession.map_or(0, |at| at + 1)).filter(is_entry).collect();
-        let branch = || new.iter().rev().take(MAX_ENDED).map(Link::digest).collect();
-        let (Some(head), Some(entry)) = (head, entries.first()) else {
-            let is_valid = !entries.is_empty() && tip.statement.serial <= MAX_SERIAL_GAP;
-            return if is_valid { Ok(()) } else { Err(Refusal::Untrusted { branch: branch() }) };
-        };
-        let digest = head.digest();
-        if ancestor.is_some_and(|it| it.is_same(head)) {
-            // A later entry would let a key sign past its own removal. After a repair the earlier keys are lost.
-            let is_valid = self.is_repaired || entry.statement.parent == Some(digest);
-            return if is_valid { Ok(()) } else { Err(Refusal::Untrusted { branch: branch() }) };
+        let offer = Offer::new(self, &chain.links, tip, self.trusted(own));
+        match head {
+            None => offer.as_first_chain(inherited::version(own).as_deref()),
+            Some(head) if offer.ancestor.is_some_and(|it| it.is_same(head)) => offer.as_continuation(head),
+            Some(head) => offer.as_fork(head),
         }
-        let own_branch = self.chain.links.iter().rev().take_while(|link| ancestor.is_none_or(|it| !it.is_same(link)));
-        let removed_here = removed_keys(own_branch.clone().chain(ancestor), head);
-        let ends_head =
-            |link: &&Link| link.statement.ends.contains(&digest) && link.statement.signers.is_disjoint(&removed_here);
-        if entries.iter().any(ends_head) {
-            return Ok(());
-        }
-        // An obsolete version is no entry: the keys that it lists may have been removed since.
-        let oldest = self.chain.links.first().map_or(0, |first| first.statement.serial);
-        let Some(entry) = entries.iter().rfind(|link| link.statement.serial >= oldest && !self.has_passed(link)) else {
-            return Err(Refusal::Untrusted { branch: branch() });
-        };
-        // Nothing counts from the link on that a removed key has signed, unless a trusted key has built on it.
-        let retired = removed_keys(self.chain.links.iter(), head);
-        let counts = |link: &&Link| link.statement.serial <= entry.statement.serial || !retired.contains(&link.signer);
-        let credible = new.iter().take_while(counts);
-        let last = credible.clone().last().unwrap_or(tip);
-        let (signers, removed) = (&last.statement.signers, removed_keys(credible.chain(ancestor), last));
-        let is_far_ahead = chain.links.first().is_some_and(|first| first.statement.serial > head.statement.serial)
-            && tip.statement.serial - head.statement.serial <= MAX_SERIAL_GAP;
-        // A chain that has never listed a key has not removed it.
-        let removes_own_signers = own_branch.clone().all(|link| !signers.contains(&link.signer))
-            && own_branch.last().is_some_and(|first| removed.contains(&first.signer));
-        if last == tip && signers.is_disjoint(&retired) && (is_far_ahead || removes_own_signers) {
-            return Ok(());
-        }
-        Err(Refusal::Concurrent { branch: branch(), removed })
     }
 
     /// Whether a chain is complete, within the limits, and authentic. A sender can leave out only its newest versions.
@@ -258,6 +227,133 @@ impl History {
             && links.last().is_some_and(|tip| {
                 tip.statement.file == digest_of(file) && tip.statement.signers == signers_of(file.as_bytes())
             })
+    }
+}
+
+/// An intact chain of this cluster whose newest version, the *tip*, the machine has not passed. The *head* is the
+/// machine's own newest version.
+///
+/// ```text
+/// ... -- ancestor -- own branch ... head
+///                 \- new ... entry ... tip
+/// ```
+struct Offer<'a> {
+    history: &'a History,
+    trusted: BTreeSet<Key>,
+    links: &'a [Link],
+    tip: &'a Link,
+    /// The newest link that both chains have.
+    ancestor: Option<&'a Link>,
+    /// The links after it.
+    new: &'a [Link],
+    /// The new links from which trust reaches the tip: a trusted key has signed each for this cluster, and every later
+    /// signer is a key of the version before.
+    entries: Vec<&'a Link>,
+}
+
+impl<'a> Offer<'a> {
+    fn new(history: &'a History, links: &'a [Link], tip: &'a Link, trusted: BTreeSet<Key>) -> Offer<'a> {
+        let common = links.iter().rposition(|link| history.chain.links.iter().any(|own| own.is_same(link)));
+        let new = links.get(common.map_or(0, |at| at + 1)..).unwrap_or_default();
+        let last_break =
+            new.windows(2).rposition(|pair| !matches!(pair, [a, b] if a.statement.signers.contains(&b.signer)));
+        let is_entry = |link: &&Link| trusted.contains(&link.signer) && link.statement.cluster == tip.statement.cluster;
+        let entries = new.iter().skip(last_break.map_or(0, |at| at + 1)).filter(is_entry).collect();
+        Offer { history, trusted, links, tip, ancestor: common.and_then(|at| links.get(at)), new, entries }
+    }
+
+    /// A machine without versions needs an entry. An old one may list a key that was removed since, so the chain must
+    /// also have the version that the machine's invitation names, or a later entry.
+    fn as_first_chain(&self, invited: Option<&str>) -> Result<(), Refusal> {
+        let entry = self.entries.last().ok_or_else(|| self.untrusted())?;
+        let is_recent = invited.is_none_or(|name| {
+            let serial = name.split('-').next().and_then(|serial| serial.parse::<u64>().ok());
+            self.links.iter().any(|link| link.full_name() == name)
+                || serial.is_some_and(|serial| entry.statement.serial > serial)
+        });
+        if is_recent { Ok(()) } else { Err(self.untrusted()) }
+    }
+
+    /// The child of the head must be an entry: a later one would let a key sign past its own removal. After a repair
+    /// any entry will do, because the earlier keys are lost.
+    fn as_continuation(&self, head: &Link) -> Result<(), Refusal> {
+        let is_valid = |entry: &&Link| self.history.is_repaired || entry.statement.parent == Some(head.digest());
+        if self.entries.first().is_some_and(is_valid) { Ok(()) } else { Err(self.untrusted()) }
+    }
+
+    /// A chain without the head wins if it ends the head, is far ahead of it, or has removed the keys that signed the
+    /// own branch. It never wins with a key that this machine has removed.
+    fn as_fork(&self, head: &Link) -> Result<(), Refusal> {
+        if self.ends(head) {
+            return Ok(());
+        }
+        let entry = self.newest_live_entry().ok_or_else(|| self.untrusted())?;
+        let retired = self.removed_here(self.history.chain.links.iter(), head);
+        let last = self.last_credible(entry, &retired);
+        let removed = removed_keys(self.new_until(last).chain(self.ancestor), last);
+        let is_clean = last == self.tip && last.statement.signers.is_disjoint(&retired);
+        if is_clean && (self.is_far_ahead(head) || self.removes_own_signers(&removed)) {
+            return Ok(());
+        }
+        // The next version replaces this branch, so it has to repeat what the branch has ended.
+        let ended = self.new_until(last).flat_map(|link| &link.statement.ends).copied();
+        Err(Refusal::Concurrent { branch: self.branch().chain(ended).take(MAX_ENDED).collect(), removed })
+    }
+
+    /// Whether an entry replaces the head by name, and lists no key that the own branch has removed.
+    fn ends(&self, head: &Link) -> bool {
+        let (digest, removed) = (head.digest(), self.removed_here(self.own_branch().chain(self.ancestor), head));
+        self.entries.iter().any(|it| it.statement.ends.contains(&digest) && it.statement.signers.is_disjoint(&removed))
+    }
+
+    /// The newest entry that is not obsolete. The keys that an obsolete one lists may have been removed since.
+    fn newest_live_entry(&self) -> Option<&'a Link> {
+        let oldest = self.history.chain.links.first().map_or(0, |first| first.statement.serial);
+        self.entries.iter().copied().rfind(|link| link.statement.serial >= oldest && !self.history.has_passed(link))
+    }
+
+    /// The last link that counts. The keys that `entry` lists may sign on from it, until a `retired` key signs. None of
+    /// them may if the own chain has ended the entry, or if a retired key has signed before it and may have added them.
+    fn last_credible(&self, entry: &'a Link, retired: &BTreeSet<Key>) -> &'a Link {
+        let digest = entry.digest();
+        let is_ended = self.history.chain.links.iter().any(|link| link.statement.ends.contains(&digest));
+        let last = self.new.iter().take_while(|link| !retired.contains(&link.signer)).last();
+        last.filter(|last| !is_ended && last.statement.serial > entry.statement.serial).unwrap_or(entry)
+    }
+
+    /// Whether the chain has lost the links that would show whether it continues the head.
+    fn is_far_ahead(&self, head: &Link) -> bool {
+        self.links.first().is_some_and(|first| first.statement.serial > head.statement.serial)
+    }
+
+    /// Whether the tip lists no signer of the own branch, and the first of them is among the `removed` keys. A chain
+    /// that has never listed a key has not removed it.
+    fn removes_own_signers(&self, removed: &BTreeSet<Key>) -> bool {
+        self.own_branch().all(|link| !self.tip.statement.signers.contains(&link.signer))
+            && self.own_branch().last().is_some_and(|first| removed.contains(&first.signer))
+    }
+
+    /// The keys of the machine's own `links` that neither the head nor a repair file lists.
+    fn removed_here(&self, links: impl Iterator<Item = &'a Link>, head: &Link) -> BTreeSet<Key> {
+        &removed_keys(links, head) - &self.trusted
+    }
+
+    /// The machine's links after the ancestor, the newest first.
+    fn own_branch(&self) -> impl Iterator<Item = &'a Link> {
+        self.history.chain.links.iter().rev().take_while(|link| self.ancestor.is_none_or(|it| !it.is_same(link)))
+    }
+
+    fn new_until(&self, last: &Link) -> impl Iterator<Item = &'a Link> {
+        self.new.iter().take_while(|link| link.statement.serial <= last.statement.serial)
+    }
+
+    /// The digests of the new links, the newest first.
+    fn branch(&self) -> impl Iterator<Item = Digest> {
+        self.new.iter().rev().take(MAX_ENDED).map(Link::digest)
+    }
+
+    fn untrusted(&self) -> Refusal {
+        Refusal::Untrusted { branch: self.branch().collect() }
     }
 }
 

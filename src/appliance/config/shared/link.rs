@@ -121,6 +121,11 @@ impl Link {
         format!("{}-{:.6}", self.statement.serial, self.digest().to_string())
     }
 
+    /// Like [`Link::name`], with the whole digest, so that no other version can be made to have it.
+    pub fn full_name(&self) -> String {
+        format!("{}-{}", self.statement.serial, self.digest())
+    }
+
     /// Whether it is within the limits, and keeps its signer. So the owner cannot lose the last key that works, and the
     /// newest version is always signed by a present key.
     pub fn is_well_formed(&self) -> bool {

@@ -1,5 +1,5 @@
-//! Writes the SSH keys of cluster.yaml into node.yaml on the partition. So a removed key stays removed, and a new one
-//! works, where cluster.yaml is not read: in an older image, after a reset, and without the data partition.
+//! Writes the SSH keys and the [`config::inherited`] values of cluster.yaml into node.yaml on the partition. So they also
+//! apply where cluster.yaml is not read: in an older image, after a reset, and without the data partition.
 
 use std::io;
 
@@ -15,12 +15,12 @@ use config::shared::Layer;
 use node::Paths;
 use node::machine::appliance_status;
 
-/// Stores the shared keys, unless node.yaml has them, or a change or the image is on trial.
+/// Stores the copies, unless node.yaml has them, or a change or the image is on trial.
 pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     if state.deadline().is_some() || state::may_roll_back(paths) {
         return;
     }
-    let (Some(content), Some(layer)) = (state.with_shared_keys().map(Zeroizing::new), state.shared()) else { return };
+    let (Some(content), Some(layer)) = (state.mirrored().map(Zeroizing::new), state.shared()) else { return };
     match store_on_partition(paths, lock, layer) {
         Ok(()) => {
             if NodeYaml::parse(&content).is_bootable() {
@@ -30,11 +30,13 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
             let problems = std::mem::take(&mut state.file_problems);
             state.stored(&content);
             state.file_problems = problems;
-            info!("stored the SSH keys of cluster.yaml in node.yaml");
+            info!("stored the SSH keys and settings of cluster.yaml in node.yaml");
         }
         Err(error) => {
-            let text =
-                format!("node.yaml keeps its former SSH keys, which an older image would use: {}", explain(&error));
+            let text = format!(
+                "node.yaml keeps its former SSH keys and settings, which an older image would use: {}",
+                explain(&error)
+            );
             let problem = Problem::warning(Subsystem::Config, text);
             if !state.file_problems.contains(&problem) {
                 warn!("{}", problem.text);

@@ -1,0 +1,186 @@
+//! The values of node.yaml that the owner has not chosen for this machine, and that yield to cluster.yaml.
+//!
+//! They come from the image, from an invitation, or from cluster.yaml itself. They stand at their usual keys, so they
+//! also apply before the machine has cluster.yaml, and in an older image. `roles.capabilities.inherited`, which every
+//! version accepts, has a mark with the source and a digest of each. A value that the owner edits no longer matches its
+//! mark, and so overrides cluster.yaml.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::{NodeYaml, k3s_binary, tree};
+use base::text;
+
+/// The key of the marks.
+pub const KEY: &str = "roles.capabilities.inherited";
+/// The entry below [`KEY`] that names the version of cluster.yaml which the inviting machine had.
+pub const VERSION: &str = "version";
+
+const FIREWALL: &str = "firewall";
+const ALLOW: &str = "firewall.allow";
+const VIRTUAL_IP: &str = "roles.capabilities.virtual_ip";
+/// The mark that keeps a `firewall.allow` of the owner from counting as that of the image.
+const CHOSEN: &str = "own";
+
+type Sections = Map<String, Value>;
+
+/// Where an inherited value comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The image's `firewall.allow`. It has no mark, because released images have written it without one.
+    Image,
+    /// An invitation. The value stays until cluster.yaml has another.
+    Invitation,
+    /// cluster.yaml. The value goes when cluster.yaml loses it.
+    Shared,
+}
+
+impl Source {
+    fn of(file: &Sections, key: &str, value: &Value) -> Option<Source> {
+        match mark_of(file, key) {
+            None => (key == ALLOW && *value == only_ssh()).then_some(Source::Image),
+            Some(mark) => [Source::Invitation, Source::Shared].into_iter().find(|it| it.mark(value) == *mark),
+        }
+    }
+
+    fn mark(self, value: &Value) -> Value {
+        let word = if self == Source::Shared { "shared" } else { "invited" };
+        format!("{word} {:.8}", text::to_hex(&Sha256::digest(value.to_string()))).into()
+    }
+}
+
+/// Marks the values of `content` as those of an invitation, except those that the owner has chosen in the machine's
+/// `former` node.yaml. `version` becomes the entry [`VERSION`].
+///
+/// # Errors
+/// `content` has a syntax error.
+pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> Result<Vec<u8>, String> {
+    let chosen = settings(&chosen(former));
+    tree::edit(content, |file| {
+        let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
+        for (key, value) in settings(file) {
+            if !chosen.contains_key(&key) && Source::of(file, &key, &value).is_none() {
+                marks.insert(key, Source::Invitation.mark(&value));
+            }
+        }
+        marks.extend(version.map(|version| (VERSION.to_owned(), version.into())));
+        set_marks(file, marks);
+    })
+}
+
+/// The entry [`VERSION`] of a node.yaml.
+pub fn version(content: &[u8]) -> Option<String> {
+    Some(mark_of(&sections(content), VERSION)?.as_str()?.to_owned())
+}
+
+/// The sections of a node.yaml without its inherited values, and without their marks.
+pub fn chosen(content: &[u8]) -> Map<String, Value> {
+    let mut file = sections(content);
+    for (key, value) in settings(&file) {
+        if Source::of(&file, &key, &value).is_some() {
+            remove(&mut file, &key);
+        }
+    }
+    remove(&mut file, KEY);
+    file
+}
+
+/// Gives a node.yaml the firewall, the settings of k3s and the virtual IP of `shared`, unless the owner has chosen others.
+pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
+    let mut offered = settings(shared);
+    offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
+    let (mut marks, mut has_lost_firewall) = (Map::new(), false);
+    for (key, value) in settings(file) {
+        let is_offered = overlaps(&offered, &key);
+        match Source::of(file, &key, &value) {
+            Some(source) if is_offered || source == Source::Shared => {
+                has_lost_firewall |= key == FIREWALL || key == ALLOW;
+                remove(file, &key);
+            }
+            Some(Source::Invitation) => drop(marks.insert(key, Source::Invitation.mark(&value))),
+            None if key == ALLOW && (is_offered || mark_of(file, ALLOW).is_some()) => {
+                marks.insert(key, CHOSEN.into());
+            }
+            _ => {}
+        }
+    }
+    let kept = settings(file);
+    for (key, value) in offered.into_iter().filter(|(key, _)| !overlaps(&kept, key)) {
+        marks.insert(key.clone(), Source::Shared.mark(&value));
+        set(file, &key, value);
+    }
+    // Without a list all ports are open. Only `firewall: false` may do that to a machine that has had one.
+    if has_lost_firewall && lacks_list_of_ports(file) {
+        marks.retain(|key, _| key != FIREWALL && key != ALLOW);
+        set(file, ALLOW, only_ssh());
+    }
+    set_marks(file, marks);
+}
+
+fn only_ssh() -> Value {
+    json!([22])
+}
+
+fn lacks_list_of_ports(file: &Sections) -> bool {
+    let section = json!({FIREWALL: file.get(FIREWALL)}).to_string();
+    NodeYaml::parse(section.as_bytes()).firewall.policy.is_some_and(|policy| policy.allow.is_none())
+}
+
+/// The values that can be inherited, by their keys. The binary of k3s is one value: its checksum fits only its source.
+fn settings(file: &Sections) -> BTreeMap<String, Value> {
+    let mut found = BTreeMap::new();
+    let mut keys = [FIREWALL, "k3s", k3s_binary::KEY, VIRTUAL_IP].map(str::to_owned).to_vec();
+    while let Some(key) = keys.pop() {
+        match get(file, &key) {
+            Some(Value::Object(inner)) if [FIREWALL, "k3s", "k3s.server", "k3s.agent"].contains(&key.as_str()) => {
+                keys.extend(inner.keys().map(|name| format!("{key}.{name}")));
+            }
+            value => found.extend(value.map(|value| (key, value.clone()))),
+        }
+    }
+    found
+}
+
+/// Whether one of `settings` is at `key`, above it or below it.
+fn overlaps(settings: &BTreeMap<String, Value>, key: &str) -> bool {
+    settings.keys().any(|other| other.split('.').zip(key.split('.')).all(|(one, other)| one == other))
+}
+
+fn sections(content: &[u8]) -> Sections {
+    tree::parse(content).ok().and_then(|file| file.as_object().cloned()).unwrap_or_default()
+}
+
+fn mark_of<'a>(file: &'a Sections, key: &str) -> Option<&'a Value> {
+    get(file, KEY)?.get(key)
+}
+
+fn set_marks(file: &mut Sections, marks: Map<String, Value>) {
+    if marks.is_empty() { remove(file, KEY) } else { set(file, KEY, marks.into()) }
+}
+
+fn get<'a>(map: &'a Sections, key: &str) -> Option<&'a Value> {
+    match key.split_once('.') {
+        Some((name, rest)) => get(map.get(name)?.as_object()?, rest),
+        None => map.get(key).filter(|value| !value.is_null()),
+    }
+}
+
+fn set(map: &mut Sections, key: &str, value: Value) {
+    let Some((name, rest)) = key.split_once('.') else { return drop(map.insert(key.to_owned(), value)) };
+    let mut inner = map.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
+    set(&mut inner, rest, value);
+    map.insert(name.to_owned(), inner.into());
+}
+
+/// Removes a key, and the maps that this leaves empty.
+pub(crate) fn remove(map: &mut Sections, key: &str) {
+    let Some((name, rest)) = key.split_once('.') else { return drop(map.remove(key)) };
+    if let Some(inner) = map.get_mut(name).and_then(Value::as_object_mut) {
+        remove(inner, rest);
+        if inner.is_empty() {
+            map.remove(name);
+        }
+    }
+}
