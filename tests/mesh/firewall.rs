@@ -1,6 +1,8 @@
 //! Tests the firewall with a node, a neighbour on its LAN, and pods and containers behind its bridges. `nft` stands in
 //! for kube-proxy and Docker.
 
+mod reloads;
+
 use std::fs;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -113,9 +115,16 @@ fn dnat(host: &Namespace, condition: &str, target: &str) {
     sh(host, &format!("nft 'table ip nat {{ chain pre {{ {chain}; {condition} dnat to {target}; }}; }}'"));
 }
 
-/// Our tables as `nft` lists them; empty if there are none.
+/// Our tables as `nft` lists them, but with sorted chains; empty if there are none.
 fn tables(host: &Namespace) -> String {
-    sh(host, "for family in inet arp; do nft list table $family clusteros || true; done")
+    let sorted = |family| {
+        let listed = sh(host, &format!("nft list table {family} clusteros || true"));
+        let mut parts =
+            Vec::from_iter(listed.strip_suffix("}\n").unwrap_or_default().split("\tchain ").map(str::trim_end));
+        parts[1..].sort_unstable();
+        parts.join("\n\tchain ")
+    };
+    ["inet", "arp"].map(sorted).concat()
 }
 
 /// A node whose `wg0` is up, without `node-agent start`, and its neighbour.
@@ -415,6 +424,11 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         "nft insert rule inet clusteros prerouting accept",
         "nft 'add chain inet clusteros input { policy drop; }'",
         "nft 'add table inet clusteros { flags dormant; }'",
+        "nft 'table inet clusteros { chain more { type filter hook input priority 5; policy drop; }; }'",
+        "nft 'add chain inet clusteros more; insert rule inet clusteros input jump more'",
+        "nft 'flush ruleset; table inet clusteros { chain input { type filter hook output priority 0; }; }'",
+        "nft 'flush ruleset; table inet clusteros { chain input { type filter hook input priority 7; }; }'",
+        "nft 'flush ruleset; table inet clusteros { chain input { }; }'",
         "nft delete table arp clusteros",
         // The firewall service of a distribution saves the rule set, and loads it again.
         "saved=$(nft list ruleset); printf 'flush ruleset\\n%s\\n' \"$saved\" | nft -f -",
@@ -428,8 +442,8 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     }
     assert!(!arrives(&neighbour, at(running.node.address, 9), host));
 
-    // The handle of a table changes with every load.
-    let handle = || sh(host, "nft -a list table inet clusteros | grep ^table");
+    // The handle of a rule changes with every load.
+    let handle = || sh(host, "nft -a list table inet clusteros | grep 8472");
     wait_until("no load for a change of another table", SOON, || {
         let before = handle();
         sh(host, "nft add rule ip other c accept");
@@ -438,8 +452,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("the agent sees no interface", SETTLE_TIMEOUT, || running.log().contains("there is no WireGuard link"));
-    // The agent removes the tables again if its last load has overlapped the command.
-    wait_until("the tables are gone", SOON, || tables(host).is_empty() && firewall_status(&running).is_null());
+    assert!(tables(host).is_empty() && firewall_status(&running).is_null());
     assert_eq!(sh(host, "nft list tables"), "table ip other\n");
 
     let _link = running.node.up();

@@ -127,7 +127,7 @@ pub fn reset(interface: &str) -> io::Result<()> {
         Chain { name: ChainName::BeforeForward, rules: forward.clone() },
         Chain { name: ChainName::AfterForward, rules: forward },
     ];
-    Nftables::open_for(TABLE)?.replace(Family::Inet, &chains)
+    Nftables::open_for(TABLE)?.recreate(Family::Inet, &chains)
 }
 
 /// Deletes the table. It filters nothing, so a failure is ignored.

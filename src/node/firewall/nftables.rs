@@ -8,7 +8,7 @@ use netlink_packet_core::{
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, Hook, HookNumber, NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute,
-    TableMessage,
+    TableFlags, TableMessage,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily as Family};
@@ -31,6 +31,7 @@ const NFNETLINK_HEADER_BYTES: usize = 4;
 /// The distance of the counting chains from the filters. iptables filters at the priority 0, and firewalld at 10.
 const COUNTER_PRIORITY: i32 = 1000;
 
+const NFTA_CHAIN_NAME: u16 = 3;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
@@ -66,14 +67,25 @@ impl Message<'_> {
         self.payload.windows(text.len()).any(|bytes| bytes == text.as_bytes())
     }
 
+    /// The value of a nested attribute. Of several with one kind, the last counts.
+    fn attribute(&self, path: &[u16]) -> Option<Vec<u8>> {
+        let mut value = self.payload.get(NFNETLINK_HEADER_BYTES..)?.to_vec();
+        for kind in path {
+            let attributes = NlasIterator::new(value.as_slice()).map_while(Result::ok);
+            value = attributes.filter(|attribute| attribute.kind() == *kind).last()?.value().to_vec();
+        }
+        Some(value)
+    }
+
     /// The packets of a rule whose last expression is a counter.
     fn packets(&self) -> Option<u64> {
-        let mut value = self.payload.get(NFNETLINK_HEADER_BYTES..)?.to_vec();
-        for kind in [NFTA_RULE_EXPRESSIONS, NFTA_LIST_ELEM, NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS] {
-            let attributes = NlasIterator::new(value.as_slice()).map_while(Result::ok);
-            value = attributes.filter(|attribute| attribute.kind() == kind).last()?.value().to_vec();
-        }
+        let value = self.attribute(&[NFTA_RULE_EXPRESSIONS, NFTA_LIST_ELEM, NFTA_EXPR_DATA, NFTA_COUNTER_PACKETS])?;
         Some(u64::from_be_bytes(value.try_into().ok()?))
+    }
+
+    /// The name of a chain.
+    fn chain(&self) -> Option<String> {
+        Some(String::from_utf8_lossy(self.attribute(&[NFTA_CHAIN_NAME])?.strip_suffix(&[0])?).into_owned())
     }
 
     /// The outcome of a request, if this message ends one.
@@ -111,28 +123,45 @@ impl Nftables {
         Ok(Nftables { socket, table, port })
     }
 
-    /// Replaces our table of this family in one transaction. After an error the old table is still in force.
+    /// Replaces the chains and rules of our table of this family in one transaction. After an error the old ones are
+    /// still in force.
+    ///
+    /// A chain that exists is kept. The kernel would hook a new one in front of it before the commit, still empty, and
+    /// each chain looks up the current generation by itself. So a packet could pass the new chain before the commit,
+    /// and the old one after it.
     pub fn replace(&self, family: Family, chains: &[Chain]) -> io::Result<()> {
         self.replace_named(self.table, family, chains)
     }
 
     /// The same for another table of ours. Its events then have this socket as their sender, too.
     pub fn replace_named(&self, name: &str, family: Family, chains: &[Chain]) -> io::Result<()> {
-        let mut requests = deletion(name);
-        requests.push(NfTablesMessage::NewTable(table(name)));
-        for chain in chains {
-            requests.push(new_chain(name, chain.name));
-            requests.extend(chain.rules.iter().map(|rule| {
-                let expressions = expression::of(rule).into_iter().map(Into::into).collect();
-                let attributes = vec![
-                    RuleAttribute::Table(name.to_owned()),
-                    RuleAttribute::Chain(chain_name(chain.name).to_owned()),
-                    RuleAttribute::Expressions(expressions),
-                ];
-                NfTablesMessage::NewRule(RuleMessage { attributes })
-            }));
+        let flush = RuleMessage { attributes: vec![RuleAttribute::Table(name.to_owned())] };
+        let mut requests = vec![active_table(name), NfTablesMessage::DeleteRule(flush)];
+        for old in self.chain_names(name, family)? {
+            if chains.iter().all(|chain| chain_name(chain.name) != old) {
+                // Another process may have deleted the chain since the dump, which would fail the batch.
+                requests.extend([
+                    NfTablesMessage::NewChain(chain(name, &old)),
+                    NfTablesMessage::DeleteChain(chain(name, &old)),
+                ]);
+            }
         }
-        self.commit(family, requests)
+        match self.commit(family, [requests, contents(name, chains)].concat()) {
+            // Another program may have changed what cannot be changed back, such as the hook of a chain.
+            Err(error) if !is_transient(&error) => self.commit(family, recreation(name, chains)),
+            outcome => outcome,
+        }
+    }
+
+    /// Deletes and creates our table in one transaction, so that its chains have this order. A packet may miss both the
+    /// old and the new rules.
+    pub fn recreate(&self, family: Family, chains: &[Chain]) -> io::Result<()> {
+        self.commit(family, recreation(self.table, chains))
+    }
+
+    fn chain_names(&self, table: &str, family: Family) -> io::Result<Vec<String>> {
+        let (request, mut names) = (NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() }), Vec::new());
+        self.dump(table, family, request, |message| names.extend(message.chain())).map(|()| names)
     }
 
     /// Deletes our table of this family. It is not an error if there is none.
@@ -159,18 +188,31 @@ impl Nftables {
     /// The number of objects in a dump that belong to our table.
     fn count(&self, family: Family, request: NfTablesMessage) -> io::Result<usize> {
         let mut count = 0;
-        self.dump(family, request, |_| count += 1).map(|()| count)
+        self.dump(self.table, family, request, |_| count += 1).map(|()| count)
     }
 
     /// The packets of each counting rule in our table, in the order in which the rules were loaded.
     pub fn packets(&self, family: Family) -> io::Result<Vec<u64>> {
         let (attributes, mut packets) = (vec![RuleAttribute::Table(self.table.to_owned())], Vec::new());
-        self.dump(family, NfTablesMessage::GetRule(RuleMessage { attributes }), |rule| packets.extend(rule.packets()))?;
+        let request = NfTablesMessage::GetRule(RuleMessage { attributes });
+        self.dump(self.table, family, request, |rule| packets.extend(rule.packets()))?;
         Ok(packets)
     }
 
-    fn dump(&self, family: Family, request: NfTablesMessage, each: impl FnMut(&Message)) -> io::Result<()> {
-        self.exchange(&encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), NLM_F_DUMP), each)
+    /// Passes the objects of a dump that belong to `table` to `each`.
+    fn dump(
+        &self,
+        table: &str,
+        family: Family,
+        request: NfTablesMessage,
+        mut each: impl FnMut(&Message),
+    ) -> io::Result<()> {
+        let request = encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), NLM_F_DUMP);
+        self.exchange(&request, |message| {
+            if message.is_about(table) {
+                each(message);
+            }
+        })
     }
 
     /// Sends the requests as one batch, which the kernel applies whole or not at all.
@@ -179,7 +221,10 @@ impl Nftables {
         let mut batch = encoded(NetfilterMessage::new(subsystem.clone(), ControlMessage::BatchBegin), 0);
         let count = requests.len();
         for (index, request) in requests.into_iter().enumerate() {
-            let creates = !matches!(request, NfTablesMessage::DeleteTable(_));
+            let creates = matches!(
+                request,
+                NfTablesMessage::NewTable(_) | NfTablesMessage::NewChain(_) | NfTablesMessage::NewRule(_)
+            );
             let flags = if creates { NLM_F_CREATE | NLM_F_APPEND } else { 0 };
             // The kernel reports errors even without NLM_F_ACK. An ack for each request could overflow the receive
             // buffer.
@@ -193,7 +238,7 @@ impl Nftables {
         self.exchange(&batch, |_| {})
     }
 
-    /// Sends a datagram, and passes the answers about our table to `each`. Returns the first error.
+    /// Sends a datagram, and passes the answers to `each`. Returns the first error.
     fn exchange(&self, request: &[u8], mut each: impl FnMut(&Message)) -> io::Result<()> {
         self.socket.send(request, 0)?;
         let mut outcome = None;
@@ -210,8 +255,8 @@ impl Nftables {
             for message in messages(&datagram) {
                 match message.outcome() {
                     Some(next) if !matches!(outcome, Some(Err(_))) => outcome = Some(next),
-                    None if message.is_about(self.table) => each(&message),
-                    Some(_) | None => {}
+                    None => each(&message),
+                    Some(_) => {}
                 }
             }
         }
@@ -223,9 +268,42 @@ fn table(name: &str) -> TableMessage {
     TableMessage { attributes: vec![TableAttribute::Name(name.to_owned())] }
 }
 
+/// The request that creates the table, or wakes it if it is dormant.
+fn active_table(name: &str) -> NfTablesMessage {
+    let mut table = table(name);
+    table.attributes.push(TableAttribute::Flags(TableFlags::empty()));
+    NfTablesMessage::NewTable(table)
+}
+
 /// The requests that delete the table. They create it first, because the deletion of a missing table fails the batch.
 fn deletion(name: &str) -> Vec<NfTablesMessage> {
     vec![NfTablesMessage::NewTable(table(name)), NfTablesMessage::DeleteTable(table(name))]
+}
+
+fn recreation(name: &str, chains: &[Chain]) -> Vec<NfTablesMessage> {
+    [deletion(name), vec![active_table(name)], contents(name, chains)].concat()
+}
+
+/// The requests that create the missing chains, and append the rules.
+fn contents(table: &str, chains: &[Chain]) -> Vec<NfTablesMessage> {
+    let mut requests = Vec::new();
+    for chain in chains {
+        requests.push(new_chain(table, chain.name));
+        requests.extend(chain.rules.iter().map(|rule| {
+            let expressions = expression::of(rule).into_iter().map(Into::into).collect();
+            let attributes = vec![
+                RuleAttribute::Table(table.to_owned()),
+                RuleAttribute::Chain(chain_name(chain.name).to_owned()),
+                RuleAttribute::Expressions(expressions),
+            ];
+            NfTablesMessage::NewRule(RuleMessage { attributes })
+        }));
+    }
+    requests
+}
+
+fn chain(table: &str, name: &str) -> ChainMessage {
+    ChainMessage { attributes: vec![ChainAttribute::Table(table.to_owned()), ChainAttribute::Name(name.to_owned())] }
 }
 
 fn new_chain(table: &str, name: ChainName) -> NfTablesMessage {
@@ -244,13 +322,13 @@ fn new_chain(table: &str, name: ChainName) -> NfTablesMessage {
         ChainName::AfterForward => Some((libc::NF_INET_FORWARD, COUNTER_PRIORITY)),
         ChainName::Published | ChainName::Guest => None,
     };
-    let mut attributes =
-        vec![ChainAttribute::Table(table.to_owned()), ChainAttribute::Name(chain_name(name).to_owned())];
+    let mut attributes = chain(table, chain_name(name)).attributes;
     if let Some((hook, priority)) = hook {
         let hook = Hook::Number(HookNumber::Other(hook.cast_unsigned()));
         attributes.push(ChainAttribute::Hook(vec![hook, Hook::Priority(priority.cast_unsigned())]));
         let is_nat = matches!(name, ChainName::PreroutingNat | ChainName::Postrouting | ChainName::OutputNat);
         attributes.push(ChainAttribute::Type(if is_nat { "nat" } else { "filter" }.to_owned()));
+        attributes.push(ChainAttribute::Policy(libc::NF_ACCEPT.cast_unsigned()));
     }
     NfTablesMessage::NewChain(ChainMessage { attributes })
 }

@@ -1,5 +1,8 @@
 //! Loads and removes all tables, for `node-agent wg0`.
 
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+
 use super::host::host;
 use super::nftables::Nftables;
 use super::plan::{Plan, delete, section};
@@ -27,8 +30,18 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
     outcome.status.record(paths);
 }
 
-/// Deletes the tables and the status.
+/// Takes the lock that orders the agent's loads and [`remove`]. If that fails, the caller goes on without it: at worst
+/// the tables then outlive the interface.
+pub(super) fn lock(paths: &Paths) -> Option<File> {
+    let path = paths.firewall_json().with_extension("lock");
+    // A user who could open the file could hold the lock.
+    let file = File::options().append(true).create(true).mode(0o600).open(path).ok()?;
+    file.lock().is_ok().then_some(file)
+}
+
+/// Deletes the tables and the status. The interface must be gone, or the agent restores them.
 pub fn remove(paths: &Paths) {
+    let _lock = lock(paths);
     guests::delete();
     reserved::delete();
     super::drops::delete();

@@ -14,7 +14,7 @@ use super::events::{Events, Wake};
 use super::host::host;
 use super::nftables::{self, Nftables, is_transient};
 use super::plan::{Plan, Section, configured};
-use super::reserved;
+use super::{reserved, tables};
 use crate::wg::{self, Presence, Settings};
 use crate::{Node, Paths};
 use base::logging::reason;
@@ -99,17 +99,20 @@ impl Task {
 
     /// Loads the plan and records the status. Returns the plan, unless it has to be loaded again.
     async fn load(&self, plan: Plan, nftables: &Arc<Nftables>) -> io::Result<Option<Plan>> {
+        // `node-agent wg0 --down` deletes the interface first. So it either prevents this load, or waits for it. Only that
+        // command knows whether the tables are to stay, as in a restart.
+        let paths = self.paths.clone();
+        let lock = spawn_blocking(move || tables::lock(&paths)).await?;
+        if wg::presence(&self.link).await? != Presence::Ours {
+            return Ok(None);
+        }
         let (socket, paths, host) = (Arc::clone(nftables), self.paths.clone(), self.host.clone());
         // A commit may wait for the kernel to load modules, which must not delay the peers.
         let (mut outcome, retry, plan) =
             spawn_blocking(move || (plan.apply(&socket), reserved::load(&paths, &socket, &host), plan)).await?;
         outcome.retry |= retry;
         outcome.status.record(&self.paths);
-        // `node-agent wg0 --down` may have deleted the tables just before this load.
-        if wg::presence(&self.link).await? == Presence::Absent {
-            super::remove(&self.paths);
-            return Ok(None);
-        }
+        drop(lock);
         sleep(if outcome.retry { RETRY_DELAY } else { RELOAD_DELAY }).await;
         Ok((!outcome.retry).then_some(plan))
     }
