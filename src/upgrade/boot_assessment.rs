@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Version;
 use crate::pod_evidence::Expectation;
 use units::control::status::UnitStatus;
 use units::unit::UnitState;
@@ -66,6 +67,22 @@ impl Baseline {
     /// The baseline to use if the old image has stored none: all units count.
     pub fn unknown(version: String) -> Baseline {
         Baseline { version, units: UNITS.iter().map(|(name, _)| (*name).to_owned()).collect(), ..Baseline::default() }
+    }
+
+    /// Whether it belongs to an image that was installed after `running`.
+    pub fn is_for_newer_than(&self, running: &Version) -> bool {
+        self.version.parse::<Version>().is_ok_and(|version| version > *running)
+    }
+
+    /// The baseline for a trial of `running`. An install during that trial has replaced the stored one, but has kept
+    /// what is expected of Kubernetes.
+    pub fn for_trial(stored: Option<Baseline>, running: &Version) -> Baseline {
+        let unknown = Baseline::unknown(running.to_string());
+        match stored {
+            Some(stored) if stored.version == unknown.version => stored,
+            Some(stored) if stored.is_for_newer_than(running) => Baseline { kubernetes: stored.kubernetes, ..unknown },
+            _ => unknown,
+        }
     }
 
     /// Assesses the new image by its units, the number of its network cards, and whether one of them has an address.

@@ -16,7 +16,7 @@ pub const SETTLED_TIME: Duration = Duration::from_secs(120);
 pub struct PodState {
     /// `NAMESPACE/NAME`.
     pub name: String,
-    /// The uid of its controller, or else its own.
+    /// The uid of its controller, or else its own. For a static pod it is the name.
     pub workload: String,
     /// Whether it is ready.
     pub is_serving: bool,

@@ -100,10 +100,8 @@ impl BootFacts {
         if self.is_in_memory {
             return Boot::Uncounted;
         }
-        let version = self.running.to_string();
-        let baseline = self.baseline.filter(|baseline| baseline.version == version);
         Boot::Trial(Box::new(Trial {
-            baseline: baseline.unwrap_or_else(|| Baseline::unknown(version)),
+            baseline: Baseline::for_trial(self.baseline, &self.running),
             timeout,
             good_polls: 0,
             runs_k3s: false,
@@ -285,6 +283,17 @@ pub(super) mod tests {
         assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, second >= 230)), (245, good(), false));
         assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, false)), (260, reboot(), true));
         assert_eq!(with_kubernetes(|_| (1, false)), (360, good(), true));
+    }
+
+    #[test]
+    fn an_install_during_the_trial_does_not_waive_kubernetes() {
+        let expects = |version: &str| {
+            let kubernetes = Some(Expectation::default());
+            let mut trial = trial(Some(Baseline { kubernetes, ..Baseline::unknown(version.to_owned()) }));
+            trial.include_kubernetes();
+            trial.expectation().is_some()
+        };
+        assert_eq!(["1", "2", "3"].map(expects), [false, true, true]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use appliance::k3s_binary::supply::Demand;
 use k3s::binary;
 use node::files;
+use node::machine::appliance_status;
 use node::machine::image::RunningImage;
 pub(super) use node::machine::upgrade_state::{store_baseline, stored_baseline};
 use node::{Paths, supervisor};
@@ -41,7 +42,23 @@ pub(super) fn store_present(paths: &Paths, demand: Demand, version: &Version, ku
 
 /// Whether k3s runs during the trial boot of the running image. Otherwise it starts when the image is marked good.
 pub(crate) fn trial_includes_k3s(paths: &Paths) -> bool {
-    let running = RunningImage::read(paths).map(|image| image.version.to_string());
-    let baseline = stored_baseline(paths).filter(|baseline| Some(&baseline.version) == running.as_ref());
-    baseline.and_then(|it| it.kubernetes).is_some_and(|it| it.allows_trial(|| binary::fingerprint(paths)))
+    trial_expectation(paths).is_some_and(|it| it.allows_trial(|| binary::fingerprint(paths)))
+}
+
+/// What a trial of the running image expects of Kubernetes.
+fn trial_expectation(paths: &Paths) -> Option<Expectation> {
+    Baseline::for_trial(stored_baseline(paths), &RunningImage::read(paths)?.version).kubernetes
+}
+
+/// What to expect of Kubernetes with the next image. An image on trial is no measure, since it may have broken the pods.
+pub(super) fn next_expectation(paths: &Paths) -> Option<Expectation> {
+    let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
+    trial_expectation(paths).filter(|_| is_on_trial).or_else(|| k3s::evidence::expectation(paths))
+}
+
+/// Stores the baseline of the trial of `running`, unless an install has stored that of the next trial meanwhile.
+pub(super) fn update_baseline(paths: &Paths, running: &Version, baseline: &Baseline) {
+    if !stored_baseline(paths).is_some_and(|stored| stored.is_for_newer_than(running)) {
+        store_baseline(paths, baseline);
+    }
 }

@@ -109,8 +109,9 @@ mod tests {
     use appliance::status::Disks;
     use node::Paths;
     use node::machine::appliance_status;
+    use upgrade::pod_evidence::Expectation;
     use upgrade::progress::{Stage, Transfer};
-    use upgrade::{BootEntry, UpgradeStatus};
+    use upgrade::{Baseline, BootEntry, UpgradeStatus};
 
     /// A machine that runs the version 2, and whose ESP is a directory.
     struct Machine {
@@ -243,6 +244,20 @@ mod tests {
         let stick = |disks: &mut Disks| disks.boot = "/dev/sda".into();
         appliance_status::update(&machine.paths, |status| status.disks.iter_mut().for_each(stick)).unwrap();
         assert_eq!(line(), "2; the next start tries 4");
+    }
+
+    #[test]
+    fn an_image_on_trial_neither_lowers_nor_overwrites_the_next_baseline() {
+        let machine = Machine::new("inherits");
+        let own = Baseline { kubernetes: Some(Expectation::default()), ..Baseline::unknown("2".to_owned()) };
+        for is_on_trial in [false, true] {
+            appliance_status::update(&machine.paths, |status| status.is_trial_boot = is_on_trial).unwrap();
+            health::store_baseline(&machine.paths, &own);
+            machine.install(&file("4", b"image"), &drop).unwrap();
+            health::update_baseline(&machine.paths, &"2".parse().unwrap(), &own);
+            let stored = health::stored_baseline(&machine.paths).unwrap();
+            assert_eq!((stored.version.as_str(), stored.kubernetes.is_some()), ("4", is_on_trial));
+        }
     }
 
     #[test]

@@ -35,6 +35,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
         info!("this node has no disk of an appliance: there is nothing to confirm");
         return Ok(());
     };
+    evidence::remove_probe(paths);
     let failed = |cause: String| Failure { code: 1, text: format!("{cause}; trying again") };
     let facts = Esp::open(paths, &disks.esp, false).map_err(failed)?.facts();
     let unreadable = |error| failed(format!("unable to read the boot entries: {}", reason(&error)));
@@ -65,7 +66,6 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             {
                 upgrade_state::record_rollback(paths, &failed);
             }
-            evidence::remove_probe(paths);
             publish(paths, status);
             if !is_in_memory && TIDY.iter().any(|plan| !plan(&facts, &version).is_empty()) {
                 match change(paths, &disks.esp, &version, &TIDY) {
@@ -83,7 +83,8 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
             info!("trial boot of {version}: it is marked good if its units are up within {} s", timeout.as_secs());
             publish(paths, UpgradeStatus::OnTrial);
             let unable = |cause: String| format!("unable to mark {version} good: {cause}");
-            await_healthy(paths, *trial, timeout).map_err(|cause| Failure { code: 1, text: unable(cause) })?;
+            await_healthy(paths, &version, *trial, timeout)
+                .map_err(|cause| Failure { code: 1, text: unable(cause) })?;
             let esp =
                 change(paths, &disks.esp, &version, &[EspFacts::mark_good]).map_err(|cause| failed(unable(cause)))?;
             kernel_arguments::forget_trial(paths);
@@ -107,20 +108,28 @@ fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> Re
 }
 
 /// Returns when the image is to be marked good. Otherwise reboots, and fails with the cause.
-fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(), String> {
+fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Duration) -> Result<(), String> {
     if health::trial_includes_k3s(paths) {
         info!("this node must also be Ready in Kubernetes, and run its pods");
         trial.include_kubernetes();
     }
-    let observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
+    let mut observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
     let began = Instant::now();
     loop {
-        // The owner waives the test of Kubernetes by deleting the baseline.
-        let kubernetes = observer.as_ref().and_then(Observer::observe).filter(|_| paths.trial().exists());
+        let kubernetes = observer.as_ref().and_then(Observer::observe);
+        // The owner waives the test of Kubernetes by deleting the baseline. A later problem creates that file again.
+        observer.take_if(|_| !paths.trial().exists());
+        let kubernetes = kubernetes.filter(|_| observer.is_some());
         let health = Health { kubernetes, ..health::current(paths, k3s::binary::demand(paths)) };
         for action in trial.poll(began.elapsed(), &health) {
             match action {
-                TrialAction::StoreBaseline(baseline) => health::store_baseline(paths, &baseline),
+                TrialAction::StoreBaseline(baseline) => {
+                    // All units are up while the trial waits for pods, so nothing else names the cause.
+                    if let Some(problem) = baseline.wrong.as_ref().filter(|_| baseline.kubernetes.is_some()) {
+                        info!("{running} is not good yet: {problem}");
+                    }
+                    health::update_baseline(paths, running, &baseline);
+                }
                 TrialAction::MarkGood { lacks_address } => {
                     if lacks_address {
                         info!(
@@ -130,6 +139,9 @@ fn await_healthy(paths: &Paths, mut trial: Trial, timeout: Duration) -> Result<(
                     return Ok(());
                 }
                 TrialAction::Reboot(problem) => {
+                    // The shutdown may kill this process before the request returns.
+                    drop(observer);
+                    warn!("this trial boot of {running} has failed: {problem}");
                     let next = reboot().map_or_else(
                         |cause| format!("unable to reboot: {cause}"),
                         |()| "the machine reboots".to_owned(),

@@ -48,12 +48,17 @@ pub fn runs(id: u64, pods: &[Pod]) -> bool {
     pods.iter().any(|pod| pod.metadata.name.starts_with(&format!("{PREFIX}{id:016x}")) && pod.is_serving())
 }
 
-/// The other pods that should serve: the name, the uid of the controller or else of the pod, whether it serves, and
-/// whether it has done so since before `time`.
+/// The other pods that should serve: the name, what identifies its workload, whether it serves, and whether
+/// it has done so since before `time`.
 pub fn workloads(pods: &[Pod], time: &str) -> impl Iterator<Item = (String, String, bool, bool)> {
     let lasts = |pod: &&Pod| !(pod.is_finished() || pod.is_terminating() || pod.is_controlled_by("Job"));
     pods.iter().filter(lasts).filter(|pod| !pod.metadata.name.starts_with(PREFIX)).map(move |pod| {
-        let workload = pod.controller().map_or(&pod.metadata.uid, |owner| &owner.uid).clone();
+        let workload = match pod.controller() {
+            // The node controls all its static pods, and kubelet may register them again with new uids.
+            Some(owner) if owner.kind == "Node" => pod.name(),
+            Some(owner) => owner.uid.clone(),
+            None => pod.metadata.uid.clone(),
+        };
         (pod.name(), workload, pod.is_serving(), pod.serves_since_before(time))
     })
 }
@@ -74,6 +79,17 @@ mod tests {
         let pods = [("True", 10), ("True", 21), ("False", 10)].map(pod);
         let states = workloads(&pods, "2027-01-01T00:20:00.000Z").map(|(_, _, serves, is_steady)| (serves, is_steady));
         assert_eq!(Vec::from_iter(states), [(true, true), (true, false), (false, false)]);
+    }
+
+    #[test]
+    fn each_static_pod_is_a_workload_of_its_own() {
+        let pod = |(name, kind)| {
+            let owner = json!({"kind": kind, "uid": kind, "controller": true});
+            let metadata = json!({"namespace": "d", "name": name, "ownerReferences": [owner]});
+            serde_json::from_value(json!({"metadata": metadata})).unwrap()
+        };
+        let pods = [("a", "Node"), ("b", "Node"), ("clusteros-probe-1", "Node"), ("c", "DaemonSet")].map(pod);
+        assert_eq!(Vec::from_iter(workloads(&pods, "").map(|(_, workload, ..)| workload)), ["d/a", "d/b", "DaemonSet"]);
     }
 
     #[test]

@@ -52,9 +52,11 @@ impl Observer {
 
     /// Kubernetes on this node; `None` if node.yaml turns k3s off.
     pub fn observe(&self) -> Option<Observation> {
-        let config = match config_file::load(&self.paths) {
+        // An image that rejects the settings has not turned k3s off. No other server is to blame for that.
+        let config = config_file::load(&self.paths).map_err(|failure| failure.text);
+        let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
             Ok(config) => config,
-            Err(failure) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(failure.text) }),
+            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
         };
         let own = usize::from(enabled_role(&config)? == Role::Server);
         let servers = own + living_servers(&self.paths).unwrap_or_default().len();
@@ -112,6 +114,13 @@ pub fn expectation(paths: &Paths) -> Option<Expectation> {
     loop {
         best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);
         if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= BASELINE_TIMEOUT {
+            match &best {
+                None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
+                Some(Expectation { probe_image: None, .. }) => {
+                    warn!("no test pod has started on this node, so the trial boot will not expect one to start")
+                }
+                Some(_) => {}
+            }
             return best;
         }
         sleep(BASELINE_INTERVAL);
