@@ -1,0 +1,191 @@
+# A trial boot marks an image good only if pods run with it. The server and node2 take upgrades like machines, by
+# node/boot. node3 coordinates them.
+# shellcheck shell=bash disable=SC2154
+
+node_parts=/var/lib/rancher/k3s/data/parts
+signing_key=$LAB_STATE/node3/upgrade.key
+
+# `become_machine K` gives node K an ESP with the good image 1, and the unit `upgrade`.
+become_machine() {
+    openssl pkey -in "$signing_key" -pubout -out "$LAB_STATE/node$1/etc/upgrade.pub" || return
+    cat >"$LAB_STATE/node$1/etc/units.d/machine.toml" <<END
+[unit.boot]
+type = "oneshot"
+exec = ["$node_parts/node/boot"]
+[unit.identity]
+needs = ["boot"]
+[unit.upgrade]
+type = "oneshot"
+exec = ["sh", "-c", "xargs applianced trial-boot </run/image/trial-seconds"]
+needs = ["boot"]
+END
+    on "$1" sh -e <<END
+rm -rf /esp && mkdir -p /esp/loader/entries /esp/EFI/clusteros
+echo true >/esp/EFI/clusteros/1.efi
+printf 'title ClusterOS 1\nsort-key clusteros\nversion 1\nefi /EFI/clusteros/1.efi\n' >/esp/loader/entries/clusteros-1.conf
+$node_parts/node/boot
+applianced trial-boot
+initctl restart node-agent
+END
+}
+
+# `release K VERSION SCRIPT` writes a signed upgrade file to /VERSION.upgrade on node K.
+release() {
+    local head=$checks/manifest signature
+    printf 'clusteros upgrade 1\nproduct clusteros %s\nversion %s\nsize %s\nsha256 %s\n' \
+        "$(uname -m)" "$2" "${#3}" "$(printf %s "$3" | sha256sum | cut -c 1-64)" >"$head"
+    signature=$(openssl pkeyutl -sign -rawin -inkey "$signing_key" -in "$head" | base64 -w 0) || return
+    printf '%s\nsignature %s\n%s' "$(<"$head")" "$signature" "$3" >"/proc/$(pid1 "$1")/root/$2.upgrade"
+}
+
+# `baseline K FILTER` succeeds if that filter of jq holds for the baseline of node K.
+baseline() { jq -e "$2" "$LAB_STATE/node$1/lib/trial.json"; }
+
+# `has_booted K VERSIONS` succeeds if the last boots of node K were of these images.
+has_booted() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]; }
+
+# `powered COMMAND...` starts each machine whose PID 1 has exited for a reboot, and runs COMMAND.
+powered() {
+    local k
+    for k in 1 2; do
+        [ ! -e "$LAB_STATE/node$k/exit" ] || { bed_kill "$k" && lab start "$k"; }
+    done
+    "$@"
+}
+
+has_exited() { [ ! -e "/proc/$1" ]; }
+
+# `rollout ARGUMENT...` runs `upgrade --all` on node3.
+rollout() {
+    local command
+    on 3 node-agent upgrade --all "$@" &
+    command=$!
+    eventually 1500 powered has_exited "$command" || kill "$command"
+    wait "$command"
+}
+
+# Only a pod that has been ready for two minutes is expected in the trial.
+driver_is_settled() {
+    kube get pods -l app=driver -o json | jq -e '[.items[].status.conditions[] |
+        select(.type == "Ready" and .status == "True" and (.lastTransitionTime | fromdate) < now - 121)] | length == 3'
+}
+
+# The DaemonSet `driver` needs the image's device, and `broken` never works. The probe must pass the strictest policy.
+machines_with_workloads() {
+    local workload
+    kube label --overwrite namespace kube-system pod-security.kubernetes.io/enforce=restricted || return
+    openssl genpkey -algorithm ed25519 -out "$signing_key" && become_machine 1 && become_machine 2 || return
+    on 3 sh -c 'mkdir -p /run/image && touch /run/image/device' || return
+    for workload in driver:device broken:missing; do
+        kube apply -f - <<END || return
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: ${workload%:*}}
+spec:
+  selector: {matchLabels: {app: ${workload%:*}}}
+  template:
+    metadata: {labels: {app: ${workload%:*}}}
+    spec:
+      volumes: [{name: image, hostPath: {path: /run/image}}]
+      containers:
+      - name: main
+        image: bed.invalid/busybox:1
+        command: [sh, -c, 'test -e /image/${workload#*:} || exit 1; trap exit TERM; sleep 100000 & wait']
+        volumeMounts: [{name: image, mountPath: /image, readOnly: true}]
+END
+    done
+    web_up web 3 && eventually 300 driver_is_settled
+}
+
+uid_of() { kube get daemonset "$1" -o 'jsonpath={.metadata.uid}'; }
+
+baseline_has_what_works() {
+    release 2 2 true && on 2 node-agent upgrade /2.upgrade && baseline 2 . || return
+    baseline 2 ".kubernetes | .probe_image == \"bed.invalid/pause:1\" and .servers == 1 and
+        (.workloads | index(\"$(uid_of driver)\") and (index(\"$(uid_of broken)\") | not))"
+}
+
+has_no_probe() {
+    local pods
+    pods=$(kube get pods -n kube-system -o name) && [[ $pods != *clusteros-probe* ]] &&
+        ! compgen -G "$LAB_STATE/node?/rancher/lib/k3s/agent/pod-manifests/*"
+}
+
+is_at_rest() {
+    has_no_probe && on 1 node-agent status --check && on 2 node-agent status --check && all_answer 3 web &&
+        [ -z "$(kube get nodes -o 'jsonpath={.items[*].spec.unschedulable}')" ]
+}
+
+good_image_stays() {
+    local k
+    release 3 3 true && rollout /3.upgrade || return
+    for k in 1 2; do
+        has_booted "$k" '1 3' && on "$k" test -e /esp/loader/entries/clusteros-3.conf &&
+            baseline "$k" '.kubernetes == null' && grep 'must also be Ready' <<<"$(on "$k" initctl logs upgrade)" ||
+            because "node$k: $(on "$k" initctl logs upgrade)" || return
+    done
+}
+
+# The CNI plugin fails, as with a kernel that has no veth. The node is still Ready.
+image_without_pods_is_rolled_back() {
+    release 3 4 "echo 60 >/run/image/trial-seconds; mount --bind /usr/bin/busybox $node_parts/cni/bridge" || return
+    refuses 'no new pod started on it' rollout --without node1 /4.upgrade || return
+    has_booted 2 '3 4 4 4 3' || because "it has booted: $(on 2 cat /esp/boots)" || return
+    [ "$(on 2 initctl logs upgrade | grep -c 'of 4 has failed: no new pod')" = 3 ] || because "the log lacks a failure" || return
+    # The short trial must not be the cause.
+    grep clusteros-probe <<<"$(kube get events -n kube-system --field-selector reason=FailedCreatePodSandBox)"
+}
+
+# `last_attempt VERSION` saves time: it leaves that image of the server one attempt.
+last_attempt() { on 1 sh -c "cd /esp/loader/entries && mv clusteros-$1+*.conf clusteros-$1+1-2.conf"; }
+
+no_device='echo 100 >/run/image/trial-seconds; rm /run/image/device'
+driver_fails='.wrong // "" | test("its pod default/driver-.* was not ready")'
+
+trial_notices_the_workload() {
+    release 1 5 "$no_device" && on 1 node-agent upgrade /5.upgrade && on 1 initctl reboot &&
+        eventually 400 powered baseline 1 "$driver_fails"
+}
+
+# The owner's fix does not help. Neither image may pass because the workload was broken at the second install.
+both_images_are_rolled_back() {
+    release 1 6 "$no_device" && on 1 node-agent upgrade /6.upgrade && last_attempt 5 && last_attempt 6 &&
+        on 1 initctl reboot || return
+    eventually 700 powered has_booted 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
+    baseline 1 "$driver_fails" && eventually 60 says 1 status 'did not become good'
+}
+
+# The trial waits for six times its timeout. The agent makes the test when the server is back.
+image_is_tested_after_an_outage() {
+    release 2 7 'echo 10 >/run/image/trial-seconds' && on 2 node-agent upgrade /7.upgrade || return
+    lab stop 2 && lab stop 1 && lab start 2 || return
+    eventually 120 on 2 test -e /esp/loader/entries/clusteros-7.conf || return
+    baseline 2 '.kubernetes and .wrong == "it waited for the servers of k3s"' || return
+    lab start 1 && eventually 400 baseline 2 '.kubernetes == null' && eventually 180 is_at_rest
+}
+
+machines_become_nodes() {
+    local k
+    kube delete daemonset driver broken && web_down web || return
+    kube label namespace kube-system pod-security.kubernetes.io/enforce- || return
+    for k in 1 2; do
+        on "$k" rm -r /etc/cluster-os/units.d/machine.toml /run/appliance && on "$k" initctl restart node-agent || return
+    done
+}
+
+check upgrade-machines-with-workloads machines_with_workloads
+[ "$failed" = 0 ] || return
+check upgrade-baseline-has-what-works baseline_has_what_works
+check upgrade-install-leaves-no-probe eventually 120 is_at_rest
+check upgrade-good-image-stays-on-server-and-agent good_image_stays
+[ "$failed" = 0 ] || return
+check upgrade-trial-leaves-no-probe eventually 120 is_at_rest
+check upgrade-image-without-pods-is-rolled-back image_without_pods_is_rolled_back
+check upgrade-rollback-of-the-agent-leaves-no-probe eventually 180 is_at_rest
+[ "$failed" = 0 ] || return
+check upgrade-trial-notices-a-broken-workload trial_notices_the_workload
+check upgrade-install-during-a-trial-waives-nothing both_images_are_rolled_back
+check upgrade-rollback-of-the-server-leaves-no-probe eventually 180 is_at_rest
+[ "$failed" = 0 ] || return
+check upgrade-without-the-server-is-tested-later image_is_tested_after_an_outage
+check upgrade-machines-become-nodes machines_become_nodes
