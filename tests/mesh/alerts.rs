@@ -1,7 +1,5 @@
 //! Tests alerts with real nodes, and a web server on their router.
 
-mod by_hand;
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,14 +19,14 @@ const TOPIC: &str = "my-secret-topic";
 const PULSE: &str = "my-secret-pulse";
 
 /// A web server that records the head and the body of each request.
-struct Receiver {
-    port: u16,
+pub struct Receiver {
+    pub port: u16,
     requests: Arc<Mutex<Vec<(String, String)>>>,
 }
 
 impl Receiver {
     /// It answers a path that ends with a number with that status.
-    fn start(namespace: &Namespace) -> Receiver {
+    pub fn start(namespace: &Namespace) -> Receiver {
         let listener = namespace.bind(|| TcpListener::bind("0.0.0.0:0"));
         let receiver = Receiver { port: listener.local_addr().expect("a port").port(), requests: Arc::default() };
         let requests = receiver.requests.clone();
@@ -47,7 +45,7 @@ impl Receiver {
         receiver
     }
 
-    fn requests(&self) -> Vec<(String, String)> {
+    pub fn requests(&self) -> Vec<(String, String)> {
         self.requests.lock().expect("the requests").clone()
     }
 

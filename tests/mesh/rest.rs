@@ -2,6 +2,8 @@
 //!
 //! `REST_MINUTES=60` sets the duration. The default is longer than the lifetime of a WireGuard session.
 
+mod by_hand;
+
 use std::thread;
 use std::time::{Duration, Instant};
 

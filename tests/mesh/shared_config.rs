@@ -24,14 +24,14 @@ const TURNS_TIMEOUT: Duration = Duration::from_secs(300);
 const AUTHORIZED_KEYS: &str = "etc/dropbear/authorized_keys";
 
 /// The owner's computer.
-struct Laptop {
+pub struct Laptop {
     directory: PathBuf,
     _agent: Process,
 }
 
 impl Laptop {
     /// Makes the keys `a` and `b`, and starts an SSH agent that has `a`.
-    fn new(directory: PathBuf) -> Laptop {
+    pub fn new(directory: PathBuf) -> Laptop {
         fs::create_dir_all(&directory).expect("a directory");
         let socket = directory.join("agent");
         let agent = Command::new("ssh-agent").arg("-Da").arg(&socket).stdout(Stdio::null()).spawn().expect("ssh-agent");
@@ -53,14 +53,14 @@ impl Laptop {
     }
 
     /// The section `login` with these keys.
-    fn login(&self, names: &[&str]) -> String {
+    pub fn login(&self, names: &[&str]) -> String {
         let line =
             |name| format!("  - {}", fs::read_to_string(self.directory.join(format!("{name}.pub"))).expect("a key"));
         format!("login:\n  ssh_authorized_keys:\n{}", names.iter().map(line).collect::<String>())
     }
 
     /// Writes a file, and returns its path.
-    fn write(&self, name: &str, text: &str) -> String {
+    pub fn write(&self, name: &str, text: &str) -> String {
         fs::write(self.directory.join(name), text).expect("a file");
         self.directory.join(name).to_str().expect("a path").to_owned()
     }
@@ -75,7 +75,7 @@ impl Laptop {
 }
 
 /// Does what the boot of a machine does, whose node.yaml has this section `login`.
-fn boot(root: &Path, login: &str) {
+pub fn boot(root: &Path, login: &str) {
     let paths = Paths::new(root.to_owned());
     let state = State::booted_with(login.as_bytes(), shared_config::history(&paths).layer().cloned());
     Lock::take(&paths).and_then(|lock| lock.publish(&paths, &state)).expect("the state");
@@ -103,7 +103,7 @@ fn activate(root: &Path) -> Option<String> {
 }
 
 /// Runs a command that begins a trial, and confirms that.
-fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str], editor: &str) -> String {
+pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str], editor: &str) -> String {
     let node = &cluster[number].node;
     let mut command = node.command(arguments);
     command.env("SSH_AUTH_SOCK", laptop.directory.join("agent")).env("VISUAL", editor).stdin(Stdio::null());

@@ -1,7 +1,7 @@
 //! Tests `node-agent upgrade --all`. A directory stands in for each machine's ESP, and the test simulates its firmware,
 //! boot loader and reboots. A script stands in for k3s; everything else is real.
 
-mod channel;
+pub mod channel;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -51,6 +51,31 @@ fn script(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a script");
 }
 
+/// Gives a node an ESP with the version 1, and what it needs to verify an upgrade.
+pub fn install(root: &Path) {
+    for directory in ["esp/loader/entries", "esp/EFI/clusteros"] {
+        fs::create_dir_all(root.join(directory)).expect("the partition");
+    }
+    let good = BootEntry { version: "1".parse().expect("a version"), tries_left: None };
+    fs::write(root.join("esp/loader/entries").join(good.name()), good.text()).expect("an entry");
+    fs::write(root.join("esp/EFI/clusteros/1.efi"), "good").expect("a system");
+    fs::create_dir_all(root.join("usr/bin")).expect("a directory");
+    symlink(env!("CARGO_BIN_EXE_applianced"), root.join("usr/bin/applianced")).expect("the program");
+    let public = key().verifying_key();
+    let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
+    fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
+}
+
+/// Writes the status document of a machine that has booted from its disk.
+pub fn publish_disks(root: &Path) {
+    let disks = Disks { esp: root.join("esp"), ..Disks::default() };
+    let status = json!(ApplianceStatus { disks: Some(disks), ..ApplianceStatus::default() });
+    for directory in ["run/cluster-os", "run/appliance"] {
+        fs::create_dir_all(root.join(directory)).expect("a directory");
+    }
+    fs::write(root.join("run/appliance/status.json"), status.to_string()).expect("the status");
+}
+
 /// A machine, or a container.
 struct Machine {
     running: Option<RunningNode>,
@@ -93,17 +118,7 @@ impl Machine {
         fs::create_dir_all(root.join("var/lib/rancher/k3s/agent")).expect("a directory");
         fs::write(root.join("var/lib/rancher/k3s/agent/kubelet.kubeconfig"), "").expect("credentials");
         if has_disk {
-            for directory in ["esp/loader/entries", "esp/EFI/clusteros"] {
-                fs::create_dir_all(root.join(directory)).expect("the partition");
-            }
-            let good = BootEntry { version: "1".parse().expect("a version"), tries_left: None };
-            fs::write(root.join("esp/loader/entries").join(good.name()), good.text()).expect("an entry");
-            fs::write(root.join("esp/EFI/clusteros/1.efi"), "good").expect("a system");
-            fs::create_dir_all(root.join("usr/bin")).expect("a directory");
-            symlink(env!("CARGO_BIN_EXE_applianced"), root.join("usr/bin/applianced")).expect("the program");
-            let public = key().verifying_key();
-            let der = [&b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00"[..], public.as_bytes()];
-            fs::write(root.join("etc/cluster-os/upgrade.pub"), STANDARD.encode(der.concat())).expect("the key");
+            install(&root);
         }
         let mut machine = Machine { running: None, name, root, number, settings };
         machine.start(node);
@@ -119,12 +134,7 @@ impl Machine {
         let has_disk = self.root.join("esp").exists();
         if has_disk {
             while !self.load() {}
-            let disks = Disks { esp: self.root.join("esp"), ..Disks::default() };
-            let status = json!(ApplianceStatus { disks: Some(disks), ..ApplianceStatus::default() });
-            for directory in ["run/cluster-os", "run/appliance"] {
-                fs::create_dir_all(self.root.join(directory)).expect("a directory");
-            }
-            fs::write(self.root.join("run/appliance/status.json"), status.to_string()).expect("the status");
+            publish_disks(&self.root);
         }
         // The coordinator is an agent, too.
         let roles = &format!("roles:\n  k3s: true\n  enabled: [compute]\n{}", self.settings);

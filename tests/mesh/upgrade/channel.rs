@@ -15,7 +15,7 @@ use sha2::{Digest, Sha512};
 
 use super::{Machine, key, script, upgrade};
 use crate::kit::{self, within};
-use crate::namespaces::{no_wireguard, now};
+use crate::namespaces::{Namespace, no_wireguard, now};
 use crate::need;
 use crate::router::{Router, connected};
 
@@ -24,8 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const SETTINGS: &str = "upgrade: {channel: 'http://me:secret@127.0.0.1:8080/c', window: '* * * * *', wait: 0s}\n";
 
 /// Serves `directory` as the channel, without ranges, and only with the password.
-fn serve(machine: &Machine, directory: PathBuf) {
-    let listener = machine.running().node.namespace.bind(|| TcpListener::bind("127.0.0.1:8080"));
+pub fn serve(namespace: &Namespace, directory: PathBuf) {
+    let listener = namespace.bind(|| TcpListener::bind("0.0.0.0:8080"));
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
@@ -41,7 +41,7 @@ fn serve(machine: &Machine, directory: PathBuf) {
 }
 
 /// Makes `version` the release of the channel. Like a real one, its file is not signed, and has a constant name.
-fn publish(directory: &Path, version: &str, system: &str) {
+pub fn publish(directory: &Path, version: &str, system: &str) {
     let signed = fs::read_to_string(upgrade(directory, version, system)).expect("an upgrade");
     let (head, _) = signed.split_once("signature ").expect("a manifest");
     fs::write(directory.join("new.upgrade"), format!("{head}signature none\n{system}")).expect("a release");
@@ -54,7 +54,7 @@ fn list(directory: &Path, version: &str) {
 }
 
 /// Writes what `ssh-keygen -Y sign` would.
-fn sign(directory: &Path) {
+pub fn sign(directory: &Path) {
     let fields = |all: &[&[u8]]| -> Vec<u8> {
         all.iter().flat_map(|field| [&(field.len() as u32).to_be_bytes()[..], field].concat()).collect()
     };
@@ -66,6 +66,14 @@ fn sign(directory: &Path) {
         [&b"SSHSIG\0\0\0\x01"[..], &typed(key().verifying_key().as_bytes()), &about, &typed(&signature)].concat();
     let text = format!("-----BEGIN SSH SIGNATURE-----\n{}\n-----END SSH SIGNATURE-----\n", STANDARD.encode(blob));
     fs::write(directory.join("new.upgrade.sig"), text).expect("a signature");
+}
+
+/// Records that a time server has set the clock. The host may have booted too recently for its own to count.
+pub fn set_clock(root: &Path) {
+    let uptime = fs::read_to_string("/proc/uptime").expect("the uptime");
+    let boot_time = now() - uptime.split('.').next().and_then(|secs| secs.parse::<u64>().ok()).expect("seconds");
+    let step = json!({"source": "server", "boot_time": boot_time, "to": now(), "lead_secs": 0});
+    fs::write(root.join("run/cluster-os/clock.json"), step.to_string()).expect("the step");
 }
 
 impl Machine {
@@ -93,14 +101,6 @@ impl Machine {
         );
         fs::create_dir_all(agent.join("etc/containerd")).expect("a directory");
         fs::write(agent.join("etc/containerd/config.toml"), "sandbox = \"pause\"\n").expect("its configuration");
-    }
-
-    /// Records that a time server has set the clock. The host may have booted too recently for its own to count.
-    fn set_clock(&self) {
-        let uptime = fs::read_to_string("/proc/uptime").expect("the uptime");
-        let boot_time = now() - uptime.split('.').next().and_then(|secs| secs.parse::<u64>().ok()).expect("seconds");
-        let step = json!({"source": "server", "boot_time": boot_time, "to": now(), "lead_secs": 0});
-        fs::write(self.root.join("run/cluster-os/clock.json"), step.to_string()).expect("the step");
     }
 
     /// Cuts the power, also of the commands that the agent has started.
@@ -148,7 +148,7 @@ fn run_until(machines: &mut [Machine], what: &str, holds: impl Fn(&[Machine]) ->
             let other = (at + 1) % machines.len();
             let [machine, witness] = machines.get_disjoint_mut([at, other]).expect("two machines");
             machine.follow(witness);
-            machine.set_clock();
+            set_clock(&machine.root);
             rebooted.push(machine.name.clone());
         }
         std::thread::sleep(Duration::from_secs(2));
@@ -172,8 +172,8 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
         let node = json!({"metadata": {"name": machine.name}, "spec": {"unschedulable": false}});
         fs::write(directory.join(format!("{}.node", machine.name)), format!("{node}\n")).expect("a node");
         machine.run_pods();
-        machine.set_clock();
-        serve(machine, directory.clone());
+        set_clock(&machine.root);
+        serve(&machine.running().node.namespace, directory.clone());
     }
     for machine in &machines[1..] {
         assert_eq!(machine.running().cli(&["join", &Router::address(1).to_string()]).0, Some(0));
