@@ -11,8 +11,8 @@ use crate::need;
 use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
 
 const RELOADS: usize = 10;
-/// How long the agent runs between two looks at its tables.
-const STEP: Duration = Duration::from_millis(2);
+/// How long the agent runs between two looks at its tables. The steps grow, because the host may be slow.
+const FIRST_STEP: Duration = Duration::from_millis(2);
 
 #[test]
 fn a_neighbour_cannot_slip_through_a_reload() {
@@ -54,13 +54,16 @@ fn a_neighbour_cannot_slip_through_a_reload() {
 /// Has the agent load the tables, and lets it run in short steps. Leaves it stopped between the first and the second.
 fn stop_in_a_load(running: &RunningNode) {
     let host = &running.node.namespace;
+    let mut step = FIRST_STEP;
     wait_until("the agent is in a load", SETTLE_TIMEOUT, || {
         running.agent.signal(libc::SIGCONT);
-        thread::sleep(STEP);
+        thread::sleep(step);
+        step += step / 4;
         running.agent.signal(libc::SIGSTOP);
         let listed = sh(host, "nft list tables");
         if listed.contains("arp clusteros\n") {
             sh(host, "nft flush ruleset");
+            step = FIRST_STEP;
             return false;
         }
         listed.contains("inet clusteros\n")
