@@ -26,6 +26,7 @@ pub mod fat;
 pub mod gpt;
 #[cfg(feature = "applianced")]
 pub mod guest_agent;
+pub mod image_findings;
 #[cfg(feature = "applianced")]
 pub mod install;
 pub mod k3s_binary;

@@ -9,6 +9,8 @@ use crate::Version;
 
 /// The number of versions that are listed. A ledger has to fit into a gossip query.
 const MAX_BARRED_VERSIONS: usize = 5;
+/// The time after which a machine has rebooted, unless something has gone wrong.
+const MAX_TURN_SECS: u64 = 20 * 60;
 
 /// The upgrade of one machine.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -23,6 +25,9 @@ pub struct Attempt {
     pub began: u64,
     /// Whether the machine was healthy, so that it must be healthy afterwards.
     pub was_healthy: bool,
+    /// Whether it is a server that reboots although etcd needs it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_stop_etcd: bool,
 }
 
 /// One node's copy.
@@ -66,12 +71,34 @@ impl Ledger {
         self.is_settled = true;
     }
 
-    /// Records that `node` begins to install `version`.
-    pub fn begin(&mut self, node: &str, version: &Version, began: u64, was_healthy: bool) -> Attempt {
+    /// Whether a machine probably installs an image or reboots at the time `now`.
+    pub fn is_turn_running(&self, now: u64) -> bool {
+        self.open_attempt().is_some_and(|attempt| now.abs_diff(attempt.began) < MAX_TURN_SECS)
+    }
+
+    /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the survey.
+    /// `lacks_baseline`: whether the machine runs k3s, and its trial would not test that.
+    pub fn objection(&self, lacks_baseline: bool, is_needed_by_etcd: bool) -> Option<&'static str> {
+        if lacks_baseline && self.attempt().is_none_or(|attempt| attempt.was_healthy) {
+            return Some("it was not Ready during the install, so its trial could not test the pods");
+        }
+        (is_needed_by_etcd && self.attempt().is_none_or(|attempt| !attempt.may_stop_etcd))
+            .then_some("etcd would lose its quorum without it")
+    }
+
+    /// Records that the healthy `node` begins to install `version`.
+    pub fn begin(&mut self, node: &str, version: &Version, began: u64) -> &mut Attempt {
         let serial = self.serial().saturating_add(1);
-        let attempt = Attempt { serial, node: node.to_owned(), version: version.clone(), began, was_healthy };
-        (self.attempt, self.is_settled) = (Some(attempt.clone()), false);
-        attempt
+        let attempt = Attempt {
+            serial,
+            node: node.to_owned(),
+            version: version.clone(),
+            began,
+            was_healthy: true,
+            may_stop_etcd: false,
+        };
+        self.is_settled = false;
+        self.attempt.insert(attempt)
     }
 
     /// Adds what `other` knows. Of two attempts with one serial the first stays, so that at most one of two
@@ -104,16 +131,29 @@ mod tests {
         let mut ledger = Ledger::default();
         [2, 3, 4, 5, 7, 9].into_iter().for_each(|number| ledger.bar(version(number)));
         assert_eq!([2, 3, 6, 9].map(|number| ledger.bars(&version(number))), [true, true, false, true]);
-        ledger.begin(&"n".repeat(128), &version(9), u64::MAX, true);
+        ledger.begin(&"n".repeat(128), &version(9), u64::MAX).may_stop_etcd = true;
         let report = Report { ledger: Some(ledger), version: Some(version(1).to_string()), ..Report::default() };
         assert!(serde_json::to_vec(&report).unwrap().len() < 950);
     }
 
     #[test]
+    fn a_machine_reboots_only_as_the_survey_has_found_it() {
+        let objects = |ledger: &Ledger| {
+            [(false, false), (true, false), (false, true)].map(|(a, b)| ledger.objection(a, b).is_some())
+        };
+        let mut ledger = Ledger::default();
+        assert_eq!(objects(&ledger), [false, true, true]);
+        ledger.begin("a", &version(1), 0).was_healthy = false;
+        assert_eq!(objects(&ledger), [false, false, true]);
+        ledger.begin("a", &version(1), 0).may_stop_etcd = true;
+        assert_eq!(objects(&ledger), [false, true, false]);
+    }
+
+    #[test]
     fn the_first_of_two_concurrent_attempts_stays() {
         let [mut first, mut second, mut witness] = [(); 3].map(|()| Ledger::default());
-        let attempt = first.begin("a", &version(1), 0, true);
-        second.begin("b", &version(1), 0, true);
+        let attempt = first.begin("a", &version(1), 0).clone();
+        second.begin("b", &version(1), 0);
         second.settle();
         [&first, &second].into_iter().for_each(|other| witness.merge(other));
         assert_eq!(witness.open_attempt(), Some(&attempt));

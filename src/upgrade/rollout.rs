@@ -37,7 +37,8 @@ pub enum RemoteAction {
     },
     /// Drains and reboots the machine, if this rollout has installed an image on it.
     Restart,
-    /// Merges this ledger into the node's. The report has only the result, the image, and [`Report::has_channel`].
+    /// Merges this ledger into the node's. The report has only the result, the image, [`Report::has_channel`] and
+    /// [`Report::is_busy`].
     Share(Ledger),
     /// Asks etcd. The report has only [`Report::is_needed_by_etcd`].
     CountEtcd,
@@ -86,7 +87,7 @@ pub struct Report {
     /// Whether its image is marked good, although its pods have not run with it yet. That is a problem.
     #[serde(rename = "unproven", skip_serializing_if = "std::ops::Not::not")]
     pub is_unproven: bool,
-    /// Whether it installs an image or drains itself for another rollout.
+    /// Whether it installs an image or drains itself for another rollout, or tries a cluster.yaml.
     #[serde(rename = "busy", skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
     /// Whether etcd would lose its quorum without it.
@@ -178,7 +179,7 @@ impl Report {
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
     pub(crate) fn blocker(&self) -> Option<String> {
         let on_trial = || "it is in a trial boot, and its units are not up yet".to_owned();
-        let busy = || "it is busy with another upgrade".to_owned();
+        let busy = || "it is busy with another upgrade, or with cluster.yaml".to_owned();
         self.problem.clone().or_else(|| self.on_trial.then(on_trial)).or_else(|| self.is_busy.then(busy))
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses the machine whose turn it is in a rollout that no owner watches. The choice depends only on the present state
 //! of the members, so any coordinator can continue the rollout.
 //!
-//! Where `upgrade --all` refuses to begin, this waits for [`PATIENCE_SECS`], and then goes on without the troubled
+//! Where `upgrade --all` refuses to begin, this waits for [`TROUBLE_TIMEOUT_SECS`], and then goes on without the troubled
 //! member. That member may be alive behind a partition, so the coordinator needs a majority.
 
 use std::collections::BTreeMap;
@@ -15,9 +15,14 @@ use crate::releases::Release;
 use crate::rollout::{MemberState, Plan, Report, Target};
 
 /// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
-pub const PATIENCE_SECS: u64 = 30 * 60;
+pub const TROUBLE_TIMEOUT_SECS: u64 = 30 * 60;
 /// The longest time that the three trial boots of an image can take.
 pub const MAX_TRIAL_SECS: u64 = 4 * 3600;
+/// A machine is left out of a window after this many failed turns. A short outage can make one fail.
+const MAX_FAILED_TURNS: usize = 2;
+/// How long the owner gets to restore a spare server. Then the servers are upgraded like a single one, with an outage of
+/// the API: otherwise one dead disk would end their security fixes for good.
+const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
 
 /// The members, as a coordinator has just seen them.
 #[derive(Clone, Copy, Debug)]
@@ -46,12 +51,14 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// Whether the turn may begin, after the witnesses have merged the coordinator's ledger into these.
-    pub fn is_granted(&self, ledgers: &BTreeMap<String, Ledger>) -> bool {
+    /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. A machine
+    /// begins no trial of cluster.yaml after that, and is busy if it has begun one before.
+    pub fn is_granted(&self, answers: &BTreeMap<String, Report>) -> bool {
         let agrees = |ledger: &Ledger| {
             ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
         };
-        self.witnesses.iter().all(|name| ledgers.get(name).is_some_and(agrees))
+        self.witnesses.iter().all(|name| answers.get(name).and_then(|it| it.ledger.as_ref()).is_some_and(agrees))
+            && answers.iter().all(|(name, answer)| !answer.is_busy || self.excused.contains(name))
     }
 }
 
@@ -65,7 +72,7 @@ pub(crate) enum Choice {
     /// No machine can begin, for this cause and with this remedy.
     Blocked(String),
     /// This machine is next.
-    Next { target: Target, was_healthy: bool, excused: Vec<String> },
+    Next { target: Target, was_healthy: bool, may_stop_etcd: bool, excused: Vec<String> },
 }
 
 /// What a coordinator has noticed of the members in the present window.
@@ -76,8 +83,10 @@ pub(crate) struct Troubles {
     since: BTreeMap<String, u64>,
     /// Since when each member has been on trial. That may outlast a window.
     on_trial_since: BTreeMap<String, u64>,
-    /// The machines whose turn has failed, with the cause.
-    pub failed: BTreeMap<String, String>,
+    /// Since when no working server could be spared. That outlasts windows, too.
+    no_spare_since: Option<u64>,
+    /// The causes of the failed turns of each machine.
+    pub failures: BTreeMap<String, Vec<String>>,
 }
 
 impl<'a> Survey<'a> {
@@ -115,6 +124,12 @@ impl<'a> Survey<'a> {
         (done.len(), behind.len())
     }
 
+    /// Whether no pod has run with `release`, while members are away. They may be all that Kubernetes lacks.
+    fn awaits_test(self, release: &Release) -> bool {
+        self.members.iter().any(|(_, state)| matches!(state, MemberState::Away(_)))
+            && !self.reports().any(|(_, it)| has(it, release) && it.kubernetes.is_some() && !it.is_kubernetes_down)
+    }
+
     /// Whether the members that are not away are a majority. Of two halves, each has about every second window.
     fn has_majority(self, window_start: u64) -> bool {
         let voters = || self.members.iter().filter(|(_, state)| *state != MemberState::Stranger);
@@ -149,7 +164,7 @@ impl Troubles {
     /// Forgets what has happened in the last window.
     pub fn end_window(&mut self) {
         self.since.clear();
-        self.failed.clear();
+        self.failures.clear();
     }
 
     /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
@@ -161,13 +176,16 @@ impl Troubles {
         self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
         let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
         self.on_trial_since = on_trial.map(|(name, _)| since(&self.on_trial_since, name)).collect();
-        self.since.values().all(|since| now - since >= PATIENCE_SECS)
+        self.since.values().all(|since| now - since >= TROUBLE_TIMEOUT_SECS)
             && self.on_trial_since.values().all(|since| now - since >= MAX_TRIAL_SECS)
     }
 
     /// Chooses the next machine for `release`, in the window that began at `window_start`.
     pub fn choose(&mut self, now: u64, window_start: u64, survey: Survey<'_>, release: &Release) -> Choice {
         let has_waited = self.observe(now, survey);
+        if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
+            self.no_spare_since = None;
+        }
         if survey.count(release).1 == 0 {
             return Choice::Done;
         }
@@ -196,7 +214,7 @@ impl Troubles {
                 } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
                     cause = Some("it is too old to drain itself; type 'node-agent upgrade --all' on a server".into());
                 } else {
-                    cause = self.failed.get(name).cloned();
+                    cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
                 }
             }
             left_out.extend(trouble(state).or(cause).map(|cause| (name.clone(), cause)));
@@ -205,12 +223,20 @@ impl Troubles {
         let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
         for target in plan.iter().flat_map(|plan| &plan.order) {
             let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };
-            if !report.is_server || self.can_spare(survey, report) {
-                let excused = self.since.keys().cloned().collect();
-                return Choice::Next { target: target.clone(), was_healthy: report.problem.is_none(), excused };
-            }
-            let cause = "Kubernetes cannot spare this server; have three healthy servers, or upgrade it by command";
-            left_out.insert(target.name.clone(), cause.to_owned());
+            let may_stop_etcd = report.is_server && !self.can_spare(survey, report);
+            let cause = if report.is_kubernetes_down && survey.awaits_test(release) {
+                "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
+                    .to_owned()
+            } else if may_stop_etcd && !self.has_awaited_spare(now) {
+                format!(
+                    "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
+                     {SPARE_SERVER_TIMEOUT_DAYS} days, which stops the API for some minutes"
+                )
+            } else {
+                let (was_healthy, excused) = (report.problem.is_none(), self.since.keys().cloned().collect());
+                return Choice::Next { target: target.clone(), was_healthy, may_stop_etcd, excused };
+            };
+            left_out.insert(target.name.clone(), cause);
         }
         let mut behind = survey.reports().filter(|(_, report)| report.version.is_some() && !has(report, release));
         let cause = behind.find_map(|(name, report)| {
@@ -219,6 +245,13 @@ impl Troubles {
             Some(format!("{name}: {}", no_file.or_else(|| left_out.remove(name))?))
         });
         Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
+    }
+
+    /// Begins or continues the wait for a spare server, and returns whether it is over.
+    fn has_awaited_spare(&mut self, now: u64) -> bool {
+        let since = self.no_spare_since.map_or(now, |since| since.min(now));
+        self.no_spare_since = Some(since);
+        now - since >= SPARE_SERVER_TIMEOUT_DAYS * 86_400
     }
 
     /// Whether Kubernetes keeps working while this server reboots, if it works now.

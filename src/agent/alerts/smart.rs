@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
-use cluster::alerts::smart::{FailingDisks, OPTIONS};
+use cluster::alerts::smart::{CHECK_INTERVAL_SECS, FailingDisks, OPTIONS};
 use k3s::subprocess;
 use node::state::alert_files::AlertFile;
 use node::{Paths, files};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(CHECK_INTERVAL_SECS);
 const SMARTCTL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The last check. It has a thread of its own, because a failing disk can block a process beyond any timeout.

@@ -14,7 +14,7 @@ use appliance::config::shared::view::View;
 use appliance::status::{Problem, Subsystem};
 use node::files::{FileStamp, stamp};
 use node::machine::config_state::{self, Lock};
-use node::machine::{appliance_status, shared_config};
+use node::machine::{appliance_status, shared_config, upgrade_state};
 use node::state::config_file;
 use node::supervisor::{self, ActiveState};
 use node::{Failure, Paths, clock, report};
@@ -76,6 +76,7 @@ impl Stepper {
             cluster,
             peers: &peers,
             may_roll_back: status.may_roll_back(),
+            is_upgrade_running: upgrade_state::ledger(paths).ledger.is_turn_running(clock::now()),
             is_k3s_ready: status.runs_k3s.then_some(&is_k3s_ready as &dyn Fn() -> bool),
         };
         let old_state = lock.load().map_err(config_state::failure)?;

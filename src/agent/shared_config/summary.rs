@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use appliance::config::shared::link::{Link, digest_of};
-use cluster::alerts::finding::{Finding, Kind};
+use cluster::alerts::finding::Finding;
 use cluster::summary::SharedConfig;
 use config::{Config, Platform};
 use node::machine::shared_config;
@@ -39,11 +39,5 @@ pub(crate) fn login_digests(text: &str) -> BTreeSet<String> {
 
 /// The faults of cluster.yaml on this machine.
 pub(crate) fn findings(paths: &Paths, _config: Option<&Config>) -> Vec<Finding> {
-    let view = shared_config::view(paths);
-    let findings = [
-        view.conflict().map(|text| Finding::fault(Kind::Config, "concurrent", text).cluster_wide()),
-        view.distrust().map(|text| Finding::fault(Kind::Config, "refused", text).cluster_wide()),
-        view.failure().map(|text| Finding::fault(Kind::Rollback, "cluster.yaml", text)),
-    ];
-    findings.into_iter().flatten().collect()
+    shared_config::view(paths).findings()
 }

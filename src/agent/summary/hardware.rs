@@ -12,11 +12,10 @@ use cluster::alerts::finding::{Finding, Kind};
 use cluster::alerts::smart::FailingDisks;
 use cluster::summary::Usage;
 use config::Config;
-use node::machine::appliance_status;
 use node::machine::image::RunningImage;
+use node::machine::{appliance_status, upgrade_state};
 use node::state::alert_files::AlertFile;
 use node::{Paths, clock};
-use upgrade::UpgradeStatus;
 
 /// Above this share of a file system, kubelet deletes unused images. It evicts pods soon after.
 const MAX_USED_PERCENT: u128 = 85;
@@ -59,15 +58,6 @@ pub(super) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     else {
         return Vec::new();
     };
-    let old = version.age_warning(clock::now());
-    let old = old.map(|text| Finding::fault(Kind::OldImage, version.to_string(), text).cluster_wide());
-    let rollback = match status.upgrade {
-        Some(UpgradeStatus::RolledBack(other, why) | UpgradeStatus::Skipped(other, why)) => {
-            let text =
-                format!("rolled back from {other} to {version}; run 'node-agent status' there; the cause: {why}");
-            Some(Finding::event(Kind::Rollback, other, text))
-        }
-        _ => None,
-    };
-    old.into_iter().chain(rollback).collect()
+    let trial = upgrade_state::ledger(paths).failed_trial;
+    appliance::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::now())
 }

@@ -21,12 +21,17 @@ pub(crate) fn drain_and_reboot(
     let _mark = (!paths.k3s_drained().exists()).then(|| mark(paths));
     // Without Kubernetes no drain can succeed, and the image may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
-    let is_broken = was_broken && k3s::condition(paths, config, false).is_some_and(|it| it.ready != Some(true));
+    let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
+    let is_broken = condition.as_ref().is_some_and(|it| it.ready != Some(true));
     let outcome = if is_broken { Ok(None) } else { k3s::drain_for_upgrade(paths, config, DRAIN_TIMEOUT) };
     let outcome = outcome.map_err(not_rebooted)?;
-    // Another server may have failed during the install or the drain.
-    if is_unattended && k3s::evidence::is_needed_by_etcd(paths, config) == Some(true) {
-        return Err(not_rebooted("etcd would lose its quorum without it".to_owned()));
+    if is_unattended {
+        let ledger = upgrade_state::ledger(paths).ledger;
+        let (lacks_baseline, is_needed) =
+            (condition.is_some_and(|it| !it.off), k3s::evidence::is_needed_by_etcd(paths, config));
+        if let Some(cause) = ledger.objection(lacks_baseline, is_needed == Some(true)) {
+            return Err(not_rebooted(cause.to_owned()));
+        }
     }
     announce(outcome)?;
     supervisor::reboot().map_err(|cause| format!("unable to reboot: {cause}; type: initctl reboot"))?;

@@ -8,7 +8,7 @@ use log::warn;
 use crate::health::{self, Excuse};
 use node::Paths;
 use node::machine::image::RunningImage;
-use node::machine::{appliance_status, upgrade_state};
+use node::machine::{appliance_status, config_state, upgrade_state};
 use node::state::config_file;
 use upgrade::ledger::Ledger;
 use upgrade::rollout::Report;
@@ -42,6 +42,10 @@ pub(super) fn has_disk(paths: &Paths) -> bool {
     appliance_status::read(paths).is_some_and(|status| status.esp_for_upgrade().is_ok())
 }
 
+fn tries_shared_config(paths: &Paths) -> bool {
+    config_state::peek(paths).is_ok_and(|state| state.shared_trial().is_some())
+}
+
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
 pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
@@ -49,6 +53,7 @@ pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
         merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
     Report {
         ledger,
+        is_busy: tries_shared_config(paths),
         version: running_image(paths).map(|(version, _)| version.to_string()),
         architecture: Architecture::from(std::env::consts::ARCH),
         has_channel: has_disk(paths) && config_file::load(paths).is_ok_and(|config| config.upgrade().channel.is_some()),
@@ -72,6 +77,7 @@ pub(super) fn report(paths: &Paths) -> Report {
     report.running(&version, status);
     report.architecture = Architecture::from(std::env::consts::ARCH);
     report.drains_itself = true;
+    report.is_busy = tries_shared_config(paths);
     report.rolled_back = report.rolled_back.map(|(version, why)| (version, truncated(&why, MAX_CAUSE_CHARS)));
     let (health, Excuse { unreachable, is_kubernetes_down }) = health::health_and_excuse(paths, config.as_ref());
     report.is_kubernetes_down = is_kubernetes_down;

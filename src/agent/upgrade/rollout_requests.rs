@@ -173,7 +173,8 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
     let is_busy = held.participant.is_busy();
     drop(held);
     if phase == Phase::Idle {
-        Report { is_busy, ..report(paths) }
+        let report = report(paths);
+        Report { is_busy: is_busy || report.is_busy, ..report }
     } else {
         Report { phase, transfer, drained, ..Report::default() }
     }

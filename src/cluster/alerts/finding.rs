@@ -4,12 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use base::text::printable;
 
-/// Length limits of a key and of a text, in characters.
-const MAX_KEY_CHARS: usize = 80;
+/// Length limits of a kind, of a key and of a text, in characters.
+const MAX_KIND_CHARS: usize = 20;
+pub(super) const MAX_KEY_CHARS: usize = 80;
 const MAX_TEXT_CHARS: usize = 300;
 
 /// The subject of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// A member is off, or cannot be reached.
@@ -34,9 +35,9 @@ pub enum Kind {
     Upgrade,
     /// The shared configuration is refused, or has forked.
     Config,
-    /// A kind of a later version.
-    #[serde(other)]
-    Other,
+    /// A kind of a later version. It keeps its name, so that the journals of both versions are equal.
+    #[serde(untagged)]
+    Other(String),
 }
 
 /// A lasting fault, or a one-time event.
@@ -76,7 +77,12 @@ impl Finding {
     /// Shortens the texts, and replaces their control characters.
     #[must_use]
     pub fn sanitized(self) -> Finding {
-        let short = |text: &str, limit| printable(text).chars().take(limit).collect();
-        Finding { key: short(&self.key, MAX_KEY_CHARS), text: short(&self.text, MAX_TEXT_CHARS), ..self }
+        let kind =
+            if let Kind::Other(name) = &self.kind { Kind::Other(short(name, MAX_KIND_CHARS)) } else { self.kind };
+        Finding { kind, key: short(&self.key, MAX_KEY_CHARS), text: short(&self.text, MAX_TEXT_CHARS), ..self }
     }
+}
+
+pub(super) fn short(text: &str, max_chars: usize) -> String {
+    printable(text).chars().take(max_chars).collect()
 }

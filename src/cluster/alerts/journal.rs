@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::finding::{Finding, Kind};
+use super::finding::{self, Finding, Kind, MAX_KEY_CHARS};
 
 /// The number of the stored format.
 const FORMAT: u32 = 1;
@@ -133,11 +133,12 @@ impl Entry {
             || old.is_none_or(|old| *self != Entry { version: self.version, for_ms: self.for_ms, ..old.clone() })
     }
 
-    fn news(&self, after_ms: u64) -> Option<News> {
+    fn news(&self, kind: &Kind, after_ms: u64) -> Option<News> {
         let hold_ms = if self.flaps > FLAP_WEIGHT { RELAPSE_FACTOR * after_ms } else { after_ms };
         match (self.is_open(), self.is_present) {
             _ if self.is_event => (self.posts == 0).then_some(News::Event),
-            (false, true) if self.for_ms >= after_ms => Some(News::Fault),
+            // The pause between two checks of a disk has delayed its fault already.
+            (false, true) if self.for_ms >= after_ms || *kind == Kind::Smart => Some(News::Fault),
             (false, true) if self.flaps >= FLAPPING_WEIGHT => Some(News::Flapping),
             (true, false) if self.for_ms >= hold_ms => Some(News::Recovery),
             _ => None,
@@ -190,12 +191,13 @@ impl Journal {
         changed.filter_map(|subject| self.entries.get(&subject).cloned().map(|entry| (subject, entry))).collect()
     }
 
-    /// Equal on two nodes if their entries are.
+    /// Equal on two nodes if their entries are. It ignores their order, which a later version with more kinds changes.
     pub(super) fn digest(&mut self) -> u32 {
-        *self.digest.get_or_insert_with(|| {
-            let hash = Sha256::digest(serde_json::to_vec(&Vec::from_iter(&self.entries)).unwrap_or_default());
+        let of_entry = |entry| {
+            let hash = Sha256::digest(serde_json::to_vec(&entry).unwrap_or_default());
             hash.iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte))
-        })
+        };
+        *self.digest.get_or_insert_with(|| self.entries.iter().map(of_entry).fold(0, u32::wrapping_add))
     }
 
     /// Changes the entry of `subject`, or creates it.
@@ -214,9 +216,9 @@ impl Journal {
 
     /// Takes the entries of another node that are ahead.
     pub(super) fn merge(&mut self, offered: Vec<(Subject, Entry)>) {
-        let short = |text: &str| Finding::fault(Kind::Other, text, "").key;
+        let short = |text: &str| finding::short(text, MAX_KEY_CHARS);
         for (Subject { kind, node, key }, entry) in offered {
-            let Finding { key, text, .. } = Finding::fault(kind, key, entry.text);
+            let Finding { kind, key, text, .. } = Finding::fault(kind, key, entry.text);
             let (subject, entry) =
                 (Subject { kind, node: short(&node), key }, Entry { node: short(&entry.node), text, ..entry });
             self.clock = self.clock.max(entry.version);
@@ -241,7 +243,7 @@ impl Journal {
     /// What the owner has to be told, the faults first.
     pub(super) fn due(&self, after_ms: u64) -> Vec<Item> {
         let item = |(subject, entry): (&Subject, &Entry)| {
-            let (news, posts) = (entry.news(after_ms)?, entry.posts);
+            let (news, posts) = (entry.news(&subject.kind, after_ms)?, entry.posts);
             Some(Item { news, subject: subject.clone(), node: entry.node.clone(), text: entry.text.clone(), posts })
         };
         let mut items: Vec<Item> = self.entries.iter().filter_map(item).collect();

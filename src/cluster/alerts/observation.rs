@@ -93,7 +93,7 @@ impl Round<'_> {
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
             let mut add = |finding: Finding, weight| {
                 let scope = if finding.is_cluster_wide { String::new() } else { node.clone() };
-                let subject = Subject { kind: finding.kind, node: scope, key: finding.key.clone() };
+                let subject = Subject { kind: finding.kind.clone(), node: scope, key: finding.key.clone() };
                 seen.entry(subject).or_insert(Seen { node, finding, weight });
             };
             let missing = |what: &str| {
@@ -142,7 +142,7 @@ impl Round<'_> {
         let members =
             members.filter(|_| self.view.members.len() > 1).map(|(name, member)| (Kind::NewMember, &member.id, name));
         for (kind, key, node) in members.chain(self.view.guests.iter().map(|(key, name)| (Kind::NewGuest, key, name))) {
-            let subject = Subject { kind, node: String::new(), key: key.clone() };
+            let subject = Subject { kind: kind.clone(), node: String::new(), key: key.clone() };
             if is_baseline || !knows_members && kind == Kind::NewMember && node == self.own {
                 journal.update(&subject, told);
             }

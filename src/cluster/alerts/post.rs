@@ -64,7 +64,7 @@ impl Post {
         let (signature, mut unnamed) = (signature(sender), 0);
         for item in &rest {
             let state = if item.news == News::Recovery { "ended" } else { "fault" };
-            let line = format!("{}: {state}: {}\n", plain_name(&item.node), topic(item.subject.kind));
+            let line = format!("{}: {state}: {}\n", plain_name(&item.node), topic(&item.subject.kind));
             if text.len() + line.len() + COUNT_BYTES + signature.len() <= MAX_TEXT_BYTES {
                 text += &line;
             } else {
@@ -98,7 +98,7 @@ fn signature(sender: &str) -> String {
 fn line(item: &Item) -> String {
     // Apps make a link of a URL even in plain text.
     let text = printable(&item.text).replace("://", ":/ /");
-    let text = match (item.news, item.subject.kind) {
+    let text = match (item.news, &item.subject.kind) {
         (News::Recovery, Kind::Missing) => "recovered: it is back".to_owned(),
         (News::Recovery, Kind::Unhealthy) => "recovered: it is healthy again".to_owned(),
         (News::Recovery, _) => format!("recovered from: {}", text.split("; ").next().unwrap_or_default()),
@@ -108,7 +108,7 @@ fn line(item: &Item) -> String {
     format!("{}: {text}\n", plain_name(&item.node))
 }
 
-const fn topic(kind: Kind) -> &'static str {
+const fn topic(kind: &Kind) -> &'static str {
     match kind {
         Kind::Missing => "missing",
         Kind::Unhealthy => "unhealthy",

@@ -9,6 +9,8 @@ use super::finding::{Finding, Kind};
 
 /// The options of `smartctl`. A disk in standby is not woken, and gets no verdict.
 pub const OPTIONS: [&str; 4] = ["--json", "--info", "--health", "--nocheck=standby"];
+/// The first poll after this time checks the disks, and the next one gets the result.
+pub const CHECK_INTERVAL_SECS: u64 = 270;
 /// The number of the stored format.
 const FORMAT: u32 = 1;
 

@@ -196,7 +196,8 @@ impl House {
                 if outcome == Outcome::Delivered {
                     assert!(post.text.ends_with(&format!("(sent by {})", name(at))));
                     self.posts += 1;
-                    let told = post.items.iter().map(|it| (self.now, it.news, it.subject.kind, number(&it.node), at));
+                    let told =
+                        post.items.iter().map(|it| (self.now, it.news, it.subject.kind.clone(), number(&it.node), at));
                     self.told.extend(told);
                 }
                 Some((at, Event::Posted(outcome)))
@@ -252,7 +253,7 @@ fn a_fault_and_its_end_are_told_once_whenever_the_sender_dies() {
         let mut news = house.news();
         news.sort();
         let faults = [(News::Fault, Kind::Missing, sender), (News::Fault, Kind::DiskFull, faulty)];
-        assert_eq!(news, [faults[0], faults[1], (News::Event, Kind::Rollback, faulty)], "{seconds}");
+        assert_eq!(news, [faults[0].clone(), faults[1].clone(), (News::Event, Kind::Rollback, faulty)], "{seconds}");
 
         house.nodes[faulty].health.findings.remove(0);
         house.on(sender);
@@ -466,7 +467,7 @@ fn random_faults_are_told_in_time_and_nothing_else_is() {
             let mut news = house.news();
             // A sender that dies just after its post may not have told another node.
             news.dedup();
-            assert_eq!(news, [(News::Fault, kind, victim)], "seed {seed}");
+            assert_eq!(news, [(News::Fault, kind.clone(), victim)], "seed {seed}");
             house.nodes[victim].health.problem = None;
             if is_dead {
                 house.on(victim);

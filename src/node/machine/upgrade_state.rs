@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use log::warn;
@@ -31,6 +32,8 @@ pub struct OwnLedger {
     pub ledger: Ledger,
     /// Whether it has a rollback of this machine that no other node has stored yet.
     pub has_news: bool,
+    /// Identifies the last trial that was rolled back: the mtime of its baseline.
+    pub failed_trial: u64,
 }
 
 fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
@@ -64,7 +67,10 @@ pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::
 
 /// Records that this machine rolls back from `version`. The agent tells the other nodes.
 pub fn record_rollback(paths: &Paths, version: &Version) {
+    let baseline = stored_baseline(paths).filter(|baseline| baseline.version == version.to_string());
+    let trial = baseline.and_then(|_| paths.trial().metadata().ok()).map(|file| file.mtime().unsigned_abs());
     let recorded = update_ledger(paths, |own| {
+        own.failed_trial = trial.unwrap_or(own.failed_trial);
         own.has_news |= !own.ledger.bars(version);
         own.ledger.bar(version.clone());
     });

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::channel::Listing;
-use crate::ledger::Ledger;
+use crate::ledger::{Attempt, Ledger};
 use crate::manifest::Claim;
 use crate::releases::{Release, Releases};
 use crate::rollout::{Plan, Report};
@@ -106,6 +106,8 @@ pub struct Scheduler {
     oldest: Vec<Claim>,
     releases: Releases,
     surveyed_at: Option<u64>,
+    /// Since when the surveys have had no long break.
+    watched_since: u64,
     is_idle: bool,
     /// The end of the window in which `troubles` began.
     window_end: u64,
@@ -143,8 +145,7 @@ impl Scheduler {
         let stagger = self.rank as u64 * BUSY_SURVEY_SECS;
         let pause = if self.is_idle { IDLE_SURVEY_SECS } else { BUSY_SURVEY_SECS };
         let earliest = after(self.surveyed_at, pause + stagger, now).max(now);
-        let is_awaited = ledger.open_attempt().is_some_and(|attempt| now.abs_diff(attempt.began) < MAX_TRIAL_SECS);
-        if is_awaited || self.rolling.is_some() {
+        if ledger.open_attempt().is_some() || self.rolling.is_some() {
             return Some(earliest);
         }
         let due = self.releases.usable(ledger).map(|release| release.due(settings.wait_secs)).min()?.max(earliest);
@@ -243,6 +244,9 @@ impl Scheduler {
 
     /// Records that no survey was possible, as while another command on this machine has the rollout lock.
     pub fn postpone(&mut self, now: u64) {
+        if self.surveyed_at.is_none_or(|last| now.abs_diff(last) > 2 * IDLE_SURVEY_SECS) {
+            self.watched_since = now;
+        }
         (self.surveyed_at, self.is_idle) = (Some(now), false);
     }
 
@@ -253,51 +257,42 @@ impl Scheduler {
         if survey.reports().any(|(name, report)| report.is_coordinator && name != survey.own) {
             return None;
         }
-        if let Some(attempt) = ledger.open_attempt().filter(|attempt| survey.settles(attempt)).cloned() {
-            let release = self.releases.0.iter().rfind(|release| release.has(&attempt.version));
-            self.rolling = release.cloned().or(self.rolling.take());
-            // The image may be why the owner had to remove the machine.
-            if survey.has_lost(&attempt) {
-                ledger.bar(attempt.version);
-            }
-            ledger.settle();
-        }
-        if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
-            (self.outcome, self.blocked) = (Some(Outcome::rolled_back(now.unix, &release, survey)), None);
-        }
-        // Two coordinators may have left different attempts with one serial.
-        let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
-        let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
-        let open = others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned();
-        let overdue = |node: &str, version: &Version| {
-            format!("{node} has not come back healthy from its upgrade to {version}; look at that machine")
-        };
+        let open = self.follow_attempt(now.unix, survey, ledger);
         if now.unix >= self.window_end || self.window_end - now.unix > settings.window.as_ref()?.length_secs {
             self.troubles.end_window();
             // Windows may overlap, and then a period without a break counts as one.
             self.window_end = now.unix.saturating_add(settings.window.as_ref()?.length_secs);
         }
-        if let Some(attempt) = open.as_ref().filter(|attempt| now.unix.abs_diff(attempt.began) < MAX_TRIAL_SECS) {
+        let start = settings.window.as_ref()?.start(now.unix);
+        let release = self.releases.usable(ledger).filter(|release| release.due(settings.wait_secs) <= now.unix).last();
+        let release = release.filter(|_| start <= now.unix).cloned();
+        // Only a later release goes on without the result of an attempt.
+        let is_awaited = |attempt: &&Attempt| {
+            now.unix.abs_diff(attempt.began) < MAX_TRIAL_SECS
+                || release.as_ref().is_none_or(|it| it.has(&attempt.version))
+        };
+        if let Some(Attempt { node, version, began, .. }) = open.as_ref().filter(is_awaited) {
             self.troubles.observe(now.unix, survey);
-            if now.unix.abs_diff(attempt.began) >= OVERDUE_SECS {
-                (self.blocked, self.is_idle) = (Some(overdue(&attempt.node, &attempt.version)), true);
+            // After a power cut of all machines, the trial has only just begun.
+            if now.unix.abs_diff(*began) >= OVERDUE_SECS && now.unix.abs_diff(self.watched_since) >= OVERDUE_SECS {
+                let text =
+                    format!("{node} has not come back healthy from its upgrade to {version}; look at that machine");
+                (self.blocked, self.is_idle) = (Some(text), true);
             }
             return None;
         }
         // A rollout whose last machine has not come back has no result but that.
         self.rolling.take_if(|_| open.is_some());
-        let start = settings.window.as_ref()?.start(now.unix);
-        let release = self.releases.usable(ledger).filter(|release| release.due(settings.wait_secs) <= now.unix).last();
-        let Some(release) = release.filter(|_| start <= now.unix && now.is_trusted).cloned() else {
+        let Some(release) = release else {
             self.troubles.end_window();
             if self.rolling.is_some() {
                 self.blocked = None;
             }
             return self.rest(now.unix, survey);
         };
-        if let Some(attempt) = open.as_ref().filter(|attempt| release.has(&attempt.version)) {
-            self.blocked = Some(overdue(&attempt.node, &attempt.version));
-            return self.rest(now.unix, survey);
+        if !now.is_trusted {
+            self.is_idle = true;
+            return None;
         }
         match self.troubles.choose(now.unix, start, survey, &release) {
             Choice::Wait => None,
@@ -309,10 +304,12 @@ impl Scheduler {
                 self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
                 self.rest(now.unix, survey)
             }
-            Choice::Next { target, was_healthy, excused } => {
+            Choice::Next { target, was_healthy, may_stop_etcd, excused } => {
                 // The new attempt replaces the record of one from which a machine has never returned.
                 open.into_iter().for_each(|attempt| ledger.bar(attempt.version));
-                let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix, was_healthy);
+                let attempt = ledger.begin(&target.name, &release.files[target.file].version, now.unix);
+                (attempt.was_healthy, attempt.may_stop_etcd) = (was_healthy, may_stop_etcd);
+                let attempt = attempt.clone();
                 let plan = match target.name == survey.own {
                     true => Plan { own: Some(target), ..Plan::default() },
                     false => Plan { others: vec![target], ..Plan::default() },
@@ -326,6 +323,28 @@ impl Scheduler {
         }
     }
 
+    /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
+    fn follow_attempt(&mut self, now: u64, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+        if let Some(attempt) = ledger.open_attempt().cloned() {
+            let release = self.releases.0.iter().rfind(|release| release.has(&attempt.version));
+            self.rolling = release.cloned().or(self.rolling.take());
+            if survey.settles(&attempt) {
+                // The image may be why the owner had to remove the machine.
+                if survey.has_lost(&attempt) {
+                    ledger.bar(attempt.version);
+                }
+                ledger.settle();
+            }
+        }
+        if let Some(release) = self.rolling.take_if(|release| release.is_barred(ledger)) {
+            (self.outcome, self.blocked) = (Some(Outcome::rolled_back(now, &release, survey)), None);
+        }
+        // Two coordinators may have left different attempts with one serial.
+        let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
+        let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
+        others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned()
+    }
+
     /// Reports the result of a rollout that has been in progress, and pauses.
     fn rest(&mut self, now: u64, survey: Survey<'_>) -> Option<Turn> {
         self.outcome = self.rolling.take().and_then(|it| Outcome::paused(now, &it, survey)).or(self.outcome.take());
@@ -333,9 +352,11 @@ impl Scheduler {
         None
     }
 
-    /// Ends a turn. A machine whose turn has failed gets no other one in this window.
+    /// Ends a turn.
     pub fn turn_ended(&mut self, turn: &Turn, result: Result<(), String>) {
-        self.troubles.failed.extend(result.err().map(|cause| (turn.attempt.node.clone(), cause)));
+        if let Err(cause) = result {
+            self.troubles.failures.entry(turn.attempt.node.clone()).or_default().push(cause);
+        }
         self.surveyed_at = None;
     }
 }

@@ -58,6 +58,7 @@ struct World {
     /// When each version was published; the index is the version.
     releases: Vec<(u64, Quality)>,
     is_channel_down: bool,
+    may_stop_etcd: bool,
     /// The version that the channel offers in place of the latest.
     replayed: Option<u32>,
     /// The time, the machine and the version of each turn.
@@ -89,6 +90,7 @@ impl World {
                 .collect(),
             releases: vec![(START, Quality::Good)],
             is_channel_down: false,
+            may_stop_etcd: false,
             replayed: None,
             turns: Vec::new(),
             notices: BTreeSet::new(),
@@ -125,12 +127,12 @@ impl World {
         }
     }
 
-    /// Sends the ledger of `from` to all that it reaches, and returns theirs.
-    fn share(&mut self, from: usize) -> BTreeMap<String, Ledger> {
+    /// Sends the ledger of `from` to all that it reaches, and returns their answers.
+    fn share(&mut self, from: usize) -> BTreeMap<String, Report> {
         let ledger = self.machines[from].ledger.clone();
         let reached: Vec<usize> = (0..self.machines.len()).filter(|to| self.reaches(from, *to)).collect();
         reached.iter().for_each(|to| self.machines[*to].ledger.merge(&ledger));
-        reached.into_iter().map(|to| (name(to), self.machines[to].ledger.clone())).collect()
+        reached.into_iter().map(|to| (name(to), self.report(to))).collect()
     }
 
     fn poll(&mut self, index: usize, now: Now, scheduler: &mut Scheduler) {
@@ -163,8 +165,8 @@ impl World {
         let members: Vec<_> = members.map(|at| (name(at), state(at))).collect();
         let survey = Survey { own: &name(index), members: &members, can_drain: false };
         let turn = scheduler.surveyed(now, &self.settings, survey, &mut self.machines[index].ledger);
-        let ledgers = self.share(index);
-        let Some(turn) = turn.filter(|turn| turn.is_granted(&ledgers)) else { return };
+        let answers = self.share(index);
+        let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) else { return };
         let target = (0..self.machines.len()).find(|at| name(*at) == turn.attempt.node).unwrap();
         self.begin(target, turn.attempt.version.to_string().parse().unwrap());
     }
@@ -176,7 +178,8 @@ impl World {
         assert!(now >= published + self.settings.wait_secs, "{new} has not waited");
         assert!(new > self.machines[target].version, "no upgrade");
         assert!(self.machines.iter().all(|it| it.turn.is_none() || it.off_until > now + HOUR), "two turns at once");
-        assert!(!report.is_server || report.is_needed_by_etcd == Some(false), "etcd loses its quorum");
+        let is_spare = !report.is_server || report.is_needed_by_etcd == Some(false);
+        assert!(is_spare || self.may_stop_etcd, "etcd loses its quorum");
         assert!(quality == Quality::Good || self.turns.iter().all(|turn| turn.2 != new), "{new} spreads");
         self.turns.push((now, target, new));
         let machine = &mut self.machines[target];
@@ -330,6 +333,42 @@ fn a_dead_server_stops_only_the_other_servers_and_a_machine_that_was_off_catches
     world.week(Quality::RollsBack);
     world.run(7 * DAY);
     assert_eq!(world.versions(), [2; 6]);
+}
+
+#[test]
+fn servers_without_a_spare_one_are_upgraded_after_30_days() {
+    let mut world = World::new(3, 2);
+    world.machines[2].off_until = START + 60 * DAY;
+    (0..5).for_each(|_| world.week(Quality::Good));
+    assert_eq!(world.versions(), [0, 0, 0, 5, 5]);
+    world.may_stop_etcd = true;
+    world.week(Quality::Good);
+    assert_eq!(world.versions(), [6, 6, 0, 6, 6]);
+    // The server returns, and its next failure gets the whole time again.
+    world.run(28 * DAY);
+    (world.may_stop_etcd, world.machines[2].off_until) = (false, u64::MAX);
+    world.week(Quality::Good);
+    assert_eq!(world.versions(), [6, 6, 6, 7, 7]);
+}
+
+#[test]
+fn a_majority_that_misses_its_servers_takes_no_untested_release() {
+    let mut world = World::new(3, 4);
+    world.machines[..2].iter_mut().for_each(|machine| machine.side = true);
+    world.week(Quality::BreaksPods);
+    assert_eq!((world.turns.len(), world.take_notices()), (0, vec!["blocked".to_owned()]));
+}
+
+#[test]
+fn a_rollout_has_its_result_after_a_power_cut_of_days() {
+    for (quality, result) in [(Quality::Good, "done 1 1 4"), (Quality::RollsBack, "stopped 1")] {
+        let mut world = World::new(3, 2);
+        world.publish(quality);
+        world.run(6 * DAY + 3 * HOUR + 2 * MINUTE);
+        world.machines.iter_mut().for_each(|machine| machine.off_until = START + 8 * DAY);
+        world.run(3 * DAY);
+        assert_eq!(world.take_notices(), [result]);
+    }
 }
 
 #[test]

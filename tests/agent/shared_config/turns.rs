@@ -11,6 +11,18 @@ use super::world::{FATAL_K3S, World, cluster, file, node_yaml};
 use super::{handover, having};
 
 #[test]
+fn an_upgrade_holds_up_a_restart_for_at_most_six_hours_and_never_a_login() {
+    let mut world = World::new(3, 2);
+    world.is_upgrade_running = true;
+    world.publish(0, 'A', &file("AB", ""));
+    world.converge(&file("AB", ""), 120);
+    world.publish(0, 'A', &file("AB", FATAL_K3S));
+    world.run(6 * 3600 - 60);
+    assert!(world.machines.iter().all(|it| !it.has("fatal") && it.view.warnings()[0].contains("are upgraded")));
+    world.converge(&file("AB", FATAL_K3S), 300);
+}
+
+#[test]
 fn a_machine_that_was_off_rolls_back_what_costs_it_its_k3s() {
     let mut world = World::new(7, 2);
     world.publish(0, 'A', &file("A", ""));
@@ -47,8 +59,15 @@ fn ever_new_members_hold_a_machine_up_only_for_a_while() {
     let begins = (0..7 * 3600).step_by(600).any(|now| {
         let peer = Peer { name: "pc".to_owned(), is_alive: true, is_connected: true };
         let peers = BTreeMap::from([(now.to_string(), peer)]);
-        let facts =
-            Facts { now, id: "own", cluster: &cluster, peers: &peers, may_roll_back: false, is_k3s_ready: None };
+        let facts = Facts {
+            now,
+            id: "own",
+            cluster: &cluster,
+            peers: &peers,
+            may_roll_back: false,
+            is_upgrade_running: false,
+            is_k3s_ready: None,
+        };
         if let Step::Poll(polled) = follower.step(&facts, &mut history, &mut state) {
             polled.iter().for_each(|id| follower.polled(now, id, Some(Report::default())));
         }

@@ -111,6 +111,7 @@ pub struct World {
     pub rng: SplitMix64,
     pub now: u64,
     pub cluster: Cluster,
+    pub is_upgrade_running: bool,
     /// The number of requests so far.
     pub requests: usize,
     /// The most machines that have been on trial or without k3s at once.
@@ -122,8 +123,16 @@ impl World {
     /// Machines that the key A opens.
     pub fn new(seed: u64, count: usize) -> World {
         let (rng, cluster) = (SplitMix64(seed), cluster("home"));
-        let mut world =
-            World { machines: Vec::new(), rng, now: 1, cluster, requests: 0, most_busy: 0, links: Vec::new() };
+        let mut world = World {
+            machines: Vec::new(),
+            rng,
+            now: 1,
+            cluster,
+            is_upgrade_running: false,
+            requests: 0,
+            most_busy: 0,
+            links: Vec::new(),
+        };
         (0..count).for_each(|_| world.add("A"));
         world.run(5);
         world
@@ -248,6 +257,7 @@ impl World {
             cluster: &self.cluster,
             peers: &peers,
             may_roll_back: machine.is_trial_boot,
+            is_upgrade_running: self.is_upgrade_running,
             is_k3s_ready: Some(&|| is_ready),
         };
         let before = machine.is_doomed.then(|| machine.history.clone());

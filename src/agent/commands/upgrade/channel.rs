@@ -152,9 +152,8 @@ impl Keeper<'_> {
         if self.ledger == before {
             return Ok(());
         }
-        let answers = self.peers.share_with_all(&self.ledger).into_iter();
-        let ledgers = answers.filter_map(|(name, answer)| Some((name, answer.ledger?))).collect();
-        if let Some(turn) = turn.filter(|turn| turn.is_granted(&ledgers)) {
+        let answers = self.peers.share_with_all(&self.ledger);
+        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers)) {
             self.perform(&turn);
         }
         Ok(())

@@ -178,7 +178,7 @@ impl Rollout<'_> {
     fn record(&self, node: &str, version: &Version) {
         if !self.peers.is_unattended {
             let mut ledger = upgrade_state::ledger(self.peers.paths).ledger;
-            ledger.begin(node, version, clock::now(), true);
+            ledger.begin(node, version, clock::now());
             self.peers.share_with_all(&ledger);
         }
     }

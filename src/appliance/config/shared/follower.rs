@@ -31,7 +31,7 @@ pub const K3S_TIMEOUT_SECS: u64 = 480;
 /// The delay after the first failed trial. Each further one makes it four times as long, up to the limit.
 const RETRY_DELAY_SECS: u64 = 120;
 const MAX_RETRY_DELAY_SECS: u64 = 86_400;
-/// After this time a machine waits for no peer, however many claim a turn.
+/// After this time a machine waits for no peer, however many claim a turn or an upgrade.
 const MAX_WAIT_SECS: u64 = 6 * 3600;
 
 /// What the machine is like now.
@@ -46,6 +46,8 @@ pub struct Facts<'a> {
     pub peers: &'a BTreeMap<String, Peer>,
     /// Whether its image is on trial.
     pub may_roll_back: bool,
+    /// Whether any machine has its turn in an upgrade.
+    pub is_upgrade_running: bool,
     /// Asks whether its k3s is up and ready; `None` if it runs none.
     pub is_k3s_ready: Option<&'a dyn Fn() -> bool>,
 }
@@ -74,7 +76,7 @@ struct Plan {
 pub struct Follower {
     contacts: BTreeMap<String, Contact>,
     /// The newest version, the cluster and the trusted keys by which the chains of the peers were judged.
-    basis: Option<(Option<Digest>, Cluster, BTreeSet<Key>)>,
+    basis: Option<(Option<Link>, Cluster, BTreeSet<Key>)>,
     report: Report,
     /// When the last poll began, and the last poll of all peers.
     polled: Option<u64>,
@@ -89,6 +91,8 @@ pub struct Follower {
     is_claiming: bool,
     /// Since when this machine has waited for its turn, and when it last counted that against its peers.
     waiting: Option<(u64, u64)>,
+    /// When an upgrade first held up the pending version.
+    held_since: Option<u64>,
     /// Since when the units have had the wanted file.
     converged_since: Option<u64>,
     /// When the last failed trial was noticed.
@@ -200,17 +204,18 @@ impl Follower {
 
     /// Judges the peers anew when this machine's own grounds have changed, and tells them of a new version.
     fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
-        let (head, trusted) = (history.head().map(Link::digest), history.trusted(state.confirmed()));
-        if self.basis.as_ref().is_some_and(|old| (old.0, &old.1, &old.2) == (head, facts.cluster, &trusted)) {
+        let (head, trusted) = (history.head(), history.trusted(state.confirmed()));
+        if self.basis.as_ref().is_some_and(|old| (old.0.as_ref(), &old.1, &old.2) == (head, facts.cluster, &trusted)) {
             return;
         }
-        self.basis = Some((head, facts.cluster.clone(), trusted));
+        self.basis = Some((head.cloned(), facts.cluster.clone(), trusted));
         for contact in self.contacts.values_mut() {
             contact.refusal =
                 contact.refusal.take().filter(|_| contact.head().is_some_and(|it| !history.has_passed(it)));
             (contact.is_judged, contact.due) = (false, 0);
         }
         (self.is_claiming, self.waiting, self.failed, self.has_survey) = (false, None, None, false);
+        self.held_since = None;
     }
 
     /// The next peer whose chain may be new. Each is asked once after a poll, so none can hold up the others.
@@ -263,7 +268,7 @@ impl Follower {
         Step::Poll(peers)
     }
 
-    /// Moves the pending version on. Returns the time of the next attempt after a failed trial.
+    /// Moves the pending version on. Returns the time of the next attempt after a failed trial, or in an upgrade.
     fn advance(&mut self, facts: &Facts, history: &mut History, state: &mut State) -> Option<u64> {
         let has_survey = std::mem::take(&mut self.has_survey);
         self.converged_since = state.is_converged().then(|| self.converged_since.unwrap_or(facts.now));
@@ -289,6 +294,11 @@ impl Follower {
                 return Some(retry);
             }
         }
+        // A restart of k3s could take the quorum from etcd, and one of the agent would end an install.
+        let is_held = facts.is_upgrade_running && (restarts_k3s || loads_firewall);
+        if is_held && facts.now < *self.held_since.get_or_insert(facts.now) + MAX_WAIT_SECS {
+            return Some(facts.now + WATCH_INTERVAL_SECS);
+        }
         if waiting.is_none() {
             self.contacts.values_mut().for_each(|contact| contact.blocked_secs = 0);
         }
@@ -302,6 +312,7 @@ impl Follower {
         let needs_k3s = restarts_k3s && (is_starting || facts.is_k3s_ready.is_some_and(|is_ready| is_ready()));
         let deadline = facts.now + if needs_k3s { K3S_TIMEOUT_SECS } else { CONFIRM_TIMEOUT_SECONDS };
         history.count_attempt();
+        self.held_since = None;
         state.begin_shared_trial(SharedTrial { link, layer, proof: Proof::Health { witnesses, needs_k3s } }, deadline);
         (self.is_claiming, self.waiting, self.failed, self.converged_since) = (false, None, None, None);
         None
@@ -383,6 +394,7 @@ impl Follower {
             _ if facts.may_roll_back => Obstacle::TrialBoot,
             Some(Err(mistakes)) => Obstacle::Mistakes(mistakes.clone()),
             _ if history.attempts() > u32::from(state.shared_trial().is_some()) => Obstacle::RolledBack,
+            _ if facts.is_upgrade_running && self.held_since.is_some() => Obstacle::Upgrade,
             _ => Obstacle::Turn,
         };
         let rival = |(peer, contact): (&Peer, &Contact)| {

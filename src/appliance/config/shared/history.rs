@@ -1,5 +1,6 @@
 //! What a machine stores of cluster.yaml, and the rules by which it takes a chain of versions.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -147,7 +148,7 @@ impl History {
 
     /// Whether this version is one of the chain, or one that the chain has replaced.
     pub fn has_passed(&self, other: &Link) -> bool {
-        let digest = other.digest();
+        let digest = LazyCell::new(|| other.digest());
         let ends =
             |link: &Link| link.statement.ends.contains(&digest) && other.statement.signers.contains(&link.signer);
         self.chain.links.iter().rev().any(|link| link.is_same(other) || ends(link))

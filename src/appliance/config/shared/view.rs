@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::history::Refusal;
+use cluster::alerts::finding::{Finding, Kind};
 
 /// A peer's version that this machine does not take.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -22,6 +23,8 @@ pub enum Obstacle {
     Turn,
     /// The image is on trial.
     TrialBoot,
+    /// A machine has its turn in an upgrade.
+    Upgrade,
     /// Its trial has failed.
     RolledBack,
     /// It has these mistakes together with this machine's node.yaml.
@@ -72,15 +75,16 @@ impl View {
     pub fn distrust(&self) -> Option<String> {
         let rivals = self.rivals_that(|refusal| matches!(refusal, Refusal::Untrusted { .. }))?;
         Some(format!(
-            "this machine refuses cluster.yaml {rivals}: its signer may not log in here; on the machine that has the \
-             right file, sign it with a key that may log in on both, by 'node-agent config edit --all'"
+            "this machine refuses cluster.yaml {rivals}: its signer may not log in here, or it is outdated; on the \
+             machine that has the right file, sign it with a key that may log in on both, by \
+             'node-agent config edit --all'"
         ))
     }
 
     /// The text about a version that does not work on this machine, if there is one.
     pub fn failure(&self) -> Option<String> {
         let cause = match self.pending.as_ref()? {
-            (_, Obstacle::Turn | Obstacle::TrialBoot) => return None,
+            (_, Obstacle::Turn | Obstacle::TrialBoot | Obstacle::Upgrade) => return None,
             (version, Obstacle::RolledBack) => format!(
                 "{version} was rolled back, and is tried again later: this machine lost its peers, its k3s or its power"
             ),
@@ -91,11 +95,22 @@ impl View {
         ))
     }
 
+    /// What the alerts report.
+    pub fn findings(&self) -> Vec<Finding> {
+        let findings = [
+            self.conflict().map(|text| Finding::fault(Kind::Config, "concurrent", text).cluster_wide()),
+            self.distrust().map(|text| Finding::fault(Kind::Config, "refused", text).cluster_wide()),
+            self.failure().map(|text| Finding::fault(Kind::Rollback, "cluster.yaml", text)),
+        ];
+        findings.into_iter().flatten().collect()
+    }
+
     /// Everything that the status shows.
     pub fn warnings(&self) -> Vec<String> {
         let waiting = self.pending.as_ref().and_then(|(version, obstacle)| match obstacle {
             Obstacle::Turn => Some(format!("cluster.yaml {version} is not in force yet: the machines take turns")),
             Obstacle::TrialBoot => Some(format!("cluster.yaml {version} waits until the image is marked good")),
+            Obstacle::Upgrade => Some(format!("cluster.yaml {version} waits while the machines are upgraded")),
             _ => None,
         });
         let unusable = self.rivals_that(|refusal| matches!(refusal, Refusal::Invalid | Refusal::OtherCluster));

@@ -1,8 +1,20 @@
 //! Faults of the senders themselves, and of their view of the others.
 
-use super::{House, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, failed, full_disk};
+use super::{Finding, House, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, failed, full_disk};
 
 const NO_URLS: Settings = Settings { has_url: false, has_heartbeat: false, ..SETTINGS };
+
+#[test]
+fn a_kind_of_a_later_version_keeps_its_name_and_a_failing_disk_does_not_wait() {
+    let mut house = House::new(3, 0);
+    let later = serde_json::from_str(r#"{"kind": "fan", "key": "", "text": "it stands"}"#).unwrap();
+    house.nodes[1].health.findings = vec![later, Finding::fault(Kind::Smart, "sda", "it fails")];
+    house.run(MINUTE);
+    assert_eq!(house.news(), [(News::Fault, Kind::Smart, 1)]);
+    house.run(5 * MINUTE);
+    assert_eq!(house.news(), [(News::Fault, Kind::Other("fan".to_owned()), 1)]);
+    assert!(serde_json::to_string(&house.nodes[2].stored).unwrap().contains(r#""kind":"fan""#));
+}
 
 #[test]
 fn a_sender_that_has_restarted_still_hands_over() {
