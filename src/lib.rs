@@ -7,9 +7,11 @@ pub use applianced;
 pub use base::{rng, text};
 #[cfg(feature = "ctl")]
 pub use initctl as ctl;
-pub use units::{control, jobs, logs};
 #[cfg(feature = "agent")]
-pub use {appliance, config, node::netconf};
+pub use node::netconf;
+pub use units::{control, jobs, logs};
+#[cfg(feature = "machine")]
+pub use {appliance, config};
 #[cfg(feature = "mesh")]
 pub use {cluster, mesh, upgrade};
 #[cfg(feature = "gossip")]

@@ -167,14 +167,14 @@ group_fuzz() { FUZZ_PROFILE=dev script fuzz tests/fuzz/run.sh; }
 simulate() {
     # A larger cache of freed memory saves 4 % of the time.
     GLIBC_TUNABLES=glibc.malloc.tcache_count=127 libtest "$1" niced 19 \
-        cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,mesh "${@:2}"
+        cargo test --locked --no-fail-fast --profile sim --no-default-features --features gossip,machine "${@:2}"
 }
 
 # A million lifetimes, or gossip among 1,000 nodes, would lengthen every run of CI by minutes. Each commit gets other
 # seeds, and the group lifetimes has the full sizes before a release.
 group_sim() {
     SIM_LIVES=${SIM_LIVES:-50000} SWIM_NODES=${SWIM_NODES:-100 10} RULES_RUNS=${RULES_RUNS:-10} \
-        simulate sim --test sim --test swim --test together
+        simulate sim --test sim --test swim --test together --test year
 }
 
 group_cross() { one arm64 niced 19 tests/cross.sh; }

@@ -43,10 +43,10 @@ logs=$target/test-logs
 group_timeout=${GROUP_LIMIT:-3000}
 
 # The same sources have the same seeds. Without git the seed is 1.
-seed=$(git ls-tree -r HEAD Cargo.lock src tests/sim tests/swim tests/together 2>/dev/null | grep -v '\.md$\|src/docs/') &&
+seed=$(git ls-tree -r HEAD Cargo.lock src tests/sim tests/swim tests/together tests/year 2>/dev/null | grep -v '\.md$\|src/docs/') &&
     seed=$(git hash-object --stdin <<<"$seed" | head -c 11)
 seed=$((16#${seed}1))
-for name in SIM_FIRST SWIM_SEED FAULTS_SEED CHAOS_SEED CHURN_SEED PROPTEST_RNG_SEED; do export "$name=${!name:-$seed}"; done
+for name in SIM_FIRST SWIM_SEED YEAR_SEED FAULTS_SEED CHAOS_SEED CHURN_SEED PROPTEST_RNG_SEED; do export "$name=${!name:-$seed}"; done
 # libFuzzer's seed is a positive int.
 export FUZZ_SEED=${FUZZ_SEED:-$((seed % 2 ** 31))}
 

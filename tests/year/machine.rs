@@ -1,0 +1,106 @@
+//! The state of one machine, by what it outlasts.
+
+use clusteros_init::appliance::config::change::State;
+use clusteros_init::appliance::config::shared::follower::Follower;
+use clusteros_init::appliance::config::shared::history::History;
+use clusteros_init::appliance::config::shared::view::View;
+use clusteros_init::cluster::alerts::journal::Stored;
+use clusteros_init::cluster::alerts::machine::Alerts;
+use clusteros_init::cluster::alerts::smart::FailingDisks;
+use clusteros_init::cluster::alerts::view::Presence;
+use clusteros_init::cluster::k3s::renewal::certificates::Certificates;
+use clusteros_init::cluster::k3s::renewal::{Attempt, Renewal};
+use clusteros_init::upgrade::coordinator::{Action, Coordinator};
+use clusteros_init::upgrade::ledger::Ledger;
+use clusteros_init::upgrade::participant::Participant;
+use clusteros_init::upgrade::pod_evidence::Streak;
+use clusteros_init::upgrade::scheduler::{Scheduler, Settings};
+use clusteros_init::upgrade::trial::Trial;
+use clusteros_init::upgrade::turn::Turn;
+use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+
+use crate::calendar::{MACHINES, Quality};
+
+pub const NAMES: [&str; MACHINES] = ["pc0", "pc1", "pc2", "pc3", "pc4", "pc5", "pc6", "pc7", "pc8", "pc9"];
+
+pub fn index(name: &str) -> usize {
+    name[2..].parse().expect("the name of a machine")
+}
+
+#[derive(Default)]
+pub struct Machine {
+    pub is_server: bool,
+    pub has_power: bool,
+    /// Whether its last shutdown was orderly.
+    pub has_left: bool,
+    /// Whether it or its k3s restarts for a good image, a configuration or a certificate. That is no fault.
+    pub is_restarting: bool,
+    pub disk: Disk,
+    pub system: Option<System>,
+    pub agent: Option<Agent>,
+}
+
+/// What outlasts a power cut.
+#[derive(Default)]
+pub struct Disk {
+    pub is_failing: bool,
+    pub is_dead: bool,
+    pub entries: Vec<BootEntry>,
+    pub baseline: Option<Baseline>,
+    pub ledger: Ledger,
+    pub has_untold_rollback: bool,
+    pub scheduler: Scheduler,
+    pub runs: Vec<String>,
+    pub history: History,
+    pub journal: Option<Stored>,
+    pub smart: FailingDisks,
+    pub certificates: Certificates,
+    pub renewal: Option<Attempt>,
+}
+
+/// What outlasts a restart of `node-agent`.
+pub struct System {
+    pub booted: u64,
+    pub version: Version,
+    pub quality: Quality,
+    pub status: UpgradeStatus,
+    pub trial: Option<Box<Trial>>,
+    pub config: State,
+    pub config_view: View,
+    pub is_k3s_started: bool,
+    /// How its gossip shows each machine.
+    pub members: [Presence; MACHINES],
+}
+
+/// The memory of `node-agent`.
+pub struct Agent {
+    pub alerts: Alerts,
+    pub smart_checked: Option<u64>,
+    pub follower: Follower,
+    pub channel: Option<Settings>,
+    /// The turn that it coordinates, under the rollout lock.
+    pub rollout: Option<Rollout>,
+    pub participant: Participant,
+    /// The rollout and the version of its last install.
+    pub install: Option<(String, Version)>,
+    pub streak: Streak,
+    pub renewal: Renewal,
+}
+
+pub struct Rollout {
+    pub run: String,
+    pub turn: Turn,
+    pub coordinator: Coordinator,
+    pub action: Action,
+}
+
+impl Machine {
+    pub fn system(&self) -> &System {
+        self.system.as_ref().expect("a running machine")
+    }
+
+    /// The parts of a machine whose agent runs.
+    pub fn parts(&mut self) -> (&mut Disk, &mut System, &mut Agent) {
+        (&mut self.disk, self.system.as_mut().expect("a running machine"), self.agent.as_mut().expect("an agent"))
+    }
+}

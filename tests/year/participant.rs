@@ -1,0 +1,140 @@
+//! A machine in its turn: it answers the coordinator, installs the image, drains itself and reboots.
+
+use std::time::Duration;
+
+use clusteros_init::upgrade::boot_entry::{BOOT_ATTEMPTS, is_retained};
+use clusteros_init::upgrade::participant::{ImageFacts, Reaction, coordinator};
+use clusteros_init::upgrade::pod_evidence::{Expectation, STEADY_TIME};
+use clusteros_init::upgrade::rollout::{Phase, RemoteAction, Report, Request};
+use clusteros_init::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
+
+use crate::calendar::Quality;
+use crate::machine::{NAMES, index};
+use crate::world::{Timer, World};
+
+impl World {
+    pub fn ask(&mut self, from: usize, to: usize, run: &str, act: RemoteAction) -> Option<Report> {
+        let request = self.reaches(from, to).then(|| Request { run: run.to_owned(), act, is_unattended: true })?;
+        let (disk, system, agent) = self.machines[to].parts();
+        let is_pending = matches!(system.status, UpgradeStatus::Pending(_));
+        let image = ImageFacts { running: Some(system.version.to_string()), is_pending };
+        let phase = match agent.participant.handle(request, &image) {
+            Reaction::Answer(phase) => phase,
+            Reaction::Install { version, .. } => {
+                disk.runs = agent.participant.runs().to_vec();
+                self.begin_install(to, run.to_owned(), version.parse().expect("a version"));
+                Phase::Installing
+            }
+            Reaction::Reboot => {
+                self.after(to, Timer::Drain, 5..90);
+                Phase::Restarting
+            }
+        };
+        Some(if phase == Phase::Idle { self.report(to) } else { Report { phase, ..Report::default() } })
+    }
+
+    fn report(&mut self, at: usize) -> Report {
+        let (is_unproven, is_server) = (self.unproven(at).is_some(), self.machines[at].is_server);
+        let is_kubernetes_down = is_unproven || !self.is_ready(at);
+        let (_, system, agent) = self.machines[at].parts();
+        let mut report = Report {
+            problem: is_kubernetes_down.then(|| "it runs no pods".to_owned()),
+            is_kubernetes_down,
+            is_unproven,
+            is_busy: agent.participant.is_busy() || system.config.shared_trial().is_some(),
+            is_coordinator: agent.rollout.is_some(),
+            kubernetes: Some(NAMES[at].to_owned()),
+            is_server,
+            drains_itself: true,
+            ..Report::default()
+        };
+        report.running(&system.version, Some(system.status.clone()));
+        report
+    }
+
+    /// What has yet to work with an image that is marked good.
+    pub fn unproven(&self, at: usize) -> Option<&Expectation> {
+        let (baseline, system) = (self.machines[at].disk.baseline.as_ref()?, self.machines[at].system());
+        baseline
+            .kubernetes
+            .as_ref()
+            .filter(|_| system.trial.is_none() && baseline.version == system.version.to_string())
+    }
+
+    pub fn gather_evidence(&mut self, at: usize) {
+        let Some(verdict) = self.unproven(at).map(|it| it.assess(Some(&self.observe_pods(at)))) else { return };
+        let (disk, _, agent) = self.machines[at].parts();
+        if agent.streak.extend(Duration::from_secs(self.now), &verdict, STEADY_TIME) {
+            disk.baseline.as_mut().expect("a baseline").kubernetes = None;
+        }
+    }
+
+    pub fn begin_install(&mut self, at: usize, run: String, version: Version) {
+        self.machines[at].parts().2.install = Some((run, version));
+        self.set(at, Timer::Abandon, None);
+        self.after(at, Timer::Install, 30..120);
+    }
+
+    /// The coordinator and the version of a machine's last install.
+    fn install(&mut self, at: usize) -> (usize, Version) {
+        let (run, version) = self.machines[at].parts().2.install.as_ref().expect("an install");
+        (index(coordinator(run)), version.clone())
+    }
+
+    pub fn installed(&mut self, at: usize) {
+        let (source, version) = self.install(at);
+        if !self.reaches(at, source) {
+            return self.refuse(at, "the download has failed");
+        }
+        let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), None);
+        self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
+        let baseline = Baseline { kubernetes, ..Baseline::new(version.to_string(), &self.units(at), 1) };
+        let (disk, system, agent) = self.machines[at].parts();
+        let before = disk.entries.clone();
+        disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
+        disk.entries.push(BootEntry { version, tries_left: Some(BOOT_ATTEMPTS) });
+        (disk.baseline, system.status) = (Some(baseline), UpgradeStatus::of(&disk.entries, &system.version, None));
+        if source == at {
+            return self.after(at, Timer::Drain, 5..90);
+        }
+        agent.participant.finish(Phase::Installed);
+        self.after(at, Timer::Abandon, 600..601);
+    }
+
+    pub fn drained(&mut self, at: usize) {
+        let had_pods = self.machines[at].disk.baseline.as_ref().is_some_and(|it| it.kubernetes.is_some());
+        if had_pods && !self.is_ready(at) {
+            return self.refuse(at, "the drain has failed");
+        }
+        if let Some(cause) = self.machines[at].disk.ledger.objection(!had_pods, self.is_needed_by_etcd(at)) {
+            return self.refuse(at, cause);
+        }
+        self.log(NAMES[at], "reboots");
+        self.audit_restart(at);
+        let (_, version) = self.install(at);
+        self.halt(at, true);
+        self.machines[at].is_restarting = self.releases[&version].0 == Quality::Good;
+    }
+
+    fn refuse(&mut self, at: usize, cause: &str) {
+        if self.install(at).0 == at {
+            self.discard_image(at);
+            return self.end_turn(at, Err(cause.to_owned()));
+        }
+        self.machines[at].parts().2.participant.finish(Phase::Refused(cause.to_owned()));
+    }
+
+    pub fn abandon_image(&mut self, at: usize) {
+        let (.., agent) = self.machines[at].parts();
+        if agent.install.as_ref().is_some_and(|(run, _)| agent.participant.abandon(run)) {
+            self.discard_image(at);
+        }
+    }
+
+    fn discard_image(&mut self, at: usize) {
+        self.log(NAMES[at], "discards its new image");
+        let (disk, system, _) = self.machines[at].parts();
+        disk.entries.retain(|entry| entry.version <= system.version);
+        system.status = UpgradeStatus::Good;
+    }
+}
