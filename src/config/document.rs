@@ -216,6 +216,7 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
                     "indent an SSH key by four spaces"
                 }
                 None if written.contains('\\') => "put a value with a backslash in single quotes",
+                None if written.contains(": *") => "put a value that begins with * in quotes",
                 None => "check the indentation, the colons, the quotes and the brackets here and in the line before",
             };
             Invalid::new(cause, remedy)

@@ -74,7 +74,10 @@ pub fn find(tail: &[u8]) -> Option<usize> {
 /// Why it is refused, and what to do.
 pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), String> {
     let refused = |cause: &str| {
-        format!("{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes")
+        format!(
+            "{cause}; append to the original file what 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY FILE' writes, or put \
+             that beside it in a channel"
+        )
     };
     let signature = Signature::from_bytes(&SshSignature::parse(text, NAMESPACE).map_err(refused)?.signature);
     let signed = signed_data(NAMESPACE, sha512);
@@ -83,7 +86,7 @@ pub fn verify(text: &[u8], sha512: &[u8], trusted: &TrustedKeys) -> Result<(), S
     }
     Err(refused(
         "its SSH signature is for another file, or its key is not in upgrade.pub on the partition config \
-         (a login key counts only on a machine without that file and without a built-in key)",
+         (on a machine without that file and without a built-in key, it must be a key that may log in)",
     ))
 }
 

@@ -127,6 +127,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     let text = fs::read_to_string(&file).expect("node.yaml");
     fs::write(file, text.replace(":1/", &format!(":{}/", receiver.port))).expect("node.yaml");
     receiver.awaits(": the disk /dev/sdb (WD 7) fails its SMART check; ");
+    assert!(cluster[1].cli(&["status"]).1.contains("\nwarning    the disk /dev/sdb (WD 7) fails"));
 }
 
 #[test]

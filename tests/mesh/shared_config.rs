@@ -141,6 +141,11 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let absent = cluster.power_off(3);
 
     let both = laptop.write("both.yaml", &(laptop.login(&["a", "b"]) + "k3s: {server: {agent-token: hunter2}}\n"));
+    let mut unsigned = cluster[1].node.command(&["config", "edit", "--all"]);
+    let output = unsigned.env("SSH_AUTH_SOCK", &both).env("VISUAL", format!("cp {both}")).output().expect("its output");
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let (before, kept) = said.trim_end().split_once("; your edit is in ").expect(&said);
+    assert!(!before.contains("config confirm") && fs::read(kept).ok() == fs::read(&both).ok(), "{said}");
     let said = publish(&cluster, 1, &laptop, &["config", "edit", "--all"], &format!("cp {both}"));
     assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519") && !said.contains("hunter2"), "{said}");
     follow(&cluster, &[1, 2], "ab");

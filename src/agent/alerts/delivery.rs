@@ -19,7 +19,7 @@ pub(crate) fn send(paths: &Paths, text: Option<&str>) -> Outcome {
     let url = config_file::load(paths).map(|config| config.alerts());
     match url.map(|alerts| if text.is_some() { alerts.url } else { alerts.heartbeat }) {
         Ok(Some(url)) => http::notify(paths, &url, text),
-        Ok(None) => Outcome::Failed("this node has no URL; set alerts.url, or NODE_ALERT_URL".to_owned()),
+        Ok(None) => Outcome::Failed("this node has no URL; set NODE_ALERT_URL".to_owned()),
         Err(_) => Outcome::Failed("the configuration is not valid; run 'node-agent config'".to_owned()),
     }
 }

@@ -10,6 +10,7 @@ use nix::sys::statvfs::statvfs;
 use base::render::size;
 use cluster::alerts::finding::{Finding, Kind};
 use cluster::alerts::smart::FailingDisks;
+use cluster::alerts::status::Status;
 use cluster::summary::Usage;
 use config::Config;
 use node::machine::image::RunningImage;
@@ -50,6 +51,12 @@ pub(super) fn disks(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         })
     });
     full.chain(FailingDisks::read(paths).unwrap_or_default().findings()).collect()
+}
+
+/// The same as warnings of the status. The disks are watched only while a node sends alerts.
+pub(crate) fn disk_warnings(paths: &Paths, config: Option<&Config>) -> impl Iterator<Item = String> {
+    let sender = Status::read(paths).and_then(|status| status.sender);
+    sender.map(|_| disks(paths, config)).into_iter().flatten().map(|finding| finding.text)
 }
 
 /// The age of a machine's image, and its rollback.

@@ -50,7 +50,10 @@ fn edit_until_good(draft: &Path, check: impl Fn(&[u8]) -> Vec<Mistake>) -> Resul
         match command.status() {
             Ok(status) if status.success() => {}
             Ok(status) => {
-                return Err(refusal(format!("unable to edit: {editor} ended with {status}; nothing was changed")));
+                let hint = if io::stdin().is_terminal() { "" } else { "; if it needs a terminal, use 'ssh -t'" };
+                return Err(refusal(format!(
+                    "unable to edit: {editor} ended with {status}; nothing was changed{hint}"
+                )));
             }
             Err(error) => {
                 return Err(refusal(format!("unable to execute {editor}: {}; set EDITOR=vi", reason(&error))));

@@ -99,7 +99,8 @@ impl Scheduler {
         }
         if settings.window.is_none() {
             if let Some(name) = self.awaited(ledger).last().map(Release::name) {
-                let text = format!("{name} is available; set upgrade.window, or type 'node-agent upgrade --all URL'");
+                let text =
+                    format!("{name} is available; set upgrade.window, or type 'node-agent upgrade --all' with its URL");
                 add(&format!("available {name}"), true, text);
             }
         } else if self.doubtful_polls > MAX_DOUBTFUL_POLLS {
@@ -122,7 +123,8 @@ impl Scheduler {
         let state = match (due.or(first), &settings.window, &self.failure) {
             _ if self.channel != settings.channel => "not read yet".to_owned(),
             _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
-            (.., Some(failure)) => failure.cause.clone(),
+            (.., Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
+            (None, ..) if self.newest.is_none() && self.news_at.is_none() => "not read yet".to_owned(),
             (None, ..) => "nothing to install".to_owned(),
             (Some(release), None, _) => format!("{} is available", release.name()),
             (Some(Release { seen: None, .. }), ..) => "waiting for a clock that can be trusted".to_owned(),

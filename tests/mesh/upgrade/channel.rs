@@ -185,6 +185,9 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
 
     // The channel is not trusted.
     run_until(&mut machines, "an empty channel", says("upgrade    http://me@127.0.0.1:8080/c: channel.txt: "));
+    // The agent may be running the same command.
+    let read = || machines[0].running().cli(&["upgrade", "--channel"]);
+    assert!(within(TIMEOUT, || matches!(read(), (Some(1), _, error) if error.contains("channel.txt"))), "{:?}", read());
     publish(&directory, "2", "nopods");
     run_until(&mut machines, "an unsigned file", says("new.upgrade: it is not signed"));
     list(&directory, "3");

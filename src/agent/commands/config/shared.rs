@@ -8,12 +8,16 @@ use appliance::config::shared::history::History;
 use appliance::config::shared::link::{Link, NAMESPACE};
 use appliance::config::shared::view::View;
 use config::{NodeYaml, Platform, shared};
+use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
 use node::state::{config_file, config_summary};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_signature::{self, SshSignature};
+
+/// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
+const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
 /// Performs a request.
 pub(super) fn command(paths: &Paths, request: SharedRequest) -> Result<(), Failure> {
@@ -39,12 +43,16 @@ pub(super) fn command(paths: &Paths, request: SharedRequest) -> Result<(), Failu
                 return Err(unsigned("there is no SSH agent"));
             }
             let edited = config_editor::edit(paths, &content, shared::mistakes)?;
+            let copy = config_state::directory(paths).join(LAST_EDIT_FILE);
+            files::replace_bytes(&copy, &edited, true, Location::Run).map_err(config_state::failure)?;
+            let kept =
+                |Failure { code, text }| Failure { code, text: format!("{text}; your edit is in {}", copy.display()) };
             // The edited copy would undo that version, which may have removed a key.
             if load(paths)?.1.head() != history.head() {
                 let text = "unable to use the edited file: another version has arrived meanwhile; edit that one";
-                return Err(refusal(text.to_owned()));
+                return Err(kept(refusal(text.to_owned())));
             }
-            apply(paths, "the edited file", &edited, timeout)
+            apply(paths, "the edited file", &edited, timeout).map_err(kept)
         }
     }
 }
@@ -101,13 +109,19 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
         obstacle(paths, &draft, state, &shared_config::view(paths)).map_or(Ok(()), |cause| Err(unusable(name, &cause)))
     };
     check(&state)?;
-    print_text(&preview(&draft, &state, timeout))?;
+    print_text(&preview(&draft, &state))?;
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(|cause| unsigned(&cause))?,
         text => SshSignature::parse(text, NAMESPACE).map_err(|cause| {
             unusable(name, &format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
     };
+    if draft.procedure == Procedure::Try {
+        print_text(&format!(
+            "This change can cut you off, so only this machine tries it, for {timeout} s.\n\
+             To keep it and pass it on, log in anew and type: node-agent config confirm\n"
+        ))?;
+    }
     let link = Link::new(draft.statement.clone(), signature);
     let (version, cluster) = (link.name(), shared_config::cluster(paths)?);
 
@@ -130,7 +144,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: u64) -> Result<(), 
 }
 
 /// Describes a change before it is made, because the session may not survive it.
-fn preview(draft: &Draft, state: &State, timeout: u64) -> String {
+fn preview(draft: &Draft, state: &State) -> String {
     let mut lines = draft.shared.lines.clone();
     if lines.is_empty() {
         lines.push("no setting changes".to_owned());
@@ -143,9 +157,5 @@ fn preview(draft: &Draft, state: &State, timeout: u64) -> String {
     }
     let merged = shared::effective(state.confirmed(), Some(&shared::Layer::new(&draft.file)));
     lines.extend(config_summary::warnings(&NodeYaml::parse(&merged)));
-    if draft.procedure == Procedure::Try {
-        lines.push(format!("This change can cut you off, so only this machine tries it, for {timeout} s."));
-        lines.push("To keep it and pass it on, log in anew and type: node-agent config confirm".to_owned());
-    }
     lines.join("\n") + "\n"
 }

@@ -18,8 +18,9 @@ pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
     let has_other = |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
     let texts = [
         named(&has_other).map(|names| format!("an SSH key that cluster.yaml {version} lacks still works on {names}")),
-        named(&|row| row.summary.config.is_none())
-            .map(|names| format!("a removed SSH key may still work on {names}: off, or of an older version")),
+        named(&|row| row.summary.config.is_none()).map(|names| {
+            format!("if you have removed an SSH key, it may still work on {names}: off, or of an older version")
+        }),
     ];
     texts.into_iter().flatten().collect()
 }

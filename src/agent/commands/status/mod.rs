@@ -51,7 +51,9 @@ pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
                 Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
                 document => {
                     let upgrade = crate::upgrade::notices::lines(paths, config.as_ref());
-                    with_clocks(paths, config.as_ref(), Document { upgrade, ..document? })?
+                    let mut document = Document { upgrade, ..document? };
+                    document.warnings.extend(crate::summary::hardware::disk_warnings(paths, config.as_ref()));
+                    with_clocks(paths, config.as_ref(), document)?
                 }
             }
         }

@@ -41,6 +41,7 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
     single.try_lock().map_err(|_| failed("the same command runs already; see 'initctl logs node-agent'"))?;
     // The rollout lock is held from one turn to the next.
     let (mut scheduler, mut rollout_lock, mut is_first) = (upgrade_state::scheduler(paths), None, true);
+    let mut outcome = Ok(());
     loop {
         // The owner may end a rollout by changing node.yaml.
         let config = config_file::load(paths)?;
@@ -60,8 +61,8 @@ pub fn follow(paths: &Paths) -> Result<(), Failure> {
                     None => keeper.scheduler.postpone(clock::now()),
                 }
             }
-            Step::Sleep(_) if !is_first => return Ok(()),
-            Step::Poll | Step::Sleep(_) => keeper.poll()?,
+            Step::Sleep(_) if !is_first => return outcome,
+            Step::Poll | Step::Sleep(_) => outcome = keeper.poll()?.map_or(Ok(()), |cause| Err(failed(&cause))),
         }
         keeper.store()?;
         is_first = false;
@@ -97,24 +98,28 @@ impl Keeper<'_> {
         Ok(Now { unix: clock::now(), is_trusted: is_set && comparison.warning().is_none() })
     }
 
-    fn poll(&mut self) -> Result<(), Failure> {
+    /// Returns why the channel is unusable, if it is. A release that is here already is installed all the same.
+    fn poll(&mut self) -> Result<Option<String>, Failure> {
         let earlier = self.peers.living()?.into_iter().take_while(|name| *name < self.peers.own.name);
         let keepers = earlier.filter_map(|name| self.peers.share(&name, &self.ledger)).filter(|it| it.has_channel);
         let keepers: Vec<_> = keepers.take(KEEPERS).collect();
         if !self.scheduler.ranked(clock::now(), &self.settings, keepers.len()) {
             keepers.iter().filter_map(|keeper| keeper.ledger.as_ref()).for_each(|other| self.ledger.merge(other));
-            return Ok(());
+            return Ok(None);
         }
         // A machine that cannot store must not download the same file every minute.
         self.store()?;
         self.scheduler.learn(self.peers.share_with_all(&self.ledger).values(), &mut self.ledger);
         let wanted = self.channel.index().map(|index| self.scheduler.wanted(index, &self.ledger));
         let files = wanted.and_then(|wanted| wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect());
-        if let Err(PollError::Unavailable(cause) | PollError::Refused(cause)) = &files {
-            warn!("unable to use the channel {}: {cause}", self.settings.channel);
-        }
+        let cause = match &files {
+            Err(PollError::Unavailable(cause) | PollError::Refused(cause)) => {
+                Some(format!("{}: {cause}", self.settings.channel))
+            }
+            Ok(_) => None,
+        };
         self.scheduler.polled(self.now()?, &self.settings, &self.ledger, files);
-        Ok(())
+        Ok(cause)
     }
 
     /// All members with their states, their ledgers, and whether etcd needs them.

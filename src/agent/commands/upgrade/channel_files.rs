@@ -81,6 +81,7 @@ impl Channel<'_> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&incoming);
         let mut upgrade = UpgradeFile { source: Source::new(name.as_str().into()), file: file.map_err(unwritable)? };
         let free = statvfs(&incoming).map_or(u64::MAX, |it| it.blocks_available().saturating_mul(it.fragment_size()));
+        info!("downloading {name} from the channel");
         self.download(&name, free.saturating_sub(RESERVE_BYTES), &mut upgrade.file).map_err(PollError::Unavailable)?;
         if let Err(failure) = call(self.paths, Step::Verify, &upgrade, &mut drop) {
             let mut signature = Vec::new();

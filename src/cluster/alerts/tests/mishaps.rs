@@ -56,7 +56,7 @@ fn a_node_without_tunnels_accuses_only_itself() {
         house.nodes[at].has_tunnels = false;
         house.run(20 * MINUTE);
         // Each side has a sender.
-        assert_eq!(house.news(), [(News::Fault, Kind::Unhealthy, at); 2]);
+        assert_eq!(house.news(), vec![(News::Fault, Kind::Unhealthy, at); 2]);
         house.nodes[at].has_tunnels = true;
         house.run(20 * MINUTE);
         assert_eq!(house.news(), [(News::Recovery, Kind::Unhealthy, at)]);
