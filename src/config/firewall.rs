@@ -30,6 +30,12 @@ impl Default for Firewall {
 }
 
 impl Firewall {
+    /// Whether it has a list of ports without that of SSH.
+    pub fn closes_ssh(&self) -> bool {
+        let allow = self.policy.as_ref().and_then(|policy| policy.allow.as_ref());
+        allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp)))
+    }
+
     /// The firewall for a section with a syntax error. The section may be a list of ports, so only SSH is open.
     pub(super) fn unreadable() -> Firewall {
         Firewall { policy: Some(Policy { allow: Some(vec![Ports::SSH]), ..Policy::default() }) }

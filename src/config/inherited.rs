@@ -91,14 +91,11 @@ pub fn chosen(content: &[u8]) -> Map<String, Value> {
 pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
-    let (mut marks, mut has_lost_firewall) = (Map::new(), false);
+    let (mut marks, lacked_list) = (Map::new(), lacks_list_of_ports(file));
     for (key, value) in settings(file) {
         let is_offered = overlaps(&offered, &key);
         match Source::of(file, &key, &value) {
-            Some(source) if is_offered || source == Source::Shared => {
-                has_lost_firewall |= key == FIREWALL || key == ALLOW;
-                remove(file, &key);
-            }
+            Some(source) if is_offered || source == Source::Shared => remove(file, &key),
             Some(Source::Invitation) => drop(marks.insert(key, Source::Invitation.mark(&value))),
             None if key == ALLOW && (is_offered || mark_of(file, ALLOW).is_some()) => {
                 marks.insert(key, CHOSEN.into());
@@ -112,7 +109,7 @@ pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
         set(file, &key, value);
     }
     // Without a list all ports are open. Only `firewall: false` may do that to a machine that has had one.
-    if has_lost_firewall && lacks_list_of_ports(file) {
+    if !lacked_list && lacks_list_of_ports(file) {
         marks.retain(|key, _| key != FIREWALL && key != ALLOW);
         set(file, ALLOW, only_ssh());
     }

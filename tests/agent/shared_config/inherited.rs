@@ -5,7 +5,9 @@ use clusteros_init::agent::paths::Paths;
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::difference::Difference;
 use clusteros_init::appliance::config::origins;
-use clusteros_init::appliance::config::shared::history::{Chain, History};
+use clusteros_init::appliance::config::shared::authoring::Draft;
+use clusteros_init::appliance::config::shared::history::{Chain, Cluster, History};
+use clusteros_init::appliance::config::shared::view::View;
 use clusteros_init::appliance::reset;
 use clusteros_init::cluster::membership::{Secret, Stored};
 use clusteros_init::config::shared::Layer;
@@ -65,6 +67,30 @@ fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
         assert_eq!(at(&own, "/firewall"), expected, "{shared}");
     }
     assert_eq!(at(&stored(&node_yaml("A", ""), WEB), "/firewall/allow"), json!([22, 80]));
+}
+
+#[test]
+fn a_shared_firewall_without_a_list_closes_no_port_of_a_machine_without_one() {
+    for shared in ["firewall: true", "firewall: {allow: ''}"] {
+        let own = stored(&node_yaml("A", ""), shared);
+        for content in [stored(&own, ""), own] {
+            assert_eq!(NodeYaml::parse(&content).firewall.policy.expect("a firewall").allow, None, "{shared}");
+        }
+    }
+}
+
+#[test]
+fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
+    let refusal = |own: &str, shared: &str| {
+        let state = State::booted_with(&node_yaml("A", own), None);
+        Draft::new(file("A", shared).as_bytes(), &History::default(), &state, &View::default(), &Cluster::default())
+            .err()
+    };
+    let closed = "firewall: {allow: [80]}";
+    for own in [WEB, "firewall: false"] {
+        assert!(refusal(own, closed).is_some_and(|cause| cause.contains("closes port 22")), "{own}");
+    }
+    assert_eq!([refusal("firewall: {allow: [22]}", closed), refusal(WEB, OTHER)], [None, None]);
 }
 
 #[test]

@@ -58,6 +58,13 @@ impl Draft {
         let file = String::from_utf8_lossy(content).into_owned();
         let merged = Layer::new(&file).below(state.confirmed());
         let merged = merged.map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
+        // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
+        let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
+        if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
+            return Err("it closes port 22, which this machine cannot try, because its node.yaml overrides the \
+                        firewall; add 22 to firewall.allow, or use a machine that follows cluster.yaml"
+                .to_owned());
+        }
         let listed = signers_of(content);
         if listed.len() > MAX_SIGNERS {
             return Err(format!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some"));
