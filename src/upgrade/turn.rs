@@ -23,6 +23,8 @@ const MAX_FAILED_TURNS: usize = 2;
 /// How long the owner gets to restore a spare server. Then the servers are upgraded like a single one, with an outage of
 /// the API: otherwise one dead disk would end their security fixes for good.
 const SPARE_SERVER_TIMEOUT_DAYS: u64 = 30;
+/// The most that the time between two surveys counts for that. A clock may jump, and a keeper may be off for months.
+const MAX_SPARE_SERVER_STEP_SECS: u64 = 15 * 86_400;
 
 /// The members, as a coordinator has just seen them.
 #[derive(Clone, Copy, Debug)]
@@ -83,8 +85,8 @@ pub(crate) struct Troubles {
     since: BTreeMap<String, u64>,
     /// Since when each member has been on trial. That may outlast a window.
     on_trial_since: BTreeMap<String, u64>,
-    /// Since when no working server could be spared. That outlasts windows, too.
-    no_spare_since: Option<u64>,
+    /// When no working server could last be spared, and for how many seconds by then. That outlasts windows, too.
+    no_spare: Option<(u64, u64)>,
     /// The causes of the failed turns of each machine.
     pub failures: BTreeMap<String, Vec<String>>,
 }
@@ -184,7 +186,7 @@ impl Troubles {
     pub fn choose(&mut self, now: u64, window_start: u64, survey: Survey<'_>, release: &Release) -> Choice {
         let has_waited = self.observe(now, survey);
         if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
-            self.no_spare_since = None;
+            self.no_spare = None;
         }
         if survey.count(release).1 == 0 {
             return Choice::Done;
@@ -249,9 +251,10 @@ impl Troubles {
 
     /// Begins or continues the wait for a spare server, and returns whether it is over.
     fn has_awaited_spare(&mut self, now: u64) -> bool {
-        let since = self.no_spare_since.map_or(now, |since| since.min(now));
-        self.no_spare_since = Some(since);
-        now - since >= SPARE_SERVER_TIMEOUT_DAYS * 86_400
+        let (last, waited) = self.no_spare.unwrap_or((now, 0));
+        let waited = waited.saturating_add(now.saturating_sub(last).min(MAX_SPARE_SERVER_STEP_SECS));
+        self.no_spare = Some((now, waited));
+        waited >= SPARE_SERVER_TIMEOUT_DAYS * 86_400
     }
 
     /// Whether Kubernetes keeps working while this server reboots, if it works now.
@@ -261,6 +264,19 @@ impl Troubles {
         match server.is_needed_by_etcd {
             Some(is_needed) => !is_needed && (server.is_kubernetes_down || !has_failing),
             None => self.since.is_empty() && survey.reports().filter(|(_, other)| other.is_server).count() != 2,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Troubles;
+
+    #[test]
+    fn a_jump_of_the_clock_neither_ends_nor_stalls_the_wait_for_a_spare_server() {
+        for days in [[1000, 0, 1007, 1014, 1022], [1000, 9000, 1007, 1014, 1022], [1000, 1010, 1020, 1029, 1030]] {
+            let mut troubles = Troubles::default();
+            assert_eq!(days.map(|day| troubles.has_awaited_spare(day * 86_400)), [false, false, false, false, true]);
         }
     }
 }
