@@ -84,6 +84,9 @@ impl World {
     pub fn installed(&mut self, at: usize) {
         let (source, version) = self.install(at);
         if !self.reaches(at, source) {
+            if matches!(self.machines[at].system().status, UpgradeStatus::Pending(_)) {
+                self.after(at, Timer::Abandon, 600..601);
+            }
             return self.refuse(at, "the download has failed");
         }
         let kubernetes = Expectation::of(&self.observe_pods(at), Some("pause".to_owned()), None);

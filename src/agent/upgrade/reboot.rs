@@ -17,8 +17,8 @@ pub(crate) fn drain_and_reboot(
     is_unattended: bool,
     announce: impl FnOnce(Option<String>) -> Result<(), String>,
 ) -> Result<(), String> {
-    // A node that the owner has drained stays so.
-    let _mark = (!paths.k3s_drained().exists()).then(|| mark(paths));
+    // A node that the owner has drained stays so. The drain of a failed turn must not be undone during this one.
+    let _mark = (paths.rollout_drain().exists() || !paths.k3s_drained().exists()).then(|| mark(paths));
     // Without Kubernetes no drain can succeed, and the image may be the fix.
     let was_broken = upgrade_state::stored_baseline(paths).is_some_and(|baseline| baseline.kubernetes.is_none());
     let condition = was_broken.then(|| k3s::condition(paths, config, false)).flatten();
@@ -42,7 +42,9 @@ pub(crate) fn drain_and_reboot(
 /// Creates the file by which [`undo_drain`] recognises a drain whose process has ended.
 fn mark(paths: &Paths) -> Option<File> {
     files::create_parent(&paths.rollout_drain(), Location::Run).ok()?;
-    File::create(paths.rollout_drain()).ok().filter(|file| file.lock().is_ok())
+    let create = || File::create(paths.rollout_drain()).ok().filter(|file| file.lock().is_ok());
+    // The former holder of the lock may have removed the file.
+    create().filter(|_| paths.rollout_drain().exists()).or_else(create)
 }
 
 /// Uncordons this node, if a rollout has drained it and has not rebooted it.

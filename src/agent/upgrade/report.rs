@@ -51,6 +51,10 @@ pub(super) fn shared(paths: &Paths, other: &Ledger) -> Report {
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
     let ledger =
         merged.inspect_err(|error| warn!("unable to write {}: {error}", paths.upgrade_ledger().display())).ok();
+    // The follower may have read the former ledger. It holds this lock until it has stored the trial that it begins.
+    if other.open_attempt().is_some() && config_state::directory(paths).exists() {
+        drop(config_state::Lock::take(paths));
+    }
     Report {
         ledger,
         is_busy: tries_shared_config(paths),

@@ -137,7 +137,8 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
                         Phase::Refused(truncated(&failure.text, MAX_REFUSAL_CHARS))
                     }
                 };
-                let unattended = unattended.filter(|_| phase == Phase::Installed);
+                // The image of a failed turn is left to the next one, even if that installs nothing.
+                let unattended = unattended.filter(|_| phase == Phase::Installed || is_pending);
                 lock_task(&task).participant.finish(phase);
                 if let Some(run) = unattended {
                     thread::sleep(ABANDON_TIMEOUT);
