@@ -67,6 +67,10 @@ pub struct Audit {
     pub rollbacks: BTreeMap<(usize, Version), Rollback>,
     faults: [[Fault; KINDS.len()]; MACHINES],
     offline: [Last; MACHINES],
+    /// When each machine last lacked a cluster.yaml whose trial had failed there.
+    failed_config: [Last; MACHINES],
+    /// The machine and the start of the last turn of each release.
+    last_turns: BTreeMap<Version, (usize, u64)>,
     /// When any machine last had a fault.
     trouble: Last,
     /// The machines that have rebooted into each release, and the releases whose result was posted.
@@ -134,6 +138,8 @@ impl World {
                 let delay = elapsed(&mut rollback.owed_since, reaching != 0 && !rollback.is_told, now);
                 assert!(delay <= MAX_DELAY_SECS, "{name}: its rollback is not reported");
             }
+            let is_trying = machine.system.as_ref().is_some_and(|it| it.config.shared_trial().is_some());
+            self.audit.failed_config[at].record(machine.disk.history.attempts() > u32::from(is_trying), now);
             self.audit.offline[at].record(is_offline, now);
         }
         self.audit.trouble.record(has_trouble, now);
@@ -175,17 +181,25 @@ impl World {
         let version = |text: &str| text.parse::<Version>().expect("a version");
         match (&subject.kind, &Vec::from_iter(subject.key.split(' '))[..]) {
             _ if *news == News::Recovery => true,
-            (Kind::Rollback, ["cluster.yaml"]) => self.machines[at].disk.history.attempts() > 0,
+            (Kind::Rollback, ["cluster.yaml"]) => audit.failed_config[at].is_within(MAX_AGE_SECS, now),
             (Kind::Rollback, [failed, _]) => {
                 audit.rollbacks.get_mut(&(at, version(failed))).map(|rollback| rollback.is_told = true).is_some()
             }
             (Kind::Upgrade, ["stopped", name]) => {
                 audit.results.insert(version(name));
-                audit.rollbacks.keys().any(|(_, failed)| *failed == version(name))
+                let is_broken = self.releases[&version(name)].0 != Quality::Good;
+                // A rollout also stops at a machine that has neither worked nor rolled back within four hours.
+                let is_given_up = audit.last_turns.get(&version(name)).is_some_and(|(machine, began)| {
+                    let ([missing, unhealthy, ..], limit) = (&audit.faults[*machine], began + 4 * HOUR);
+                    now >= limit && (is_broken || missing.present.0.max(unhealthy.present.0) >= limit)
+                });
+                is_given_up || audit.rollbacks.keys().any(|(_, failed)| *failed == version(name))
             }
-            (Kind::Upgrade, ["done", name, ..]) => {
+            (Kind::Upgrade, ["done", name, count, _]) => {
                 audit.results.insert(version(name));
-                self.releases[&version(name)].0 == Quality::Good
+                let upgraded =
+                    BTreeSet::from_iter(audit.tried.range(version(name)..).flat_map(|(_, machines)| machines));
+                self.releases[&version(name)].0 == Quality::Good && upgraded.len() >= count.parse().expect("a number")
             }
             (Kind::Upgrade, ["blocked"]) => audit.trouble.is_within(WINDOW_SECS, now),
             (Kind::Upgrade, ["channel"]) => audit.offline[at].is_within(MAX_DELAY_SECS, now),
@@ -196,6 +210,7 @@ impl World {
     /// Checks the start of a machine's turn.
     pub fn audit_turn(&mut self, coordinator: usize, Attempt { node, version, .. }: &Attempt) {
         self.log(NAMES[coordinator], format_args!("upgrades {node} to {version}"));
+        self.audit.last_turns.insert(version.clone(), (index(node), self.now));
         assert!(self.calendar.is_in_window(self.now), "a turn begins outside of the window");
         assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
         assert!(self.audit.rollbacks.keys().all(|(_, failed)| failed != version), "it was rolled back before");
@@ -229,6 +244,8 @@ impl World {
             assert_eq!(machine.system().version, *good, "the version of {name}");
             assert_eq!(machine.disk.history.layer().map(|it| &it.file), Some(file), "the cluster.yaml of {name}");
             assert_eq!(keys(machine.system().config.effective()), keys(file.as_bytes()), "the logins of {name}");
+            let [own, shared] = [machine.system().config.effective(), file.as_bytes()].map(NodeYaml::parse);
+            assert!(own.firewall == shared.firewall && own.config.k3s == shared.config.k3s, "the settings of {name}");
         }
         let Audit { tried, results, rollbacks, posts, told_faults, max_delay_secs, .. } = &self.audit;
         assert!(!self.audit.is_blocked, "the end of a blockage is not reported");

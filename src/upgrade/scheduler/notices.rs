@@ -59,7 +59,7 @@ impl Outcome {
         let mut failures = survey.reports().filter_map(|(node, report)| Some((node, &report.rolled_back.as_ref()?.0)));
         let node = failures.find(|(_, version)| version.parse().is_ok_and(|version| release.has(&version)));
         let cause = node.map(|(node, _)| format!("{node} has rolled back"));
-        let cause = cause.as_deref().unwrap_or("a machine has rolled back, or has never returned");
+        let cause = cause.as_deref().unwrap_or("a machine has rolled back, or has not come back healthy");
         let text = format!("the upgrade to {name} has stopped: {cause}; a later version will be tried");
         Outcome { at, key: format!("stopped {name}"), text }
     }
