@@ -35,6 +35,9 @@ pub struct Baseline {
     /// What worked in Kubernetes before the upgrade. The new image removes it when that has worked again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Expectation>,
+    /// Whether Kubernetes has failed in an earlier trial boot of the new image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_pods: bool,
     /// The last problem that the new image has recorded; `None` if its units never started.
     #[serde(default)]
     pub wrong: Option<String>,

@@ -168,6 +168,12 @@ impl Trial {
         }
         let (problem, end) = match verdict {
             Verdict::Working => return Vec::new(),
+            // An image that has failed with the servers must not pass without them.
+            Verdict::Unknown if self.baseline.has_failed_pods => {
+                let problem = self.baseline.wrong.clone().unwrap_or_default();
+                let is_late = elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS;
+                return Vec::from_iter(is_late.then_some(TrialAction::Reboot(problem)));
+            }
             Verdict::Unknown => {
                 let is_late = elapsed >= self.timeout * TIMEOUTS_WITHOUT_SERVERS;
                 (
@@ -175,10 +181,11 @@ impl Trial {
                     is_late.then_some(TrialAction::MarkGood { lacks_address }),
                 )
             }
-            Verdict::Broken(problem) => {
-                let is_late = elapsed >= self.counted_from + self.timeout;
-                (problem.clone(), is_late.then_some(TrialAction::Reboot(problem)))
+            Verdict::Broken(problem) if elapsed >= self.counted_from + self.timeout => {
+                (self.baseline.has_failed_pods, self.baseline.wrong) = (true, Some(problem.clone()));
+                return vec![TrialAction::StoreBaseline(self.baseline.clone()), TrialAction::Reboot(problem)];
             }
+            Verdict::Broken(problem) => (problem, None),
         };
         self.record(problem).into_iter().chain(end).collect()
     }
@@ -252,11 +259,18 @@ pub(super) mod tests {
         assert_eq!(end(Baseline { lacked_k3s: true, ..old }), Some(TrialAction::MarkGood { lacks_address: false }));
     }
 
+    fn expecting_probe() -> Baseline {
+        let expectation = Expectation { servers: 3, probe_image: Some("pause".to_owned()), ..Expectation::default() };
+        Baseline { kubernetes: Some(expectation), ..Baseline::unknown("2".to_owned()) }
+    }
+
+    fn with_kubernetes(state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
+        boot(&mut expecting_probe(), state)
+    }
+
     /// Polls each second, with the number of servers and whether the probe runs. Returns the time and the last action,
     /// and whether the stored baseline still expects something.
-    fn with_kubernetes(state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
-        let expectation = Expectation { servers: 3, probe_image: Some("pause".to_owned()), ..Expectation::default() };
-        let mut stored = Baseline { kubernetes: Some(expectation), ..Baseline::unknown("2".to_owned()) };
+    fn boot(stored: &mut Baseline, state: impl Fn(u64) -> (usize, bool)) -> (u64, TrialAction, bool) {
         let mut trial = trial(Some(stored.clone()));
         trial.include_kubernetes();
         for second in 0..1000 {
@@ -264,7 +278,7 @@ pub(super) mod tests {
             let kubernetes = Some(Observation { servers, pods: Ok(Pods { has_probe, others: Vec::new() }) });
             for action in trial.poll(Duration::from_secs(second), &Health { kubernetes, ..health(UnitState::Up) }) {
                 match action {
-                    TrialAction::StoreBaseline(baseline) => stored = baseline,
+                    TrialAction::StoreBaseline(baseline) => *stored = baseline,
                     end => return (second, end, stored.kubernetes.is_some()),
                 }
             }
@@ -283,6 +297,11 @@ pub(super) mod tests {
         assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, second >= 230)), (245, good(), false));
         assert_eq!(with_kubernetes(|second| (if second <= 200 { 0 } else { 3 }, false)), (260, reboot(), true));
         assert_eq!(with_kubernetes(|_| (1, false)), (360, good(), true));
+        // After a failed boot, only working pods keep the image.
+        let mut stored = expecting_probe();
+        boot(&mut stored, |_| (3, false));
+        assert_eq!(boot(&mut stored, |_| (1, false)), (360, reboot(), true));
+        assert_eq!(boot(&mut stored, |_| (3, true)), (15, good(), false));
     }
 
     #[test]

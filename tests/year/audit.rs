@@ -71,7 +71,7 @@ pub struct Audit {
     failed_config: [Last; MACHINES],
     /// The machine and the start of the last turn of each release.
     last_turns: BTreeMap<Version, (usize, u64)>,
-    /// When any machine last had a fault.
+    /// When any machine last had a fault that can block a rollout.
     trouble: Last,
     /// The machines that have rebooted into each release, and the releases whose result was posted.
     tried: BTreeMap<Version, BTreeSet<usize>>,
@@ -110,6 +110,12 @@ impl World {
             let (machine, is_offline, expiry) = (&self.machines[at], !self.is_online(at), self.certificate_expiry(at));
             let (is_up, is_parted) = (machine.system.is_some(), sides[at] != ALL);
             let reaching = if is_up { senders & sides[at] } else { 0 };
+            // An agent with a lasting fault of its own holds up only a rollout in which it was the last.
+            let is_last = self.audit.last_turns.values().next_back().is_some_and(|(last, _)| *last == at);
+            let can_block = machine.is_server
+                || is_last
+                || !(machine.disk.is_dead || machine.disk.is_failing || now + 14 * DAY >= expiry);
+            has_trouble |= is_up && machine.system().quality != Quality::Good;
             // For each kind: whether the fault is there, and the machines that can both see it and post.
             let states = [
                 (is_parted || !is_up && !machine.is_restarting, senders & !reaching),
@@ -118,7 +124,7 @@ impl World {
                 (now + 14 * DAY >= expiry, reaching),
             ];
             for ((fault, kind), (is_present, witnesses)) in self.audit.faults[at].iter_mut().zip(&KINDS).zip(states) {
-                has_trouble |= is_present;
+                has_trouble |= is_present && can_block;
                 fault.present.record(is_present, now);
                 // A machine is back for its own side of a partition.
                 fault.absent.record(!is_present || is_up && *kind == Kind::Missing, now);
