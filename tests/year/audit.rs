@@ -10,7 +10,7 @@ use clusteros_init::config::NodeYaml;
 use clusteros_init::upgrade::Version;
 use clusteros_init::upgrade::ledger::Attempt;
 
-use crate::calendar::{ALL, DAY, HOUR, MACHINES, MINUTE, Machines, Quality, START, WINDOW_SECS};
+use crate::calendar::{ALL, DAY, HOUR, MACHINES, MINUTE, Machines, Quality, START};
 use crate::machine::{NAMES, index};
 use crate::world::World;
 
@@ -44,7 +44,7 @@ struct Fault {
     absent: Last,
     /// Whether the owner's last message about it is no recovery.
     is_told: bool,
-    /// The machines that cannot know that message, because they have been off or apart since. They owe no next one.
+    /// The machines that cannot know that message, because they have been off or apart since.
     uninformed: Machines,
     /// Whether that message is a fault, from a sender that knew the one before.
     needs_recovery: bool,
@@ -131,7 +131,10 @@ impl World {
                 if fault.uninformed & running != 0 && is_quiet {
                     fault.uninformed &= !(running & select(|other| sides[other] & running & !fault.uninformed != 0));
                 }
-                let is_owed = is_present && !fault.is_told && witnesses & !fault.uninformed != 0;
+                // In a year the only excuse is that another side of a partition has reported the machine back.
+                let is_excusable = self.calendar.is_storm || is_parted && *kind == Kind::Missing;
+                let excused = if is_excusable { fault.uninformed } else { 0 };
+                let is_owed = is_present && !fault.is_told && witnesses & !excused != 0;
                 assert!(
                     elapsed(&mut fault.owed_since, is_owed, now) <= MAX_DELAY_SECS,
                     "{name}: {kind:?} is not reported"
@@ -207,7 +210,7 @@ impl World {
                     BTreeSet::from_iter(audit.tried.range(version(name)..).flat_map(|(_, machines)| machines));
                 self.releases[&version(name)].0 == Quality::Good && upgraded.len() >= count.parse().expect("a number")
             }
-            (Kind::Upgrade, ["blocked"]) => audit.trouble.is_within(WINDOW_SECS, now),
+            (Kind::Upgrade, ["blocked"]) => audit.trouble.is_within(30 * MINUTE, now),
             (Kind::Upgrade, ["channel"]) => audit.offline[at].is_within(MAX_DELAY_SECS, now),
             _ => false,
         }

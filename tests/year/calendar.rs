@@ -60,6 +60,7 @@ pub struct Calendar {
     /// The next incident is the last.
     pub incidents: Vec<(u64, Incident)>,
     pub end: u64,
+    pub is_storm: bool,
     pub servers: [usize; 3],
     /// The agent whose certificate no restart renews, and when that expires.
     pub stuck_certificate: (usize, u64),
@@ -79,7 +80,7 @@ pub fn version_at(time: u64) -> Version {
 }
 
 impl Calendar {
-    /// Weekly releases and faults. In every second year the disk that dies is a server's.
+    /// Weekly releases and faults. In about half of the years the disk that dies is a server's.
     pub fn year(seed: u64) -> Calendar {
         let mut calendar = Calendar::new(seed, 53, 7 * DAY, ("0 3 * * 0", 6 * DAY + 3 * HOUR), 3 * DAY);
         // One machine misses the owner's last edits, and returns weeks later.
@@ -90,7 +91,7 @@ impl Calendar {
             let times = [calendar.in_window(period), START + period * 7 * DAY + calendar.below(7 * DAY)];
             times.into_iter().for_each(|time| calendar.add_random_outage(time, 2 * DAY));
         }
-        let victim = if seed.is_multiple_of(2) { calendar.servers[calendar.rng.below(3)] } else { calendar.agent() };
+        let victim = if calendar.below(2) == 0 { calendar.servers[calendar.rng.below(3)] } else { calendar.agent() };
         let fails = START + 30 * DAY + calendar.below(250 * DAY);
         calendar
             .incidents
@@ -102,6 +103,7 @@ impl Calendar {
     /// Three releases a day. Faults overlap in each window, and the owner edits cluster.yaml meanwhile.
     pub fn storm(seed: u64) -> Calendar {
         let mut calendar = Calendar::new(seed, 12, 8 * HOUR, ("0 3,11,19 * * *", 3 * HOUR), HOUR);
+        calendar.is_storm = true;
         for period in 1..12 - CALM_PERIODS {
             for _ in 0..calendar.below(5) {
                 let time = calendar.in_window(period);
@@ -133,6 +135,7 @@ impl Calendar {
         Calendar {
             incidents,
             end: START + periods * period_secs,
+            is_storm: false,
             servers: [0, 1, 2].map(|at| (first + at) % MACHINES),
             stuck_certificate: ((first + 3) % MACHINES, START + 365 * DAY),
             window: window.0,
