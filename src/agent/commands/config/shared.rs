@@ -11,7 +11,7 @@ use config::{NodeYaml, Platform, shared};
 use node::files::{self, Location};
 use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
-use node::machine::{appliance_status, shared_config};
+use node::machine::{appliance_status, shared_config, upgrade_state};
 use node::state::{config_file, config_summary};
 use node::{Failure, Paths, clock, print_text};
 use upgrade::ssh_signature::{self, SshSignature};
@@ -94,6 +94,9 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State, view: &View) -> Option<
         _ if status.may_roll_back() => Some("the image is on trial; try again when it is marked good".to_owned()),
         _ if state.deadline().is_some() && state.shared_trial().is_none() => {
             Some("a change of node.yaml is on trial; confirm it, or wait for its rollback".to_owned())
+        }
+        _ if restarts_k3s && upgrade_state::ledger(paths).ledger.is_turn_running(clock::now()) => {
+            Some("it restarts k3s, and a machine is being upgraded; try again in 20 minutes".to_owned())
         }
         Some(name) if restarts_k3s => Some(format!("k3s restarts by turns, and {name} is first; try again")),
         _ => None,
