@@ -134,7 +134,7 @@ group_mesh() {
     wait
 }
 
-group_rest() { tests rest --test mesh -- rest::; }
+group_rest() { tests rest --test mesh -- rest:: --skip by_hand::; }
 
 # Builds the release programs, unless LAB_BIN names some.
 release_programs() {
