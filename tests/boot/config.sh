@@ -125,8 +125,7 @@ units() {
 repair() {
     cp --sparse=always "$run/image" "$run/stick" && yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
         return
-    printf '%s\n' "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare' \
-        1<>"$run/monitor.in"
+    monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
     within 120 status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
     has "$(stored)" '# repaired' && has "$(mdir -b -i "$run/stick@@513M" ::)" used-repair-node1.yaml
 }

@@ -15,8 +15,6 @@ set -uo pipefail
 # shellcheck source=tests/boot/guest-agent.sh
 . "$repo/tests/boot/guest-agent.sh"
 
-# `monitor COMMAND` sends COMMAND to QEMU's monitor.
-monitor() { echo "$1" 1<>"$run/monitor.in"; }
 screen() { inside cat /dev/vcs1; }
 on_screen() { [[ $(screen) == *"$1"* ]]; }
 # `displays TEXT` waits until the screen shows TEXT.

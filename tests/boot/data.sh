@@ -29,7 +29,6 @@ mounts() { within 120 is_mounted "$@" || because "$1 is not $2: $(inside node-ag
 takes_no_writes() { [[ $(inside touch "$1/file") == *'Read-only file system'* ]] || because "$1 takes writes"; }
 to_partition() { mcopy -D o -i "$run/disks/node1.img@@513M" - "::$1"; }
 on_partition() { inside sh -c "mount -t vfat /dev/config /media && cd /media && $1; cd / && umount /media && initctl reload"; }
-monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
 
 start() {
     local name qemu="-monitor pipe:$run/monitor -device pcie-root-port,id=spare -device virtio-scsi-pci"

@@ -93,6 +93,8 @@ has() {
 shows() { grep -qsaF -e "$1" "$APPLIANCE_RUN/node1/console.log"; }
 # `types TEXT` types TEXT and Enter on the console of node1.
 types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
+# `monitor COMMAND...` sends the commands to a QEMU that runs with `-monitor pipe:$run/monitor`.
+monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
 # `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
 # `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.

@@ -51,10 +51,12 @@ home_is_kept() { has "$(with_key second cat notes </dev/null)" kept; }
 grub_shows() { [[ $(sed 's/\x1b\[[0-9;]*H//g' "$run/node1/console.log") == *"$1"* ]]; }
 # Only GRUB's choice is checked, and the power is cut before the older image runs.
 menu() {
+    mkfifo "$run"/monitor.{in,out} && inside sync && power_off || return
     # SeaBIOS uses the serial port only on a machine without graphics.
-    inside sync && power_off && APPLIANCE_QEMU='-machine graphics=off' APPLIANCE_CONFIG=$login power_on || return
-    within 300 grub_shows 'Press Esc' && printf '\e' >"$run/node1/keys" && within 60 grub_shows "Selected: ClusterOS $new" &&
-        printf '\e' >"$run/node1/keys" && within 60 grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
+    APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG=$login power_on || return
+    # Esc comes from the keyboard, because EDK II holds a serial one back for two seconds, and GRUB waits for one.
+    within 300 grub_shows 'Press Esc' && monitor 'sendkey esc' && within 60 grub_shows "Selected: ClusterOS $new" &&
+        monitor 'sendkey esc' && within 60 grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
     power_off && APPLIANCE_CONFIG=$login appliance 1 && runs "$new"
 }
 refuses() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
