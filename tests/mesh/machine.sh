@@ -42,7 +42,7 @@ for name in without_the_capability without_a_tun_device the_process_in_user_spac
     collision:: in_user_space_too churn:: although_packets_are_lost cannot_be_believed preshared behind_port_forwarding invite:: \
     does_not_lock_the_owner_out a_long_list_is_loaded a_mistake_is_shown configured_ranges a_router_without_k3s \
     containers_and_trusted false_removes if_the_kernel_refuses slip_through reloads:: the_tables_are_restored membership:: released:: key_change_time:: \
-    advice:: missing:: overview:: underlay:: upgrade:: guests:: virtual_ip:: damage:: history:: departures::; do
+    advice:: missing:: overview:: underlay:: upgrade:: guests:: virtual_ip:: damage:: history:: departures:: shared_config::; do
     set -- "$@" --skip "$name"
 done
 choose 'kernel|clock|figures|tunnels' 6 "$@" >"$root/mesh/only"
