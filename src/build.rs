@@ -1,4 +1,4 @@
-//! Build script. Tells the linker where `clusteros-init` starts (for the reason see `src/sys/program/entry_point.rs`) and what
+//! Build script. Tells the linker where `clusteros-init` starts (for the reason see `src/init/sys/program/entry_point.rs`) and what
 //! to leave out. Tells the compiler the date and the commit of the sources. If the libc of
 //! this machine supports DT_RELR, a program's relative relocations take a bit each, which saves 60 KB.
 
@@ -46,7 +46,7 @@ fn main() -> io::Result<()> {
 }
 
 /// Programs that abort instead of unwinding. Their unwind tables, a ninth of each program, are never read. On x86-64
-/// they have none, and no unwinder (`without_unwinder!` in `src/sys/program/libc_stubs.rs`). `node-agent` needs both: if
+/// they have none, and no unwinder (`without_unwinder!` in `src/init/sys/program/libc_stubs.rs`). `node-agent` needs both: if
 /// `RUST_BACKTRACE` is set, errors of WireGuard in user space take a backtrace.
 const WITHOUT_UNWINDING: [&str; 4] = ["clusteros-init", "logd", "initctl", "gossipd"];
 

@@ -18,7 +18,7 @@ fn the_page_is_current() {
             tables += &format!("| `{name}` | {} | {requirement} | {repair} |\n", format!("{need:?}").to_lowercase());
         }
     }
-    assert_generated("k3s-findings", "src/cluster/k3s/requirements/catalog.rs", &tables);
+    assert_generated("k3s-findings", "src/cluster-node/k3s-policy/requirements/catalog.rs", &tables);
 }
 
 #[test]

@@ -50,8 +50,8 @@ fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
 
 #[test]
 fn the_docs_have_every_refusal() {
-    let refusals = variants(include_str!("../../src/cluster/member.rs"), "Refusal");
-    let record_errors = variants(include_str!("../../src/mesh/record.rs"), "RecordError");
+    let refusals = variants(include_str!("../../src/cluster-node/cluster/member.rs"), "Refusal");
+    let record_errors = variants(include_str!("../../src/cluster-node/mesh/record.rs"), "RecordError");
     let named: BTreeSet<&str> = all().iter().map(|(name, _)| *name).chain(["Record"]).collect();
     assert_eq!(named, refusals.union(&record_errors).copied().collect(), "a refusal is missing in this test");
 

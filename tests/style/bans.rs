@@ -5,7 +5,7 @@ use super::source::{Finding, Source, files, finding, rust};
 /// The crates of PID 1 and `logd`.
 const INIT: &[&str] = &["base", "units", "sys", "pid1", "logd"];
 /// The parts of those crates that neither program calls.
-const OUTSIDE_OF_INIT: &[&str] = &["src/base/render/", "src/base/url.rs", "src/sys/build.rs"];
+const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/render/", "src/init/base/url.rs", "src/init/sys/build.rs"];
 
 /// Forbidden in [`INIT`]: a panic crashes PID 1, printing can cause one, and threads and `Command` wait
 /// for children outside of the event loop.
@@ -34,31 +34,35 @@ const BANNED: &[&str] = &[
 
 /// The code that runs on a machine before PID 1, where the panics of [`BANNED`] are forbidden, too.
 const BEFORE_PID_1: &[&str] = &[
-    "src/appliance/",
-    "src/config/",
-    "src/applianced/lib.rs",
-    "src/applianced/boot/",
-    "src/applianced/config",
-    "src/applianced/data/",
-    "src/applianced/drivers.rs",
-    "src/applianced/storage/",
-    "src/node/machine/appliance_status.rs",
-    "src/node/files/mod.rs",
-    "src/node/supervisor.rs",
-    "src/k3s/binary/",
+    "src/machine/appliance/",
+    "src/cluster-node/config/",
+    "src/machine/applianced/lib.rs",
+    "src/machine/applianced/boot/",
+    "src/machine/applianced/config",
+    "src/machine/applianced/data/",
+    "src/machine/applianced/drivers.rs",
+    "src/machine/applianced/storage/",
+    "src/cluster-node/node/machine/appliance_status.rs",
+    "src/cluster-node/node/files/mod.rs",
+    "src/cluster-node/node/supervisor.rs",
+    "src/cluster-node/k3s/binary/",
 ];
 
 /// The exceptions to [`BANNED`]: the file, the exact code that it may contain once, and the reason.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("src/logd/event_loop.rs", "std::thread::sleep(", "cannot panic, and runs in logd, which may block"),
-    ("src/logd/stdout_writer.rs", "thread::Builder::new()", "returns an error instead of a panic, and runs in logd"),
+    ("src/init/logd/event_loop.rs", "std::thread::sleep(", "cannot panic, and runs in logd, which may block"),
     (
-        "src/pid1/reexec/fault_injection.rs",
+        "src/init/logd/stdout_writer.rs",
+        "thread::Builder::new()",
+        "returns an error instead of a panic, and runs in logd",
+    ),
+    (
+        "src/init/pid1/reexec/fault_injection.rs",
         "std::panic::panic_any(",
         "must panic to test the recovery; debug builds only",
     ),
-    ("src/sys/program/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
-    ("src/sys/raw_syscall.rs", "const { assert!(N <= 6) }", "is evaluated at compile time"),
+    ("src/init/sys/program/libc_stubs.rs", "::std::process::abort()", "the stubs of the unwinder must not return"),
+    ("src/init/sys/raw_syscall.rs", "const { assert!(N <= 6) }", "is evaluated at compile time"),
 ];
 
 /// Finds the [`BANNED`] calls and indexing, and outdated entries of [`EXCEPTIONS`].
@@ -153,7 +157,7 @@ fn planted_breaches_are_found() {
         "a[0][..]",
         "assert!(a)",
     ] {
-        assert!(!banned(&Source::planted("src/pid1/a.rs", text)).is_empty(), "{text}");
+        assert!(!banned(&Source::planted("src/init/pid1/a.rs", text)).is_empty(), "{text}");
     }
     for text in [
         "x.unwrap_or(1); // panic!()",
@@ -164,15 +168,15 @@ fn planted_breaches_are_found() {
         "debug_assert!(a)",
         "panic::catch_unwind(f)",
     ] {
-        assert_eq!(banned(&Source::planted("src/pid1/a.rs", text)), [], "{text}");
+        assert_eq!(banned(&Source::planted("src/init/pid1/a.rs", text)), [], "{text}");
     }
     let excepted = "const { assert!(N <= 6) };\n";
     for (path, text, count) in [
-        ("src/sys/raw_syscall.rs", excepted.to_owned(), 0),
-        ("src/sys/raw_syscall.rs", excepted.repeat(2), 1),
-        ("src/sys/raw_syscall.rs", format!("{excepted}assert!(a);"), 1),
-        ("src/sys/raw_syscall.rs", String::new(), 1),
-        ("src/sys/a.rs", excepted.to_owned(), 1),
+        ("src/init/sys/raw_syscall.rs", excepted.to_owned(), 0),
+        ("src/init/sys/raw_syscall.rs", excepted.repeat(2), 1),
+        ("src/init/sys/raw_syscall.rs", format!("{excepted}assert!(a);"), 1),
+        ("src/init/sys/raw_syscall.rs", String::new(), 1),
+        ("src/init/sys/a.rs", excepted.to_owned(), 1),
     ] {
         assert_eq!(banned(&Source::planted(path, &text)).len(), count, "{path}: {text}");
     }

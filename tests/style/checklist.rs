@@ -1,6 +1,6 @@
 //! Checks that every test named in `tests/CHECKLIST.md` or in the threat model exists.
 
-use super::source::{Finding, files, scripts};
+use super::source::{Finding, PRODUCTS, files, scripts};
 
 /// The names of tests in a text: `FILE::TEST` between backquotes.
 fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -8,15 +8,13 @@ fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Whether `file` has the test: a function in Rust, a `check` in a script.
-/// `file` is a path below `tests/` or `src/`, with or without its extension.
+/// `file` is a path below `tests/`, or one that begins with a crate, with or without its extension.
 fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
-    let paths = [
-        format!("tests/{file}.rs"),
-        format!("src/{file}.rs"),
-        format!("src/{file}/mod.rs"),
-        format!("src/{file}/lib.rs"),
-        file.to_owned(),
-    ];
+    let mut paths = vec![format!("tests/{file}.rs"), file.to_owned()];
+    for product in PRODUCTS {
+        paths.extend([".rs", "/mod.rs", "/lib.rs"].map(|end| format!("src/{product}/{file}{end}")));
+    }
+
     let is_check = |line: &str| {
         let words: Vec<_> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
         !line.trim_start().starts_with('#')

@@ -4,11 +4,11 @@ use super::source::{Finding, Source, files, finding, rust};
 
 /// The crates without I/O.
 const PURE: &[&str] =
-    &["appliance", "base", "cli", "cluster", "config", "gossip", "import", "mesh", "units", "upgrade"];
+    &["appliance", "base", "cli", "cluster", "config", "gossip", "import", "k3s-policy", "mesh", "units", "upgrade"];
 /// The crates that perform what the pure ones decide.
 const WITH_IO: &[&str] = &["agent", "applianced", "gossipd", "initctl", "k3s", "logd", "node", "pid1", "sys"];
 /// Directories without I/O inside a crate that otherwise does I/O.
-const PURE_DIRECTORIES: &[&str] = &["src/initctl/display/", "src/initctl/picture/"];
+const PURE_DIRECTORIES: &[&str] = &["src/init/initctl/display/", "src/init/initctl/picture/"];
 
 /// The libraries of the workspace that do I/O. `libc` is none of them: without `unsafe` it has only constants.
 const IO_LIBRARIES: &[&str] = &[
@@ -88,8 +88,9 @@ fn pure_crates_do_no_io() {
 
 #[test]
 fn every_crate_but_sys_forbids_unsafe() {
+    let sources = rust("src");
     for name in PURE.iter().chain(WITH_IO).filter(|name| **name != "sys") {
-        let root = files(&format!("src/{name}/lib.rs")).remove(0);
+        let root = sources.iter().find(|source| source.path_from_crate() == format!("{name}/lib.rs")).expect(name);
         assert!(root.text.contains("\n#![forbid(unsafe_code)]\n"), "{}", root.path);
     }
 }
@@ -97,14 +98,14 @@ fn every_crate_but_sys_forbids_unsafe() {
 #[test]
 fn planted_breaches_are_found() {
     for (path, text, count) in [
-        ("src/units/a.rs", "use std::{collections::BTreeMap, fs};", 1),
-        ("src/units/a.rs", "fn f() { std::time::Instant::now(); }", 1),
-        ("src/mesh/a.rs", "use std::net::{Ipv4Addr, UdpSocket};", 1),
-        ("src/initctl/display/a.rs", "use std::fs; use sys::clock;", 2),
-        ("src/units/a.rs", "use std::time::Duration; // std::fs", 0),
-        ("src/cli/a.rs", "use std::os::unix::ffi::OsStrExt;", 0),
-        ("src/initctl/a.rs", "use std::fs;", 0),
-        ("src/units/a.rs", "use std::fmt;\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}", 0),
+        ("src/init/units/a.rs", "use std::{collections::BTreeMap, fs};", 1),
+        ("src/init/units/a.rs", "fn f() { std::time::Instant::now(); }", 1),
+        ("src/cluster-node/mesh/a.rs", "use std::net::{Ipv4Addr, UdpSocket};", 1),
+        ("src/init/initctl/display/a.rs", "use std::fs; use sys::clock;", 2),
+        ("src/init/units/a.rs", "use std::time::Duration; // std::fs", 0),
+        ("src/init/cli/a.rs", "use std::os::unix::ffi::OsStrExt;", 0),
+        ("src/init/initctl/a.rs", "use std::fs;", 0),
+        ("src/init/units/a.rs", "use std::fmt;\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}", 0),
     ] {
         assert_eq!(io_in_pure_code(&Source::planted(path, text)).len(), count, "{path}: {text}");
     }

@@ -68,8 +68,8 @@ fn the_manual_has_every_variable() {
 
 #[test]
 fn the_manual_has_every_option_of_pid_1_and_logd() {
-    none(&undocumented(&rust("src/pid1/startup/options.rs"), options, &["clusteros-init"]));
-    none(&undocumented(&rust("src/logd/lib.rs"), options, &["logd"]));
+    none(&undocumented(&rust("src/init/pid1/startup/options.rs"), options, &["clusteros-init"]));
+    none(&undocumented(&rust("src/init/logd/lib.rs"), options, &["logd"]));
 }
 
 #[test]

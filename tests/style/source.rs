@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The directories below `src` that contain crates.
+pub const PRODUCTS: [&str; 3] = ["init", "cluster-node", "machine"];
+
 /// A text file of the repository.
 pub struct Source {
     /// The path from the root of the repository.
@@ -68,9 +71,15 @@ impl Source {
         Source { path: path.to_owned(), text: text.to_owned() }
     }
 
-    /// The directory below `src` that contains the file, or the name of a file directly in `src`.
-    pub fn crate_name(&self) -> &str {
+    /// The path without `src` and the directory of the product, so that it begins with the name of the crate.
+    pub fn path_from_crate(&self) -> &str {
         let below = self.path.strip_prefix("src/").unwrap_or_default();
+        below.split_once('/').filter(|(first, _)| PRODUCTS.contains(first)).map_or(below, |(_, rest)| rest)
+    }
+
+    /// The directory of the file's crate, or the name of a file directly in `src`.
+    pub fn crate_name(&self) -> &str {
+        let below = self.path_from_crate();
         below.split_once('/').map_or(below.trim_end_matches(".rs"), |(module, _)| module)
     }
 
@@ -96,7 +105,7 @@ impl Source {
     /// The path of its module from the root of its crate.
     pub fn module(&self) -> Vec<&str> {
         let mut module: Vec<&str> = vec!["crate"];
-        let below = self.path.strip_prefix("src/").unwrap_or_default().trim_end_matches(".rs");
+        let below = self.path_from_crate().trim_end_matches(".rs");
         module.extend(below.split('/').skip(1).filter(|part| *part != "mod" && *part != "lib"));
         module
     }
@@ -258,7 +267,7 @@ fn comments_and_literals_are_blanked() {
 #[test]
 fn paths_are_expanded_and_resolved() {
     let source = Source::planted(
-        "src/units/unit/deep.rs",
+        "src/init/units/unit/deep.rs",
         "use std::{env,\n  fs::{self, File}};\nuse super::super::boot::Plan;\nfn f() { std::thread::spawn(g) }\n",
     );
     let paths: Vec<_> = source.paths().into_iter().map(|(line, path)| format!("{line} {path}")).collect();

@@ -23,7 +23,7 @@ struct Program {
 const INITCTL: Program = Program {
     name: "initctl",
     path: env!("CARGO_BIN_EXE_initctl"),
-    source: "src/initctl",
+    source: "src/init/initctl",
     hidden: &[(
         "check",
         "--json",
@@ -35,7 +35,7 @@ const INITCTL: Program = Program {
 const NODE_AGENT: Program = Program {
     name: "node-agent",
     path: env!("CARGO_BIN_EXE_node-agent"),
-    source: "src/agent",
+    source: "src/cluster-node/agent",
     hidden: &[("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use")],
 };
 
@@ -281,7 +281,7 @@ fn the_page_of_node_agent_is_current() {
 
 #[test]
 fn the_page_of_the_unit_keys_is_current() {
-    assert_generated("unit-keys", "src/units/unit/parser/keys.rs", &keys_page());
+    assert_generated("unit-keys", "src/init/units/unit/parser/keys.rs", &keys_page());
 }
 
 /// A line of roff without its escapes. `bold` replaces the beginning and the end of bold text.

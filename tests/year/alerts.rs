@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use clusteros_init::appliance::{channel, image_findings};
+use clusteros_init::cluster::alerts::certificates;
 use clusteros_init::cluster::alerts::machine::{Action, Event};
 use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::post::Outcome;
@@ -72,7 +73,7 @@ impl World {
         let (disk, system, agent) = self.machines[at].parts();
         let mut findings = disk.smart.findings();
         findings.extend(image_findings::findings(&system.version, Some(&system.status), 0, now));
-        findings.extend(disk.certificates.findings(now));
+        findings.extend(certificates::findings(&disk.certificates, now));
         findings.extend(system.config_view.findings());
         findings.extend(agent.channel.iter().flat_map(|it| channel::findings(&disk.scheduler, now, it, &disk.ledger)));
         // smartctl runs beside the inspection, so the next one gets its result.

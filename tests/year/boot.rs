@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared::follower::Follower;
-use clusteros_init::appliance::config::shared::view::View;
+use clusteros_init::appliance::config::shared_config::follower::Follower;
+use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::cluster::k3s::renewal::Renewal;

@@ -1,9 +1,9 @@
 //! The state of one machine, by what it outlasts.
 
 use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared::follower::Follower;
-use clusteros_init::appliance::config::shared::history::History;
-use clusteros_init::appliance::config::shared::view::View;
+use clusteros_init::appliance::config::shared_config::follower::Follower;
+use clusteros_init::appliance::config::shared_config::history::History;
+use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::cluster::alerts::journal::Stored;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::smart::FailingDisks;

@@ -1,8 +1,8 @@
 //! Tests the chains that do not continue a machine's own.
 
-use clusteros_init::appliance::config::shared::history::{Chain, History, MAX_LINKS, Refusal};
-use clusteros_init::appliance::config::shared::link::Link;
-use clusteros_init::appliance::config::shared::peers::Phase;
+use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
+use clusteros_init::appliance::config::shared_config::link::Link;
+use clusteros_init::appliance::config::shared_config::peers::Phase;
 use clusteros_init::config::inherited;
 
 use super::world::{World, cluster, file, node_yaml, signed};

@@ -7,10 +7,10 @@ mod world;
 
 use clusteros_init::appliance::config::change::State;
 use clusteros_init::appliance::config::origins;
-use clusteros_init::appliance::config::shared::history::{Chain, History, MAX_LINKS, Refusal};
-use clusteros_init::appliance::config::shared::link::Statement;
-use clusteros_init::appliance::config::shared::peers::{Phase, TURN_TIMEOUT_SECS};
-use clusteros_init::config::shared::{self, Layer};
+use clusteros_init::appliance::config::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
+use clusteros_init::appliance::config::shared_config::link::Statement;
+use clusteros_init::appliance::config::shared_config::peers::{Phase, TURN_TIMEOUT_SECS};
+use clusteros_init::config::shared_config::{self, Layer};
 use clusteros_init::config::{NodeYaml, joined};
 use clusteros_init::rng::Rng;
 use world::{FATAL_FIREWALL, FATAL_K3S, World, cluster, file, letters, node_yaml, signed};
@@ -95,7 +95,7 @@ fn a_holder_of_the_cluster_key_cannot_change_a_version() {
         change(&mut chain);
         assert_eq!(offer(&mut having(&first), &chain), Err(Refusal::Invalid));
     }
-    let large = signed(&first, 'A', &file("A", &"#".repeat(shared::MAX_FILE_BYTES)), |_| {});
+    let large = signed(&first, 'A', &file("A", &"#".repeat(shared_config::MAX_FILE_BYTES)), |_| {});
     assert_eq!(offer(&mut having(&first), &large), Err(Refusal::Invalid));
     for mut history in [History::default(), having(&first)] {
         assert!(matches!(offer(&mut history, &next(&first, 'X', "ABX")), Err(Refusal::Untrusted { .. })));
@@ -144,7 +144,7 @@ fn node_yaml_overrides_all_but_the_keys() {
     // An older image reads only node.yaml, and a clash of the two files must not bring the old key back.
     assert_eq!(letters(&layer.mirrored(&own).expect("other keys")), "B");
     let clashing = node_yaml("A", "network: {address: 10.0.0.50/24}");
-    assert!(layer.below(&clashing).is_err() && letters(&shared::effective(&clashing, Some(&layer))) == "B");
+    assert!(layer.below(&clashing).is_err() && letters(&shared_config::effective(&clashing, Some(&layer))) == "B");
 
     for (text, mistake) in [
         (file("A", "discovery: {node_name: a}"), "line 4: discovery: machines cannot share this key"),
@@ -152,7 +152,7 @@ fn node_yaml_overrides_all_but_the_keys() {
         (file("A", "firewall: {allow: [0]}"), "line 4: firewall.allow: "),
         ("firewall: {allow: [22]}".to_owned(), "login.ssh_authorized_keys: there is no SSH key"),
     ] {
-        let found = joined(&shared::mistakes(text.as_bytes()));
+        let found = joined(&shared_config::mistakes(text.as_bytes()));
         assert!(found.starts_with(mistake), "{found}");
     }
 }

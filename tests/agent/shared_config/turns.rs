@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use clusteros_init::appliance::config::change::State;
-use clusteros_init::appliance::config::shared::follower::{Facts, Follower, K3S_TIMEOUT_SECS, Step};
-use clusteros_init::appliance::config::shared::history::Chain;
-use clusteros_init::appliance::config::shared::peers::{Peer, Phase, Report, TURN_TIMEOUT_SECS};
+use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, K3S_TIMEOUT_SECS, Step};
+use clusteros_init::appliance::config::shared_config::history::Chain;
+use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report, TURN_TIMEOUT_SECS};
 
 use super::world::{FATAL_K3S, World, cluster, file, node_yaml};
 use super::{handover, having};

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clusteros_init::appliance::config::change::{self, State};
 use clusteros_init::appliance::config::difference::Effect;
-use clusteros_init::appliance::config::shared::authoring::{self, Draft};
-use clusteros_init::appliance::config::shared::follower::{Facts, Follower, Step};
-use clusteros_init::appliance::config::shared::history::{Chain, Cluster, History};
-use clusteros_init::appliance::config::shared::link::{Link, Statement, digest_of, signers_of};
-use clusteros_init::appliance::config::shared::peers::{Peer, Phase, Report, Request};
-use clusteros_init::appliance::config::shared::view::View;
+use clusteros_init::appliance::config::shared_config::authoring::{self, Draft};
+use clusteros_init::appliance::config::shared_config::follower::{Facts, Follower, Step};
+use clusteros_init::appliance::config::shared_config::history::{Chain, Cluster, History};
+use clusteros_init::appliance::config::shared_config::link::{Link, Statement, digest_of, signers_of};
+use clusteros_init::appliance::config::shared_config::peers::{Peer, Phase, Report, Request};
+use clusteros_init::appliance::config::shared_config::view::View;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::upgrade::ssh_format::line_of_key;

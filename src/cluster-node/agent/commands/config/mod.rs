@@ -1,0 +1,120 @@
+//! `node-agent config`: validates a node.yaml, and prints single values of it. `applianced` performs what only a
+//! machine can do.
+
+mod shared_config;
+mod source;
+mod ssh_agent;
+
+use std::ffi::OsStr;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use super::arguments::{ConfigArgs, Query, Request, usage_error};
+use appliance::config::origins;
+use base::logging::reason;
+use base::render::columns::table;
+use config::{NodeYaml, Platform, joined, value};
+use node::machine::config_state;
+use node::state::config_file;
+use node::state::config_summary::{summary, unreadable};
+use node::{Failure, Paths, files, print_text};
+use source::{name_of, open};
+
+/// Performs `node-agent config`. With `has_root`, the option `--root` was given, so the files are not this machine's.
+pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Result<(), Failure> {
+    let is_machine = config_file::platform(paths) == Platform::Machine && !has_root;
+    match Request::parse(args).map_err(usage_error)? {
+        Request::Check(Some(source)) => check_file(source),
+        Request::Check(None) if is_machine => Err(applianced(&["check"], Stdio::inherit())),
+        Request::Check(None) => check_own(paths),
+        Request::Print(query, source) => print_value(paths, query, source),
+        Request::Show => show(paths),
+        Request::Shared(request) => shared_config::command(paths, request),
+        _ if !is_machine => Err(Failure {
+            code: 1,
+            text: format!(
+                "unable to change node.yaml: this node did not boot from clusteros.img; edit {}, check it with \
+                 'node-agent config', and start the node again",
+                paths.node_yaml().display()
+            ),
+        }),
+        Request::Apply(source, timeout) => {
+            let stdin = if source == "-" { Stdio::inherit() } else { open(source)?.into() };
+            Err(applianced(&["apply", &timeout.to_string(), &name_of(source)], stdin))
+        }
+        Request::Edit(timeout) => Err(applianced(&["edit", &timeout.to_string()], Stdio::inherit())),
+        Request::Confirm => Err(applianced(&["confirm"], Stdio::inherit())),
+    }
+}
+
+/// Prints each setting that is in force, and its source.
+fn show(paths: &Paths) -> Result<(), Failure> {
+    let variable = |name: &str| std::env::var(name).ok();
+    let mut rows = vec![["KEY", "FROM", "VALUE"].map(str::to_owned)];
+    if config_file::platform(paths) == Platform::Machine {
+        let state = config_state::peek(paths).map_err(config_state::failure)?;
+        rows.extend(origins::rows(state.wanted(), state.wanted_shared(), variable));
+    } else {
+        let path = paths.node_yaml();
+        let content = files::read_bytes(&path).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
+        rows.extend(origins::rows(&content.unwrap_or_default(), None, variable));
+    }
+    print_text(&table(&rows))
+}
+
+/// Executes `applianced config`. Returns only if that fails.
+fn applianced(words: &[&str], stdin: Stdio) -> Failure {
+    let error = Command::new("/usr/bin/applianced").arg("config").args(words).stdin(stdin).exec();
+    Failure::internal(format!("unable to execute /usr/bin/applianced: {}; nothing was changed", reason(&error)))
+}
+
+fn parse_file(source: &OsStr) -> Result<NodeYaml, Failure> {
+    source::read(source).map(|content| NodeYaml::parse(&content))
+}
+
+/// Fails if the file that the user has named has a mistake.
+fn require_good(source: &OsStr, file: &NodeYaml) -> Result<(), Failure> {
+    match file.mistakes_alone().as_slice() {
+        [] => Ok(()),
+        mistakes => Err(Failure::configuration(format!("unable to use {}: {}", name_of(source), joined(mistakes)))),
+    }
+}
+
+/// Checks a file that may be meant for another node, so this node's variables do not count.
+fn check_file(source: &OsStr) -> Result<(), Failure> {
+    let file = parse_file(source)?;
+    require_good(source, &file)?;
+    print_text(&summary(&name_of(source), &file))
+}
+
+/// Checks the file of a node that is no machine. A variable may supply its key.
+fn check_own(paths: &Paths) -> Result<(), Failure> {
+    let name = paths.node_yaml().display().to_string();
+    let Some(file) = config_file::read(paths)? else {
+        return print_text(&format!("{name}: no such file; the environment and the defaults apply\n"));
+    };
+    let has_variable = std::env::var("CLUSTER_AUTH_KEY").is_ok_and(|key| !key.trim().is_empty());
+    let mistakes = if has_variable { file.mistakes.clone() } else { file.mistakes_alone() };
+    if mistakes.is_empty() { print_text(&summary(&name, &file)) } else { Err(config_file::unusable(paths, &mistakes)) }
+}
+
+/// Prints a value if it is valid. Then fails with every mistake in the file.
+fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<(), Failure> {
+    let file = source.map_or_else(|| config_file::read(paths).map(Option::unwrap_or_default), parse_file)?;
+    let lines: Vec<String> = match query {
+        Query::Name => {
+            let variable = std::env::var("NODE_NAME").ok().filter(|_| source.is_none());
+            let name = variable.and_then(|name| value::name(name.trim()).ok());
+            name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
+        }
+        Query::K3s => vec![file.config.is_k3s_enabled().to_string()],
+        Query::SshKeys => file.login.keys.clone(),
+        Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
+    };
+    lines.iter().try_for_each(|line| print_text(&format!("{line}\n")))?;
+    match source {
+        Some(source) => require_good(source, &file),
+        None if file.mistakes.is_empty() => Ok(()),
+        None => Err(config_file::unusable(paths, &file.mistakes)),
+    }
+}

@@ -1,0 +1,337 @@
+//! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
+//! the expelled node does not get.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use serde::Serialize;
+
+use super::keys::key_change::{self, INVITE_HINT, KeyChange};
+use crate::gossip_client::members;
+use crate::removal::client::{Server, Servers};
+use base::text::printable;
+use cluster::Member;
+use cluster::membership::{Command, NodeProgress, Review};
+use k3s_policy::exposure::Exposure;
+use k3s_policy::removal::messages::{Answer, Request};
+use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
+use mesh::NodeId;
+use mesh::keyring::Fingerprint;
+use node::state::config_file;
+use node::{Failure, Paths, firewall, print_json, print_text};
+
+/// The port of Kubernetes's API.
+const API_PORT: u16 = 6443;
+/// How long the command waits for a server to delete a Node, and how often it asks.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of `expel`, as printed by `--json`.
+#[derive(Serialize)]
+struct ExpelResult {
+    version: u32,
+    expelled: String,
+    /// The latest identity of that name; `None` for a member of gossip without a record.
+    node_id: Option<NodeId>,
+    /// All identities that are refused.
+    node_ids: Vec<NodeId>,
+    key: Fingerprint,
+    #[serde(flatten)]
+    changed: KeyChange,
+    kubernetes: Deletion,
+    /// The Kubernetes credentials that the expelled node still holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    k3s: Option<Exposure>,
+    /// The guests that an expelled node added, or knows the key of, or is a peer of.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guests_to_review: Vec<Review>,
+}
+
+/// Whether the node was deleted from Kubernetes.
+#[derive(Clone, Copy, Serialize)]
+enum Deletion {
+    #[serde(rename = "deleted")]
+    Deleted,
+    /// The API has accepted the deletion, and k3s may not have completed it.
+    #[serde(rename = "deleted")]
+    Begun,
+    /// No server has confirmed it. The word in JSON is released.
+    #[serde(rename = "by hand")]
+    Pending,
+    #[serde(rename = "none")]
+    NoK3s,
+}
+
+impl Deletion {
+    /// The line that reports it for the node `name`.
+    fn line(self, name: &str) -> String {
+        let name = name.to_ascii_lowercase();
+        match self {
+            Deletion::Deleted => format!("Kubernetes: node {name} is deleted\n"),
+            Deletion::Begun => format!("Kubernetes: node {name} is being deleted\n"),
+            Deletion::Pending => format!(
+                "Kubernetes: no server has deleted the node yet; if none does, type on one: k3s kubectl delete node {name}\n"
+            ),
+            Deletion::NoK3s => String::new(),
+        }
+    }
+}
+
+/// The result of `expel --left`, as printed by `--json`.
+#[derive(Default, Serialize)]
+struct LeftResult {
+    version: u32,
+    /// The names and the ids of the nodes that have left, in the same order.
+    left: Vec<String>,
+    node_ids: Vec<NodeId>,
+    /// The same nodes as text for the user.
+    #[serde(skip)]
+    names: String,
+    /// The new key; `None` if nothing was changed.
+    key: Option<Fingerprint>,
+    #[serde(flatten)]
+    changed: Option<KeyChange>,
+    /// These two are by name, and empty in a cluster without k3s.
+    kubernetes: BTreeMap<String, Deletion>,
+    k3s: BTreeMap<String, Exposure>,
+    guests_to_review: Vec<Review>,
+}
+
+/// Expels the node with this name or node id, waits for the cluster, and prints the result, as JSON if `json`.
+pub(super) fn expel(paths: &Paths, wanted: &str, force: bool, json: bool) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel {}: {cause}", printable(wanted)) };
+    let members = members(paths).unwrap_or_default();
+    if !force {
+        check_unneeded(paths, &members, wanted).map_err(failed)?;
+    }
+    let (recorded, progress) =
+        key_change::record(paths, &Command::Expel { node: wanted.to_owned() }).map_err(failed)?;
+    let name = recorded.expelled.first().map_or(wanted, |one| &one.name).to_owned();
+    if recorded.expelled.is_empty() {
+        warn!("{} shows no valid record: the nodes get another key, but cannot refuse its identity", printable(&name));
+    }
+    info!("{}", key_change::recipients_line(&progress));
+    // If an earlier identity was expelled by id, the tags under that name are those of a current member.
+    let is_taken = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
+    let guests_to_review = progress.status.guests_to_review.clone();
+    let mut changed = key_change::follow(paths, progress).map_err(failed)?;
+    changed.strangers.retain(|stranger| *stranger != name);
+    let tags = members.iter().find(|member| member.name == name && !is_taken).map(|member| &*member.tags);
+    let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+    let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
+    let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
+    // Only the name leads to the Node of a member without a record.
+    let node = name.to_ascii_lowercase();
+    let deleted = k3s::removal::Server::find(paths).filter(|_| !is_taken).map(|server| server.delete_node(&node));
+    let kubernetes = match exposure {
+        None => Deletion::NoK3s,
+        Some(_) if node_ids.is_empty() => Deletion::Pending,
+        Some(_) => await_deletion(paths, &members, &node_ids),
+    };
+    let (kubernetes, result) = match (kubernetes, deleted) {
+        // The advice would name the Node of the current member.
+        (Deletion::Pending, _) if is_taken => (Deletion::NoK3s, Ok(())),
+        (Deletion::Pending, Some(Ok(()))) => (Deletion::Begun, Ok(())),
+        (Deletion::Pending, Some(failure)) => (Deletion::Pending, failure),
+        (other, _) => (other, Ok(())),
+    };
+    if let Some(address) = config.roles.virtual_ip().filter(|_| exposure.is_some()) {
+        warn!(
+            "agents forward port {API_PORT} of the virtual IP {address}; to close the API, close that port on agents too"
+        );
+    }
+    let done = ExpelResult {
+        version: 1,
+        expelled: name,
+        node_id: node_ids.first().cloned(),
+        node_ids,
+        key: changed.key,
+        changed,
+        kubernetes,
+        k3s: exposure,
+        guests_to_review,
+    };
+    if json { print_json(&done) } else { print_text(&done.text()) }?;
+    result.map_err(|cause| {
+        let text = format!("unable to take {node} out of Kubernetes: {cause}; type: k3s kubectl delete node {node}");
+        Failure { code: 1, text: printable(&text) }
+    })
+}
+
+/// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
+pub(super) fn expel_left(paths: &Paths, dry_run: bool, json: bool) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to expel the nodes that left: {cause}") };
+    let members = members(paths).unwrap_or_default();
+    let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run }).map_err(failed)?;
+    let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
+    let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
+    done.names = done.describe(&progress.nodes);
+    let mut deleted = None;
+    if !dry_run && !done.left.is_empty() {
+        info!("expelling {}", done.names);
+        info!("{}", key_change::recipients_line(&progress));
+        let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
+        (done.key, done.changed) = (Some(changed.key), Some(changed));
+        let config = config_file::or_warn(config_file::load(paths)).unwrap_or_default();
+        // If a member has the same name, the Kubernetes node belongs to that member.
+        for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
+            let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);
+            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_api_closed(paths)) else { continue };
+            let deletion = *deleted.get_or_insert_with(|| await_deletion(paths, &members, &done.node_ids));
+            done.kubernetes.insert(name.clone(), deletion);
+            done.k3s.insert(name.clone(), exposure);
+        }
+        done.guests_to_review = progress.status.guests_to_review;
+    }
+    if json { print_json(&done) } else { print_text(&done.text()) }
+}
+
+/// Fails if `wanted` is a living server without which Kubernetes stops.
+fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> Result<(), String> {
+    // A node whose files are unusable must still be able to expel a thief.
+    let Ok(servers) = Servers::find(paths, members) else { return Ok(()) };
+    let is_wanted = |server: &&Server| server.name == wanted || server.id.as_str() == wanted;
+    let living = || servers.all.iter().filter(|server| server.is_alive);
+    let Some(target) = living().find(is_wanted).filter(|server| !servers.is_own(server)) else { return Ok(()) };
+    let cause = if living().count() == 1 {
+        "it is the only server of k3s that is up; to retire it, first start or add another server".to_owned()
+    } else {
+        // Gossip forgets a server that has been off for a day, and etcd does not.
+        let shown = |server: &Server| EtcdMember { address: server.address, is_up: server.is_alive, votes: true };
+        let etcd = match servers.ask(&Request::Etcd, std::slice::from_ref(&target.id)) {
+            Ok(Answer::Etcd(members)) => members,
+            _ => servers.all.iter().map(shown).collect(),
+        };
+        let Some(shortfall) = Shortfall::after_expulsion(&etcd, target.address) else { return Ok(()) };
+        format!("{shortfall}; to retire it, use 'node-agent remove', which first takes it out of etcd")
+    };
+    Err(format!("Kubernetes would stop, because {cause}; if it was stolen, add --force (nothing was changed)"))
+}
+
+/// Waits a short time for the servers to delete the Nodes of the expelled `ids`.
+fn await_deletion(paths: &Paths, members: &[Member], ids: &[NodeId]) -> Deletion {
+    let (started, request) = (Instant::now(), Request::Progress(ids.to_vec()));
+    loop {
+        match Servers::find(paths, members).and_then(|servers| servers.ask(&request, ids)) {
+            Ok(Answer::Progress(all)) if all.iter().all(|one| one.is_gone) => return Deletion::Deleted,
+            Ok(_) if started.elapsed() < DELETION_TIMEOUT => sleep(POLL_INTERVAL),
+            _ => return Deletion::Pending,
+        }
+    }
+}
+
+/// Whether this node's firewall closes Kubernetes's API on the external interfaces.
+fn is_api_closed(paths: &Paths) -> bool {
+    firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT))
+}
+
+impl ExpelResult {
+    /// The result for the user.
+    fn text(&self) -> String {
+        let (name, KeyChange { nodes, strangers, .. }) = (printable(&self.expelled), &self.changed);
+        let refuse = match self.node_ids.len() {
+            0 => String::new(),
+            1 => "refuse its identity for good, and ".to_owned(),
+            count => format!("refuse its {count} identities for good, and "),
+        };
+        let count = nodes.len();
+        let mut text = format!("{name} is expelled: {count} of {count} nodes {refuse}use another key, {}\n", self.key);
+        text += &format!("with the new key: {}\n{}", nodes.join(", "), self.changed.away_lines());
+        if !strangers.is_empty() {
+            text += &format!("without a valid record, and told no key: {}\n", strangers.join(", "));
+        }
+        text += &self.kubernetes.line(&name);
+        text.extend(self.k3s.as_ref().map(ToString::to_string));
+        text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
+        text + INVITE_HINT
+    }
+}
+
+impl LeftResult {
+    /// Lists the nodes that have left. A name that a remaining one of `members` has, too, comes with the node id.
+    fn describe(&self, members: &[NodeProgress]) -> String {
+        let label = |(name, id): (&String, &NodeId)| {
+            let is_taken = members.iter().any(|node| node.name == *name && !self.node_ids.contains(&node.node_id));
+            if is_taken { format!("the former {name} (node id {id}; the present {name} stays)") } else { name.clone() }
+        };
+        printable(&self.left.iter().zip(&self.node_ids).map(label).collect::<Vec<_>>().join(", "))
+    }
+
+    /// The result for the user.
+    fn text(&self) -> String {
+        let names = &self.names;
+        if self.left.is_empty() {
+            return "no member has left, as far as this node has seen; expel a node that has failed by its name\n"
+                .to_owned();
+        }
+        let Some(changed) = &self.changed else {
+            return format!("left: {names}\n'node-agent expel --left' expels these nodes for good\n");
+        };
+        let mut text = format!("expelled for good: {names}\n");
+        text += &format!("with the new key {}: {}\n{}", changed.key, changed.nodes.join(", "), changed.away_lines());
+        text.extend(self.kubernetes.iter().map(|(name, deletion)| deletion.line(&printable(name))));
+        text.extend(self.k3s.values().map(ToString::to_string));
+        text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
+        text + INVITE_HINT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Deletion, ExpelResult, Fingerprint, KeyChange, LeftResult, NodeProgress};
+    use cluster::membership::Reach;
+    use mesh::Identity;
+
+    #[test]
+    fn a_node_that_left_is_told_from_its_living_namesake() {
+        let id = |seed: u8| Identity::from_seed(&[seed; 32]).node_id().clone();
+        let members = [("node4", 4), ("node6", 6), ("node6", 7)].map(|(name, seed)| NodeProgress {
+            name: name.to_owned(),
+            node_id: id(seed),
+            reach: Reach::Current,
+            older: false,
+            unsaved: None,
+        });
+        let left = vec!["node4".to_owned(), "node6".to_owned()];
+        let done = LeftResult { left, node_ids: vec![id(4), id(6)], ..LeftResult::default() };
+        assert_eq!(
+            done.describe(&members),
+            format!("node4, the former node6 (node id {}; the present node6 stays)", id(6))
+        );
+    }
+
+    #[test]
+    fn the_result_names_every_node_and_keeps_its_released_fields() {
+        let (key, node_id) = (Fingerprint([0x45, 0xe4, 0xcf, 0x33]), Identity::from_seed(&[3; 32]).node_id().clone());
+        let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+        let (nodes, away) = (names(&["node1", "node2"]), names(&["node4", "node5"]));
+        let done = ExpelResult {
+            version: 1,
+            expelled: "Node3".to_owned(),
+            node_id: Some(node_id.clone()),
+            node_ids: vec![node_id.clone()],
+            key,
+            changed: KeyChange { key, nodes, away, older: names(&["node5"]), strangers: names(&["printer"]) },
+            kubernetes: Deletion::Pending,
+            k3s: None,
+            guests_to_review: Vec::new(),
+        };
+        assert_eq!(
+            done.text(),
+            "Node3 is expelled: 2 of 2 nodes refuse its identity for good, and use another key, 45e4cf33\n\
+             with the new key: node1, node2\n\
+             away: node4; each gets the key by itself when it is back\n\
+             away, and of an older version: node5; upgrade each, and it gets the key by itself\n\
+             without a valid record, and told no key: printer\n\
+             Kubernetes: no server has deleted the node yet; if none does, type on one: k3s kubectl delete node node3\n\
+             a new node needs the new key: 'node-agent invite' prints its configuration\n"
+        );
+        let released = serde_json::json!({
+            "version": 1, "expelled": "Node3", "node_id": node_id, "node_ids": [node_id], "key": "45e4cf33",
+            "nodes": ["node1", "node2"], "away": ["node4", "node5"], "strangers": ["printer"], "kubernetes": "by hand",
+        });
+        assert_eq!(serde_json::to_value(&done).unwrap(), released);
+    }
+}

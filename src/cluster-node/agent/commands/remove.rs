@@ -1,0 +1,191 @@
+//! `node-agent remove NAME`: retires a node. A server of k3s records the removal and completes it, also if this command
+//! exits early.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use serde::Serialize;
+
+use super::arguments::RemoveArgs;
+use super::keys::key_change::{self, INVITE_HINT};
+use crate::gossip_client::members;
+use crate::membership::control;
+use crate::removal::census;
+use crate::removal::client::Servers;
+use base::text::printable;
+use cluster::membership::{Command, Refused, Review, Standing};
+use k3s_policy::removal::Refusal;
+use k3s_policy::removal::census::Presence;
+use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
+use k3s_policy::removal::record::Stage;
+use mesh::NodeId;
+use node::health::current;
+use node::state::config_file;
+use node::{Failure, Paths, print_json, print_text};
+
+/// Interval between requests for the progress.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// How long the command waits for a removal.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The result, as printed by `--json`.
+#[derive(Serialize)]
+struct RemoveResult {
+    version: u32,
+    name: String,
+    node_ids: Vec<NodeId>,
+    state: State,
+    lost_volumes: Vec<LocalVolume>,
+    guests_to_review: Vec<Review>,
+    /// Whether a remaining member has the same name.
+    #[serde(skip)]
+    has_successor: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum State {
+    Removed,
+    Removable,
+    Cancelled,
+}
+
+/// Performs the command, and prints its result.
+pub(super) fn remove(paths: &Paths, args: &RemoveArgs) -> Result<(), Failure> {
+    let verb = if args.cancel { "cancel the removal of" } else { "remove" };
+    let failed = |cause| Failure { code: 1, text: printable(&format!("unable to {verb} {}: {cause}", args.name)) };
+    let done = run(paths, args).map_err(failed)?;
+    if args.json { print_json(&done) } else { print_text(&done.text()) }
+}
+
+fn run(paths: &Paths, args: &RemoveArgs) -> Result<RemoveResult, String> {
+    let census = census::with(paths, &key_change::record(paths, &Command::Progress)?.1)?;
+    let hosts = census.resolve(&args.name).map_err(unchanged)?;
+    let name = hosts.first().map_or(&args.name, |host| &host.name).clone();
+    let ids: Vec<NodeId> = hosts.iter().map(|host| host.id.clone()).collect();
+    let (state, request) = match args {
+        RemoveArgs { cancel: true, .. } => (State::Cancelled, Request::Cancel(ids.clone())),
+        RemoveArgs { dry_run: true, .. } => (State::Removable, Request::Check(ids.clone())),
+        _ => (State::Removed, Request::Remove(ids.clone())),
+    };
+    let config = config_file::load(paths).map_err(|failure| failure.text)?;
+    let (is_own, mut lost_volumes) = (ids.contains(&census.own), Vec::new());
+    let servers = find_servers(paths)?;
+    let report = current::read(paths).ok();
+    if !servers.all.is_empty() || k3s::is_in_cluster(paths, &config, report.as_ref()) && !k3s::is_missing(&config) {
+        lost_volumes = submit(&servers, &request, if args.cancel { &[] } else { &ids })?;
+        if state == State::Removed {
+            match hosts.iter().all(|host| host.presence == Presence::Expelled) {
+                true => info!("{} is expelled already; checking that Kubernetes has deleted it", printable(&name)),
+                false => info!("the removal of {} is recorded, and goes on if this command ends", printable(&name)),
+            }
+            lost_volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
+            follow(paths, &ids, is_own)?;
+        }
+    } else if args.cancel {
+        return Err(unchanged(Refusal::NotRecorded));
+    } else if is_own {
+        return Err(unchanged(Refused::Own));
+    } else if state == State::Removed {
+        for id in &ids {
+            key_change::follow(paths, key_change::record(paths, &Command::Expel { node: id.to_string() })?.1)?;
+        }
+    }
+    let reply = control::ask(paths, &Command::Progress).ok().filter(|_| state == State::Removed);
+    let guests_to_review = reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default();
+    let has_successor = census.hosts.iter().any(|host| host.name == name && host.is_up() && !ids.contains(&host.id));
+    Ok(RemoveResult { version: 1, name, node_ids: ids, state, lost_volumes, guests_to_review, has_successor })
+}
+
+fn unchanged(cause: impl std::fmt::Display) -> String {
+    format!("{cause} (nothing was changed)")
+}
+
+fn find_servers(paths: &Paths) -> Result<Servers<'_>, String> {
+    Servers::find(paths, &members(paths).unwrap_or_default())
+}
+
+/// Has a server accept `request`, and returns the volumes that are lost.
+fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> Result<Vec<LocalVolume>, String> {
+    let mut living = servers.all.iter().filter(|server| server.is_alive).peekable();
+    if living.peek().is_some() && living.all(|server| leaving.contains(&server.id)) {
+        return Err(unchanged(Refusal::Leaving));
+    }
+    match servers.ask(request, leaving) {
+        Ok(Answer::Accepted(volumes)) => Ok(volumes),
+        Ok(Answer::Refused(refusal)) => Err(unchanged(refusal)),
+        Ok(_) => Err("the server's answer does not fit the request; upgrade all nodes to one version".to_owned()),
+        Err(cause) => Err(format!(
+            "no server of k3s can do it ({cause}); start the servers, and run this again; if they are gone for good, \
+             follow \"Most servers are gone\" or \"The only server is gone\" in k3s-operations.md"
+        )),
+    }
+}
+
+/// Waits until `ids` have left, and logs each new state. `is_own`: whether this node is among them.
+fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> Result<(), String> {
+    let (started, mut logged) = (Instant::now(), BTreeSet::new());
+    let mut log = |text: &str| {
+        if logged.insert(text.to_owned()) {
+            info!("{}", printable(text));
+        }
+    };
+    let stage = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
+    let mut asked = Instant::now();
+    loop {
+        // A server that answers slowly needs its time for the removal.
+        sleep(asked.elapsed().clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
+        asked = Instant::now();
+        // No server answers an expelled node.
+        let standing = || control::ask(paths, &Command::Progress).map(|reply| reply.progress.status.standing);
+        if is_own && matches!(standing(), Ok(Standing::Expelled { .. })) {
+            return Ok(());
+        }
+        let wait = match find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids)) {
+            Ok(Answer::Progress(all)) => {
+                all.iter().filter_map(|one| one.removal.as_ref()?.drain.as_deref()).for_each(&mut log);
+                if all.iter().any(|one| !one.is_gone && matches!(stage(one), None | Some(Stage::Cancelled))) {
+                    return Err("the removal was cancelled".to_owned());
+                }
+                if all.iter().all(|one| matches!(stage(one), None | Some(Stage::Done))) {
+                    return Ok(());
+                }
+                all.iter().find_map(|one| one.wait.as_ref()).map(ToString::to_string)
+            }
+            Ok(_) => None,
+            Err(cause) => Some(format!("a server of k3s ({cause})")),
+        };
+        if started.elapsed() >= REMOVAL_TIMEOUT {
+            let wait = wait.as_deref().unwrap_or("a server; see 'initctl logs node-agent' on the servers");
+            return Err(format!("it is recorded, and goes on by itself, but waits for {wait}"));
+        }
+        wait.iter().for_each(|wait| log(&format!("waiting for {wait}")));
+    }
+}
+
+fn describe(volume: &LocalVolume) -> String {
+    let mut text = volume.name.clone();
+    text.extend(volume.claim.iter().map(|claim| format!(", claimed by {claim}")));
+    text.extend(volume.path.iter().map(|path| format!(", in {path}")));
+    printable(&text)
+}
+
+impl RemoveResult {
+    fn text(&self) -> String {
+        let (outcome, label, hint) = match self.state {
+            State::Removed => {
+                ("is removed: the other nodes refuse its identity, and use another key", "lost", INVITE_HINT)
+            }
+            State::Removable => ("can be removed (nothing was changed)", "would lose", ""),
+            State::Cancelled => ("stays: its removal is cancelled", "", ""),
+        };
+        let (which, hint) = if self.has_successor { ("the earlier ", "") } else { ("", hint) };
+        let mut text = format!("{which}{} {outcome}\n", printable(&self.name));
+        text.extend(self.lost_volumes.iter().map(|volume| format!("{label} the local volume {}\n", describe(volume))));
+        text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
+        text + hint
+    }
+}

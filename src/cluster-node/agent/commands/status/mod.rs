@@ -1,0 +1,369 @@
+//! `node-agent peers`, `status` and `mesh`: print the last report, updated with the present state of the device.
+
+pub(crate) mod metrics;
+mod picture;
+
+use std::time::Duration;
+
+use log::warn;
+use serde::Serialize;
+
+use crate::health::health;
+use base::duration::format_secs;
+use base::render::columns::table;
+use base::render::size;
+use base::text::printable;
+use config::Config;
+use k3s::readiness::with_kubernetes;
+use node::health::current::current_report;
+use node::health::notes;
+use node::machine::image;
+use node::machine::problems::Problems;
+use node::probe::peer_clocks;
+use node::report::tunnel_state::State;
+use node::report::{Document, Peer, VERSION, expelled};
+use node::state::config_file;
+use node::{Failure, Paths, clock, print_json, print_text, runtime};
+use picture::Mesh;
+
+/// Timeout for the time of the peers. It is short, because peers of older versions never answer.
+const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The table to print.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum View {
+    /// The peers.
+    Peers,
+    /// This node, the state of gossip, and the peers.
+    Status,
+}
+
+/// Prints the table, or the whole document as JSON if `json`.
+pub fn show(paths: &Paths, view: View, json: bool) -> Result<(), Failure> {
+    let now = clock::now();
+    let document = match view {
+        View::Peers => current_report(paths, now)?,
+        View::Status => {
+            let config = config_file::load(paths);
+            // Any user may ask for the status, but only root may read node.yaml.
+            let config = if nix::unistd::geteuid().is_root() { config_file::or_warn(config) } else { config.ok() };
+            match with_kubernetes(paths, config.as_ref(), now, false) {
+                Err(failure) if paths.appliance_json().exists() => return show_machine(paths, json).and(Err(failure)),
+                document => {
+                    let upgrade = crate::upgrade::notices::lines(paths, config.as_ref());
+                    let mut document = Document { upgrade, ..document? };
+                    document.warnings.extend(crate::summary::hardware::disk_warnings(paths, config.as_ref()));
+                    with_clocks(paths, config.as_ref(), document)?
+                }
+            }
+        }
+    };
+    if json {
+        return print_json(&document);
+    }
+    let since_boot = clock::since_boot();
+    if let Some(why) = document.news.stale(since_boot) {
+        warn!("the membership is old: {why}");
+    }
+    print_text(&match view {
+        View::Peers => peers(&document, now),
+        View::Status => config_file::platform(paths).advice(&status(&document, now, since_boot)),
+    })
+}
+
+/// Adds a warning if the clock of a peer differs from this node's. On a machine the unit `time` reports that.
+/// A difference that keeps k3s from joining is an error on both.
+fn with_clocks(paths: &Paths, config: Option<&Config>, mut document: Document) -> Result<Document, Failure> {
+    document.trouble.extend(config.and_then(|config| k3s::clock_obstacle(paths, config)));
+    if !paths.appliance_json().exists() {
+        let comparison = runtime()?.block_on(peer_clocks::compare(paths, Some(&document), CLOCK_TIMEOUT));
+        document.warnings.extend(comparison.warning());
+    }
+    Ok(document)
+}
+
+/// Prints what is known of a machine whose node has not come up, under the keys of the [`Document`].
+fn show_machine(paths: &Paths, json: bool) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Machine {
+        version: u32,
+        trouble: Vec<String>,
+        warnings: Vec<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        system: Option<String>,
+    }
+    let (problems, system) = (Problems::read(paths), image::state(paths));
+    let (trouble, warnings) = (problems.all_errors(), problems.warnings);
+    if json {
+        return print_json(&Machine { version: VERSION, trouble, warnings, system });
+    }
+    print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
+}
+
+/// A line for each text, behind the label.
+fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> String {
+    texts.into_iter().map(|text| format!("{label:10} {}\n", printable(text))).collect()
+}
+
+/// Prints the cluster as seen by this node, as an SVG image.
+pub fn mesh_svg(paths: &Paths) -> Result<(), Failure> {
+    let now = clock::now();
+    print_text(&picture::svg(&current_report(paths, now)?, now))
+}
+
+/// Prints the cluster as seen by this node, as JSON.
+pub fn mesh_json(paths: &Paths) -> Result<(), Failure> {
+    let now = clock::now();
+    print_json(&Mesh::new(&current_report(paths, now)?, now))
+}
+
+/// Prints one line about this node's connection to the mesh, and its state in Kubernetes if k3s runs here. Fails if it
+/// is not connected, or not ready.
+pub fn check(paths: &Paths) -> Result<(), Failure> {
+    print_text(&(health(paths)? + "\n"))
+}
+
+/// The text of `node-agent status`.
+fn status(document: &Document, now: u64, since_boot: u64) -> String {
+    let own = &document.own;
+    let (all, connected) = document.counts();
+    let mtu = own.mtu.map(|mtu| format!(", MTU {mtu}")).unwrap_or_default();
+    let wireguard = match own.mode.as_str() {
+        "kernel" => format!("{}, in the kernel{mtu}", own.interface),
+        "userspace" => format!("{}, in USERSPACE: this kernel has no WireGuard, so it is slower{mtu}", own.interface),
+        _ => format!("{} is not there: waiting for it", own.interface),
+    };
+    let ipv6 = match own.ula {
+        Some(ula) if own.ipv6 || own.mode == "absent" => ula.to_string(),
+        Some(ula) => format!("{ula}, which {} does not have: there is no IPv6 here", own.interface),
+        None => "none: networking.ipv6 is false".to_owned(),
+    };
+    let gossip: Vec<String> = document.gossip.iter().map(|(state, count)| format!("{count} {state}")).collect();
+    let refused = document.peers.iter().filter(|peer| peer.reason.is_some()).count();
+    let mut text = format!(
+        "node       {}\nnode id    {}\naddress    {}\nipv6       {ipv6}\nwireguard  {wireguard}\ngossip     {}\npeers      {all}, {connected} connected, {refused} refused\n",
+        own.name,
+        own.node_id,
+        own.address,
+        if gossip.is_empty() { "no members".to_owned() } else { gossip.join(", ") },
+    );
+    if let Some(address) = own.public_address {
+        text.push_str(&format!("nat        other nodes see this one at {address}\n"));
+    }
+    if let Some(firewall) = &document.firewall {
+        text.push_str(&format!("firewall   {}\n", printable(&firewall.text())));
+        for mistake in &firewall.mistakes {
+            text.push_str(&format!("mistake    node.yaml, {}\n", printable(mistake)));
+        }
+    }
+    if let Some(system) = &document.system {
+        text.push_str(&format!("system     {}\n", printable(system)));
+    }
+    text.push_str(&labelled("upgrade", &document.upgrade));
+    if let Some(condition) = &document.kubernetes {
+        text.push_str(&format!("kubernetes {}\n", printable(&condition.text())));
+    }
+    text.push_str(&labelled("virtual ip", &document.virtual_ip.as_ref().map(|status| status.text())));
+    text.push_str(&labelled("wrong", &document.trouble));
+    text.push_str(&labelled("wrong", &document.unreachable()));
+    text.push_str(&labelled("warning", &document.warnings));
+    for (label, note) in notes(document, since_boot) {
+        text.push_str(&labelled(label, [&note]));
+    }
+    text.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
+    if !document.peers.is_empty() {
+        text.push('\n');
+        text.push_str(&peers(document, now));
+    }
+    text
+}
+
+/// The table of `node-agent peers`.
+fn peers(document: &Document, now: u64) -> String {
+    if document.peers.is_empty() {
+        return "no peers\n".to_owned();
+    }
+    let head = ["NAME", "ID", "ADDRESS", "ENDPOINT", "GOSSIP", "RTT", "HANDSHAKE", "RX", "TX", "VERSION", "STATE"]
+        .map(str::to_owned);
+    let mut rows = vec![head];
+    rows.extend(document.peers.iter().map(|peer| row(peer, now)));
+    table(&rows)
+}
+
+/// The row of the table for one peer.
+fn row(peer: &Peer, now: u64) -> [String; 11] {
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let word = match (State::of(peer), peer.handshake) {
+        (State::Failed, _) if peer.via.is_some() => State::Silent.word(),
+        (State::Waiting | State::Failed, None) => "no handshake yet",
+        (State::Failed, Some(_)) => State::Silent.word(),
+        (state, _) => state.word(),
+    };
+    let state = match (&peer.why, &peer.via) {
+        (Some(why), _) => format!("{word}: {why}"),
+        (None, Some(via)) => format!("{word} through {via}"),
+        (None, None) => word.to_owned(),
+    };
+    let tunnel = |text: String| if peer.verified { text } else { "-".to_owned() };
+    [
+        printable(&peer.name),
+        or_dash(peer.node_id.as_deref().map(|id| id.get(..8).unwrap_or(id).to_owned())),
+        or_dash(peer.address.map(|address| address.to_string())),
+        or_dash(peer.endpoint.map(|endpoint| endpoint.to_string())),
+        peer.status.clone(),
+        or_dash(peer.round_trip_us.map(|micros| format!("{}.{} ms", micros / 1000, micros % 1000 / 100))),
+        or_dash(peer.handshake.map(|at| format_secs(now.saturating_sub(at)) + " ago")),
+        tunnel(size::format(peer.rx)),
+        tunnel(size::format(peer.tx)),
+        or_dash(node::commit::with_version(peer.version.as_deref(), peer.commit.as_deref())),
+        printable(&state),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{peers, status};
+    use crate::sample_report::document;
+    use k3s_policy::condition::Condition;
+    use mesh::overlap::Overlap;
+
+    #[test]
+    fn the_tables_are_as_a_person_reads_them() {
+        let mut node = document();
+        (node.peers[0].version, node.peers[0].commit) = (Some("0.2.0".to_owned()), Some("1a2b3c4".to_owned()));
+        node.peers[1].version = Some("0.1.0".to_owned());
+        assert_eq!(
+            status(&node, 1012, 0),
+            "node       node1\n\
+             node id    FAe4sisG95oZ42w7buUn5qEE4TAnfTTFPiguZUHmhiF\n\
+             address    10.42.133.224\n\
+             ipv6       fde2:1b26:8c8::7\n\
+             wireguard  wg0, in USERSPACE: this kernel has no WireGuard, so it is slower, MTU 1420\n\
+             gossip     3 alive, 1 failed\n\
+             peers      2, 1 connected, 1 refused\n\
+             \n\
+             NAME    ID        ADDRESS        ENDPOINT           GOSSIP  RTT     HANDSHAKE  RX    TX  VERSION        STATE\n\
+             node2   4zvwRjXU  10.42.227.168  172.30.0.12:51820  alive   1.3 ms  12s ago    1.5K  42  0.2.0+1a2b3c4  connected\n\
+             node3   4zvwRjXU  10.42.227.168  172.30.0.12:51820  failed  1.3 ms  -          1.5K  42  0.1.0          no handshake yet: gossip does not hear it either\n\
+             no?de9  4zvwRjXU  -              -                  alive   1.3 ms  -          -     -   -              refused: its WireGuard key is held by member node2\n"
+        );
+    }
+
+    #[test]
+    fn a_node_with_k3s_shows_its_state_in_kubernetes() {
+        let mut node = document();
+        node.kubernetes = Condition::parse("False|KubeletNotReady: no network");
+        let text = status(&node, 1012, 0);
+        assert!(text.contains("1 refused\nkubernetes not ready; KubeletNotReady: no network\n"), "{text}");
+    }
+
+    #[test]
+    fn a_warning_is_shown_and_leaves_the_node_healthy() {
+        let mut node = document();
+        node.warnings = vec!["a\u{1b} stick".to_owned()];
+        assert!(status(&node, 1012, 0).contains("1 refused\nwarning    a? stick\n"));
+        assert!(node.mesh(false, 0).is_ok());
+    }
+
+    #[test]
+    fn a_machine_that_fell_back_says_why() {
+        let mut node = document();
+        node.system = Some("0.1.0-1 again, because 0.1.0-2 did not become good".to_owned());
+        let text = status(&node, 1012, 0);
+        assert!(text.contains("1 refused\nsystem     0.1.0-1 again, because 0.1.0-2 did not become good\n"), "{text}");
+    }
+
+    #[test]
+    fn a_lone_node_lists_the_addresses_that_it_asks() {
+        let mut alone = document();
+        alone.peers.clear();
+        alone.gossip = [("alive".to_owned(), 1)].into();
+        alone.asking = vec!["10.0.0.1:7946".to_owned(), "node1".to_owned()];
+        alone.own.mode = "absent".to_owned();
+        let text = status(&alone, 0, 0);
+        assert!(text.ends_with(
+            "wireguard  wg0 is not there: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
+             alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
+             NODE_JOIN=lan on one network\n"
+        ));
+        assert_eq!(peers(&alone, 0), "no peers\n");
+        alone.asking.clear();
+        alone.trouble = vec!["a copied\u{1b} disk".to_owned()];
+        let text = status(&alone, 0, 0);
+        assert!(text.contains("\nwrong      a copied? disk\nalone "), "{text}");
+        assert!(
+            text.ends_with(
+                "\nalone      no other node answers: waiting for one that joins, or 'node-agent join ADDRESS'\n"
+            ),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_node_that_searches_its_networks_says_so_and_for_how_long() {
+        let mut first = document();
+        first.peers.clear();
+        first.gossip = [("alive".to_owned(), 1)].into();
+        (first.alone_since, first.searching) = (Some(100), true);
+        let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
+                         another network: 'node-agent join ADDRESS'\n";
+        assert!(status(&first, 0, 125).ends_with(&format!("\nalone      {searching}")));
+        // This may be the first node, and the others may wait until it is healthy.
+        assert_eq!(
+            first.mesh(false, 125).unwrap(),
+            "10.42.133.224 on wg0, 0 of 0 peers connected; searching for other nodes for 25s"
+        );
+        first.asking = vec!["10.0.0.1:7946".to_owned()];
+        assert!(status(&first, 0, 125).ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}")));
+        assert!(first.mesh(false, 125).is_err());
+    }
+
+    #[test]
+    fn a_node_that_was_expelled_says_so() {
+        let mut node = document();
+        node.expelled_by = Some("node2".to_owned());
+        assert!(status(&node, 0, 0).contains("\nexpelled   node2 has expelled this node: the others refuse "));
+        assert!(node.mesh(true, 0).unwrap_err().starts_with("node2 has expelled this node: "));
+    }
+
+    #[test]
+    fn a_node_says_whether_it_is_in_the_mesh() {
+        let mut node = document();
+        assert_eq!(node.mesh(false, 0).unwrap(), "10.42.133.224 on wg0, 1 of 1 peers connected");
+        node.peers[0].connected = false;
+        assert_eq!(node.mesh(true, 0).unwrap_err(), "no tunnel to any of 1 peers; is udp open between the nodes?");
+        // A peer that gossip has lost does not make this node unhealthy.
+        node.peers[0].status = "failed".to_owned();
+        assert_eq!(node.mesh(false, 0).unwrap(), "10.42.133.224 on wg0, 0 of 0 peers connected");
+        node.asking = vec!["10.0.0.1:7946".to_owned()];
+        assert_eq!(
+            node.mesh(false, 0).unwrap_err(),
+            "no verified peer is alive, and 10.0.0.1:7946 does not answer; 'node-agent peers' says why one stays out"
+        );
+        node.reasons = vec!["unable to join 10.0.0.1: no route to host".to_owned()];
+        assert_eq!(
+            node.mesh(false, 0).unwrap_err(),
+            "no verified peer is alive: unable to join 10.0.0.1: no route to host"
+        );
+        // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
+        assert!(node.mesh(true, 0).is_ok());
+        node.asking.clear();
+        assert!(node.mesh(false, 0).is_ok());
+        let mut clash =
+            Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
+        node.overlap = Some(clash.clone());
+        let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
+        assert_eq!(node.mesh(true, 0).unwrap_err(), message);
+        assert!(status(&node, 0, 0).contains(&format!("\noverlap    {message}\n")));
+        clash.hides.clear();
+        node.overlap = Some(clash);
+        assert!(
+            node.mesh(true, 0).is_ok()
+                && status(&node, 0, 0).contains("\noverlap    10.42.126.0/24 is routed over eth0, which ")
+        );
+        node.own.mode = "absent".to_owned();
+        assert_eq!(node.mesh(true, 0).unwrap_err(), "wg0 is not there; look at the unit wg0");
+        node.trouble = vec!["a copied disk".to_owned()];
+        assert_eq!(node.mesh(true, 0).unwrap_err(), "a copied disk");
+    }
+}

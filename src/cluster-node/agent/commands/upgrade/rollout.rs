@@ -1,0 +1,242 @@
+//! `node-agent upgrade --all`: a rolling upgrade of all nodes, one at a time, which this node coordinates.
+//! [`upgrade::rollout`] decides the order, and [`Coordinator`] each step. A channel uses the same [`Rollout`].
+
+use std::ffi::OsString;
+use std::fs::{File, TryLockError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use crate::upgrade::install::{Step, call, fetch};
+use crate::upgrade::peers::{Peers, failed};
+use crate::upgrade::progress::Meter;
+use crate::upgrade::reboot::drain_and_reboot;
+use crate::upgrade::source::{Source, UpgradeFile};
+use base::logging::reason;
+use node::files::{self, Location};
+use node::http::{Route, is_proxied, server};
+use node::machine::{appliance_status, upgrade_state};
+use node::{Failure, Paths, clock, print_text};
+use upgrade::Version;
+use upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, REBOOT_TIMEOUT};
+use upgrade::manifest::Claim;
+use upgrade::rollout::{Phase, Plan, RemoteAction, Report};
+
+/// How long a transient obstacle may last before the rollout is refused.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between polls of a node.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Upgrades all nodes except those in `without` to the images in `operands`: a file or a URL for each architecture. This
+/// node is the last one, because its reboot ends the command.
+pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(), Failure> {
+    let sources = Source::from_command_line(operands);
+    let _lock = lock(paths)?;
+    let files = sources.into_iter().map(|source| open(paths, source)).collect::<Result<Vec<_>, _>>()?;
+    let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
+    let rollout = Rollout { peers: &Peers::open(paths)?, files: &files, claims: &claims };
+    let plan = rollout.plan(without)?;
+    for (name, why) in &plan.left_out {
+        print_line(&format!("{name}: left out: {why}"))?;
+    }
+    for target in &plan.done {
+        print_line(&format!("{}: has {} already", target.name, claims[target.file].version))?;
+    }
+    match plan.strict_budgets.as_deref().map(k3s_policy::warnings::budget_warning) {
+        Some(Some(warning)) => log::warn!("{}", base::text::printable(&warning)),
+        Some(None) => {}
+        None => log::warn!(
+            "unable to check the PodDisruptionBudgets: no k3s server has reported them; if a drain stops, look at \
+             'k3s kubectl get pdb -A' on a server"
+        ),
+    }
+    rollout.run(plan, without).map_err(|stop| stop.failure)
+}
+
+/// Prints a line.
+fn print_line(text: &str) -> Result<(), Failure> {
+    print_text(&format!("{text}\n"))
+}
+
+/// Takes the rollout lock, which is held until the file is closed. Other nodes see it in this node's report.
+pub(super) fn lock(paths: &Paths) -> Result<File, Failure> {
+    let path = paths.rollout_lock();
+    let file = files::create_parent(&path, Location::Run).and_then(|()| File::create(&path));
+    let file = file.map_err(|error| failed(&format!("{}: {}", path.display(), reason(&error))))?;
+    let started = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            // The agent holds a shared lock for a moment while it answers another node's query.
+            Err(TryLockError::WouldBlock) if started.elapsed() < Duration::from_secs(1) => {
+                sleep(Duration::from_millis(50));
+            }
+            Err(TryLockError::WouldBlock) => return Err(failed("the same command runs on this node already")),
+            Err(TryLockError::Error(error)) => return Err(failed(&reason(&error))),
+        }
+    }
+}
+
+/// Opens the upgrade file, and verifies it if this node is a disk appliance. Any other node has no key for that.
+fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
+    let mut meter = Meter::new();
+    let mut progress = |transfer| meter.show(transfer);
+    if appliance_status::read(paths).is_none() {
+        return source.open(paths, Route::Environment, &mut progress);
+    }
+    let upgrade = fetch(paths, source, Route::Environment, &mut progress)?;
+    call(paths, Step::Verify, &upgrade, &mut progress).map(|()| upgrade)
+}
+
+/// Why a rollout has stopped.
+pub(super) struct Stop {
+    /// The cause alone.
+    pub cause: String,
+    /// The error of the owner's command.
+    failure: Failure,
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Stop {
+        Stop { cause: failure.text.clone(), failure }
+    }
+}
+
+/// One rollout, as its coordinator sees it.
+pub(super) struct Rollout<'a> {
+    pub peers: &'a Peers<'a>,
+    /// The new images, and what their manifests say.
+    pub files: &'a [UpgradeFile],
+    pub claims: &'a [Claim],
+}
+
+impl Rollout<'_> {
+    /// Makes the plan, once every node is healthy.
+    fn plan(&self, without: &[String]) -> Result<Plan, Failure> {
+        let Peers { paths, own, .. } = self.peers;
+        let (can_drain, started) = (k3s::is_server(paths, &own.config)?, Instant::now());
+        loop {
+            match Plan::new(&own.name, &self.peers.members()?, self.claims, can_drain, without) {
+                Ok(plan) => return Ok(plan),
+                Err(obstacle) if !obstacle.is_transient || started.elapsed() >= OBSTACLE_TIMEOUT => {
+                    return Err(failed(&format!("{} (nothing was changed)", obstacle.text)));
+                }
+                Err(_) => sleep(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Performs `plan`. The nodes in `without` may be unreachable.
+    pub fn run(&self, plan: Plan, without: &[String]) -> Result<(), Stop> {
+        let (paths, config, is_unattended) = (self.peers.paths, &self.peers.own.config, self.peers.is_unattended);
+        // An interrupted rollout may have left a node cordoned. A channel also serves a cluster whose API is down.
+        if k3s::is_server(paths, config)?
+            && let Err(cause) = k3s::uncordon_drained(paths, config)
+            && !is_unattended
+        {
+            Err(failed(&format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
+        }
+        let needed = if plan.others.is_empty() { &[] } else { self.files };
+        let urls = needed.iter().map(|file| self.url(file)).collect::<Result<Vec<_>, _>>()?;
+        let versions = self.claims.iter().map(|file| file.version.to_string()).collect();
+        let (started, mut meter, mut recorded) = (Instant::now(), None, None);
+        let (mut coordinator, mut action) = Coordinator::start(plan, versions, urls, without.to_vec(), Duration::ZERO);
+        loop {
+            // The last line of a turn would count only one machine.
+            let lines =
+                coordinator.take_lines().into_iter().filter(|_| !is_unattended || action != Action::End(Ok(())));
+            let printed = lines.into_iter().try_for_each(|line| print_line(&line));
+            // If the terminal has gone, the rollout ends only before it changes a node again.
+            if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
+                printed?;
+            }
+            let event = match action {
+                Action::Ask(node, request) => {
+                    if let RemoteAction::Install { version, .. } = &request
+                        && recorded.replace(node.clone()).as_ref() != Some(&node)
+                    {
+                        version.parse().iter().for_each(|version| self.record(&node, version));
+                    }
+                    self.answer(&node, request, &mut meter)
+                }
+                Action::Poll(node) => {
+                    sleep(POLL_INTERVAL);
+                    self.answer(&node, RemoteAction::Report, &mut meter)
+                }
+                Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
+                Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
+                Action::UpgradeSelf(file) => return self.upgrade_own(&self.files[file], &self.claims[file].version),
+                Action::End(result) => {
+                    let cause = coordinator.cause().unwrap_or_default().to_owned();
+                    return result.map_err(|text| Stop { cause, failure: failed(&text) });
+                }
+            };
+            action = coordinator.handle(started.elapsed(), event);
+        }
+    }
+
+    /// Records in the ledgers that the owner upgrades `node`. If it does not return, no channel repeats the version.
+    fn record(&self, node: &str, version: &Version) {
+        if !self.peers.is_unattended {
+            let mut ledger = upgrade_state::ledger(self.peers.paths).ledger;
+            ledger.begin(node, version, clock::now());
+            self.peers.share_with_all(&ledger);
+        }
+    }
+
+    /// Returns the URL from which other nodes download the file. Unless that is the plain http URL of the command, this
+    /// node serves the file. A password then never leaves it, and the other nodes need no proxy.
+    fn url(&self, upgrade: &UpgradeFile) -> Result<String, Failure> {
+        let Peers { paths, own, .. } = self.peers;
+        if let Some(url) = upgrade.source.shared_url().filter(|url| !is_proxied(paths, url)) {
+            return Ok(url.to_owned());
+        }
+        let file = upgrade.file.try_clone();
+        let url = file.and_then(|file| server::serve(file, own.address, &own.config.networking.interface));
+        url.map_err(|error| {
+            failed(&format!("unable to serve the file to the other nodes: {}; is the unit wg0 up?", reason(&error)))
+        })
+    }
+
+    /// Like [`Peers::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
+    fn answer(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Event {
+        let report = self.peers.ask(node, request);
+        match &report {
+            Some(Report { transfer: Some(transfer), .. }) => {
+                meter.get_or_insert_with(|| Meter::of(node)).show(*transfer)
+            }
+            Some(Report { phase: Phase::Installing, .. }) | None => {}
+            Some(_) => *meter = None,
+        }
+        Event::Answer(report.map(Box::new))
+    }
+
+    /// Upgrades this node. Its reboot ends this process.
+    fn upgrade_own(&self, upgrade: &UpgradeFile, version: &Version) -> Result<(), Stop> {
+        let Peers { paths, own, is_unattended, .. } = self.peers;
+        let name = &own.name;
+        self.record(name, version);
+        let mut meter = Meter::of(name);
+        call(paths, Step::Install, upgrade, &mut move |transfer| meter.show(transfer))?;
+        let started = Instant::now();
+        let announce = |drained: Option<String>| {
+            let drained = drained.map(|outcome| format!("{name}: {outcome} ({} s)", started.elapsed().as_secs()));
+            let rest = match is_unattended {
+                true => "",
+                false => {
+                    ", which ends this command. All other nodes are done. To see the result, type here in some minutes: \
+                     node-agent status"
+                }
+            };
+            let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
+            drained.into_iter().chain([last]).try_for_each(|line| print_line(&line)).map_err(|failure| failure.text)
+        };
+        drain_and_reboot(paths, &own.config, *is_unattended, announce).map_err(|cause| Stop {
+            failure: failed(&format!("{name}: {cause}; correct that, and run the same command again to go on")),
+            cause,
+        })?;
+        // Hold the rollout lock until the reboot, so that no second rollout begins.
+        sleep(REBOOT_TIMEOUT);
+        let minutes = REBOOT_TIMEOUT.as_secs() / 60;
+        Err(failed(&format!("{name}: it has not rebooted after {minutes} min; type: initctl reboot")).into())
+    }
+}

@@ -1,0 +1,169 @@
+//! The state of the main loop.
+
+use std::net::IpAddr;
+
+use tokio::sync::{mpsc, watch};
+
+use super::interface::Interface;
+use super::path_io::PathIo;
+use crate::diagnostics::{Reasons, host_firewall};
+use crate::membership::Performer;
+use crate::removal::responder::Responder;
+use crate::{alerts, gossip_client, own_record, shared_config};
+use cluster::Reconciler;
+use cluster::membership::Setup;
+use cluster::reconciler::{Event, OwnRecord};
+use k3s_policy::address_change::LanWatch;
+use mesh::keyring::Fingerprint;
+use mesh::overlap::Overlap;
+use mesh::record::Tags;
+use node::firewall::GuestTable;
+use node::probe::path_mtu;
+use node::probe::udp_server::UdpServer;
+use node::state::config_file::OnDemand;
+use node::state::hosts::HostsFile;
+use node::state::{advertised_name, expelled, keyring, serf_config};
+use node::wg::{Changes, Settings};
+use node::{Node, Paths, clock};
+
+/// The reconciler, and the files, sockets and tasks with which its actions are performed.
+pub(crate) struct Agent<'a> {
+    pub reconciler: Reconciler,
+    pub paths: &'a Paths,
+    pub node: &'a mut Node,
+    /// The configuration in this iteration. k3s may have been enabled since `node` was loaded.
+    pub config: OnDemand,
+    pub interface: &'a str,
+    /// The channel on which tasks report to the reconciler.
+    pub events: mpsc::Sender<Event>,
+    /// The tags that gossip has to show for this node.
+    pub tags: watch::Sender<Tags>,
+    /// The address at which gossip has to show this node; `None` while the present one is right.
+    pub advertise: watch::Sender<Option<IpAddr>>,
+    /// The mesh addresses at which gossip has to reach members, by their names.
+    pub detours: watch::Sender<Tags>,
+    pub path_io: PathIo,
+    pub membership: Performer,
+    /// Gossip's reasons for not reaching other nodes.
+    pub reasons: watch::Sender<Reasons>,
+    pub keys: keyring::Reader,
+    pub expelled: expelled::Reader,
+    pub settings: Settings,
+    pub link: Interface,
+    pub guests: GuestTable,
+    pub host_firewall: host_firewall::Monitor,
+    pub changes: Option<Changes>,
+    /// Whether `k3s::follow_address` has run since this mesh address is on the link.
+    pub k3s_follows: bool,
+    pub clock: clock::TimeStore,
+    pub time_requests: UdpServer,
+    pub summary_requests: UdpServer,
+    pub alerts: alerts::task::Task,
+    pub advertised_name: advertised_name::Follower,
+    pub path_mtu: path_mtu::Prober,
+    pub outputs: Outputs,
+}
+
+impl<'a> Agent<'a> {
+    pub(crate) fn new(
+        paths: &'a Paths,
+        node: &'a mut Node,
+        interface: &'a str,
+        setup: Setup,
+        events: mpsc::Sender<Event>,
+    ) -> Agent<'a> {
+        let config = OnDemand::default();
+        let reconciler = Reconciler::new(
+            clock::clocks(),
+            node.own(),
+            own_record::k3s_tags(paths, config.get(paths).unwrap_or(&node.config)),
+            own_record::discovery(node),
+            setup,
+        );
+        let (tags, advertise) = (watch::Sender::new(reconciler.tags().clone()), watch::Sender::default());
+        let mut responder = Responder::new(paths, &node.identity);
+        let shared = shared_config::Task::spawn(paths, node);
+        Agent {
+            membership: Performer::start(
+                paths,
+                own(node, &tags, &advertise),
+                events.clone(),
+                Box::new(move |request| responder.respond(request).or_else(|| shared.respond(request))),
+            ),
+            tags,
+            settings: Settings::of(node),
+            advertised_name: advertised_name::Follower::start(&node.config),
+            path_mtu: path_mtu::Prober::start(),
+            alerts: alerts::task::Task::spawn(paths, &reconciler, &node.config),
+            reconciler,
+            paths,
+            node,
+            config,
+            interface,
+            events,
+            advertise,
+            detours: watch::Sender::default(),
+            path_io: PathIo::default(),
+            reasons: watch::Sender::default(),
+            keys: keyring::Reader::new(paths.keyring()),
+            expelled: expelled::Reader::new(paths),
+            link: Interface::default(),
+            guests: GuestTable::default(),
+            host_firewall: host_firewall::Monitor::default(),
+            changes: None,
+            k3s_follows: false,
+            clock: clock::TimeStore::new(paths),
+            time_requests: UdpServer::default(),
+            summary_requests: UdpServer::default(),
+            outputs: Outputs::default(),
+        }
+    }
+}
+
+/// The connection data and channels for the tasks that talk to gossip.
+pub(crate) fn own(
+    node: &Node,
+    tags: &watch::Sender<Tags>,
+    advertise: &watch::Sender<Option<IpAddr>>,
+) -> gossip_client::Own {
+    gossip_client::Own {
+        rpc: serf_config::RPC.to_owned(),
+        // Without a key there is no serf.json, and gossip does not run.
+        password: serf_config::rpc_password(&node.config).unwrap_or_default(),
+        name: node.name.clone(),
+        tags: tags.subscribe(),
+        advertise: advertise.subscribe(),
+        port: node.config.discovery.bind_port,
+    }
+}
+
+/// Why the loop of one reconciler has ended.
+pub(crate) enum End {
+    Signal,
+    /// This node continues at the mesh address of this record.
+    Move(Box<OwnRecord>),
+    SubnetFull,
+}
+
+/// The last value of each output, so that each change is written once.
+#[derive(Default)]
+pub(super) struct Outputs {
+    pub names: HostsFile,
+    /// Whether the names in `/etc/hosts` are those of the last membership.
+    pub hosts_are_current: bool,
+    /// An address or route of this host that overlaps the mesh.
+    pub overlap: Option<Overlap>,
+    /// The key in the last report, and when it last changed, in seconds since boot.
+    pub key: Option<Fingerprint>,
+    pub key_changed: Option<u64>,
+    /// When the hosts with another key were last probed, in seconds since boot.
+    pub probed: Option<u64>,
+    pub restores: k3s::etcd::Follower,
+    pub lan: LanWatch,
+    /// Whether the last write of `last-seen.json` has failed.
+    pub sightings_unsaved: bool,
+    pub last_message: String,
+    pub status: String,
+    pub ready: bool,
+    pub peers_json: String,
+}

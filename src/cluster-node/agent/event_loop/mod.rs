@@ -1,0 +1,118 @@
+//! `node-agent start`: the main loop. Waits for gossip, for changes of the interface or of files, for the deadline or
+//! for a signal, passes the event to the [`Reconciler`], and performs its actions. The decisions are all in the
+//! reconciler.
+
+mod actions;
+mod agent;
+mod interface;
+pub(crate) mod outputs;
+mod path_io;
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use log::info;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use crate::{diagnostics, gossip_client, membership, own_record, removal, upgrade};
+use agent::{Agent, End};
+use cluster::membership::Setup;
+use cluster::reconciler::Event;
+use node::files::watch::FileWatch;
+use node::wg::Changes;
+use node::{Failure, Node, Paths, clock, runtime};
+
+/// Runs until SIGTERM or SIGINT.
+pub fn start(paths: &Paths) -> Result<(), Failure> {
+    let mut node = own_record::load_for_start(paths)?;
+    let runtime = runtime()?;
+    runtime.spawn(k3s::watch(paths.clone()));
+    let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
+    runtime.spawn(k3s::unblock_ports(paths.clone(), node::firewall::host(&node)));
+    runtime.spawn(upgrade::task::run(paths.clone()));
+    runtime.spawn(k3s::steward(paths.clone()));
+    runtime.spawn(removal::remover::run(paths.clone()));
+    let ended = loop {
+        let setup = membership::setup(paths, &node)?;
+        let moved = match runtime.block_on(run(paths, &mut node, setup)) {
+            Ok(End::Signal) => break Ok(()),
+            Ok(End::Move(moved)) => own_record::relocate(paths, &mut node, *moved),
+            Ok(End::SubnetFull) => {
+                Err(own_record::relocation_failure(paths, &format!("no address of {} is free", node.subnet)))
+            }
+            Err(error) => Err(Failure::internal(format!("unable to start: {error}; trying again"))),
+        };
+        if moved.is_err() {
+            break moved;
+        }
+    };
+    // A join that still waits for an answer must not delay the exit.
+    runtime.shutdown_background();
+    ended
+}
+
+/// Runs one reconciler, until a signal arrives or this node loses its mesh address.
+async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<End> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    // The capacity of one gives backpressure: memberships are not read faster than the loop handles them.
+    let (sender, mut events) = mpsc::channel(1);
+    let interface = node.config.networking.interface.clone();
+    let mut files =
+        FileWatch::new(&[paths.keyring(), paths.expelled(), paths.k3s_tag(), paths.k3s_restore(), paths.k3s_etcd()]);
+    let mut clock_steps = FileWatch::new(&[paths.clock_json()]);
+    let _firewall = node::firewall::Watcher::spawn(paths, node);
+    let mut agent = Agent::new(paths, node, &interface, setup, sender);
+    let mut follower =
+        tokio::spawn(gossip_client::follow(agent.own(), agent.detours.subscribe(), agent.events.clone()));
+    tokio::spawn(upgrade::rollout_requests::serve(paths.clone(), agent.own()));
+    let mut reasons = agent.reasons.subscribe();
+    tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
+    agent.handle(Event::Sightings(node::state::last_seen::read(paths)));
+    agent.listen();
+    loop {
+        // A device that hangs must not delay the exit.
+        tokio::select! {
+            _ = terminate.recv() => break,
+            _ = interrupt.recv() => break,
+            flow = agent.drain() => if let ControlFlow::Break(end) = flow {
+                return Ok(end);
+            },
+        }
+        let left = Duration::from_millis(agent.reconciler.deadline().saturating_sub(clock::clocks().boot_ms));
+        let event = tokio::select! {
+            _ = terminate.recv() => break,
+            _ = interrupt.recv() => break,
+            Some(event) = events.recv() => event,
+            _ = &mut follower => return Err(std::io::Error::other("the task that follows gossip ended")),
+            subscribed = Changes::next_or_pending(&mut agent.changes) => {
+                if !subscribed {
+                    agent.listen();
+                }
+                Event::LinkChanged
+            }
+            () = files.changed() => Event::FilesChanged,
+            // After a step of the clock the times of the device's handshakes are wrong.
+            () = clock_steps.changed() => Event::LinkChanged,
+            () = agent.guests.changed() => Event::LinkChanged,
+            (key, endpoint) = agent.link.answered() => Event::ProbeAnswered(key, endpoint),
+            event = agent.path_io.next_event(agent.reconciler.path_deadline()) => event,
+            Ok(()) = reasons.changed() => Event::Wake,
+            () = agent.path_mtu.changed() => Event::Wake,
+            () = agent.advertised_name.changed() => {
+                agent.advertised_name.apply(paths, &mut agent.node.config);
+                Event::LinkChanged
+            }
+            () = sleep(left) => Event::Wake,
+        };
+        agent.handle(event);
+    }
+    agent.clock.store_at_exit();
+    if !agent.reconciler.sightings().is_empty() {
+        agent.store_sightings();
+    }
+    info!("ending; the tunnels stay as they are");
+    Ok(End::Signal)
+}

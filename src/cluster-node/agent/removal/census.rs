@@ -1,0 +1,42 @@
+//! Collects what this node knows of the members.
+
+use crate::membership::control;
+use cluster::Status;
+use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Standing};
+use k3s_policy::removal::census::{Census, Host, Presence};
+use node::health::current;
+use node::{Node, Paths};
+
+/// Asks the running agent. Fails if this node is not a member.
+pub(super) fn read(paths: &Paths) -> Result<Census, String> {
+    let reply = control::ask(paths, &Command::Progress).map_err(|error| format!("node-agent does not answer: {error}"));
+    with(paths, &reply?.progress)
+}
+
+/// Like [`read`], with an answer of the agent.
+pub(crate) fn with(paths: &Paths, progress: &Progress) -> Result<Census, String> {
+    if progress.status.standing != Standing::Member {
+        return Err(Refused::Outsider(progress.status.standing.clone()).to_string());
+    }
+    if progress.status.damaged {
+        return Err(Refused::Damaged.to_string());
+    }
+    let node = Node::load(paths).map_err(|failure| failure.text)?;
+    let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+    let own = node.identity.node_id();
+    let member = |NodeProgress { node_id, name, .. }: &NodeProgress| {
+        let mut living = peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
+        let peer = living.find(|peer| peer.node_id.as_deref() == Some(node_id.as_str()));
+        let address = if node_id == own { Some(node.address) } else { peer.and_then(|peer| peer.address) };
+        Host { id: node_id.clone(), name: name.clone(), presence: address.map_or(Presence::Away, Presence::Up) }
+    };
+    let expelled = node.expelled.iter().filter(|one| progress.nodes.iter().all(|it| it.node_id != one.node_id));
+    let expelled =
+        expelled.map(|one| Host { id: one.node_id.clone(), name: one.name.clone(), presence: Presence::Expelled });
+    Ok(Census {
+        own: own.clone(),
+        subnet: node.subnet,
+        hosts: progress.nodes.iter().map(member).chain(expelled).collect(),
+        is_key_spread: progress.nodes.iter().all(|it| it.reach != Reach::Behind),
+    })
+}

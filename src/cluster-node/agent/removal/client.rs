@@ -1,0 +1,136 @@
+//! Sends a command's request to the servers of k3s.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::responder;
+use super::{Outcome, REQUEST, RESPONSE};
+use crate::envelope;
+use crate::gossip_client;
+use crate::membership::direct;
+use base::text::printable;
+use cluster::{Member, Status};
+use k3s_policy::Role;
+use k3s_policy::removal::Refusal;
+use k3s_policy::removal::messages::{Answer, Request};
+use mesh::{NodeId, WgKey};
+use node::health::current;
+use node::report::Peer;
+use node::{Node, Paths, random, runtime, supervisor};
+
+/// Interval between the repetitions of a request on which a server works.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time limit for one server.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A server that gossip shows.
+pub(crate) struct Server {
+    pub name: String,
+    pub id: NodeId,
+    pub address: Ipv4Addr,
+    pub is_alive: bool,
+    key: WgKey,
+    /// Where its gossip may listen.
+    sockets: Vec<SocketAddr>,
+}
+
+impl Server {
+    fn of(peer: Peer, members: &[Member], node: &Node) -> Option<Server> {
+        let address = peer.address.filter(|_| peer.verified)?;
+        let member = members.iter().find(|member| member.name == peer.name);
+        let port = member.map_or(node.config.discovery.bind_port, |member| member.port);
+        // The tunnel also passes NAT, but gossip may be bound to one outer address.
+        let hosts = [address.into()].into_iter().chain(member.map(|member| member.addr));
+        Some(Server {
+            id: peer.node_id?.parse().ok()?,
+            address,
+            is_alive: peer.status == Status::Alive.word(),
+            key: peer.key?.parse().ok()?,
+            sockets: hosts.map(|host| SocketAddr::new(host, port)).collect(),
+            name: peer.name,
+        })
+    }
+
+    fn ask(&self, own: &Node, request: &Request) -> Result<Answer, String> {
+        let (identity, mut nonce) = (&own.identity, [0; 32]);
+        let runtime = random(&mut nonce).and_then(|()| runtime()).map_err(|failure| failure.text)?;
+        let sealed = envelope::seal(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
+        let exchange = |socket: &SocketAddr| {
+            let bytes = runtime.block_on(direct::send(*socket, &sealed)).ok()?;
+            let (from, response) = envelope::open::<Outcome>(RESPONSE, identity, &bytes)?;
+            (from == self.key && response.nonce == nonce).then_some(response.body)
+        };
+        let started = Instant::now();
+        while started.elapsed() < ANSWER_TIMEOUT {
+            let outcome = self.sockets.iter().find_map(exchange);
+            match outcome.ok_or("its node-agent does not answer, or is of an older version")? {
+                Some(result) => return result,
+                None => sleep(POLL_INTERVAL),
+            }
+        }
+        Err("it was not done in time".to_owned())
+    }
+}
+
+/// Asks the member `id`, which need not be a server of k3s.
+pub(super) fn ask_peer(paths: &Paths, id: &NodeId, request: &Request) -> Result<Answer, String> {
+    let node = Node::load(paths).map_err(|failure| failure.text)?;
+    let members = gossip_client::members(paths).unwrap_or_default();
+    let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+    let peer = peers.into_iter().filter_map(|peer| Server::of(peer, &members, &node)).find(|peer| peer.id == *id);
+    peer.ok_or("it is not a peer")?.ask(&node, request)
+}
+
+/// The servers, in the order in which they are asked.
+pub(crate) struct Servers<'a> {
+    paths: &'a Paths,
+    node: Node,
+    pub all: Vec<Server>,
+}
+
+impl<'a> Servers<'a> {
+    /// Finds the servers. The `members` of gossip have their ports.
+    pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> Result<Servers<'a>, String> {
+        let node = Node::load(paths).map_err(|failure| failure.text)?;
+        let own = k3s::removal::Server::find(paths).map(|_| Server {
+            name: node.name.clone(),
+            id: node.identity.node_id().clone(),
+            address: node.address,
+            is_alive: true,
+            key: node.identity.wireguard_key(),
+            sockets: Vec::new(),
+        });
+        let peers = current::read(paths).map_err(|failure| failure.text)?.peers;
+        let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+        let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
+        if let Some(own) = own {
+            // A k3s that is still joining lets each request time out.
+            let is_up = supervisor::state("k3s") == Some(supervisor::ActiveState::Active);
+            all.insert(if is_up { 0 } else { all.len() }, own);
+        }
+        Ok(Servers { paths, node, all })
+    }
+
+    /// Whether `server` is this node.
+    pub(crate) fn is_own(&self, server: &Server) -> bool {
+        server.id == *self.node.identity.node_id()
+    }
+
+    /// Asks the living servers in turn, except those that are `leaving`. The error has the cause for each server.
+    pub(crate) fn ask(&self, request: &Request, leaving: &[NodeId]) -> Result<Answer, String> {
+        let (mut causes, mut refusal) = (Vec::new(), None);
+        for server in self.all.iter().filter(|server| server.is_alive && !leaving.contains(&server.id)) {
+            match if self.is_own(server) {
+                responder::answer(self.paths, request)
+            } else {
+                server.ask(&self.node, request)
+            } {
+                Ok(answer @ Answer::Refused(Refusal::Leaving | Refusal::Unknown)) => refusal = Some(answer),
+                Ok(answer) => return Ok(answer),
+                Err(cause) => causes.push(printable(&format!("{}: {cause}", server.name))),
+            }
+        }
+        if causes.is_empty() { refusal.ok_or_else(|| "none is up".to_owned()) } else { Err(causes.join("; ")) }
+    }
+}

@@ -1,0 +1,133 @@
+//! The task of a server that completes the recorded removals, and deletes the Nodes of expelled identities.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use log::{debug, warn};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::{census, client};
+use crate::membership::control;
+use base::text::printable;
+use cluster::membership::Command;
+use k3s::removal::Server;
+use k3s_policy::removal::messages::Request;
+use k3s_policy::removal::record::{Removal, Stage};
+use k3s_policy::removal::{Activity, View};
+use mesh::NodeId;
+use node::files::watch::FileWatch;
+use node::files::{self, Location};
+use node::{Paths, supervisor};
+
+/// The interval between looks while a removal is open or the API fails. It doubles while nothing happens.
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval at rest. Another server may have recorded a removal, and failed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(300);
+/// This server takes over the work of a living one if the record has not changed for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Runs for ever.
+pub(crate) async fn run(paths: Paths) {
+    let mut triggers = FileWatch::new(&[paths.expelled(), paths.k3s_removal_trigger()]);
+    let mut remover = Remover { paths, activity: None, changed: Instant::now(), logged: None };
+    let mut interval = MAX_INTERVAL;
+    loop {
+        drop(timeout(interval, triggers.changed()).await);
+        // kubectl may take many seconds, and the agent's loop shares this thread.
+        let Ok(looked) = spawn_blocking(move || (remover.look(), remover)).await else { return };
+        remover = looked.1;
+        interval = match looked.0 {
+            Pace::Idle => IDLE_INTERVAL,
+            Pace::Working => Duration::ZERO,
+            Pace::Waiting if interval == IDLE_INTERVAL => MIN_INTERVAL,
+            Pace::Waiting => (interval * 2).clamp(MIN_INTERVAL, MAX_INTERVAL),
+        };
+    }
+}
+
+enum Pace {
+    Idle,
+    Working,
+    Waiting,
+}
+
+struct Remover {
+    paths: Paths,
+    /// The last activity, and when it was first seen.
+    activity: Option<Activity>,
+    changed: Instant,
+    logged: Option<String>,
+}
+
+impl Remover {
+    /// Performs at most one step.
+    fn look(&mut self) -> Pace {
+        let paths = &self.paths;
+        let Some(server) = Server::find(paths) else { return Pace::Idle };
+        if supervisor::is_inactive("k3s") {
+            return Pace::Waiting;
+        }
+        // The health check reports an API that does not answer.
+        let Ok(record) = server.record() else { return Pace::Waiting };
+        let is_open = record.open().next().is_some();
+        if record.version.is_none() && !paths.expelled().exists() {
+            publish(paths, "");
+            return Pace::Idle;
+        }
+        let result = server.observe(record, || census::read(paths)).and_then(|seen| {
+            let activity = Some(seen.view.activity());
+            if activity != self.activity {
+                (self.activity, self.changed) = (activity, Instant::now());
+            }
+            let removals = seen.view.record.open().filter(|removal| removal.stage != Stage::Cancelled);
+            publish(paths, &removals.map(|removal| warning(&seen.view, removal)).collect::<String>());
+            match seen.view.next(self.changed.elapsed() >= STALL_TIMEOUT) {
+                Some(step) => server
+                    .perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))
+                    .map(|()| Pace::Working),
+                None => Ok(if is_open { Pace::Waiting } else { Pace::Idle }),
+            }
+        });
+        let cause = result.as_ref().err().map(|cause| printable(cause));
+        if let Some(cause) = cause.as_ref().filter(|_| cause != self.logged) {
+            warn!("unable to take the next step for the nodes that leave: {cause}; trying again");
+        }
+        self.logged = cause;
+        result.unwrap_or(Pace::Waiting)
+    }
+}
+
+/// The drain follows also after a failure: a node whose agent does not answer holds no address.
+fn hand_over(paths: &Paths, id: &NodeId) {
+    if let Err(cause) = client::ask_peer(paths, id, &Request::HandOver) {
+        debug!("unable to ask {id} to pass the virtual IP on: {}", printable(&cause));
+    }
+}
+
+fn expel(paths: &Paths, id: &NodeId) -> Result<(), String> {
+    let reply = control::ask(paths, &Command::Expel { node: id.to_string() }).map_err(|error| error.to_string())?;
+    reply.outcome.map(drop).map_err(|refused| refused.to_string())
+}
+
+/// The line of `node-agent status` for an open removal.
+fn warning(view: &View, removal: &Removal) -> String {
+    let mut text = format!("{} is being removed", removal.name);
+    text.extend(view.wait(removal).map(|wait| format!(": waiting for {wait}")));
+    if removal.stage != Stage::Deleting {
+        text.extend(removal.drain.iter().map(|outcome| format!("; {outcome}")));
+        text += &format!("; to keep it: node-agent remove --cancel {}", removal.id);
+    }
+    printable(&text) + "\n"
+}
+
+/// Stores the warnings. If that fails, the next look tries again.
+fn publish(paths: &Paths, warnings: &str) {
+    let path = paths.k3s_removals();
+    drop(if warnings.is_empty() {
+        fs::remove_file(path)
+    } else {
+        files::replace(&path, warnings, false, Location::Run)
+    });
+}

@@ -1,0 +1,76 @@
+//! Answers the requests of other members to this server.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use tokio::task::spawn_blocking;
+
+use super::census;
+use super::{Outcome, REQUEST, RESPONSE};
+use crate::envelope::{self, Envelope, Nonce};
+use k3s_policy::removal::messages::{Answer, Request};
+use mesh::Identity;
+use node::report::Document;
+use node::{Paths, clock};
+
+/// A request is valid for this long, and is remembered for as long. So a replayed one is not performed again.
+const MAX_AGE_SECS: u64 = 300;
+/// The limits of the requests that are remembered, and of those that run kubectl at once.
+const MAX_JOBS: usize = 4096;
+const MAX_RUNNING_JOBS: usize = 8;
+
+/// Performs a request on this node.
+pub(super) fn answer(paths: &Paths, request: &Request) -> Result<Answer, String> {
+    let answer = k3s::removal::answer(paths, request, || census::read(paths));
+    // A command that asks for the progress may have lost the server that did the work.
+    if !matches!(request, Request::Check(_) | Request::Etcd | Request::HandOver) {
+        // If the file cannot be written, the remover looks after its interval.
+        drop(std::fs::write(paths.k3s_removal_trigger(), ""));
+    }
+    answer
+}
+
+struct Job {
+    at: u64,
+    result: Arc<OnceLock<Result<Answer, String>>>,
+}
+
+/// The recent requests.
+pub(crate) struct Responder {
+    paths: Paths,
+    identity: Arc<Identity>,
+    jobs: BTreeMap<Nonce, Job>,
+}
+
+impl Responder {
+    pub(crate) fn new(paths: &Paths, identity: &Arc<Identity>) -> Responder {
+        Responder { paths: paths.clone(), identity: Arc::clone(identity), jobs: BTreeMap::new() }
+    }
+
+    /// The response to a direct request; `None` unless it is a verified peer's request to a server.
+    pub(crate) fn respond(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
+        let peers = Document::read(&self.paths).ok()??.peers;
+        peers.iter().find(|peer| peer.verified && peer.key == Some(from.to_string()))?;
+        let (nonce, outcome) = (request.nonce, self.outcome(request));
+        envelope::seal(RESPONSE, &self.identity, from, nonce, outcome)
+    }
+
+    fn outcome(&mut self, Envelope { nonce, at, body }: Envelope<Request>) -> Outcome {
+        let now = clock::now();
+        if now.abs_diff(at) > MAX_AGE_SECS {
+            return Some(Err(format!("its clock differs from this node's by {} s", now.abs_diff(at))));
+        }
+        self.jobs.retain(|_, job| now.abs_diff(job.at) <= MAX_AGE_SECS);
+        if let Some(job) = self.jobs.get(&nonce) {
+            return job.result.get().cloned();
+        }
+        let running = self.jobs.values().filter(|job| job.result.get().is_none()).count();
+        if self.jobs.len() < MAX_JOBS && running < MAX_RUNNING_JOBS {
+            let (paths, result) = (self.paths.clone(), Arc::new(OnceLock::new()));
+            self.jobs.insert(nonce, Job { at, result: Arc::clone(&result) });
+            spawn_blocking(move || drop(result.set(answer(&paths, &body))));
+        }
+        None
+    }
+}

@@ -1,0 +1,61 @@
+//! Carries the requests about cluster.yaml, as sealed direct requests of gossip.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use crate::envelope::{self, Nonce};
+use crate::membership::direct;
+use appliance::config::shared_config::peers::{Peer, Request, Response};
+use base::text::printable;
+use cluster::{Member, Status};
+use mesh::{Identity, WgKey};
+use node::report::{self, Document};
+use node::{Paths, random};
+
+/// The first byte of a request, and of its response.
+pub(super) const REQUEST: u8 = 24;
+pub(super) const RESPONSE: u8 = 25;
+
+/// The verified peers of the agent's last report, by their ids; `None` if there is no report.
+pub(super) fn verified_peers(paths: &Paths) -> Option<BTreeMap<String, report::Peer>> {
+    let peers = Document::read(paths).ok()??.peers.into_iter().filter(|peer| peer.verified);
+    Some(peers.filter_map(|peer| Some((peer.node_id.clone()?, peer))).collect())
+}
+
+/// What the state machine needs of a peer.
+pub(super) fn facts(peer: &report::Peer) -> Peer {
+    Peer { name: printable(&peer.name), is_alive: peer.status == Status::Alive.word(), is_connected: peer.connected }
+}
+
+/// How a peer is reached.
+pub(super) struct Route {
+    key: WgKey,
+    sockets: Vec<SocketAddr>,
+}
+
+impl Route {
+    /// The route to a peer. The `members` of gossip have the ports; `port` is this node's.
+    pub(super) fn to(peer: &report::Peer, members: &[Member], port: u16) -> Option<Route> {
+        let member = members.iter().find(|member| member.name == peer.name);
+        let port = member.map_or(port, |member| member.port);
+        // The tunnel also passes NAT, but gossip may be bound to one outer address.
+        let hosts = peer.address.filter(|_| peer.connected).map(Into::into).into_iter().chain(member.map(|it| it.addr));
+        Some(Route {
+            key: peer.key.as_ref()?.parse().ok()?,
+            sockets: hosts.map(|it| SocketAddr::new(it, port)).collect(),
+        })
+    }
+
+    /// Sends a request; `None` if the peer does not answer, or is of an older version.
+    pub(super) async fn ask(&self, own: &Identity, request: Request) -> Option<Response> {
+        let mut nonce = Nonce::default();
+        random(&mut nonce).ok()?;
+        let sealed = envelope::seal(REQUEST, own, self.key, nonce, request)?;
+        for socket in &self.sockets {
+            let Ok(bytes) = direct::send(*socket, &sealed).await else { continue };
+            let (from, response) = envelope::open(RESPONSE, own, &bytes)?;
+            return (from == self.key && response.nonce == nonce).then_some(response.body);
+        }
+        None
+    }
+}

@@ -1,0 +1,159 @@
+//! The task that follows cluster.yaml on a machine, and the answers of every node to the polls of machines.
+//! [`appliance::config::shared_config`] decides.
+
+mod exchange;
+mod stepper;
+pub(crate) mod summary;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use crate::envelope;
+use crate::gossip_client;
+use appliance::config::shared_config::follower::Step;
+use appliance::config::shared_config::history::Chain;
+use appliance::config::shared_config::link::{Digest, Link};
+use appliance::config::shared_config::peers::{Report, Request, Response};
+use config::Platform;
+use exchange::{REQUEST, RESPONSE, Route};
+use mesh::Identity;
+use node::files::watch::FileWatch;
+use node::machine::config_state::{self, STATE_FILE};
+use node::machine::shared_config;
+use node::state::config_file;
+use node::{Node, Paths, clock};
+use stepper::Stepper;
+
+/// The number of polls that run at once. It limits the memory that their answers can take.
+const MAX_RUNNING_POLLS: usize = 8;
+/// The number of received polls that wait for the next step. A further one is only answered.
+const MAX_QUEUED_POLLS: usize = 256;
+/// The delay after a step has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The pause after an event, which lets more of them gather.
+const DEBOUNCE: Duration = Duration::from_millis(250);
+/// The longest wait. The end of a trial boot wakes no watch of its own, and a watch may have failed.
+const MAX_WAIT_SECS: u64 = 60;
+
+/// What this node answers; `None` on a machine before its first step.
+type Answers = Option<(Report, Chain)>;
+/// A peer's poll: its id, and its newest version.
+type Poll = (String, Option<Digest>);
+
+/// The running task. It ends with this value.
+pub(crate) struct Task {
+    paths: Paths,
+    identity: Arc<Identity>,
+    answers: watch::Receiver<Answers>,
+    polls: mpsc::Sender<Poll>,
+    follower: Option<JoinHandle<()>>,
+}
+
+impl Task {
+    /// Starts the task on a machine. Any other node only answers that it has no version.
+    pub(crate) fn spawn(paths: &Paths, node: &Node) -> Task {
+        let is_machine = config_file::platform(paths) == Platform::Machine;
+        let (sender, answers) = watch::channel((!is_machine).then(Default::default));
+        let (polls, received) = mpsc::channel(MAX_QUEUED_POLLS);
+        let (identity, port) = (Arc::clone(&node.identity), node.config.discovery.bind_port);
+        let follower = is_machine.then(|| follow(paths.clone(), Arc::clone(&identity), port, sender, received));
+        Task { paths: paths.clone(), identity, answers, polls, follower: follower.map(tokio::spawn) }
+    }
+
+    /// The response to a direct request; `None` unless it is a verified peer's request about cluster.yaml.
+    pub(crate) fn respond(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
+        let key = Some(from.to_string());
+        let (id, _) = exchange::verified_peers(&self.paths)?.into_iter().find(|(_, peer)| peer.key == key)?;
+        let answers = self.answers.borrow();
+        let (report, chain) = answers.as_ref()?;
+        let response = match request.body {
+            Request::Poll(head) => {
+                drop(self.polls.try_send((id, head)));
+                Response::Report(Box::new(report.clone()))
+            }
+            Request::Fetch => Response::Chain(chain.clone()),
+        };
+        envelope::seal(RESPONSE, &self.identity, from, request.nonce, response)
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.follower.iter().for_each(JoinHandle::abort);
+    }
+}
+
+async fn follow(
+    paths: Paths,
+    identity: Arc<Identity>,
+    port: u16,
+    answers: watch::Sender<Answers>,
+    mut polls: mpsc::Receiver<Poll>,
+) {
+    let state = config_state::directory(&paths).join(STATE_FILE);
+    let mut files =
+        FileWatch::new(&[paths.peers_json(), paths.membership(), shared_config::history_path(&paths), state]);
+    let mut stepper = Stepper::default();
+    loop {
+        while let Ok((peer, head)) = polls.try_recv() {
+            stepper.follower.was_polled(&peer, head);
+        }
+        let (own_paths, id) = (paths.clone(), identity.node_id().to_string());
+        let stepped = spawn_blocking(move || {
+            let step = stepper.step(&own_paths, &id).inspect_err(|failure| stepper.fail(&own_paths, failure));
+            let asks = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
+            (stepper, step, asks.then(|| gossip_client::members(&own_paths)).flatten().unwrap_or_default())
+        });
+        let (step, members);
+        (stepper, step, members) = stepped.await.unwrap_or_else(|_| (Stepper::default(), Ok(None), Vec::new()));
+        let Ok(step) = step else {
+            // The peers must not wait for a turn that this machine cannot take.
+            answers.send_replace(Some(Default::default()));
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        if step.is_some() {
+            let report = stepper.follower.report().clone();
+            // A machine that has moved reports no version, and keeps the secrets of its former cluster.
+            let chain = if report.head.is_some() { stepper.history().chain().clone() } else { Chain::default() };
+            answers.send_replace(Some((report, chain)));
+        }
+        let ask = |id: String, request| {
+            let route = stepper.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
+            let identity = Arc::clone(&identity);
+            async move { (id, async { route?.ask(&identity, request).await }.await) }
+        };
+        match step.unwrap_or(Step::Wait(u64::MAX)) {
+            Step::Poll(peers) => {
+                let request = Request::Poll(stepper.follower.report().head.as_ref().map(Link::digest));
+                let (mut waiting, mut running) = (peers.into_iter(), JoinSet::new());
+                loop {
+                    for id in waiting.by_ref().take(MAX_RUNNING_POLLS - running.len()) {
+                        running.spawn(ask(id, request));
+                    }
+                    let Some(Ok((id, response))) = running.join_next().await else { break };
+                    let report = if let Some(Response::Report(report)) = response { Some(*report) } else { None };
+                    stepper.follower.polled(clock::since_boot(), &id, report);
+                }
+            }
+            Step::Fetch(peer) => {
+                let (id, response) = ask(peer, Request::Fetch).await;
+                let chain = if let Some(Response::Chain(chain)) = response { Some(chain) } else { None };
+                stepper.follower.fetched(clock::since_boot(), &id, chain);
+            }
+            Step::Wait(until) => {
+                tokio::select! {
+                    () = sleep(Duration::from_secs(until.saturating_sub(clock::since_boot()).min(MAX_WAIT_SECS))) => continue,
+                    () = files.changed() => {}
+                    Some((peer, head)) = polls.recv() => stepper.follower.was_polled(&peer, head),
+                }
+                sleep(DEBOUNCE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What the summary of this node says about cluster.yaml.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use appliance::config::shared_config::link::{Link, digest_of};
+use cluster::alerts::finding::Finding;
+use cluster::summary::SharedConfig;
+use config::{Config, Platform};
+use node::machine::shared_config;
+use node::state::config_file;
+use node::{Paths, files};
+
+/// The file that dropbear reads. It also has the keys that were added by hand.
+const AUTHORIZED_KEYS: &str = "/etc/dropbear/authorized_keys";
+
+/// The versions and the logins of this node.
+pub(crate) fn own(paths: &Paths) -> SharedConfig {
+    if config_file::platform(paths) != Platform::Machine {
+        return SharedConfig::default();
+    }
+    let history = shared_config::history(paths);
+    let keys = files::read_bytes(&paths.resolve(Path::new(AUTHORIZED_KEYS))).ok().flatten().unwrap_or_default();
+    SharedConfig {
+        is_machine: true,
+        version: history.in_force().map(Link::name),
+        pending: history.pending().map(Link::name),
+        logins: login_digests(&String::from_utf8_lossy(&keys)).into_iter().collect(),
+    }
+}
+
+/// The start of the digest of each key in the text of an `authorized_keys`, whatever its options and its comment.
+pub(crate) fn login_digests(text: &str) -> BTreeSet<String> {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    // The base64 of every key begins with the length of its type.
+    let blobs = lines.filter_map(|line| line.split_whitespace().find(|word| word.starts_with("AAAA")));
+    blobs.map(|blob| digest_of(blob).to_string().chars().take(SharedConfig::LOGIN_CHARS).collect()).collect()
+}
+
+/// The faults of cluster.yaml on this machine.
+pub(crate) fn findings(paths: &Paths, _config: Option<&Config>) -> Vec<Finding> {
+    shared_config::view(paths).findings()
+}

@@ -1,0 +1,224 @@
+//! `firewall:` of node.yaml.
+//!
+//! An error in the section neither opens the mesh nor locks the operator out: the valid entries apply, and SSH stays
+//! open.
+
+use serde_json::Value;
+
+use crate::Invalid;
+use crate::document::Kind;
+use crate::reader::{Field, Reader};
+use crate::value::parts;
+use mesh::firewall::Policy;
+use mesh::firewall::ports::{Ports, Protocol};
+use mesh::firewall::rule::Interface;
+
+/// Maximum length of an interface name: the kernel's IFNAMSIZ without the NUL byte.
+const MAX_INTERFACE_BYTES: usize = 15;
+
+/// The parsed section.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Firewall {
+    /// The valid part of the section; `None` if the firewall is disabled.
+    pub policy: Option<Policy>,
+}
+
+impl Default for Firewall {
+    fn default() -> Firewall {
+        Firewall { policy: Some(Policy::default()) }
+    }
+}
+
+impl Firewall {
+    /// Whether it has a list of ports without that of SSH.
+    pub fn closes_ssh(&self) -> bool {
+        let allow = self.policy.as_ref().and_then(|policy| policy.allow.as_ref());
+        allow.is_some_and(|allow| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp)))
+    }
+
+    /// The firewall for a section with a syntax error. The section may be a list of ports, so only SSH is open.
+    pub(super) fn unreadable() -> Firewall {
+        Firewall { policy: Some(Policy { allow: Some(vec![Ports::SSH]), ..Policy::default() }) }
+    }
+
+    pub(super) fn read(reader: &mut Reader, section: &Field) -> Firewall {
+        // An `allow` that has lost its indentation leaves this section empty.
+        let known = ["allow", "trust"];
+        reader.know(&known);
+        match section.to_value() {
+            Some(Value::Object(_)) => {}
+            Some(Value::Bool(false)) => return Firewall { policy: None },
+            Some(Value::String(word)) if word.eq_ignore_ascii_case("false") || word == "off" => {
+                return Firewall { policy: None };
+            }
+            None | Some(Value::Bool(true)) => return Firewall::default(),
+            Some(Value::String(word)) if word.eq_ignore_ascii_case("true") || word == "on" => {
+                return Firewall::default();
+            }
+            Some(_) => {
+                let remedy = "write 'firewall: {allow: [22, 443]}', or 'firewall: false'";
+                reader.report(section, Invalid::new("not keys with values", remedy));
+                return Firewall::default();
+            }
+        }
+        let before = reader.count();
+        let keys = reader.fields(section, &known);
+        let mut allow = list(reader, &keys.get("allow"), str::parse::<Ports>);
+        let trust = list(reader, &keys.get("trust"), interface).unwrap_or_default();
+        let lacks_ssh = |allow: &&mut Vec<Ports>| !allow.iter().any(|ports| ports.includes(22, Protocol::Tcp));
+        if let Some(allow) = allow.as_mut().filter(lacks_ssh).filter(|_| reader.count() > before) {
+            allow.push(Ports::SSH);
+        }
+        Firewall { policy: Some(Policy { allow, trust }) }
+    }
+}
+
+/// The valid entries of a list, which may also be written as one value or as one text with commas; `None` if the key
+/// has no value.
+fn list<T, E: std::fmt::Display>(
+    reader: &mut Reader,
+    field: &Field,
+    parse: fn(&str) -> Result<T, E>,
+) -> Option<Vec<T>> {
+    // An empty string is what an unset variable leaves in a template. It must not close SSH.
+    field.node.filter(|_| !field.scalar().is_some_and(|text| text.trim().is_empty()))?;
+    let mut valid = Vec::new();
+    for item in field.items() {
+        let entries = match item.node.map(|node| &node.kind) {
+            None | Some(Kind::Null) => Vec::new(),
+            // The parser of YAML takes a number with a leading zero for a float, which prints without a fraction.
+            Some(Kind::Scalar(_, Some(Value::Number(number)))) => number.as_f64().iter().map(f64::to_string).collect(),
+            Some(Kind::Scalar(text, _)) => entries(text),
+            Some(Kind::List(_) | Kind::Map(_)) => {
+                let remedy = "write 'allow: [22, 53/udp]' or 'trust: [virbr0]'";
+                reader.report(&item, Invalid::new("not a plain list", remedy));
+                continue;
+            }
+        };
+        for entry in entries {
+            valid.extend(reader.check(&item, parse(&entry).map_err(|cause| format!("{entry} {cause}").into())));
+        }
+    }
+    Some(valid)
+}
+
+/// Splits a text at commas and blanks, except at blanks around the dash of a range or the slash of a protocol.
+fn entries(text: &str) -> Vec<String> {
+    let mut entries: Vec<String> = Vec::new();
+    for group in text.replace('\u{2013}', "-").split([',', '\n']) {
+        let start = entries.len();
+        for part in parts(group) {
+            let continues = |last: &&mut String| last.ends_with(['-', '/']) || part == "-" || part.starts_with('/');
+            match entries.get_mut(start..).and_then(<[String]>::last_mut).filter(continues) {
+                Some(last) => last.push_str(&part),
+                None => entries.push(part),
+            }
+        }
+    }
+    entries
+}
+
+/// Parses an entry of `trust`.
+fn interface(text: &str) -> Result<Interface, &'static str> {
+    let name = text.strip_suffix('*').unwrap_or(text);
+    let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.@".contains(letter);
+    let is_name = name.len() <= MAX_INTERFACE_BYTES && name.chars().all(fits) && name.contains(char::is_alphabetic);
+    if is_name {
+        Ok(Interface::pattern(text))
+    } else {
+        Err("is not an interface; write a name such as virbr0, or virbr*")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Firewall;
+    use crate::{NodeYaml, Part};
+    use mesh::firewall::Policy;
+    use mesh::firewall::rule::Interface;
+
+    fn section(text: &str) -> (Firewall, Vec<String>) {
+        let file = NodeYaml::parse(text.as_bytes());
+        (file.firewall.clone(), file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect())
+    }
+
+    /// The allowed ports, and the mistakes.
+    fn read(text: &str) -> (Option<String>, Vec<String>) {
+        let (Firewall { policy }, mistakes) = section(text);
+        let allow = policy.expect("the firewall is on").allow;
+        (allow.map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")), mistakes)
+    }
+
+    #[test]
+    fn only_false_switches_the_firewall_off() {
+        for text in ["firewall: false", "firewall: off", "firewall: no", "firewall: 'false'", "firewall: False"] {
+            assert_eq!(section(text), (Firewall { policy: None }, Vec::new()), "{text}");
+        }
+        for text in
+            ["", "# none\n", "cluster: {}", "firewall:", "firewall: true", "firewall: {}", "firewall:\n  allow:\n"]
+        {
+            assert_eq!(section(text), (Firewall { policy: Some(Policy::default()) }, Vec::new()), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_template_of_the_disk_and_the_example_of_the_docs_allow_ssh() {
+        let template = include_str!("../../../images/appliance/disk/config/node.yaml");
+        assert_eq!(read(template), (Some("22".to_owned()), Vec::new()));
+        let (_, example) = include_str!("../../docs/reference/mesh.md").split_once("```yaml\n").unwrap();
+        let ports = "22 80 443 53/udp 30000-32767".to_owned();
+        assert_eq!(read(example.split_once("```").unwrap().0), (Some(ports), Vec::new()));
+    }
+
+    #[test]
+    fn a_list_is_read_as_people_write_it() {
+        for (list, ports) in [
+            ("[22, 80, 443, 30000-32767]", "22 80 443 30000-32767"),
+            ("443", "443"),
+            ("[022, 0080]", "22 80"),
+            ("[]", ""),
+            ("['22', \"53/udp\", ssh]", "22 53/udp 22/tcp"),
+            ("22, 80 443", "22 80 443"),
+            ("[30000 - 32767 / udp, 1\u{2013}2]", "30000-32767/udp 1-2"),
+            ("\n    - 22   # SSH\n    -\n    - 53/udp", "22 53/udp"),
+        ] {
+            assert_eq!(read(&format!("firewall:\n  allow: {list}\n")), (Some(ports.to_owned()), Vec::new()), "{list}");
+        }
+        let trust = section("firewall: {trust: [tailscale0, virbr*]}").0.policy.unwrap().trust;
+        assert_eq!(trust, [Interface::Named("tailscale0".to_owned()), Interface::Prefixed("virbr".to_owned())]);
+    }
+
+    #[test]
+    fn a_mistake_has_its_line_and_leaves_ssh_open() {
+        let text =
+            "cluster: {name: 0}\nfirewall:\n  # allow: 0\n  allow:\n    - 80\n    - 0\n    - 22/tpc\n  trust: '*'\n";
+        let mistakes = [
+            "line 6: firewall.allow: 0 is not a port; write numbers from 1 to 65535",
+            "line 7: firewall.allow: 22/tpc has an unknown protocol; write /tcp, /udp or /sctp, or none for TCP and UDP",
+            "line 8: firewall.trust: * is not an interface; write a name such as virbr0, or virbr*",
+        ];
+        assert_eq!(read(text), (Some("80 22/tcp".to_owned()), mistakes.map(str::to_owned).into()));
+    }
+
+    #[test]
+    fn neither_an_empty_text_nor_a_map_closes_ssh() {
+        assert_eq!(read("firewall: {allow: ''}"), (None, Vec::new()));
+        let mistake = "line 2: firewall.allow: not a plain list; write 'allow: [22, 53/udp]' or 'trust: [virbr0]'";
+        assert_eq!(read("firewall:\n  allow: {tcp: [22]}\n"), (Some("22/tcp".to_owned()), vec![mistake.to_owned()]));
+    }
+
+    #[test]
+    fn a_section_without_a_readable_list_closes_the_mesh_and_no_port() {
+        for (text, start) in [
+            (
+                "firewall:\n  alow: [2222]\n",
+                "line 2: firewall.alow: unknown key, expected allow or trust; write allow if that is meant",
+            ),
+            ("\nfirewall: [22]\n", "line 2: firewall: not keys with values; write "),
+            ("firewall: flase\n", "line 1: firewall: not keys with values; write "),
+        ] {
+            let (allow, mistakes) = read(text);
+            assert!(allow.is_none() && mistakes.len() == 1 && mistakes[0].starts_with(start), "{text}: {mistakes:?}");
+        }
+    }
+}

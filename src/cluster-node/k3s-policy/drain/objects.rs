@@ -1,0 +1,344 @@
+//! The fields of Kubernetes' objects that a node reads, under their names in the API's JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// The files and directories of a host in which no pod stores data. Manifests often mount them without `readOnly`.
+const SYSTEM_PATHS: &[&str] = &[
+    "/etc/ca-certificates",
+    "/etc/group",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/passwd",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/sys",
+    "/usr/lib/modules",
+    "/usr/share/ca-certificates",
+    "/usr/share/fonts",
+    "/usr/share/zoneinfo",
+];
+
+/// Labels, annotations, or quantities by resource.
+pub type Map = BTreeMap<String, String>;
+
+/// Defines an object of the API. Its JSON omits every field that is empty.
+macro_rules! objects {
+    ($($(#[$doc:meta])* $name:ident { $($(#[$attribute:meta])* $field:ident: $kind:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        pub struct $name { $($(#[$attribute])* pub(crate) $field: $kind,)* }
+    )*};
+}
+
+/// The answer to a request for several objects.
+#[derive(Debug, Deserialize)]
+pub struct List<T> {
+    /// The objects.
+    pub items: Vec<T>,
+}
+
+objects! {
+    /// `ObjectMeta`.
+    Metadata {
+        name: String,
+        namespace: String,
+        uid: String,
+        resource_version: String,
+        creation_timestamp: String,
+        deletion_timestamp: Option<String>,
+        labels: Map,
+        annotations: Map,
+        owner_references: Vec<Owner>,
+        managed_fields: Vec<ManagedFields>,
+    }
+    /// `OwnerReference`.
+    Owner { kind: String, name: String, uid: String, controller: bool, }
+    /// The fields of an object that one client has set.
+    ManagedFields { manager: String, #[serde(rename = "fieldsV1")] fields: Fields, }
+    /// A set of fields.
+    Fields { #[serde(rename = "f:spec")] spec: SpecFields, }
+    /// A set of fields of a `spec`.
+    SpecFields {
+        #[serde(rename = "f:nodeName")] node_name: Option<IgnoredAny>,
+        #[serde(rename = "f:tolerations")] tolerations: Option<IgnoredAny>,
+        #[serde(rename = "f:unschedulable")] unschedulable: Option<IgnoredAny>,
+    }
+    /// A condition of a node or a pod.
+    Condition { #[serde(rename = "type")] kind: String, status: String, last_transition_time: Option<String>, }
+
+    /// A node of Kubernetes.
+    Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
+    /// `NodeSpec`.
+    NodeSpec { unschedulable: bool, taints: Vec<Taint>, }
+    /// `Taint`.
+    Taint { key: String, value: String, effect: String, }
+    /// `NodeStatus`.
+    NodeStatus { conditions: Vec<Condition>, addresses: Vec<Address>, allocatable: Map, node_info: NodeInfo, }
+    /// `NodeAddress`.
+    Address { #[serde(rename = "type")] kind: String, address: String, }
+    /// `NodeSystemInfo`.
+    NodeInfo { kubelet_version: String, }
+
+    /// A pod.
+    Pod { metadata: Metadata, spec: PodSpec, status: PodStatus, }
+    /// `PodSpec`.
+    PodSpec {
+        node_name: String,
+        node_selector: Map,
+        affinity: Affinity,
+        tolerations: Vec<Toleration>,
+        containers: Vec<Container>,
+        init_containers: Vec<Container>,
+        volumes: Vec<PodVolume>,
+    }
+    /// `PodStatus`.
+    PodStatus { phase: String, conditions: Vec<Condition>, container_statuses: Vec<ContainerStatus>, }
+    /// `ContainerStatus`.
+    ContainerStatus { state: ContainerState, }
+    /// `ContainerState`.
+    ContainerState { running: Option<Running>, }
+    /// `ContainerStateRunning`.
+    Running { started_at: Option<String>, }
+    /// `Toleration`.
+    Toleration { key: String, operator: String, value: String, effect: String, toleration_seconds: Option<i64>, }
+    /// `Container`.
+    Container { resources: Resources, ports: Vec<Port>, volume_mounts: Vec<VolumeMount>, restart_policy: String, }
+    /// `ResourceRequirements`.
+    Resources { requests: Map, }
+    /// `ContainerPort`.
+    Port { host_port: u16, protocol: String, }
+    /// `VolumeMount`.
+    VolumeMount { name: String, read_only: bool, }
+    /// `Volume`.
+    PodVolume {
+        name: String,
+        host_path: Option<HostPath>,
+        empty_dir: Option<EmptyDir>,
+        ephemeral: Option<IgnoredAny>,
+        persistent_volume_claim: Option<ClaimSource>,
+    }
+    /// `HostPathVolumeSource`.
+    HostPath { path: String, #[serde(rename = "type")] kind: String, }
+    /// `EmptyDirVolumeSource`.
+    EmptyDir { medium: String, }
+    /// `PersistentVolumeClaimVolumeSource`.
+    ClaimSource { claim_name: String, }
+
+    /// `Affinity`.
+    Affinity { node_affinity: NodeAffinity, pod_affinity: PodAffinity, pod_anti_affinity: PodAffinity, }
+    /// `NodeAffinity`, of a pod or a volume.
+    NodeAffinity { #[serde(alias = "requiredDuringSchedulingIgnoredDuringExecution")] required: Option<NodeSelector>, }
+    /// `NodeSelector`.
+    NodeSelector { node_selector_terms: Vec<NodeTerm>, }
+    /// `NodeSelectorTerm`.
+    NodeTerm { match_expressions: Vec<Requirement>, match_fields: Vec<Requirement>, }
+    /// `NodeSelectorRequirement` or `LabelSelectorRequirement`.
+    Requirement { key: String, operator: String, values: Vec<String>, }
+    /// `PodAffinity` or `PodAntiAffinity`.
+    PodAffinity { #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")] required: Vec<PodTerm>, }
+    /// `PodAffinityTerm`.
+    PodTerm {
+        label_selector: Option<LabelSelector>,
+        namespaces: Vec<String>,
+        namespace_selector: Option<IgnoredAny>,
+        topology_key: String,
+    }
+    /// `LabelSelector`.
+    LabelSelector { match_labels: Map, match_expressions: Vec<Requirement>, }
+
+    /// A ReplicaSet.
+    ReplicaSet { spec: ReplicaSetSpec, }
+    /// `ReplicaSetSpec`.
+    ReplicaSetSpec { template: Template, }
+    /// `PodTemplateSpec`.
+    Template { spec: PodSpec, }
+
+    /// A Service.
+    Service { metadata: Metadata, spec: ServiceSpec, status: ServiceStatus, }
+    /// `ServiceSpec`.
+    ServiceSpec {
+        #[serde(rename = "type")] kind: String,
+        #[serde(rename = "externalIPs")] external_ips: Vec<String>,
+        ports: Vec<ServicePort>,
+    }
+    /// `ServicePort`.
+    ServicePort { port: u16, node_port: u16, protocol: String, }
+    /// `ServiceStatus`.
+    ServiceStatus { load_balancer: LoadBalancer, }
+    /// `LoadBalancerStatus`.
+    LoadBalancer { ingress: Vec<Ingress>, }
+    /// `LoadBalancerIngress`.
+    Ingress { ip: String, }
+    /// Some endpoints of a Service.
+    EndpointSlice { metadata: Metadata, endpoints: Option<Vec<Endpoint>>, }
+    /// `Endpoint`.
+    Endpoint { node_name: String, conditions: EndpointConditions, target_ref: Target, }
+    /// `EndpointConditions`.
+    EndpointConditions { ready: bool, serving: Option<bool>, }
+    /// The object behind an endpoint.
+    Target { kind: String, namespace: String, name: String, }
+
+    /// A PodDisruptionBudget.
+    Budget { metadata: Metadata, spec: BudgetSpec, status: BudgetStatus, }
+    /// `PodDisruptionBudgetSpec`.
+    BudgetSpec { selector: Option<LabelSelector>, }
+    /// `PodDisruptionBudgetStatus`.
+    BudgetStatus { expected_pods: i32, desired_healthy: i32, }
+
+    /// `PersistentVolumeClaim`.
+    VolumeClaim { spec: ClaimSpec, }
+    /// `PersistentVolumeClaimSpec`.
+    ClaimSpec { volume_name: String, }
+    /// `PersistentVolume`.
+    Volume { metadata: Metadata, spec: VolumeSpec, }
+    /// `PersistentVolumeSpec`.
+    VolumeSpec {
+        host_path: Option<HostPath>,
+        local: Option<HostPath>,
+        node_affinity: NodeAffinity,
+        claim_ref: Option<Metadata>,
+    }
+}
+
+/// The name of a PersistentVolumeClaim.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Claim {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+fn is_ready(conditions: &[Condition]) -> bool {
+    conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
+}
+
+impl Metadata {
+    /// `NAMESPACE/NAME`.
+    pub(crate) fn qualified_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+}
+
+impl Node {
+    /// Its name.
+    pub fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        is_ready(&self.status.conditions)
+    }
+
+    pub(crate) fn mesh_address(&self) -> Option<&str> {
+        self.status.addresses.iter().find(|it| it.kind == "InternalIP").map(|it| it.address.as_str())
+    }
+
+    pub(crate) fn has_address_in(&self, addresses: &BTreeSet<String>) -> bool {
+        self.status.addresses.iter().any(|it| addresses.contains(&it.address))
+    }
+
+    /// Whether its owner keeps ordinary pods off it with a taint.
+    pub(crate) fn is_dedicated(&self) -> bool {
+        self.spec.taints.iter().any(|it| it.effect != "PreferNoSchedule" && !it.key.starts_with("node.kubernetes.io/"))
+    }
+
+    /// The value of its `NoExecute` taint `key`.
+    pub(crate) fn taint(&self, key: &str) -> Option<&str> {
+        self.spec.taints.iter().find(|it| it.key == key && it.effect == "NoExecute").map(|it| it.value.as_str())
+    }
+}
+
+impl Pod {
+    /// `NAMESPACE/NAME`.
+    pub(crate) fn name(&self) -> String {
+        self.metadata.qualified_name()
+    }
+
+    pub(crate) fn controller(&self) -> Option<&Owner> {
+        self.metadata.owner_references.iter().find(|owner| owner.controller)
+    }
+
+    pub(crate) fn is_controlled_by(&self, kind: &str) -> bool {
+        self.controller().is_some_and(|owner| owner.kind == kind)
+    }
+
+    /// Whether it is a live pod of a Deployment that neither a `nodeName` nor a `hostPath` ties to its node.
+    pub(crate) fn is_replaceable(&self) -> bool {
+        self.is_controlled_by("ReplicaSet")
+            && !(self.is_finished() || self.is_terminating() || self.names_its_node())
+            && self.writable_host_path().is_none()
+    }
+
+    /// Whether one of its containers has run since before `time`. The API's times are UTC, so they sort as texts.
+    pub(crate) fn runs_since_before(&self, time: &str) -> bool {
+        let running = self.status.container_statuses.iter().filter_map(|it| it.state.running.as_ref());
+        running.filter_map(|it| it.started_at.as_deref()).any(|started| started < time)
+    }
+
+    /// Whether both pods have the same controller.
+    pub(crate) fn is_sibling(&self, other: &Pod) -> bool {
+        self.controller().zip(other.controller()).is_some_and(|(own, other)| own.uid == other.uid)
+    }
+
+    /// Whether it is a static pod, or one of a DaemonSet.
+    pub(crate) fn belongs_to_node(&self) -> bool {
+        self.metadata.annotations.contains_key("kubernetes.io/config.mirror") || self.is_controlled_by("DaemonSet")
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+    }
+
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+    }
+
+    /// Whether a Service sends it requests.
+    pub(crate) fn is_serving(&self) -> bool {
+        is_ready(&self.status.conditions) && !self.is_terminating()
+    }
+
+    /// Whether it has served without a break since before `time`.
+    pub(crate) fn serves_since_before(&self, time: &str) -> bool {
+        let ready = self.status.conditions.iter().find(|condition| condition.kind == "Ready");
+        self.is_serving() && ready.and_then(|it| it.last_transition_time.as_deref()).is_some_and(|since| since < time)
+    }
+
+    /// Whether its template names the node. The scheduler's binding leaves no entry in `managedFields`.
+    pub(crate) fn names_its_node(&self) -> bool {
+        self.metadata.managed_fields.iter().any(|entry| entry.fields.spec.node_name.is_some())
+    }
+
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Claim> {
+        let sources = self.spec.volumes.iter().filter_map(|volume| volume.persistent_volume_claim.as_ref());
+        sources.map(|source| Claim { namespace: self.metadata.namespace.clone(), name: source.claim_name.clone() })
+    }
+
+    /// A path of the host in which it can store data.
+    pub(crate) fn writable_host_path(&self) -> Option<&str> {
+        let mounts = || self.spec.containers.iter().chain(&self.spec.init_containers).flat_map(|it| &it.volume_mounts);
+        let is_system = |path: &str| SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
+        self.spec.volumes.iter().find_map(|volume| {
+            let source =
+                volume.host_path.as_ref().filter(|source| source.kind != "Socket" && !is_system(&source.path))?;
+            mounts().any(|mount| mount.name == volume.name && !mount.read_only).then_some(source.path.as_str())
+        })
+    }
+
+    /// Whether it has a volume on disk that is deleted with it.
+    pub(crate) fn has_scratch_volume(&self) -> bool {
+        self.spec.volumes.iter().any(|volume| {
+            volume.ephemeral.is_some() || volume.empty_dir.as_ref().is_some_and(|source| source.medium.is_empty())
+        })
+    }
+}

@@ -1,0 +1,374 @@
+//! Runs the decisions on simulated servers, with a model of etcd and of k3s's finalizer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+
+use super::census::{Census, Host, Presence, Unresolved};
+use super::quorum::{EtcdMember, Need, Shortfall};
+use super::record::Record;
+use super::{Refusal, Registration, Step, View, Wait};
+use crate::restore::Epoch;
+use base::rng::{Rng, SplitMix64};
+use mesh::address::address;
+use mesh::{Identity, NodeId, Subnet};
+
+const MACHINES: u8 = 7;
+
+#[derive(Clone)]
+struct Machine {
+    id: NodeId,
+    name: String,
+    address: Ipv4Addr,
+    is_on: bool,
+    /// Its side of the partition.
+    side: bool,
+    /// The expulsions of which it has heard.
+    expelled: BTreeSet<usize>,
+    /// What it has decided and not performed yet, with the record that it had read.
+    pending: Vec<(Step, Record)>,
+}
+
+#[derive(Clone)]
+struct World {
+    machines: Vec<Machine>,
+    servers: usize,
+    etcd: BTreeSet<usize>,
+    /// The Nodes, each with whether it is terminating.
+    nodes: BTreeMap<usize, bool>,
+    record: Record,
+    writes: usize,
+    /// The machines whose removal was stored, and not cancelled.
+    ordered: BTreeSet<usize>,
+}
+
+impl World {
+    fn new(servers: usize) -> World {
+        let machine = |k| {
+            let id = Identity::from_seed(&[k; 32]).node_id().clone();
+            let (name, address) = (format!("Node{k}"), address(&id, Subnet::DEFAULT, 0));
+            Machine { id, name, address, is_on: true, side: false, expelled: BTreeSet::new(), pending: Vec::new() }
+        };
+        World {
+            machines: (0..MACHINES).map(machine).collect(),
+            servers,
+            etcd: (0..servers).collect(),
+            nodes: (0..MACHINES.into()).map(|k| (k, false)).collect(),
+            record: Record::default(),
+            writes: 0,
+            ordered: BTreeSet::new(),
+        }
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        let (one, other) = (&self.machines[from], &self.machines[to]);
+        let is_refused = one.expelled.contains(&to) || other.expelled.contains(&from);
+        one.is_on && other.is_on && one.side == other.side && !is_refused
+    }
+
+    fn has_api(&self, k: usize) -> bool {
+        self.etcd.contains(&k) && 2 * self.etcd.iter().filter(|to| self.reaches(k, **to)).count() > self.etcd.len()
+    }
+
+    fn census(&self, k: usize) -> Census {
+        let own = &self.machines[k];
+        let host = |(j, machine): (usize, &Machine)| {
+            let absent = if own.expelled.contains(&j) { Presence::Expelled } else { Presence::Away };
+            let presence = if self.reaches(k, j) { Presence::Up(machine.address) } else { absent };
+            Host { id: machine.id.clone(), name: machine.name.clone(), presence }
+        };
+        let all = || self.machines.iter().enumerate();
+        let is_key_spread = all().all(|(j, other)| !self.reaches(k, j) || other.expelled.is_superset(&own.expelled));
+        Census { own: own.id.clone(), subnet: Subnet::DEFAULT, hosts: all().map(host).collect(), is_key_spread }
+    }
+
+    fn members(&self, k: usize) -> Vec<EtcdMember> {
+        let member =
+            |j: &usize| EtcdMember { address: self.machines[*j].address, is_up: self.reaches(k, *j), votes: true };
+        self.etcd.iter().map(member).collect()
+    }
+
+    fn view(&self, k: usize) -> View {
+        let node = |(j, is_terminating): (&usize, &bool)| Registration {
+            name: self.machines[*j].name.to_lowercase(),
+            addresses: vec![self.machines[*j].address],
+            is_ready: self.reaches(k, *j),
+            is_terminating: *is_terminating,
+        };
+        View::new(self.census(k), self.record.clone(), self.nodes.iter().map(node).collect(), self.members(k))
+    }
+
+    fn admit(&self, k: usize, target: usize) -> Result<Record, Refusal> {
+        self.view(k).admit(&[self.machines[target].id.clone()])
+    }
+
+    fn named(&self, name: &str) -> usize {
+        self.machines.iter().position(|machine| machine.name.eq_ignore_ascii_case(name)).unwrap()
+    }
+
+    fn store(&mut self, record: Record) {
+        if record.version != self.record.version {
+            return;
+        }
+        for removal in &record.removals {
+            let k = self.named(&removal.name);
+            if record.removes(&removal.id) {
+                self.ordered.insert(k);
+            } else if self.machines.iter().all(|machine| !machine.expelled.contains(&k)) {
+                self.ordered.remove(&k);
+            }
+        }
+        self.writes += 1;
+        self.record = Record { version: Some(self.writes.to_string()), ..record };
+    }
+
+    fn decide(&mut self, k: usize, is_stalled: bool) {
+        let Some(step) = self.has_api(k).then(|| self.view(k).next(is_stalled)).flatten() else { return };
+        if let Step::Delete(name) = &step {
+            let mut after = self.clone();
+            after.etcd.remove(&self.named(name));
+            assert!(after.has_api(k), "the deletion of {name} breaks the quorum");
+        }
+        self.machines[k].pending.push((step, self.record.clone()));
+    }
+
+    fn perform(&mut self, k: usize, drains: bool) {
+        let Some((step, read)) = self.machines[k].pending.pop() else { return };
+        match step {
+            Step::Expel(id) => {
+                let target = self.machines.iter().position(|machine| machine.id == id).unwrap();
+                assert!(self.ordered.contains(&target) && !self.etcd.contains(&target), "{target} is still needed");
+                self.machines[k].expelled.insert(target);
+            }
+            _ if !self.has_api(k) => {}
+            Step::Store(record) | Step::Release(_, record) => self.store(record),
+            Step::Drain(removal, _) => self.store(read.after_drain(&removal, drains, String::new())),
+            Step::Delete(name) => {
+                let target = self.named(&name);
+                assert!(self.ordered.contains(&target), "{name} was to stay");
+                self.nodes.entry(target).and_modify(|is_terminating| *is_terminating = true);
+            }
+        }
+    }
+
+    /// The server `k` finalizes the Node of `j`, and passes its expulsions on.
+    fn serve(&mut self, k: usize, j: usize) {
+        if self.has_api(k) && self.nodes.get(&j) == Some(&true) && !self.etcd.remove(&j) {
+            self.nodes.remove(&j);
+        }
+        if self.reaches(k, j) {
+            let known = self.machines[k].expelled.clone();
+            self.machines[j].expelled.extend(known);
+        }
+    }
+
+    fn random_event(&mut self, rng: &mut SplitMix64) {
+        let (k, j) = (rng.below(self.servers), rng.below(self.machines.len()));
+        match rng.below(32) {
+            0 => (self.machines[j].is_on, self.machines[j].pending) = (false, Vec::new()),
+            1 => self.machines[j].side = true,
+            2..6 => {
+                (self.machines[j].is_on, self.machines[j].side) = (true, false);
+                // An agent registers again when its k3s starts.
+                if j >= self.servers && self.has_api(k) && self.reaches(k, j) {
+                    self.nodes.entry(j).or_insert(false);
+                }
+            }
+            event @ 6..9 if self.has_api(k) => {
+                let id = self.machines[j].id.clone();
+                let record = if event == 6 { self.view(k).cancel(&[id]) } else { self.admit(k, j) };
+                self.machines[k].pending.extend(record.map(|record| (Step::Store(record), Record::default())));
+            }
+            9..17 => self.decide(k, rng.below(4) == 0),
+            17..26 => self.perform(k, rng.below(3) > 0),
+            _ => self.serve(k, j),
+        }
+    }
+
+    /// Lets the servers work without faults.
+    fn settle(&mut self) {
+        for k in (0..self.servers).cycle().take(50 * self.servers) {
+            self.decide(k, false);
+            self.perform(k, true);
+            (0..self.machines.len()).for_each(|j| self.serve(k, j));
+        }
+    }
+}
+
+#[test]
+fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
+    let runs = option_env!("REMOVAL_RUNS").map_or(150, |runs| runs.parse().unwrap());
+    let (worlds, mut removed_servers) = ([1, 2, 3, 4, 5].map(World::new), 0);
+    for (seed, world) in (0..runs).zip(worlds.iter().cycle()) {
+        eprintln!("seed {seed}");
+        let (mut world, mut rng) = (world.clone(), SplitMix64(seed));
+        (0..rng.below(600)).for_each(|_| world.random_event(&mut rng));
+        for machine in &mut world.machines {
+            (machine.is_on, machine.side, machine.pending) = (true, false, Vec::new());
+        }
+        world.settle();
+        let staying: Vec<usize> = (0..world.machines.len()).filter(|k| !world.ordered.contains(k)).collect();
+        assert!(world.nodes.keys().eq(&staying) && world.record.open().next().is_none(), "{:?}", world.record);
+        assert!(world.etcd.iter().eq(staying.iter().filter(|k| **k < world.servers)) && world.has_api(staying[0]));
+        assert_eq!(world.machines[staying[0]].expelled, world.ordered);
+        removed_servers += (world.servers - world.etcd.len()) as u64;
+    }
+    assert!(removed_servers > runs / 2);
+}
+
+#[test]
+fn a_dead_server_leaves_before_a_living_one() {
+    let mut world = World::new(3);
+    world.machines[2].is_on = false;
+    assert!(matches!(world.admit(0, 1), Err(Refusal::Quorum(_))));
+    world.store(world.admit(0, 2).unwrap());
+    world.store(world.admit(0, 1).unwrap());
+    assert_eq!([world.admit(1, 0), world.admit(0, 0)], [Err(Refusal::Leaving), Err(Refusal::Leaving)]);
+    world.settle();
+    assert_eq!((world.etcd, &world.machines[0].expelled), ([0].into(), &[1, 2].into()));
+}
+
+#[test]
+fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
+    let mut world = World::new(1);
+    world.machines[2].is_on = false;
+    world.store(world.admit(0, 1).unwrap());
+    world.store(world.admit(0, 2).unwrap());
+    for _ in 0..10 {
+        world.decide(0, false);
+        world.perform(0, false);
+    }
+    assert_eq!((world.nodes[&1], &world.machines[0].expelled), (false, &[2].into()));
+
+    // Neither does a reboot of the node end the wait, but a long absence does.
+    world.machines[1].is_on = false;
+    for is_gone in [false, true] {
+        world.decide(0, true);
+        world.perform(0, false);
+        world.settle();
+        assert_eq!(world.machines[0].expelled.contains(&1), is_gone);
+    }
+}
+
+#[test]
+fn repeated_drains_do_not_prolong_the_wait_for_a_silent_node() {
+    let mut world = World::new(2);
+    let work = |world: &mut World| {
+        world.decide(0, false);
+        world.perform(0, false);
+        [0, 1].map(|k| world.view(k).activity())
+    };
+    world.store(world.admit(0, 2).unwrap());
+    world.store(world.admit(0, 3).unwrap());
+    let draining = work(&mut world);
+    world.machines[2].is_on = false;
+    let (silent, later) = (work(&mut world), work(&mut world));
+    assert_ne!(draining[0], silent[0]);
+    assert_eq!(silent[0], later[0]);
+    assert_ne!(silent[1], later[1], "the other server would take over");
+}
+
+#[test]
+fn the_server_that_drains_a_node_also_releases_it() {
+    let mut world = World::new(3);
+    world.store(world.admit(0, 3).unwrap());
+    world.store(world.view(1).cancel(&[world.machines[3].id.clone()]).unwrap());
+    assert!(matches!([0, 1].map(|k| world.view(k).next(false)), [Some(Step::Release(..)), None]));
+}
+
+#[test]
+fn a_restore_cancels_the_removals_of_its_snapshot() {
+    let (mut world, restore) = (World::new(1), Some(Epoch::new(1, 0, std::iter::empty())));
+    for target in [1, 2] {
+        world.store(world.admit(0, target).unwrap());
+        world.record = world.record.clone().after_restore(restore);
+        world.settle();
+    }
+    assert_eq!(world.machines[0].expelled, [2].into());
+}
+
+#[test]
+fn a_reinstalled_machine_keeps_its_node() {
+    let mut world = World::new(1);
+    (world.machines[1].is_on, world.machines[2].name) = (false, "Node1".to_owned());
+    let [old, new] = [1, 2].map(|k| world.machines[k].clone());
+    assert_eq!(world.census(0).resolve("Node1"), Err(Unresolved::Ambiguous(new.id, vec![old.id.clone()])));
+    world.machines[0].expelled.insert(1);
+    assert_eq!(world.view(0).next(false), Some(Step::Delete("node1".to_owned())));
+    world.nodes.remove(&1);
+    for is_on in [true, false] {
+        world.machines[2].is_on = is_on;
+        assert_eq!(world.view(0).next(false), None);
+    }
+    let owner = |name| world.census(0).owner(name, &[old.address]).map(|host| host.id.clone());
+    assert_eq!([owner("node1-0a1b2c3d"), owner("node1-b"), owner("node11")], [Some(old.id.clone()), None, None]);
+}
+
+#[test]
+fn an_expelled_server_still_counts_for_the_quorum() {
+    for (servers, off, is_needed) in
+        [(1, 0, true), (2, 0, true), (3, 0, false), (3, 1, true), (5, 1, false), (5, 2, true)]
+    {
+        let mut world = World::new(servers);
+        world.machines[servers - off..servers].iter_mut().for_each(|machine| machine.is_on = false);
+        let shortfall = Shortfall::after_expulsion(&world.members(0), world.machines[0].address);
+        assert_eq!(shortfall.is_some(), is_needed, "{off} of {servers} are off");
+    }
+}
+
+#[test]
+fn a_server_that_is_cut_off_is_not_wiped() {
+    for (servers, unreachable, is_needed) in [(2, 0, true), (3, 0, false), (3, 1, true), (3, 2, true), (5, 1, false)] {
+        let mut world = World::new(servers);
+        world.machines[1..=unreachable].iter_mut().for_each(|machine| machine.side = true);
+        let need = Need::of(&world.members(0), world.machines[0].address, false);
+        assert_eq!(need.is_some(), is_needed, "{unreachable} of {servers} are unreachable");
+    }
+    let only = World::new(1).members(0);
+    assert_eq!([false, true].map(|rejoin| Need::of(&only, only[0].address, rejoin)), [None, Some(Need::OnlyServer)]);
+}
+
+#[test]
+fn only_the_latest_record_of_a_member_removes_a_node() {
+    let mut world = World::new(2);
+    world.machines[0].expelled.insert(6);
+    world.nodes.remove(&6);
+    let record = Record { serial: 7, ..world.admit(0, 2).unwrap() };
+    let signed_by = |k| record.write_request(&Identity::from_seed(&[k; 32])).input;
+    for (case, map, latest, counts) in [
+        ("another server's", signed_by(1), 7, true),
+        ("an earlier one", signed_by(1), 8, false),
+        ("an expelled node's", signed_by(6), 0, false),
+        ("a stranger's", signed_by(MACHINES), 0, false),
+        ("an edited one", signed_by(1).replace("draining", "deleting"), 0, false),
+        ("an unsigned one", signed_by(1).replace("signature", "comment"), 0, false),
+    ] {
+        let (mut world, list) = (world.clone(), json!({"items": [map.parse::<Value>().unwrap()]}));
+        world.store(Record::parse(&list, latest).unwrap().authenticated(&world.census(0)));
+        assert_eq!(world.record.serial, if counts { 7 } else { 0 }, "{case}");
+        world.settle();
+        assert_eq!((world.machines[0].expelled.contains(&2), world.record.open().count()), (counts, 0), "{case}");
+    }
+}
+
+#[test]
+fn a_removal_is_not_done_while_etcd_counts_the_server() {
+    let mut world = World::new(3);
+    world.machines[0].expelled.insert(2);
+    world.machines[2].is_on = false;
+    world.nodes.remove(&2);
+    world.store(world.admit(0, 2).unwrap());
+    world.settle();
+    assert_eq!(world.view(0).wait(world.record.open().next().unwrap()), Some(Wait::Registration));
+}
+
+#[test]
+fn a_node_with_an_address_of_an_earlier_subnet_is_found_by_its_name() {
+    let mut world = World::new(1);
+    world.machines[0].expelled.insert(1);
+    world.machines[1].address = Ipv4Addr::new(172, 30, 0, 1);
+    assert_eq!(world.view(0).next(false), Some(Step::Delete("node1".to_owned())));
+    world.machines[2].name = "Node1".to_owned();
+    assert_eq!(world.view(0).next(false), None);
+}

@@ -1,0 +1,339 @@
+//! The certificates of k3s on a node: where they are, how long they are valid, and when the node warns of their expiry
+//! and renews them.
+//!
+//! A server renews its own at a start in their last 120 days, or 90 before May 2025 (`pkg/daemons/control/deps` of
+//! k3s). Every node gets those of its agent from a server at each start. Nothing renews a CA.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::role::Role;
+
+/// The seconds of a day.
+pub const DAY_SECS: u64 = 86_400;
+/// `status` warns this long before a CA expires. Replacing one needs a restart of every node.
+const CA_WARNING_SECS: u64 = 180 * DAY_SECS;
+/// A certificate that becomes valid this soon is not reported: clocks differ a little.
+const MAX_SKEW_SECS: u64 = 3600;
+
+/// RFC 5280, 4.1: the serial number, the algorithm and the issuer precede the validity, and the subject follows it.
+const VALIDITY_INDEX: usize = 3;
+const SUBJECT_INDEX: usize = 4;
+
+/// The files of every node, below the data directory.
+const AGENT_FILES: &[&str] = &[
+    "agent/client-kubelet.crt",
+    "agent/serving-kubelet.crt",
+    "agent/client-kube-proxy.crt",
+    "agent/client-k3s-controller.crt",
+];
+const AGENT_CAS: &[&str] = &["agent/server-ca.crt", "agent/client-ca.crt"];
+/// The further files of a server. They are listed, because the directory may have files that k3s no longer renews.
+const SERVER_FILES: &[&str] = &[
+    "server/tls/client-admin.crt",
+    "server/tls/client-auth-proxy.crt",
+    "server/tls/client-controller.crt",
+    "server/tls/client-k3s-cloud-controller.crt",
+    "server/tls/client-kube-apiserver.crt",
+    "server/tls/client-scheduler.crt",
+    "server/tls/client-supervisor.crt",
+    "server/tls/serving-kube-apiserver.crt",
+    "server/tls/kube-controller-manager/kube-controller-manager.crt",
+    "server/tls/kube-scheduler/kube-scheduler.crt",
+    "server/tls/etcd/client.crt",
+    "server/tls/etcd/peer-server-client.crt",
+    "server/tls/etcd/server-client.crt",
+];
+const SERVER_CAS: &[&str] =
+    &["server/tls/request-header-ca.crt", "server/tls/etcd/peer-ca.crt", "server/tls/etcd/server-ca.crt"];
+
+/// The dates of a certificate, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// When it becomes valid.
+    pub not_before: u64,
+    /// When it expires.
+    pub not_after: u64,
+}
+
+/// How near a certificate is to its expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// A start of k3s might not renew it yet.
+    Fresh,
+    /// A start of any version of k3s renews it. The owner may choose the time.
+    Renewable,
+    /// The node restarts k3s while all servers are Ready.
+    Due,
+    /// The node restarts k3s even if another server is not Ready.
+    Urgent,
+    /// It is no longer valid.
+    Expired,
+}
+
+impl Validity {
+    /// Parses the first certificate of a PEM file, which k3s follows with those of its CAs.
+    pub fn parse(pem: &str) -> Option<Validity> {
+        let validity = field(pem, VALIDITY_INDEX)?;
+        let mut times = elements(&validity).map(parse_time);
+        Some(Validity { not_before: times.next()??, not_after: times.next()?? })
+    }
+
+    /// When the stage begins. A short-lived certificate gets a share of its life instead of the days, or it would be
+    /// due from the start.
+    fn start_of(self, stage: Stage) -> u64 {
+        let life = self.not_after.saturating_sub(self.not_before);
+        let before_expiry = match stage {
+            Stage::Fresh => return 0,
+            Stage::Renewable => (life / 2).min(89 * DAY_SECS),
+            Stage::Due => (life / 3).min(60 * DAY_SECS),
+            Stage::Urgent => (life / 12).min(14 * DAY_SECS),
+            Stage::Expired => 0,
+        };
+        self.not_after - before_expiry
+    }
+
+    /// The stage at the time `now`.
+    pub fn stage(self, now: u64) -> Stage {
+        let stages = [Stage::Expired, Stage::Urgent, Stage::Due, Stage::Renewable];
+        stages.into_iter().find(|stage| now >= self.start_of(*stage)).unwrap_or(Stage::Fresh)
+    }
+}
+
+/// The name of the Node for which kubelet's client certificate was issued.
+pub fn node_name(pem: &str) -> Option<String> {
+    let subject = field(pem, SUBJECT_INDEX)?;
+    let mut attributes = elements(&subject).flat_map(|(_, set)| elements(set));
+    let name = attributes.find_map(|(_, attribute)| elements(attribute).nth(1)?.1.strip_prefix(b"system:node:"))?;
+    String::from_utf8(name.to_vec()).ok()
+}
+
+/// A field of the first certificate of a PEM file. The index does not count the optional version.
+fn field(pem: &str, index: usize) -> Option<Vec<u8>> {
+    const SEQUENCE: u8 = 0x30;
+    const VERSION: u8 = 0xa0;
+    let (base64, _) = pem.split_once("-----BEGIN CERTIFICATE-----")?.1.split_once("-----END")?;
+    let der = STANDARD.decode(base64.split_whitespace().collect::<String>()).ok()?;
+    let (SEQUENCE, certificate) = elements(&der).next()? else { return None };
+    let (SEQUENCE, signed) = elements(certificate).next()? else { return None };
+    let (SEQUENCE, field) = elements(signed).skip_while(|(tag, _)| *tag == VERSION).nth(index)? else { return None };
+    Some(field.to_vec())
+}
+
+/// The tags and contents of the DER elements in `bytes`, up to the first damaged one.
+fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let (&[tag, first], rest) = bytes.split_first_chunk()?;
+        let (length, rest) = match first {
+            0..=0x7f => (usize::from(first), rest),
+            0x81..=0x83 => {
+                let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+                (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
+            }
+            _ => return None,
+        };
+        let content;
+        (content, bytes) = rest.split_at_checked(length)?;
+        Some((tag, content))
+    })
+}
+
+/// Parses a `UTCTime` or a `GeneralizedTime`. A time before 1970 counts as that year's start.
+fn parse_time((tag, text): (u8, &[u8])) -> Option<u64> {
+    let digits =
+        text.strip_suffix(b"Z").filter(|digits| digits.len() % 2 == 0 && digits.iter().all(u8::is_ascii_digit))?;
+    let pairs: Vec<i64> = digits.chunks(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
+    let (year, rest) = match (tag, pairs.as_slice()) {
+        (0x17, [year, rest @ ..]) => (year + if *year < 50 { 2000 } else { 1900 }, rest),
+        (0x18, [century, year, rest @ ..]) => (century * 100 + year, rest),
+        _ => return None,
+    };
+    let &[month @ 1..=12, day @ 1..=31, hour, minute, second] = rest else { return None };
+    // Years begin in March here, so that the leap day is the last day of one.
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
+    Some(u64::try_from(((days * 24 + hour) * 60 + minute) * 60 + second).unwrap_or(0))
+}
+
+/// A certificate of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// Its file, below the data directory.
+    pub file: &'static str,
+    /// Its dates.
+    pub validity: Validity,
+}
+
+/// The certificates that k3s uses on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Certificates {
+    /// Those that a start of k3s renews.
+    pub leaves: Vec<Certificate>,
+    /// Those of the CAs.
+    pub authorities: Vec<Certificate>,
+}
+
+impl Certificates {
+    /// Collects the certificates of a node with this role. `read` returns the text of a file below the data directory.
+    /// Missing and damaged files are left out: the files differ between versions, and k3s reports a damaged one.
+    pub fn collect(role: Role, read: impl Fn(&str) -> Option<String>) -> Certificates {
+        let parse = |of_all: &[&'static str], of_servers: &[&'static str]| {
+            let files = of_all.iter().chain(of_servers.iter().filter(|_| role == Role::Server));
+            files.filter_map(|file| Some(Certificate { file, validity: Validity::parse(&read(file)?)? })).collect()
+        };
+        Certificates { leaves: parse(AGENT_FILES, SERVER_FILES), authorities: parse(AGENT_CAS, SERVER_CAS) }
+    }
+
+    /// The leaf that is nearest to its renewal.
+    pub fn oldest(&self, now: u64) -> Option<Certificate> {
+        let age = |leaf: &&Certificate| (leaf.validity.stage(now), std::cmp::Reverse(leaf.validity.not_after));
+        self.leaves.iter().max_by_key(age).copied()
+    }
+
+    /// The warnings for `node-agent status`. `has_restarted`: whether the node has restarted k3s for the leaves.
+    pub fn warnings(&self, now: u64, has_restarted: bool) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut all = self.leaves.iter().chain(&self.authorities);
+        if let Some(early) = all.find(|one| one.validity.not_before > now.saturating_add(MAX_SKEW_SECS)) {
+            warnings.push(format!(
+                "the k3s certificate {} is not valid for another {}; check the clocks of this node and of the k3s \
+                 servers, then run 'initctl restart k3s'",
+                early.file,
+                span(early.validity.not_before - now)
+            ));
+        }
+        if let Some(leaf) = self.oldest(now).filter(|leaf| leaf.validity.stage(now) > Stage::Fresh) {
+            let next = match leaf.validity.start_of(Stage::Due).checked_sub(now) {
+                Some(left @ 1..) => format!("this node restarts k3s for that in {}, and pods keep running", span(left)),
+                _ if has_restarted => "a restart of k3s has not renewed it yet: see 'initctl logs k3s'".to_owned(),
+                _ => "a restart of k3s is due: 'initctl logs node-agent' says what it waits for".to_owned(),
+            };
+            warnings.push(format!(
+                "the k3s certificate {}; {next}; to renew it now: 'initctl restart k3s'",
+                leaf.expiry(now)
+            ));
+        }
+        warnings.extend(self.authority_warning(now));
+        warnings
+    }
+
+    /// The warning about a leaf that the node has long failed to renew by itself.
+    pub fn overdue_warning(&self, now: u64) -> Option<String> {
+        let leaf = self.oldest(now).filter(|leaf| leaf.validity.stage(now) >= Stage::Urgent)?;
+        Some(format!("the k3s certificate {}; to renew it, run there: initctl restart k3s", leaf.expiry(now)))
+    }
+
+    /// The warning about a CA that expires soon.
+    pub fn authority_warning(&self, now: u64) -> Option<String> {
+        let first = self.authorities.iter().min_by_key(|ca| ca.validity.not_after);
+        let ca = first.filter(|ca| ca.validity.not_after.saturating_sub(now) < CA_WARNING_SECS)?;
+        Some(format!(
+            "the k3s CA certificate {}; no restart renews it: on a server, see 'k3s certificate rotate-ca --help'",
+            ca.expiry(now)
+        ))
+    }
+}
+
+impl Certificate {
+    /// The file, and when it expires or has expired.
+    pub fn expiry(&self, now: u64) -> String {
+        match self.validity.not_after.checked_sub(now) {
+            Some(left) => format!("{} expires in {}", self.file, span(left)),
+            None => format!("{} expired {} ago", self.file, span(now - self.validity.not_after)),
+        }
+    }
+}
+
+fn span(secs: u64) -> String {
+    if secs < 2 * DAY_SECS { format!("{} h", secs.div_ceil(3600)) } else { format!("{} days", secs / DAY_SECS) }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
+    use super::{Certificate, Certificates, DAY_SECS, Role, Stage, Validity, parse_time};
+
+    /// Made by openssl. It is valid from 2024-02-29 12:00:01, a `UTCTime`, to 2051-01-01, a `GeneralizedTime`.
+    const BASE64: &str = "\
+MIIBBzCBuqADAgECAhQpDMQCBUkOn+OikCRSydccIMysWzAFBgMrZXAwDDEKMAgG
+A1UEAwwBYTAgFw0yNDAyMjkxMjAwMDFaGA8yMDUxMDEwMTAwMDAwMFowDDEKMAgG
+A1UEAwwBYTAqMAUGAytlcAMhAMhYeNWlFatE/16t67IKJwXYLM1F0nidYVim+Yk8
+e4rNoywwKjAJBgNVHRMEAjAAMB0GA1UdDgQWBBQfIYzq++aU9te20lC71+32bF8o
+zDAFBgMrZXADQQC0QE0ktMiXWBlRyBYMuJ8iW/hbDFsWKVOUtfwON34I/ioHffO+
+IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
+    const DATES: Validity = Validity { not_before: 1_709_208_001, not_after: 2_556_144_000 };
+    const YEAR: Validity = Validity { not_before: 1000 * DAY_SECS, not_after: 1365 * DAY_SECS };
+
+    fn pem(base64: &str) -> String {
+        format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n")
+    }
+
+    #[test]
+    fn the_first_certificate_of_a_file_counts() {
+        assert_eq!(Validity::parse(&(pem(BASE64) + &pem("AAAA"))), Some(DATES));
+        assert_eq!(Validity::parse(&(pem("AAAA") + &pem(BASE64))), None);
+        assert_eq!(parse_time((0x17, b"691231235959Z")), Some(0));
+        assert_eq!(parse_time((0x18, b"99991231235959Z")), Some(253_402_300_799));
+        assert_eq!(parse_time((0x17, b"241301000000Z")), None);
+    }
+
+    #[test]
+    fn a_damaged_file_causes_no_panic() {
+        let der = STANDARD.decode(BASE64.replace('\n', "")).unwrap();
+        for at in 0..der.len() {
+            assert_eq!(Validity::parse(&pem(&STANDARD.encode(&der[..at]))), None);
+            for byte in [0, b'9', 0x83, 0xff] {
+                let damaged = [&der[..at], &[byte], &der[at + 1..]].concat();
+                Validity::parse(&pem(&STANDARD.encode(damaged))).map(|validity| validity.stage(0));
+            }
+        }
+    }
+
+    #[test]
+    fn an_agent_ignores_the_files_of_a_former_server() {
+        let counts = |role| {
+            let found = Certificates::collect(role, |file| (!file.contains("proxy")).then(|| pem(BASE64)));
+            (found.leaves.len(), found.authorities.len())
+        };
+        assert_eq!((counts(Role::Agent), counts(Role::Server)), ((3, 2), (15, 5)));
+    }
+
+    #[test]
+    fn the_stages_follow_the_life_of_a_certificate() {
+        let stages = [275, 276, 305, 351, 365].map(|day| YEAR.stage(YEAR.not_before + day * DAY_SECS));
+        assert_eq!(stages, [Stage::Fresh, Stage::Renewable, Stage::Due, Stage::Urgent, Stage::Expired]);
+        let month = Validity { not_before: 0, not_after: 30 * DAY_SECS };
+        assert_eq!([1, 20].map(|day| month.stage(day * DAY_SECS)), [Stage::Fresh, Stage::Due]);
+    }
+
+    #[test]
+    fn a_warning_says_what_happens_next() {
+        let leaves = vec![
+            Certificate { file: "new", validity: Validity { not_before: 0, ..DATES } },
+            Certificate { file: "a", validity: YEAR },
+        ];
+        let node = Certificates { leaves, authorities: Vec::new() };
+        let on = |day: u64, has_restarted| node.warnings(day * DAY_SECS, has_restarted).join("\n");
+        assert_eq!(on(1275, false), "");
+        assert_eq!(
+            on(1285, false),
+            "the k3s certificate a expires in 80 days; this node restarts k3s for that in 20 days, and pods keep \
+             running; to renew it now: 'initctl restart k3s'"
+        );
+        assert!(on(1305, false).contains("in 60 days; a restart of k3s is due: "));
+        assert!(on(1366, true).contains("a expired 24 h ago; a restart of k3s has not renewed it yet: "));
+        assert!(on(997, false).starts_with("the k3s certificate a is not valid for another 3 days; check the clocks"));
+    }
+
+    #[test]
+    fn a_ca_is_only_a_warning() {
+        let node = Certificates { leaves: Vec::new(), authorities: vec![Certificate { file: "ca", validity: YEAR }] };
+        assert!(node.warnings(1100 * DAY_SECS, false).is_empty());
+        assert!(
+            node.warnings(1200 * DAY_SECS, false)[0].starts_with("the k3s CA certificate ca expires in 165 days; ")
+        );
+        assert_eq!(node.oldest(1400 * DAY_SECS), None);
+    }
+}

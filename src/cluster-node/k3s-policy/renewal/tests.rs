@@ -1,0 +1,188 @@
+//! Simulates three servers around the expiry of their certificates. All decide on the same answer of Kubernetes, before
+//! any of them acts.
+
+use super::certificates::{Certificate, Certificates, DAY_SECS, Validity};
+use super::lock::{Cluster, Lock};
+use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
+use crate::Role;
+use base::rng::{Rng, SplitMix64};
+
+const TICK_SECS: u64 = 300;
+const ISSUED: u64 = 20_000 * DAY_SECS;
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn issued(at: u64) -> Certificate {
+    Certificate { file: "leaf", validity: Validity { not_before: at, not_after: at + 365 * DAY_SECS } }
+}
+
+#[derive(Default)]
+struct Server {
+    renewal: Renewal,
+    certificates: Certificates,
+    attempt: Option<Attempt>,
+    clock_ahead_secs: u64,
+    is_off: bool,
+    /// When its k3s is up again.
+    up_at: u64,
+    renews_nothing: bool,
+    /// The days of its restarts, counted from [`ISSUED`].
+    restarts: Vec<u64>,
+}
+
+struct Answers(bool, Result<Cluster, String>);
+
+impl Surroundings for Answers {
+    fn is_clock_confirmed(&mut self) -> bool {
+        self.0
+    }
+
+    fn cluster(&mut self) -> Result<Cluster, String> {
+        self.1.clone()
+    }
+}
+
+struct World {
+    servers: [Server; 3],
+    lock: Lock,
+    now: u64,
+    rng: SplitMix64,
+}
+
+impl World {
+    fn new(seed: u64) -> World {
+        let certificates = || Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
+        let servers = NAMES.map(|_| Server { certificates: certificates(), ..Server::default() });
+        World { servers, lock: Lock::default(), now: ISSUED + 300 * DAY_SECS, rng: SplitMix64(seed) }
+    }
+
+    fn change_lock(&mut self, read: &Lock, holder: Option<&str>) -> bool {
+        let is_unchanged = read.version == self.lock.version;
+        if is_unchanged {
+            self.lock = Lock { holder: holder.map(str::to_owned), version: Some(self.rng.next().to_string()) };
+        }
+        is_unchanged
+    }
+
+    fn run_until(&mut self, day: u64) {
+        while self.now < ISSUED + day * DAY_SECS {
+            self.now += TICK_SECS;
+            // Kubernetes has not noticed yet that a restarting server is down, so only the lock protects it.
+            let off = NAMES.iter().zip(&self.servers).filter(|(_, server)| server.is_off);
+            let cluster =
+                Cluster { lock: self.lock.clone(), servers_down: off.map(|(name, _)| (*name).to_owned()).collect() };
+            for at in 0..NAMES.len() {
+                self.turn(at, &cluster);
+            }
+        }
+    }
+
+    fn turn(&mut self, at: usize, cluster: &Cluster) {
+        let (server, time) = (&mut self.servers[at], self.now);
+        if server.is_off || server.up_at > time {
+            return;
+        }
+        // node-agent is restarted now and then.
+        if self.rng.next().is_multiple_of(50) {
+            server.renewal = Renewal::default();
+        }
+        let now = time + server.clock_ahead_secs;
+        let (certificates, attempt) = (&server.certificates, server.attempt);
+        let facts = Facts { name: NAMES[at], role: Role::Server, certificates, attempt, now, since_boot: time };
+        let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".to_owned()) } else { Ok(cluster.clone()) };
+        match server.renewal.step(&facts, &mut Answers(server.clock_ahead_secs < 3600, answer)) {
+            Step::Idle | Step::Wait(_) => {}
+            Step::Finish => server.attempt = None,
+            Step::Release(lock) => drop(self.change_lock(&lock, None)),
+            Step::Restart { lock, attempt } => {
+                // node-agent may die after it has taken the lock.
+                if lock
+                    .is_some_and(|lock| !self.change_lock(&lock, Some(NAMES[at])) || self.rng.next().is_multiple_of(4))
+                {
+                    return;
+                }
+                assert!(self.servers.iter().all(|other| other.up_at <= time), "two servers restart at once");
+                let server = &mut self.servers[at];
+                server.attempt = Some(attempt);
+                server.up_at = time + 1 + self.rng.next() % 900;
+                server.restarts.push((time - ISSUED) / DAY_SECS);
+                let leaf = &mut server.certificates.leaves[0];
+                if !server.renews_nothing && leaf.validity.not_after < now + 90 * DAY_SECS {
+                    *leaf = issued(now);
+                }
+            }
+        }
+    }
+
+    fn restarts(&self) -> [&[u64]; 3] {
+        self.servers.each_ref().map(|server| server.restarts.as_slice())
+    }
+}
+
+#[test]
+fn servers_restart_once_and_one_at_a_time() {
+    for seed in 0..100 {
+        let mut world = World::new(seed);
+        world.now = ISSUED + 304 * DAY_SECS;
+        world.servers[1].clock_ahead_secs = seed % 2 * 1000;
+        world.run_until(307);
+        assert!(world.restarts().iter().all(|days| matches!(days, [304 | 305])), "{:?}", world.restarts());
+        assert!(world.lock.holder.is_none() && world.servers.iter().all(|server| server.attempt.is_none()));
+    }
+}
+
+#[test]
+fn a_server_that_is_off_delays_the_others_even_with_the_lock_but_not_until_the_expiry() {
+    let mut world = World::new(1);
+    world.servers[2].is_off = true;
+    world.change_lock(&Lock::default(), Some("c"));
+    world.run_until(370);
+    assert_eq!(world.restarts(), [&[351][..], &[351], &[]]);
+}
+
+#[test]
+fn a_server_whose_clock_is_wrong_waits_until_it_is_right() {
+    let mut world = World::new(2);
+    world.servers[0].clock_ahead_secs = 400 * DAY_SECS;
+    world.run_until(320);
+    world.servers[0].clock_ahead_secs = 0;
+    world.run_until(330);
+    assert_eq!(world.restarts(), [[320], [305], [305]]);
+}
+
+#[test]
+fn a_restart_that_renews_nothing_is_repeated_ever_more_rarely() {
+    let mut world = World::new(3);
+    world.servers[0].renews_nothing = true;
+    world.run_until(430);
+    assert_eq!(world.restarts(), [&[305, 306, 308, 312, 320, 336, 368][..], &[305], &[305]]);
+    assert_eq!(world.lock.holder, None);
+}
+
+#[test]
+fn a_file_that_is_never_renewed_does_not_delay_the_others() {
+    let mut world = World::new(4);
+    let stale = issued(ISSUED - 600 * DAY_SECS);
+    world.servers[0].certificates.leaves.push(stale);
+    world.servers[0].attempt = Some(Attempt { at: world.now, expiry: stale.validity.not_after, count: 9 });
+    world.servers[1..].iter_mut().for_each(|server| server.certificates.leaves.clear());
+    world.run_until(306);
+    assert_eq!(world.restarts()[0].first(), Some(&305));
+}
+
+#[test]
+fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
+    let certificates = Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
+    let step = |day: u64, attempt, answer| {
+        let now = ISSUED + day * DAY_SECS;
+        let facts = Facts { name: "d", role: Role::Agent, certificates: &certificates, attempt, now, since_boot: 0 };
+        Renewal::default().step(&facts, &mut Answers(true, answer))
+    };
+    let refused = || Err("refused".to_owned());
+    assert_eq!(step(304, None, refused()), Step::Idle);
+    assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".to_owned())));
+    assert!(matches!(step(305, None, Ok(Cluster::default())), Step::Restart { lock: None, .. }));
+    assert!(matches!(step(365, None, refused()), Step::Restart { lock: None, .. }));
+    // The clock was ten years ahead at the last attempt.
+    let future = Attempt { at: ISSUED + 3650 * DAY_SECS, expiry: ISSUED + 365 * DAY_SECS, count: 1 };
+    assert!(matches!(step(305, Some(future), Ok(Cluster::default())), Step::Restart { .. }));
+}

@@ -1,0 +1,252 @@
+//! The keys that k3s 1.33 to 1.36 reads from config.yaml (pkg/cli/cmds of k3s), by role. With a misspelt key, a k3s
+//! server only warns, and an agent exits. Here it is refused, with the most similar key as a suggestion.
+
+use crate::role::Role;
+use base::suggest::nearest;
+
+/// Keys for servers and agents.
+const COMMON_KEYS: &[&str] = &[
+    "airgap-extra-registry",
+    "alsologtostderr",
+    "bind-address",
+    "config",
+    "container-runtime-endpoint",
+    "data-dir",
+    "debug",
+    "default-runtime",
+    "disable-default-registry-endpoint",
+    "docker",
+    "enable-pprof",
+    "flannel-cni-conf",
+    "flannel-conf",
+    "flannel-iface",
+    "image-credential-provider-bin-dir",
+    "image-credential-provider-config",
+    "image-service-endpoint",
+    "kube-proxy-arg",
+    "kubelet-arg",
+    "lb-server-port",
+    "log",
+    "node-external-dns",
+    "node-external-ip",
+    "node-internal-dns",
+    "node-ip",
+    "node-label",
+    "node-name",
+    "node-taint",
+    "nonroot-devices",
+    "pause-image",
+    "prefer-bundled-bin",
+    "private-registry",
+    "protect-kernel-defaults",
+    "resolv-conf",
+    "rootless",
+    "selinux",
+    "server",
+    "snapshotter",
+    "token",
+    "token-file",
+    "v",
+    "vmodule",
+    "vpn-auth",
+    "vpn-auth-file",
+    "with-node-id",
+];
+
+/// Keys for servers only.
+const SERVER_KEYS: &[&str] = &[
+    "advertise-address",
+    "advertise-port",
+    "agent-token",
+    "agent-token-file",
+    "apiserver-bind-address",
+    "apiserver-port",
+    "cluster-cidr",
+    "cluster-dns",
+    "cluster-domain",
+    "cluster-init",
+    "cluster-reset",
+    "cluster-reset-restore-path",
+    "datastore-cafile",
+    "datastore-certfile",
+    "datastore-endpoint",
+    "datastore-keyfile",
+    "default-local-storage-path",
+    "disable",
+    "disable-agent",
+    "disable-apiserver",
+    "disable-cloud-controller",
+    "disable-controller-manager",
+    "disable-etcd",
+    "disable-helm-controller",
+    "disable-kube-proxy",
+    "disable-network-policy",
+    "disable-scheduler",
+    "egress-selector-mode",
+    "embedded-registry",
+    "etcd-arg",
+    "etcd-disable-snapshots",
+    "etcd-expose-metrics",
+    "etcd-s3",
+    "etcd-s3-access-key",
+    "etcd-s3-bucket",
+    "etcd-s3-bucket-lookup-type",
+    "etcd-s3-config-secret",
+    "etcd-s3-endpoint",
+    "etcd-s3-endpoint-ca",
+    "etcd-s3-folder",
+    "etcd-s3-insecure",
+    "etcd-s3-proxy",
+    "etcd-s3-region",
+    "etcd-s3-retention",
+    "etcd-s3-secret-key",
+    "etcd-s3-session-token",
+    "etcd-s3-skip-ssl-verify",
+    "etcd-s3-timeout",
+    "etcd-snapshot-compress",
+    "etcd-snapshot-dir",
+    "etcd-snapshot-name",
+    "etcd-snapshot-reconcile-interval",
+    "etcd-snapshot-retention",
+    "etcd-snapshot-schedule-cron",
+    "flannel-backend",
+    "flannel-external-ip",
+    "flannel-ipv6-masq",
+    "helm-controller-arg",
+    "helm-job-image",
+    "https-listen-port",
+    "kine-tls",
+    "kube-apiserver-arg",
+    "kube-cloud-controller-arg",
+    "kube-cloud-controller-manager-arg",
+    "kube-controller-arg",
+    "kube-controller-manager-arg",
+    "kube-scheduler-arg",
+    "secrets-encryption",
+    "secrets-encryption-provider",
+    "service-cidr",
+    "service-node-port-range",
+    "servicelb-namespace",
+    "supervisor-metrics",
+    "supervisor-port",
+    "system-default-registry",
+    "tls-san",
+    "tls-san-security",
+    "write-kubeconfig",
+    "write-kubeconfig-group",
+    "write-kubeconfig-mode",
+    "write-kubeconfig-name",
+];
+
+/// Keys for agents only.
+const AGENT_KEYS: &[&str] = &["disable-apiserver-lb"];
+
+/// Keys that the operator may not set, and the reasons.
+const RESERVED_KEYS: &[(&str, &str)] = &[
+    ("bind-address", "k3s's own agent would look for the server there; k3s listens everywhere anyway"),
+    ("cluster-init", "it follows from NODE_BOOTSTRAP"),
+    ("cluster-reset", "it is done once, by 'node-agent etcd restore'"),
+    ("config", "there is one configuration, and this is it"),
+    ("data-dir", "it is /var/lib/rancher/k3s: mount a volume there"),
+    ("flannel-iface", "it is the mesh's link"),
+    ("log", "k3s would say that it is ready before it is"),
+    ("node-ip", "it is this node's address in the mesh"),
+    ("node-name", "set NODE_NAME"),
+    ("protect-kernel-defaults", "kubelet would fail where it can set a value itself"),
+    ("rootless", "k3s would leave the network that the mesh is in"),
+    ("server", "it is found by gossip"),
+    ("token", "it follows from the cluster key, unless k3s.token_file names a file"),
+    ("token-file", "name the file in k3s.token_file"),
+    ("vpn-auth", "the mesh is its network"),
+    ("vpn-auth-file", "the mesh is its network"),
+];
+
+/// Keys that k3s has removed, and what has replaced them.
+const REMOVED_KEYS: &[(&str, &str)] = &[
+    ("cluster-secret", "the token, which follows from the cluster key"),
+    ("disable-selinux", "selinux"),
+    ("no-deploy", "disable"),
+    ("no-flannel", "flannel-backend: none"),
+];
+
+/// Checks a key that the operator adds for this role. The error gives the reason. `help` is the help of the k3s that is
+/// installed: a newer one may have more keys.
+pub fn check(role: Role, key: &str, help: &str) -> Result<(), String> {
+    if let Some((_, why)) = RESERVED_KEYS.iter().find(|(ours, _)| *ours == key) {
+        return Err(format!("not to be set: {why}"));
+    }
+    let [own, of_the_other] = match role {
+        Role::Server => [SERVER_KEYS, AGENT_KEYS],
+        Role::Agent => [AGENT_KEYS, SERVER_KEYS],
+    };
+    let flag = |line: &str| line.trim_start().strip_prefix("--")?.split([' ', ',', '=']).next().map(str::to_owned);
+    if [COMMON_KEYS, own].iter().any(|keys| keys.contains(&key))
+        || help.lines().filter_map(flag).any(|flag| flag == key)
+    {
+        return Ok(());
+    }
+    if let Some((_, now)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == key) {
+        return Err(format!("k3s has removed this key; its replacement is {now}"));
+    }
+    if of_the_other.contains(&key) {
+        return Err(match role {
+            Role::Server => "a server has no such key: it is an agent's; set it under k3s.agent".to_owned(),
+            Role::Agent => "an agent has no such key, and would not start: it is a server's".to_owned(),
+        });
+    }
+    match nearest(key, COMMON_KEYS.iter().chain(own).copied()) {
+        Some(near) => Err(format!("k3s has no such key; did you mean {near}?")),
+        None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AGENT_KEYS, COMMON_KEYS, RESERVED_KEYS, SERVER_KEYS, check};
+    use crate::Role;
+
+    #[test]
+    fn keys_are_checked_by_role() {
+        assert_eq!(check(Role::Server, "disable", ""), Ok(()));
+        assert_eq!(check(Role::Agent, "node-label", ""), Ok(()));
+        assert_eq!(
+            check(Role::Agent, "disable", ""),
+            Err("an agent has no such key, and would not start: it is a server's".to_owned())
+        );
+        assert_eq!(check(Role::Agent, "disable-apiserver-lb", ""), Ok(()));
+        assert_eq!(
+            check(Role::Server, "disable-apiserver-lb", ""),
+            Err("a server has no such key: it is an agent's; set it under k3s.agent".to_owned())
+        );
+        assert_eq!(check(Role::Server, "disabel", ""), Err("k3s has no such key; did you mean disable?".to_owned()));
+        assert_eq!(check(Role::Server, "tls_san", ""), Err("k3s has no such key; did you mean tls-san?".to_owned()));
+        assert_eq!(
+            check(Role::Agent, "zebra-crossing-light", ""),
+            Err("k3s has no such key; see 'k3s agent --help'".to_owned())
+        );
+        assert_eq!(
+            check(Role::Server, "log", ""),
+            Err("not to be set: k3s would say that it is ready before it is".to_owned())
+        );
+    }
+
+    #[test]
+    fn a_newer_k3s_may_have_more_keys_and_has_lost_some() {
+        let help = "OPTIONS:\n   --config FILE, -c FILE  (config)\n   --zebra value           (agent/node) Stripes\n";
+        assert_eq!(check(Role::Agent, "zebra", help), Ok(()));
+        assert!(check(Role::Agent, "zebra", "").is_err() && check(Role::Agent, "token", help).is_err());
+        assert_eq!(
+            check(Role::Server, "no-deploy", help),
+            Err("k3s has removed this key; its replacement is disable".to_owned())
+        );
+    }
+
+    #[test]
+    fn the_lists_are_sorted_and_what_is_ours_is_known() {
+        for list in [COMMON_KEYS, SERVER_KEYS, AGENT_KEYS] {
+            assert!(list.is_sorted());
+        }
+        assert!(COMMON_KEYS.iter().all(|key| !SERVER_KEYS.contains(key) && !AGENT_KEYS.contains(key)));
+        assert!(RESERVED_KEYS.iter().all(|(key, _)| COMMON_KEYS.contains(key) || SERVER_KEYS.contains(key)));
+    }
+}

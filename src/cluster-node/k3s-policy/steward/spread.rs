@@ -1,0 +1,162 @@
+//! Spreads the pods once, if one node has nearly all of them after the others were off. That node has outlived the others,
+//! or came back long before them. Kubernetes itself never moves a running pod.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::drain::objects::{Node, Pod};
+use crate::drain::placement::{self, Placed};
+use crate::drain::requests::{self, Chore};
+use crate::drain::{Method, View, removal};
+
+/// How long the server waits for all nodes, before it spreads the pods over those that are back.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The server moves no pod later than this after a member came or went.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(900);
+/// The share of the movable pods from which a node has to give some away.
+const CROWDED_PERCENT: usize = 80;
+
+/// Kubernetes and the steward remove these taints some seconds after a node is Ready again.
+const ABSENCE_TAINTS: [&str; 3] =
+    ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready", "node.kubernetes.io/out-of-service"];
+
+#[derive(Debug, Default)]
+pub(super) struct Spread {
+    phase: Phase,
+    /// The uids of the pods from before an outage. They are where the owner has left them, so they stay.
+    settled: BTreeSet<String>,
+    /// The names of the nodes that took pods at the last look.
+    serving: BTreeSet<String>,
+    /// The names of the nodes that have been off for long while the cluster worked. They are no part of an outage.
+    spares: BTreeSet<String>,
+}
+
+#[derive(Debug, Default)]
+enum Phase {
+    /// This server has started, and waits for the nodes.
+    #[default]
+    Waiting,
+    /// The nodes are back, and show pods from before this server's start. Either only this server has restarted, or
+    /// kubelet has not yet replaced the status from before a power cut.
+    Doubting,
+    /// This server has been alone, and waits for the nodes.
+    Deserted,
+    /// Evicts the pods with these uids.
+    Moving(BTreeSet<String>),
+    Done,
+}
+
+impl Spread {
+    /// Whether [`Spread::advance`] has to be called again soon.
+    pub(super) fn is_pending(&self, calm: Duration) -> bool {
+        !matches!(self.phase, Phase::Done) && calm < SPREAD_TIMEOUT
+    }
+
+    /// The next evictions. `calm` is the time since a member came or went.
+    pub(super) fn advance(&mut self, calm: Duration, view: &View, started: &str) -> Vec<Chore> {
+        let is_new_cluster = view.nodes.iter().all(|node| node.metadata.creation_timestamp.as_str() >= started);
+        let is_at_rest = matches!(self.phase, Phase::Done) && calm >= SPREAD_TIMEOUT;
+        let is_spare = |node: &Node| is_off(view, node) && (is_at_rest || self.spares.contains(node.name()));
+        self.spares = names(view, is_spare);
+        let in_use: Vec<&Node> = view.nodes.iter().filter(|node| !self.spares.contains(node.name())).collect();
+        let has_new_drain = view.nodes.iter().any(|node| is_drained(node) && self.serving.contains(node.name()));
+        self.serving = names(view, |node| view.takes_pods(node));
+        match self.phase {
+            _ if is_deserted(view, &in_use) => self.phase = Phase::Deserted,
+            Phase::Waiting if is_new_cluster => self.phase = Phase::Done,
+            // A rolling restart has reached its next node.
+            Phase::Waiting | Phase::Doubting if has_new_drain => self.phase = Phase::Done,
+            Phase::Waiting | Phase::Doubting | Phase::Deserted if are_back(calm, view) => {
+                self.phase = self.plan(calm, view, started);
+            }
+            _ => {}
+        }
+        // Gossip loses a node long before Kubernetes does, so the server looks once more before any pod moves.
+        if matches!(self.phase, Phase::Done) && in_use.iter().all(|node| node.is_ready() && !is_drained(node)) {
+            self.settled = view.pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
+        }
+        let Phase::Moving(uids) = &self.phase else { return Vec::new() };
+        let mut left = movable(view);
+        left.retain(|pod| uids.contains(&pod.metadata.uid) && calm < SPREAD_TIMEOUT);
+        if left.is_empty() {
+            self.phase = Phase::Done;
+        }
+        // A Deployment moves one replica at a time, and only while its other replicas serve.
+        let mut controllers = BTreeSet::new();
+        let is_starting = |pod: &Pod| pod.is_replaceable() && !pod.is_serving();
+        let may_move = |pod: &&Pod| {
+            (!pod.is_serving() || !view.pods.iter().any(|other| other.is_sibling(pod) && is_starting(other)))
+                && controllers.insert(pod.controller().map(|owner| owner.uid.clone()))
+        };
+        let evict = |pod: &Pod| {
+            let node = view.node_of(pod)?;
+            let text = format!("{} got all pods while the other nodes were off: moving {}", node.name(), pod.name());
+            Some(Chore { request: requests::remove(&removal(pod, Method::Evict), node), text })
+        };
+        left.into_iter().filter(may_move).filter_map(evict).collect()
+    }
+
+    /// Chooses the pods to move.
+    fn plan(&self, calm: Duration, view: &View, started: &str) -> Phase {
+        let (all, targets) = (movable(view), target_count(view).max(1));
+        let pods_on =
+            |node: &Node| all.iter().copied().filter(|pod| pod.spec.node_name == node.name()).collect::<Vec<_>>();
+        let crowd = view.nodes.iter().map(pods_on).find(|pods| pods.len() * 100 >= all.len() * CROWDED_PERCENT);
+        let Some(crowd) = crowd else { return Phase::Done };
+        if !matches!(self.phase, Phase::Deserted) && crowd.iter().any(|pod| pod.runs_since_before(started)) {
+            return if calm < RETURN_TIMEOUT { Phase::Doubting } else { Phase::Done };
+        }
+        // The API lists pods by name, so the node keeps its share of each Deployment.
+        let mut uids: Vec<_> = crowd.iter().map(|pod| pod.metadata.uid.clone()).enumerate().collect();
+        uids.sort_by_key(|(index, _)| index % targets == 0);
+        let newcomers = uids.into_iter().map(|(_, uid)| uid).filter(|uid| !self.settled.contains(uid));
+        Phase::Moving(newcomers.take(crowd.len() - crowd.len().div_ceil(targets)).collect())
+    }
+}
+
+fn is_drained(node: &Node) -> bool {
+    requests::is_cordoned_by_drain(node, false)
+}
+
+/// The pods without data that another node can run.
+fn movable(view: &View) -> Vec<&Pod> {
+    let running = view.pods.iter().filter(|pod| !pod.is_finished());
+    let placed: Vec<Placed<'_>> = running.filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
+    let is_movable = |(pod, own): &&Placed<'_>| {
+        let mut others = view.nodes.iter().filter(|node| node.name() != own.name() && view.takes_pods(node));
+        pod.is_replaceable()
+            && view.takes_pods(own)
+            && pod.claims().next().is_none()
+            && !pod.has_scratch_volume()
+            && others.any(|node| placement::fits(pod, node, &placed))
+    };
+    placed.iter().filter(is_movable).map(|(pod, _)| *pod).collect()
+}
+
+fn names(view: &View, selects: impl Fn(&Node) -> bool) -> BTreeSet<String> {
+    view.nodes.iter().filter(|node| selects(node)).map(|node| node.name().to_owned()).collect()
+}
+
+fn is_off(view: &View, node: &Node) -> bool {
+    !node.is_ready() && node.has_address_in(&view.away)
+}
+
+/// Whether all `nodes` but one are off. The reboot of one of two nodes is no outage.
+fn is_deserted(view: &View, nodes: &[&Node]) -> bool {
+    let off: Vec<_> = nodes.iter().filter(|node| is_off(view, node)).collect();
+    off.len() + 1 == nodes.len() && (off.len() > 1 || off.iter().any(|node| !is_drained(node)))
+}
+
+fn is_target(view: &View, node: &Node) -> bool {
+    view.takes_pods(node) && !node.spec.taints.iter().any(|taint| ABSENCE_TAINTS.contains(&taint.key.as_str()))
+}
+
+fn target_count(view: &View) -> usize {
+    view.nodes.iter().filter(|node| is_target(view, node) && !node.is_dedicated()).count()
+}
+
+/// Whether all nodes are back, or some are and the others are late.
+fn are_back(calm: Duration, view: &View) -> bool {
+    view.nodes.iter().all(|node| is_target(view, node) || (node.spec.unschedulable && !is_drained(node)))
+        || (calm >= RETURN_TIMEOUT && target_count(view) > 1)
+}

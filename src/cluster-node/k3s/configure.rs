@@ -1,0 +1,84 @@
+//! Writes the token and the config.yaml of k3s.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use log::info;
+
+use crate::lan_address;
+use crate::plan::Plan;
+use crate::token::required_token;
+use k3s_policy::configuration::{self, CONFIG_PATH, HEADER, Inputs};
+use k3s_policy::facts::Facts;
+use k3s_policy::role::Start;
+use node::failure::{is_temporary, unwritable};
+use node::files::{self, Location};
+use node::state::k3s_ranges;
+use node::{Failure, Paths};
+
+/// Under /run, so that node-agent writes the token to no disk.
+const TOKEN_PATH: &str = "/run/cluster-os/k3s-token";
+
+/// Writes the token and config.yaml. Returns the mesh address in it.
+pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start) -> Result<Ipv4Addr, Failure> {
+    let Some(address) = plan.address() else {
+        return Err(Failure::configuration(
+            "unable to start k3s: this node has no address; run 'node-agent init' first",
+        ));
+    };
+    // The token is read only now, because the operator may have changed it during the wait for a server.
+    let (token, path) = (required_token(paths, &plan.config)?, paths.resolve(Path::new(TOKEN_PATH)));
+    files::replace(&path, token.as_str(), true, Location::Run).map_err(|error| unwritable(&path, &error))?;
+    let lan = lan_address::present(&plan.config, plan.config.networking.subnet);
+    let text = configuration::text(&Inputs {
+        role: plan.role,
+        start: begin,
+        name: &plan.name,
+        address,
+        lan,
+        virtual_ip: plan.config.roles.virtual_ip(),
+        server_extra: &plan.config.k3s.server,
+        interface: &plan.config.networking.interface,
+        ranges: plan.ranges,
+        token_file: TOKEN_PATH,
+        arguments: &facts.arguments,
+        extra: plan.extra(),
+    });
+    write_configuration(paths, &text)?;
+    k3s_ranges::store(paths, plan.ranges);
+    lan_address::store(paths, lan);
+    Ok(address)
+}
+
+/// Whether the config.yaml with which k3s was last started has `address` in a list, as `tls-san` is one.
+pub(super) fn lists(paths: &Paths, address: Ipv4Addr) -> bool {
+    let text = files::read(&paths.resolve(Path::new(CONFIG_PATH))).ok().flatten();
+    text.is_some_and(|text| text.contains(&format!("- \"{address}\"\n")))
+}
+
+/// Writes config.yaml if it has changed. Fails if the existing file was not written by this program.
+fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
+    let path = paths.resolve(Path::new(CONFIG_PATH));
+    let failed = |error: io::Error| {
+        let text = format!("unable to write {}: {error}", path.display());
+        if is_temporary(&error) {
+            return Failure::internal(format!("{text}; trying again"));
+        }
+        Failure::configuration(format!("{text}; make /etc/rancher writable"))
+    };
+    let now = files::read(&path).map_err(failed)?;
+    if now.as_ref().is_some_and(|now| !now.starts_with(HEADER) && !now.trim().is_empty()) {
+        return Err(Failure::configuration(format!(
+            "unable to write {}: node-agent did not write it; copy its settings to k3s.server or k3s.agent in \
+             node.yaml, and remove the file",
+            path.display()
+        )));
+    }
+    if now.is_some_and(|now| *now == text) && files::restrict_permissions(&path).is_ok() {
+        return Ok(());
+    }
+    files::replace(&path, text, true, Location::Configuration).map_err(failed)?;
+    info!("wrote {}", path.display());
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! Performs the actions of [`Drain`] with kubectl.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use log::warn;
+use serde::de::DeserializeOwned;
+
+use crate::kubectl::{CONTROLLER_KUBECONFIG, KUBECTL_TIMEOUT, Kubectl, PROXY_KUBECONFIG};
+use crate::stop::pods::Pods;
+use cluster::Status;
+use k3s_policy::drain::objects::{Claim, List, Node, Volume, VolumeClaim};
+use k3s_policy::drain::outcome::Outcome;
+use k3s_policy::drain::requests::{self, Cordoner, Request};
+use k3s_policy::drain::{Action, Drain, Event, Purpose, View};
+use node::Paths;
+use node::report::Document;
+
+/// Since Kubernetes 1.32 kubelet may read only its own node and pods. k3s gives every node two more credentials: its
+/// controller may list all pods, and in new versions all nodes; kube-proxy may list all nodes.
+const READER_KUBECONFIGS: [&str; 2] = [CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG];
+/// How kubectl begins the error for HTTP status 403.
+const FORBIDDEN: &str = "Error from server (Forbidden)";
+/// The number of requests that run at once. Each is a process of about 50 MB.
+const MAX_PARALLEL_REQUESTS: usize = 4;
+
+/// How far the cordon of the node is.
+#[derive(Clone, Copy)]
+pub(crate) enum CordonStep {
+    /// The request is about to be sent. The API may perform it even if no answer arrives.
+    Begins,
+    /// The node is cordoned.
+    Done,
+}
+
+/// The access of one drain to the API.
+pub(crate) struct Client<'a> {
+    paths: &'a Paths,
+    /// Writes, and reads volumes. Its node is the one to drain.
+    kubectl: &'a Kubectl,
+    by: Cordoner,
+    /// The credentials that the API has not refused yet, for the list of nodes and for that of all pods.
+    node_readers: Vec<Kubectl>,
+    pod_readers: Vec<Kubectl>,
+}
+
+impl<'a> Client<'a> {
+    pub(crate) fn new(paths: &'a Paths, kubectl: &'a Kubectl, by: Cordoner) -> Client<'a> {
+        let files = READER_KUBECONFIGS.iter().map(|file| paths.resolve(Path::new(file))).filter(|file| file.exists());
+        // The last is tried first.
+        let mut readers: Vec<_> = files.rev().map(|credentials| Kubectl { credentials, ..kubectl.clone() }).collect();
+        readers.insert(if by == Cordoner::Itself { 0 } else { readers.len() }, kubectl.clone());
+        Client { paths, kubectl, by, node_readers: readers.clone(), pod_readers: readers }
+    }
+
+    /// Drains the node. Reports each step of its cordon to `record`. Returns the outcome, and the node as
+    /// last seen.
+    pub(crate) fn drain(
+        mut self,
+        purpose: Purpose,
+        within: Duration,
+        record: impl Fn(CordonStep),
+    ) -> (Outcome, Option<Node>) {
+        let (started, kubectl, mut own) = (Instant::now(), self.kubectl, None);
+        let until = || (Instant::now() + KUBECTL_TIMEOUT.min(within * 2 / 3)).min(started + within);
+        let (mut drain, mut action) = Drain::start(&kubectl.node, purpose, within);
+        loop {
+            let event = match action {
+                Action::Observe(pause) => {
+                    sleep(pause);
+                    let view = self.observe(until());
+                    let mut nodes = view.iter().flat_map(|view| &view.nodes);
+                    own = nodes.find(|node| node.name() == kubectl.node).cloned().or(own);
+                    Event::Observed(view)
+                }
+                Action::Cordon(node) => {
+                    record(CordonStep::Begins);
+                    let result = kubectl.read(&requests::cordon(&node, self.by), until());
+                    Event::Cordoned(result.map(|node| own = Some(node)).inspect(|()| record(CordonStep::Done)))
+                }
+                Action::ReadVolumes(claims) => {
+                    Event::VolumesRead(in_parallel(claims, |claim| volume(kubectl, claim, until())))
+                }
+                Action::Remove(node, removals) => Event::Removed(in_parallel(removals, |removal| {
+                    kubectl.send(&requests::remove(removal, &node), until()).map(drop)
+                })),
+                Action::Kill(pods) => {
+                    for (uid, name) in pods {
+                        if Pods::new(self.paths).kill_pod(&uid) {
+                            warn!(
+                                "killed {name} before the end of its grace period: its replacement has to start before the API stops"
+                            );
+                        }
+                    }
+                    Event::Killed
+                }
+                Action::Finish(outcome) => return (outcome, own),
+            };
+            action = drain.handle(started.elapsed(), event);
+        }
+    }
+
+    fn observe(&mut self, until: Instant) -> Result<View, String> {
+        let nodes = list(&mut self.node_readers, &requests::nodes(), until)?;
+        let nodes = nodes.ok_or("no credentials of this node may list the other nodes")?;
+        let (has_all_pods, pods) = match list(&mut self.pod_readers, &requests::pods(), until)? {
+            Some(pods) => (true, pods),
+            None => (false, self.kubectl.read::<List<_>>(&requests::pods_of(&self.kubectl.node), until)?.items),
+        };
+        Ok(View { nodes, pods, has_all_pods, away: away(self.paths) })
+    }
+}
+
+/// Lists objects with the last of `readers`, and removes those that may not. Returns `None` if none is left.
+fn list<T: DeserializeOwned>(
+    readers: &mut Vec<Kubectl>,
+    request: &Request,
+    until: Instant,
+) -> Result<Option<Vec<T>>, String> {
+    while let Some(reader) = readers.last() {
+        match reader.read::<List<T>>(request, until) {
+            Err(cause) if cause.starts_with(FORBIDDEN) => drop(readers.pop()),
+            result => return result.map(|list| Some(list.items)),
+        }
+    }
+    Ok(None)
+}
+
+pub(crate) fn volume(kubectl: &Kubectl, claim: &Claim, until: Instant) -> Result<Volume, String> {
+    let claim: VolumeClaim = kubectl.read(&requests::claim(claim), until)?;
+    requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| kubectl.read(&request, until))
+}
+
+/// The mesh addresses of the members that are not alive. Kubernetes has them as the addresses of its nodes.
+fn away(paths: &Paths) -> BTreeSet<String> {
+    let peers = Document::read(paths).ok().flatten().map(|document| document.peers).unwrap_or_default();
+    let away = peers.into_iter().filter(|peer| peer.status != Status::Alive.word());
+    away.filter_map(|peer| Some(peer.address?.to_string())).collect()
+}
+
+/// Performs `request` for each item, and returns the items with their results.
+pub(crate) fn in_parallel<T: Sync, R: Send>(
+    items: Vec<T>,
+    request: impl Fn(&T) -> Result<R, String> + Sync,
+) -> Vec<(T, Result<R, String>)> {
+    let mut results = Vec::new();
+    for some in items.chunks(MAX_PARALLEL_REQUESTS) {
+        thread::scope(|scope| {
+            let threads: Vec<_> = some.iter().map(|item| scope.spawn(|| request(item))).collect();
+            results.extend(threads.into_iter().map(|it| it.join().unwrap_or_else(|_| Err("a thread failed".into()))));
+        });
+    }
+    items.into_iter().zip(results).collect()
+}

@@ -1,0 +1,139 @@
+//! Sends the requests of [`farewell`]. kubelet would undo them, so a node sends them after its k3s has stopped, to
+//! another server. A server also withdraws its pods before that, because the API may end with its k3s.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::warn;
+use serde::de::DeserializeOwned;
+
+use super::client::in_parallel;
+use crate::installation::living_servers;
+use crate::kubectl::{Kubectl, PROXY_KUBECONFIG};
+use config::Config;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::drain::farewell;
+use k3s_policy::drain::objects::List;
+use k3s_policy::drain::requests::{self, Request};
+use node::Paths;
+
+/// The time that the other nodes get to apply a changed Service. kube-proxy writes its rules at most once a second, and
+/// no object says when it has done so.
+const PROXY_DELAY: Duration = Duration::from_secs(2);
+/// kubelet restores the status of its pods every 10 s.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(11);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The access of a stopping node to the API.
+pub(crate) struct Farewell {
+    kubelet: Kubectl,
+    /// Only kube-proxy may read the endpoints of Services.
+    proxy: Kubectl,
+    /// The server to ask; `None` for the one in the kubeconfig, which needs this node's k3s.
+    server: Option<Ipv4Addr>,
+}
+
+impl Farewell {
+    /// `None` if k3s has never run here.
+    pub(crate) fn new(paths: &Paths, config: &Config) -> Option<Farewell> {
+        let kubelet = Kubectl::of_kubelet(paths, config).ok()??;
+        let proxy = Kubectl { credentials: paths.resolve(Path::new(PROXY_KUBECONFIG)), ..kubelet.clone() };
+        proxy.credentials.exists().then_some(Farewell { kubelet, proxy, server: None })
+    }
+
+    /// Takes the pods out of their Services while k3s runs. The change holds until kubelet's next round, so it is
+    /// repeated right after that round: k3s then has almost 10 s to stop.
+    pub(super) fn withdraw_before_stop(&self, until: Instant) {
+        let started = Instant::now();
+        if !self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
+            return;
+        }
+        let (needed, end) = (started.elapsed() + PROXY_DELAY, Instant::now() + RESTORE_TIMEOUT);
+        while Instant::now() < end && Instant::now() + needed < until {
+            sleep(POLL_INTERVAL);
+            if self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until)) {
+                break;
+            }
+        }
+        await_proxies(until);
+    }
+
+    /// Takes the pods out of their Services after k3s has stopped.
+    pub(crate) fn withdraw_after_stop(&mut self, paths: &Paths, until: Instant) {
+        if let Some(Ok(pods)) = self.ask_servers(paths, until, Farewell::withdrawals)
+            && self.withdraw(pods, until)
+        {
+            await_proxies(until);
+        }
+    }
+
+    /// Asks the other servers in turn, and keeps the first that answers. Each gets half of the remaining time, so that a
+    /// silent one does not use it up. `None` if there is no other server.
+    fn ask_servers<T>(
+        &mut self,
+        paths: &Paths,
+        until: Instant,
+        ask: impl Fn(&Farewell, Instant) -> Result<T, String>,
+    ) -> Option<Result<T, String>> {
+        let (mut servers, mut answer) = (living_servers(paths)?, None);
+        servers.sort_by_key(|server| Some(*server) != self.server);
+        for server in servers {
+            self.server = Some(server);
+            let now = Instant::now();
+            if answer.insert(ask(self, now + until.saturating_duration_since(now) / 2)).is_ok() {
+                break;
+            }
+        }
+        answer
+    }
+
+    /// Reports that the terminating pods have ended. A StatefulSet replaces a pod only after that.
+    pub(crate) fn confirm_ends(&mut self, paths: &Paths, until: Instant) {
+        let own_pods = |it: &Farewell, until: Instant| it.list(&it.kubelet, requests::pods_of(&it.kubelet.node), until);
+        let Some(pods) = self.ask_servers(paths, until, own_pods) else { return };
+        if let Err(cause) = pods.and_then(|pods| for_all(farewell::deletions(&pods), |it| self.send(it, until))) {
+            warn!("unable to report the end of the pods: {cause}; some may stay Terminating until this node is back");
+        }
+    }
+
+    fn withdrawals(&self, until: Instant) -> Result<Vec<String>, String> {
+        Ok(farewell::withdrawals(&self.list(&self.proxy, requests::endpoint_slices(), until)?, &self.kubelet.node))
+    }
+
+    /// Returns whether there was a pod to withdraw.
+    fn withdraw(&self, pods: Vec<String>, until: Instant) -> bool {
+        let has_any = !pods.is_empty();
+        let mark = |path: &String| {
+            let pod = self.kubelet.read(&self.addressed(requests::get(path)), until)?;
+            self.send(&farewell::not_ready(path, pod), until)
+        };
+        if let Err(cause) = for_all(pods, mark) {
+            warn!("unable to take the remaining pods out of their Services: {cause}; requests to them may fail");
+        }
+        has_any
+    }
+
+    fn list<T: DeserializeOwned>(&self, kubectl: &Kubectl, request: Request, until: Instant) -> Result<Vec<T>, String> {
+        Ok(kubectl.read::<List<T>>(&self.addressed(request), until)?.items)
+    }
+
+    fn send(&self, request: &Request, until: Instant) -> Result<(), String> {
+        self.kubelet.send(&self.addressed(request.clone()), until).map(drop)
+    }
+
+    fn addressed(&self, mut request: Request) -> Request {
+        request.arguments.extend(self.server.map(|server| format!("--server=https://{server}:{API_PORT}")));
+        request
+    }
+}
+
+/// Performs `request` for every item, and returns the first error.
+fn for_all<T: Sync>(items: Vec<T>, request: impl Fn(&T) -> Result<(), String> + Sync) -> Result<(), String> {
+    in_parallel(items, request).into_iter().try_for_each(|(_, result)| result)
+}
+
+fn await_proxies(until: Instant) {
+    sleep(PROXY_DELAY.min(until.saturating_duration_since(Instant::now())));
+}

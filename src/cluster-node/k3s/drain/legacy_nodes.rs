@@ -1,0 +1,44 @@
+//! Drains a node of an earlier version, which cannot drain itself before a rollout reboots it. Only a server can do
+//! this. An annotation records the cordon, so that any server, or the node with its new image, can undo it.
+
+use std::time::{Duration, Instant};
+
+use super::client::Client;
+use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use config::Config;
+use k3s_policy::drain::Purpose;
+use k3s_policy::drain::objects::{List, Node};
+use k3s_policy::drain::requests::{self, Cordoner};
+use node::{Failure, Paths};
+
+/// Whether this node is a server, and so can drain others.
+pub fn is_server(paths: &Paths, config: &Config) -> Result<bool, Failure> {
+    Ok(Kubectl::find(paths, config)?.is_some())
+}
+
+/// The kubectl of this server.
+fn kubectl(paths: &Paths, config: &Config) -> Result<Kubectl, String> {
+    let found = Kubectl::find(paths, config).map_err(|failure| failure.text)?;
+    found.ok_or_else(|| "this node is not a k3s server".to_owned())
+}
+
+/// Drains `node`, and returns the outcome. If the node must not reboot, it is uncordoned again, and the error says why.
+pub fn drain_remote(paths: &Paths, config: &Config, node: &str, within: Duration) -> Result<String, String> {
+    let kubectl = Kubectl { node: node.to_owned(), ..kubectl(paths, config)? };
+    let (outcome, _) = Client::new(paths, &kubectl, Cordoner::Coordinator).drain(Purpose::Upgrade, within, |_| ());
+    if outcome.allows_reboot() {
+        return Ok(outcome.text(node));
+    }
+    // If this fails, the next rollout repeats it.
+    drop(uncordon_drained(paths, config));
+    Err(outcome.text(node))
+}
+
+/// Uncordons all nodes that [`drain_remote`] has cordoned.
+pub fn uncordon_drained(paths: &Paths, config: &Config) -> Result<(), String> {
+    let kubectl = kubectl(paths, config)?;
+    let nodes = kubectl.read::<List<Node>>(&requests::nodes(), Instant::now() + KUBECTL_TIMEOUT)?.items;
+    let drained = nodes.iter().filter(|node| Cordoner::Coordinator.has_marked(node));
+    let mut releases = drained.filter_map(|node| requests::release(node, true));
+    releases.try_for_each(|request| kubectl.send(&request, Instant::now() + KUBECTL_TIMEOUT).map(drop))
+}

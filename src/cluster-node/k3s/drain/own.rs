@@ -1,0 +1,148 @@
+//! Drains this node before it stops, and uncordons it when it is back. Servers and agents do both with kubelet's
+//! credentials.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+
+use super::client::{Client, CordonStep};
+use super::farewell::Farewell;
+use crate::installation::living_servers;
+use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::stop::cleanup;
+use crate::virtual_ip::handover;
+use crate::watch::readiness;
+use base::stop_env;
+use config::Config;
+use k3s_policy::disabled_components;
+use k3s_policy::drain::Purpose;
+use k3s_policy::drain::objects::{List, Node};
+use k3s_policy::drain::outcome::Outcome;
+use k3s_policy::drain::requests::{self, Cordoner};
+use node::files::{self, Location};
+use node::{Failure, Paths, supervisor};
+
+/// The exit code if the pods were replaced, and some are still terminating on this node. PID 1 treats every nonzero
+/// exit code as a failure, so a `stop` command does not use it.
+pub const EXIT_PODS_TERMINATING: u8 = 3;
+
+/// Drains this node within the time that PID 1 gives its `stop` command.
+pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
+    let Some(kubectl) = Kubectl::of_kubelet(paths, config)? else { return Ok(()) };
+    let budget = cleanup::stop_budget();
+    let is_server = config.k3s_role() == Ok(Some(k3s_policy::Role::Server));
+    let purpose = match budget.is_shutdown() {
+        // One other server is no quorum.
+        true if is_server && living_servers(paths).is_some_and(|others| others.len() < 2) => Purpose::ApiShutdown,
+        true => Purpose::Shutdown,
+        false => Purpose::Maintenance,
+    };
+    let farewell = Farewell::new(paths, config).filter(|_| is_server && budget.is_shutdown());
+    let reserve = if farewell.is_some() { budget.withdrawal() / 2 } else { Duration::ZERO };
+    let until = Instant::now() + budget.drain();
+    let outcome = run(paths, &kubectl, purpose, budget.drain().saturating_sub(reserve));
+    if let Some(farewell) = farewell.filter(|_| outcome.error.is_none() && !outcome.is_alone) {
+        farewell.withdraw_before_stop(until);
+    }
+    let text = outcome.text(&kubectl.node);
+    let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
+    match purpose {
+        _ if outcome.is_complete() && by_hand && !outcome.terminating.is_empty() => {
+            return Err(Failure { code: EXIT_PODS_TERMINATING, text });
+        }
+        _ if outcome.is_complete() => info!("{text}"),
+        Purpose::Shutdown | Purpose::ApiShutdown => warn!("{text}; what is left here stops with the node"),
+        _ => return Err(Failure { code: 1, text: format!("{text}; what is left here keeps running") }),
+    }
+    Ok(())
+}
+
+/// Drains this node before a rollout reboots it. Returns the outcome, or `None` if there is nothing to drain. If the
+/// node must not reboot, it is uncordoned again, and the error says why.
+pub fn drain_for_upgrade(paths: &Paths, config: &Config, within: Duration) -> Result<Option<String>, String> {
+    let kubectl = Kubectl::of_kubelet(paths, config).map_err(|failure| failure.text)?;
+    // If k3s-node is stopped, it has drained the node. If it is disabled, nothing would uncordon the node.
+    let Some(kubectl) = kubectl.filter(|_| !["k3s", "k3s-node"].into_iter().any(supervisor::is_inactive)) else {
+        return Ok(None);
+    };
+    let was_drained = is_marked(paths);
+    let outcome = run(paths, &kubectl, Purpose::Upgrade, within);
+    let text = outcome.text(&kubectl.node);
+    if outcome.allows_reboot() {
+        return Ok(Some(text));
+    }
+    if !was_drained && let Err(cause) = release(paths, &kubectl) {
+        warn!("unable to uncordon {}: {cause}; type: initctl restart k3s-node", kubectl.node);
+    }
+    Err(text)
+}
+
+/// Performs a drain, and records it unless the owner has cordoned the node.
+fn run(paths: &Paths, kubectl: &Kubectl, purpose: Purpose, within: Duration) -> Outcome {
+    let started = Instant::now();
+    handover::begin(paths);
+    let within = within.saturating_sub(started.elapsed());
+    let record = |path: &Path, text: &str| {
+        if let Err(error) = files::replace(path, text, false, Location::State) {
+            warn!("unable to write {}: {error}; the status does not show the drain", path.display());
+        }
+    };
+    let had_marker = paths.k3s_drained().exists();
+    let (outcome, node) = Client::new(paths, kubectl, Cordoner::Itself).drain(purpose, within, |step| match step {
+        CordonStep::Begins => record(&paths.k3s_cordoning(), ""),
+        CordonStep::Done => record(&paths.k3s_drained(), "a drain has begun, and has not ended"),
+    });
+    if node.is_some_and(|node| requests::is_cordoned_by_drain(&node, had_marker)) {
+        record(&paths.k3s_drained(), &outcome.text(&kubectl.node));
+    }
+    outcome
+}
+
+/// Whether a file says that a drain may have cordoned this node.
+fn is_marked(paths: &Paths) -> bool {
+    paths.k3s_cordoning().exists() || paths.k3s_drained().exists()
+}
+
+/// Uncordons this node if a drain has cordoned it. Then compares the disabled components of the servers.
+pub fn uncordon(paths: &Paths, config: &Config) -> Result<(), Failure> {
+    // The API is also asked without a file: the disk may have been full at the drain.
+    if let Some(kubectl) = Kubectl::of_kubelet(paths, config)?
+        && let Err(cause) = release(paths, &kubectl)
+        && is_marked(paths)
+    {
+        return Err(Failure { code: 1, text: format!("unable to uncordon {}: {cause}; trying again", kubectl.node) });
+    }
+    Kubectl::find(paths, config)?.iter().for_each(|kubectl| compare_servers(config, kubectl));
+    Ok(())
+}
+
+/// Undoes the cordon of a drain, and then removes the files that record it.
+fn release(paths: &Paths, kubectl: &Kubectl) -> Result<(), String> {
+    handover::end(paths);
+    let until = Instant::now() + KUBECTL_TIMEOUT;
+    for node in kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until)?.items {
+        let is_ours = requests::is_cordoned_by_drain(&node, paths.k3s_drained().exists());
+        if let Some(request) = requests::release(&node, is_ours) {
+            kubectl.send(&request, Instant::now() + KUBECTL_TIMEOUT)?;
+            readiness::forget(paths);
+        }
+        if is_ours {
+            info!("uncordoned {}", kubectl.node);
+        }
+    }
+    [paths.k3s_drained(), paths.k3s_cordoning()].iter().try_for_each(|path| match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("{}: {error}", path.display())),
+        _ => Ok(()),
+    })
+}
+
+/// Warns if another server disables a different set of k3s components.
+fn compare_servers(config: &Config, kubectl: &Kubectl) {
+    let own = config.k3s.server.get(disabled_components::KEY).map(disabled_components::named).unwrap_or_default();
+    // Without an answer there is nothing to compare. The next start asks again.
+    let answer = kubectl.run(&disabled_components::arguments(), Instant::now() + KUBECTL_TIMEOUT).unwrap_or_default();
+    disabled_components::differing(&kubectl.node, &own, &answer).iter().for_each(|line| warn!("{line}"));
+}

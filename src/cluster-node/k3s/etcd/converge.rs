@@ -1,0 +1,280 @@
+//! Performs the steps of a restore in the unit k3s, before k3s starts. So no step depends on the owner's command, and
+//! k3s never runs beside one.
+
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread::{sleep, spawn};
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::api;
+use super::data::{Data, staged_snapshot};
+use super::state::{cluster, open_lock, present_view, runs_etcd, store};
+use crate::plan::Plan;
+use crate::{address, configure, subprocess, token};
+use base::logging::reason;
+use base::text::printable;
+use k3s_policy::facts::Facts;
+use k3s_policy::restore::{History, Intent, Mark, Server, Source, Step, Verdict, View};
+use k3s_policy::role::Start;
+use node::failure::unwritable;
+use node::files::{self, Location};
+use node::{Failure, Paths, notify};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the other servers may take to stop their k3s. The owner has to stop those of older versions.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for one `k3s server --cluster-reset`, which hangs at some errors.
+const RESET_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an etcd without a quorum has to list this server before that counts. While etcd replays its log at a start,
+/// it also lists members that a reset has removed.
+const LISTED_TIME: Duration = Duration::from_secs(60);
+/// Length limit of the line of k3s's log that is stored as the cause of a failure.
+const MAX_CAUSE_CHARS: usize = 400;
+
+/// Performs this server's part in all restores. Returns how k3s has to start after one; `None` if there was none.
+pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Result<Option<Start>, Failure> {
+    if !runs_etcd(&plan.config, plan.role) {
+        // This start of k3s is the one that an agent needs after a restore.
+        let view = present_view(paths)?;
+        if let Some(mark) = view.completed()
+            && let Err(failure) = store(&paths.k3s_etcd(), &History { current: Some(mark), ..view.history })
+        {
+            // The disk may be full, and only a running kubelet frees it.
+            warn!("{}", failure.text);
+        }
+        return Ok(None);
+    }
+    if present_view(paths)?.step() == Step::Start {
+        return Ok(None);
+    }
+    let mut unit =
+        Unit { paths, plan, binary, facts, lock: lock(paths)?, status: String::new(), start: None, listed_since: None };
+    let mut waiting_since = None;
+    loop {
+        let view = present_view(paths)?;
+        let step = view.step();
+        if let Step::SetAside(others) | Step::Reset(others) = &step
+            && let Some(running) = running_server(&view, others)
+        {
+            if waiting_since.get_or_insert_with(Instant::now).elapsed() > STOP_TIMEOUT {
+                unit.give_up(view, format!("k3s on {running} did not stop; run 'initctl stop k3s' there"))?;
+            } else {
+                unit.wait(&format!(
+                    "waiting until k3s on {running} has stopped, which an older version does not do by itself"
+                ));
+            }
+            continue;
+        }
+        waiting_since = None;
+        if !matches!(step, Step::Follow(..)) {
+            unit.listed_since = None;
+        }
+        match step {
+            Step::Start => return Ok(unit.start),
+            Step::SetAside(_) => unit.set_aside(view)?,
+            Step::Reset(_) => unit.reset(view)?,
+            Step::GiveUp(cause) => unit.give_up(view, cause)?,
+            Step::Finish => {
+                for path in [staged_snapshot(paths), paths.k3s_restore()] {
+                    files::ignore_missing(fs::remove_file(&path)).map_err(|error| unwritable(&path, &error))?;
+                }
+            }
+            Step::Hold(why) => unit.wait(&format!("waiting: {why}")),
+            Step::Await(epoch) => store(&paths.k3s_etcd(), &History { awaited: Some(epoch), ..view.history })?,
+            Step::Follow(server, mark) => unit.follow(view, &server, mark)?,
+        }
+    }
+}
+
+/// The name of one of these servers whose etcd runs. Its messages would corrupt the log of the new etcd.
+fn running_server(view: &View, others: &[Ipv4Addr]) -> Option<String> {
+    let address = others.iter().copied().find(|address| api::listens(*address))?;
+    let server = view.servers.iter().find(|server| server.address == address);
+    Some(server.map_or_else(|| address.to_string(), |server| server.name.clone()))
+}
+
+/// Takes the lock that tells others that this unit is converging.
+///
+/// A reset inherits it, and the file has its pid. PID 1 kills only the unit's main process, so an interrupted reset may
+/// still be running, and is killed here.
+fn lock(paths: &Paths) -> Result<File, Failure> {
+    let path = paths.k3s_etcd_lock();
+    let file = open_lock(&path)?;
+    // A process that only tests the lock holds it shared, and for a moment.
+    if file.try_lock_shared().is_err()
+        && let Some(pid) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()).filter(|pid| *pid > 1)
+    {
+        let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+    file.lock().and_then(|()| file.set_len(0)).map_err(|error| unwritable(&path, &error))?;
+    Ok(file)
+}
+
+/// The unit k3s while it converges.
+struct Unit<'a> {
+    paths: &'a Paths,
+    plan: &'a Plan,
+    binary: &'a Path,
+    facts: &'a Facts,
+    lock: File,
+    status: String,
+    start: Option<Start>,
+    /// Since when the restored etcd has listed this server to its peers, without interruption.
+    listed_since: Option<Instant>,
+}
+
+impl Unit<'_> {
+    /// Logs the step and reports it to the supervisor, if it has changed.
+    fn report(&mut self, status: &str) {
+        if self.status != status {
+            info!("{status}");
+            notify::status(status);
+            status.clone_into(&mut self.status);
+        }
+    }
+
+    fn wait(&mut self, status: &str) {
+        self.report(status);
+        sleep(POLL_INTERVAL);
+    }
+
+    fn set_aside(&mut self, view: View) -> Result<(), Failure> {
+        let Some(intent) = view.intent.clone() else { return Ok(()) };
+        let data = Data::new(self.paths, intent.mark.epoch);
+        if let Err(error) = data.set_aside() {
+            return self.give_up(view, format!("unable to set the old data aside: {}", reason(&error)));
+        }
+        info!("the old data of etcd is in {}", data.old_etcd().display());
+        store(&self.paths.k3s_restore(), &Intent { is_set_aside: true, ..intent })
+    }
+
+    fn reset(&mut self, view: View) -> Result<(), Failure> {
+        let Some(mut intent) = view.intent else { return Ok(()) };
+        self.report("restoring etcd");
+        // k3s refuses a reset while its configuration has `server`.
+        let own = configure::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
+        let data = Data::new(self.paths, intent.mark.epoch);
+        let result =
+            data.prepare_reset(intent.source).map_err(|error| format!("unable to copy the data: {}", reason(&error)));
+        let result = result.and_then(|()| self.run_reset(intent.source)).and_then(|()| {
+            // A current k3s also exits with 0 when it is interrupted.
+            let after = cluster(self.paths).filter(|_| data.reset_flag().exists()).ok_or("k3s has not reset etcd")?;
+            data.sync().map_err(|error| format!("unable to write the data: {}", reason(&error)))?;
+            Ok(after)
+        });
+        match result {
+            Ok(after) => {
+                address::store(self.paths, own);
+                self.start = Some(Start::ClusterInit);
+                info!("etcd is restored, with this server as its only member");
+                let current = Some(Mark { after: Some(after), ..intent.mark });
+                store(&self.paths.k3s_etcd(), &History { current, ..History::default() })
+            }
+            Err(cause) => {
+                warn!("unable to reset etcd: {cause}");
+                intent.failures.push(cause);
+                // If the disk is full, the intent can be written only after the copies are gone.
+                drop(data.prepare_reset(Source::Snapshot));
+                store(&self.paths.k3s_restore(), &intent)
+            }
+        }
+    }
+
+    /// Runs `k3s server --cluster-reset`. The error has the last line of its log.
+    fn run_reset(&self, source: Source) -> Result<(), String> {
+        let mut command = Command::new(self.binary);
+        // No other server may join during the reset. With S3, k3s would take the path for the name of an object.
+        command.args(["server", "--cluster-reset", "--disable-agent", "--bind-address=127.0.0.1", "--etcd-s3=false"]);
+        if source == Source::Snapshot {
+            command.arg("--cluster-reset-restore-path").arg(staged_snapshot(self.paths));
+        }
+        subprocess::prepare_environment(&mut command);
+        // On a new disk a current k3s refuses a restore whose token is only in `token-file`.
+        let token = token::required_token(self.paths, &self.plan.config).map_err(|failure| failure.text)?;
+        command.env("K3S_TOKEN", token.as_str()).env_remove("NOTIFY_SOCKET");
+        let mut run = || -> io::Result<Result<(), String>> {
+            let mut child = command.stdin(self.lock.try_clone()?).stderr(Stdio::piped()).spawn()?;
+            drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
+            let log = child.stderr.take();
+            let last_line = spawn(move || log.map(copy_log).unwrap_or_default());
+            let until = Instant::now() + RESET_TIMEOUT;
+            while child.try_wait()?.is_none() && Instant::now() < until {
+                sleep(POLL_INTERVAL / 5);
+            }
+            drop(self.lock.set_len(0));
+            let is_late = child.try_wait()?.is_none();
+            child.kill()?;
+            let (status, line) = (child.wait()?, last_line.join().unwrap_or_default());
+            Ok(match (status.success(), is_late) {
+                (true, _) => Ok(()),
+                (false, true) => Err(format!("k3s did not finish in {} s: {line}", RESET_TIMEOUT.as_secs())),
+                (false, false) => Err(format!("k3s ended with {status}: {line}")),
+            })
+        };
+        run().map_err(|error| format!("unable to run {}: {}", self.binary.display(), reason(&error)))?
+    }
+
+    fn give_up(&mut self, view: View, cause: String) -> Result<(), Failure> {
+        let Some(intent) = view.intent else { return Ok(()) };
+        // Stored first: an interrupted `put_back` must not be followed by another reset.
+        if intent.is_set_aside {
+            store(&self.paths.k3s_restore(), &intent.given_up(&cause))?;
+        }
+        let data = Data::new(self.paths, intent.mark.epoch);
+        data.put_back().map_err(|error| unwritable(&data.old_etcd(), &error))?;
+        warn!("unable to restore etcd: {cause}; this server has its old data again");
+        store(&self.paths.k3s_etcd(), &History { failed: Some((intent.mark.epoch, cause)), ..view.history })
+    }
+
+    /// [`Verdict::Keep`] if this server is a member of the restored etcd already, as after a join with an older version.
+    /// That etcd may then need this server for its quorum, without which k3s lists no members.
+    fn verdict_without_quorum(&mut self, server: Ipv4Addr, own: Option<&str>) -> Option<Verdict> {
+        let members = own.and_then(|_| api::peer_members(self.paths, self.binary, server));
+        let is_listed = members.is_some_and(|members| members.verdict(own) == Verdict::Keep);
+        self.listed_since = is_listed.then_some(self.listed_since.unwrap_or_else(Instant::now));
+        self.listed_since.filter(|since| since.elapsed() >= LISTED_TIME).map(|_| Verdict::Keep)
+    }
+
+    fn follow(&mut self, view: View, server: &Server, mark: Mark) -> Result<(), Failure> {
+        let token = token::required_token(self.paths, &self.plan.config)?;
+        let data = Data::new(self.paths, mark.epoch);
+        let own = data.member_name();
+        let members = api::members(self.paths, self.binary, server.address, &token);
+        let verdict = members.map(|members| members.verdict(own.as_deref()));
+        let Some(verdict) = verdict.or_else(|| self.verdict_without_quorum(server.address, own.as_deref())) else {
+            self.wait(&format!("waiting until the restored etcd on {} answers", server.name));
+            return Ok(());
+        };
+        // Without this file a bootstrap node that has no data would begin a new cluster after a power cut.
+        let path = self.paths.k3s_server();
+        files::replace(&path, &format!("{}\n", server.address), false, Location::State)
+            .map_err(|error| unwritable(&path, &error))?;
+        if verdict == Verdict::Rejoin {
+            data.set_aside().map_err(|error| unwritable(&data.old_etcd(), &error))?;
+            info!("{} has the restored etcd; the old data is in {}", server.name, data.old_etcd().display());
+        }
+        self.start = Some(Start::Join(server.address));
+        store(&self.paths.k3s_etcd(), &History { current: Some(mark), awaited: None, ..view.history })
+    }
+}
+
+/// Copies the log of k3s to that of the unit, and returns its last line, or the first of a panic, which a stack trace
+/// follows.
+fn copy_log(log: impl io::Read) -> String {
+    let mut last = Vec::<u8>::new();
+    for line in BufReader::new(log).split(b'\n').map_while(Result::ok).filter(|line| !line.is_empty()) {
+        drop(io::stderr().write_all(&[&line[..], b"\n"].concat()));
+        if !last.starts_with(b"panic: ") {
+            last = line;
+        }
+    }
+    printable(&String::from_utf8_lossy(&last)).chars().take(MAX_CAUSE_CHARS).collect()
+}

@@ -1,0 +1,60 @@
+//! Restarts k3s when gossip shows a restore that this node has to follow.
+
+use log::{info, warn};
+
+use super::state::{is_converging, runs_etcd, store, view};
+use crate::installation::enabled_role;
+use k3s_policy::restore::{Epoch, History};
+use node::report::Document;
+use node::state::config_file::OnDemand;
+use node::{Paths, supervisor};
+
+/// Restarts k3s when a restore needs that. `node-agent start` calls it with each report.
+#[derive(Default)]
+pub struct Follower {
+    /// The restore for which k3s was restarted.
+    interrupted: Option<Epoch>,
+}
+
+impl Follower {
+    /// Acts on the servers in `document`, and returns the warning for the status.
+    pub fn follow(&mut self, paths: &Paths, config: &OnDemand, document: &Document) -> Option<String> {
+        // Nearly every cluster was never restored, and then no further file is read.
+        let is_concerned = paths.k3s_restore().exists() || paths.k3s_etcd().exists();
+        if !is_concerned && document.peers.iter().all(|peer| peer.etcd.is_none()) {
+            self.interrupted = None;
+            return None;
+        }
+        let config = config.get(paths)?;
+        let role = enabled_role(config)?;
+        let view = view(paths, Some(document)).ok()?;
+        if !runs_etcd(config, role) {
+            // If the history cannot be stored, each report would otherwise restart k3s again.
+            let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
+            if restart("etcd was restored") {
+                self.interrupted = Some(mark.epoch);
+                if let Err(failure) = store(&paths.k3s_etcd(), &History { current: Some(mark), ..view.history }) {
+                    warn!("{}", failure.text);
+                }
+            }
+            return None;
+        }
+        let due = view.interruption();
+        if due.is_none() || due != self.interrupted && !is_converging(paths) && restart("etcd is being restored") {
+            self.interrupted = due;
+        }
+        view.warning()
+    }
+}
+
+/// Restarts k3s if it runs. Returns whether PID 1 has accepted that.
+fn restart(why: &str) -> bool {
+    match supervisor::try_restart("k3s") {
+        Ok(()) => info!("{why}: k3s starts again if it runs"),
+        Err(cause) => {
+            warn!("unable to restart k3s, although {why}: {cause}; restart it by hand");
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,17 @@
+//! Snapshots and restores of etcd. [`k3s_policy::restore`] makes the decisions.
+
+mod api;
+mod command;
+mod converge;
+mod data;
+mod follower;
+mod save;
+mod state;
+
+pub(crate) use api::{listens, peer_members, probe_members};
+pub use command::restore;
+pub(crate) use converge::converge;
+pub use follower::Follower;
+pub use save::save;
+pub use state::gossip_tag;
+pub(crate) use state::{is_replaced, last_restore};

@@ -1,0 +1,109 @@
+//! `node-agent etcd save`: has k3s save a snapshot, verifies it, and copies it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use crate::subprocess::{self, prepare_environment};
+use crate::token::required_token;
+use base::logging::reason;
+use base::text::printable;
+use config::Config;
+use k3s_policy::snapshot::{Defect, Verifier};
+use k3s_policy::token::Token;
+use node::{Failure, Paths, clock, files, print_text};
+
+const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
+const SAVE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Saves a snapshot as `file`, or to stdout for `-`. Without a file it stays among k3s's own snapshots.
+pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to save a snapshot of etcd: {cause}") };
+    let (config, binary) = super::state::server(paths, "save a snapshot of etcd")?;
+    let is_stdout = file == Some(Path::new("-"));
+    if is_stdout && io::stdout().is_terminal() {
+        return Err(failed("stdout is a terminal; redirect it to a file, and use ssh without -t".to_owned()));
+    }
+    if let Some(file) = file.filter(|file| !is_stdout && file.symlink_metadata().is_ok()) {
+        return Err(failed(format!("{} exists; name a new file", file.display())));
+    }
+    let token = required_token(paths, &config)?;
+    let saved = run_k3s(paths, &config, &binary).map_err(failed)?;
+    let copy = |to: &mut dyn Write| {
+        let verified = File::open(&saved).and_then(|mut from| copy_verified(&mut from, to, &token));
+        verified.map_err(|error| reason(&error))?.map_err(|defect| format!("{}: {defect}", saved.display()))
+    };
+    let result = match file {
+        None => copy(&mut io::sink()),
+        Some(_) if is_stdout => copy(&mut io::stdout().lock()),
+        Some(file) => write_new(file, copy).map_err(|cause| format!("{}: {cause}", file.display())),
+    };
+    // k3s never prunes such snapshots, so a daily backup would fill the disk.
+    if file.is_some() || result.is_err() {
+        drop(fs::remove_file(&saved));
+    }
+    result.map_err(failed)?;
+    if is_stdout { Ok(()) } else { print_text(&format!("{}\n", file.unwrap_or(&saved).display())) }
+}
+
+/// Runs `k3s etcd-snapshot save`, and returns the path of the snapshot.
+fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, String> {
+    let configured = config.k3s.server.get("etcd-snapshot-dir").and_then(|value| value.as_str());
+    let directory = paths.resolve(Path::new(configured.unwrap_or(SNAPSHOT_DIR)));
+    if !crate::address::has_etcd(paths) {
+        return Err("this server has no etcd yet; 'initctl status k3s' says why".to_owned());
+    }
+    fs::create_dir_all(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+    // k3s appends the node's name and the time.
+    let name = format!("saved-{}-{}", clock::now(), std::process::id());
+    let mut command = Command::new(binary);
+    command.args(["etcd-snapshot", "save", "--name", &name]);
+    // Later versions read config.yaml, and refuse an option that is given under both of its names.
+    if subprocess::version(binary).is_some_and(|version| version.minor <= 21) {
+        command.arg("--dir").arg(&directory);
+    }
+    if config.k3s.server.contains_key("etcd-snapshot-compress") {
+        command.arg("--etcd-snapshot-compress=false");
+    }
+    prepare_environment(&mut command);
+    let advice = "k3s must be running: see 'initctl status k3s'";
+    let output = subprocess::output(&mut command, "", Instant::now() + SAVE_TIMEOUT)
+        .map_err(|error| format!("{}: {}", binary.display(), reason(&error)))?
+        .ok_or_else(|| format!("k3s did not finish in {} s; {advice}", SAVE_TIMEOUT.as_secs()))?;
+    let mut entries = files::entries(&directory);
+    let saved = entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}-")));
+    saved.filter(|_| output.status.success()).map(|entry| entry.path()).ok_or_else(|| {
+        format!("{}; {advice}", printable(output.err.lines().last().unwrap_or("k3s has written no file")))
+    })
+}
+
+/// Creates `path` with mode 0600. The file gets its name only when it is complete and on disk.
+pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> Result<(), String>) -> Result<(), String> {
+    let mut partial = path.as_os_str().to_owned();
+    partial.push(".part");
+    drop(fs::remove_file(&partial));
+    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut file = opened.map_err(|error| reason(&error))?;
+    let result = write(&mut file).and_then(|()| {
+        let renamed = file.sync_all().and_then(|()| fs::rename(&partial, path));
+        renamed.and_then(|()| Ok(nix::unistd::syncfs(&file)?)).map_err(|error| reason(&error))
+    });
+    drop(fs::remove_file(&partial));
+    result
+}
+
+/// Copies a snapshot, and verifies the bytes that were copied.
+pub(super) fn copy_verified(from: &mut dyn Read, to: &mut dyn Write, token: &Token) -> io::Result<Result<(), Defect>> {
+    let (mut verifier, mut piece) = (Verifier::new(token), Vec::new());
+    loop {
+        piece.clear();
+        if (&mut *from).take(1 << 20).read_to_end(&mut piece)? == 0 {
+            return to.flush().map(|()| verifier.finish());
+        }
+        verifier.update(&piece);
+        to.write_all(&piece)?;
+    }
+}

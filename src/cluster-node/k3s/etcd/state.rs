@@ -1,0 +1,101 @@
+//! Reads and writes the state of restores on this node.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use crate::address::has_etcd;
+use crate::installation::enabled_role;
+use config::Config;
+use k3s_policy::Role;
+use k3s_policy::restore::{ClusterId, Epoch, Intent, Mark, Server, View};
+use node::failure::unwritable;
+use node::files::{self, Location};
+use node::report::Document;
+use node::{Failure, Paths};
+
+const CA_CERTIFICATE: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
+
+/// Reads what this node knows. `document` has the other servers.
+pub(super) fn view(paths: &Paths, document: Option<&Document>) -> Result<View, Failure> {
+    let path = paths.k3s_restore();
+    let intent: io::Result<Option<Intent>> =
+        files::read(&path).and_then(|text| Ok(text.map(|text| serde_json::from_str(&text)).transpose()?));
+    let intent = intent.map_err(|error| {
+        Failure::internal(format!("unable to read {}: {error}; remove it, and restore etcd again", path.display()))
+    })?;
+    // Without its history a server only asks once more whether it is a member.
+    let history = files::read(&paths.k3s_etcd()).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
+    let peers = document.iter().flat_map(|document| &document.peers);
+    let servers = peers.filter(|peer| peer.verified && peer.status == "alive").filter_map(|peer| {
+        let mark = peer.etcd.as_deref().and_then(Mark::parse);
+        let is_server = mark.is_some() || peer.k3s.as_deref() == Some(Role::Server.word());
+        Some(Server { name: peer.name.clone(), address: peer.address.filter(|_| is_server)?, mark })
+    });
+    Ok(View { history: history.unwrap_or_default(), intent, cluster: cluster(paths), servers: servers.collect() })
+}
+
+/// Like [`view`], with the last report.
+pub(super) fn present_view(paths: &Paths) -> Result<View, Failure> {
+    view(paths, Document::read(paths).ok().flatten().as_ref())
+}
+
+/// The last completed restore that this server knows of.
+pub(crate) fn last_restore(paths: &Paths) -> Option<Epoch> {
+    let view = present_view(paths).ok()?;
+    let marks = view.servers.iter().filter_map(|server| server.mark).chain(view.announcement());
+    marks.chain(view.history.current).filter(|mark| mark.after.is_some()).map(|mark| mark.epoch).max()
+}
+
+/// The cluster of this server's etcd.
+pub(super) fn cluster(paths: &Paths) -> Option<ClusterId> {
+    let certificate = has_etcd(paths).then(|| fs::read(paths.resolve(Path::new(CA_CERTIFICATE))))?;
+    certificate.ok().map(|bytes| ClusterId::of(&bytes))
+}
+
+pub(super) fn store(path: &Path, value: &impl Serialize) -> Result<(), Failure> {
+    let text = serde_json::to_string_pretty(value).unwrap_or_default() + "\n";
+    files::replace(path, &text, true, Location::State).map_err(|error| unwritable(path, &error))
+}
+
+/// Opens a lock file.
+pub(super) fn open_lock(path: &Path) -> Result<File, Failure> {
+    let open = || File::options().read(true).write(true).create(true).truncate(false).open(path);
+    files::create_parent(path, Location::Run).and_then(|()| open()).map_err(|error| unwritable(path, &error))
+}
+
+/// Whether the unit k3s is in [`super::converge()`], where it sees each change by itself.
+pub(super) fn is_converging(paths: &Paths) -> bool {
+    File::open(paths.k3s_etcd_lock()).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Whether a node with this configuration and role is a member of the embedded etcd.
+pub(super) fn runs_etcd(config: &Config, role: Role) -> bool {
+    let server = &config.k3s.server;
+    role == Role::Server
+        && !server.contains_key("datastore-endpoint")
+        && server.get("disable-etcd").is_none_or(|value| value == false)
+}
+
+/// The configuration and the k3s of this server, for a command that is to `verb`.
+pub(super) fn server(paths: &Paths, verb: &str) -> Result<(Config, PathBuf), Failure> {
+    let (config, binary) = crate::installation::server(paths, verb)?;
+    if !runs_etcd(&config, Role::Server) {
+        let text = format!("unable to {verb}: k3s.server in node.yaml turns etcd off here; use the datastore's tools");
+        return Err(Failure { code: 1, text });
+    }
+    Ok((config, binary))
+}
+
+/// The value of this server's gossip tag for restores.
+pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
+    enabled_role(config).filter(|role| runs_etcd(config, *role))?;
+    view(paths, None).ok()?.announcement().map(|mark| mark.tag())
+}
+
+/// Whether this server is about to get a new etcd, which then knows it by its present address.
+pub(crate) fn is_replaced(paths: &Paths) -> bool {
+    present_view(paths).is_ok_and(|view| view.interruption().is_some() || view.history.awaited.is_some())
+}

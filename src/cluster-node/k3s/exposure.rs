@@ -1,0 +1,36 @@
+//! Collects what this node knows of the cluster's k3s, so that `expel` can say what an expelled node still holds.
+
+use crate::installation::is_in_cluster;
+use config::Config;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::exposure::Exposure;
+use k3s_policy::{Role, TAG};
+use mesh::record::Tags;
+use node::Paths;
+use node::report::Document;
+
+/// What the expelled node `name` still holds of Kubernetes; `None` if the cluster does not run k3s.
+///
+/// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_api_closed` is whether the
+/// firewall of this node closes port 6443 on the external interfaces.
+pub fn exposure(
+    paths: &Paths,
+    config: &Config,
+    name: &str,
+    tags: Option<&Tags>,
+    is_api_closed: bool,
+) -> Option<Exposure> {
+    let report = Document::read(paths).ok().flatten();
+    // The expelled node may have been the only one with k3s, and the report no longer has its tag.
+    if !is_in_cluster(paths, config, report.as_ref()) && !tags.is_some_and(|tags| tags.contains_key(TAG)) {
+        return None;
+    }
+    let peers = report.iter().flat_map(|report| &report.peers);
+    let servers = peers.filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
+    let servers: Vec<&str> = servers.map(|peer| peer.name.as_str()).collect();
+    let own = config.k3s_role().ok().flatten().filter(|_| crate::installation::is_here(paths, config));
+    if let Some(address) = config.roles.virtual_ip() {
+        log::warn!("agents forward the API at the virtual IP {address}; close port {API_PORT} on every agent too");
+    }
+    Some(Exposure::new(name, tags, own, is_api_closed, &servers))
+}

@@ -1,0 +1,129 @@
+//! Repairs the host in rounds, and decides whether k3s may start.
+
+use std::collections::BTreeSet;
+
+use log::{error, info, warn};
+
+use super::{changes, facts, overlayfs_probe};
+use crate::plan::{IGNORE_VARIABLE, Plan};
+use k3s_policy::cgroups::accept_v1;
+use k3s_policy::checker::Failures;
+use k3s_policy::{Facts, Finding, Fix, Need, State, plan, table};
+use node::{EXIT_CONFIG, Failure, Paths, notify};
+
+/// Findings that may disappear without a change of this node: the link is recreated, the clock is set.
+const TRANSIENT_FINDINGS: [&str; 2] = ["wg0", "clock"];
+
+/// Maximum number of repair rounds: one repair may reveal another problem.
+const MAX_REPAIR_ROUNDS: usize = 6;
+
+impl Plan {
+    /// Reads the state of the host. `arguments` are the options chosen for k3s so far.
+    pub(crate) fn inspect(
+        &self,
+        paths: &Paths,
+        overlay: Option<Result<(), String>>,
+        arguments: Vec<(&'static str, String)>,
+    ) -> Facts {
+        let mut arguments = arguments;
+        // Values from node.yaml take precedence over automatic choices.
+        for key in ["snapshotter", "resolv-conf"] {
+            let chosen = self.extra().get(key).and_then(|value| value.as_str());
+            if let Some(chosen) = chosen.filter(|_| !arguments.iter().any(|(known, _)| *known == key)) {
+                arguments.push((key, chosen.to_owned()));
+            }
+        }
+        facts::inspect(paths, self, overlay, arguments)
+    }
+
+    /// Repairs the host where possible, and logs the changes and the remaining problems. Returns the state after the
+    /// repairs.
+    pub(crate) fn prepare(&self, paths: &Paths) -> Result<Facts, Failure> {
+        notify::status("preparing this host for k3s");
+        let (mut failed, mut done) = (Failures::new(), BTreeSet::new());
+        let mut arguments = Vec::new();
+        // If there is an obstacle that cannot be repaired, nothing is changed.
+        self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed), false)?;
+        let mut overlay = overlayfs_probe::probe(paths)?;
+        let mut facts = self.inspect(paths, Some(overlay.clone()), Vec::new());
+        for _ in 0..MAX_REPAIR_ROUNDS {
+            let findings = plan(&facts, &failed).into_iter();
+            let wanted = findings.filter(|finding| !self.ignored.contains(finding.name));
+            let acts: Vec<Fix> = wanted.flat_map(|finding| finding.fixes).collect();
+            if acts.is_empty() {
+                break;
+            }
+            for act in acts {
+                let result = if done.contains(&act) {
+                    Err("it had no effect".to_owned())
+                } else if let Fix::Argument { key, value } = &act {
+                    arguments.push((*key, value.clone()));
+                    Ok(None)
+                } else {
+                    changes::perform(paths, &act)
+                };
+                match result {
+                    Ok(change) => {
+                        change.iter().for_each(|change| info!("{change}"));
+                        done.insert(act);
+                    }
+                    Err(cause) => drop(failed.insert(act, cause)),
+                }
+            }
+            if overlay.is_err() && !arguments.iter().any(|(key, _)| *key == "snapshotter") {
+                overlay = overlayfs_probe::probe(paths)?;
+            }
+            facts = self.inspect(paths, Some(overlay.clone()), arguments.clone());
+        }
+        self.judge(&plan(&facts, &failed), true)?;
+        if let Some(act) = accept_v1(&facts).filter(|_| self.ignored.contains("cgroup-v2")) {
+            let change_line = changes::perform(paths, &act).map_err(|cause| {
+                Failure::configuration(format!("unable to {act}: {cause}; without it kubelet refuses cgroup v1"))
+            })?;
+            change_line.iter().for_each(|change| info!("{change}"));
+        }
+        Ok(facts)
+    }
+
+    /// Whether the finding prevents k3s from starting.
+    pub(crate) fn stops(&self, finding: &Finding) -> bool {
+        finding.is_obstacle() && !self.ignored.contains(finding.name)
+    }
+
+    /// Fails if a finding prevents k3s from starting. With `last`, also logs the other needs that could not be met.
+    fn judge(&self, findings: &[Finding], last: bool) -> Result<(), Failure> {
+        let mut obstacles = Vec::new();
+        for finding in findings.iter().filter(|finding| finding.state == State::Cannot) {
+            let remedy = finding.remedy.as_deref().unwrap_or_default();
+            let line = format!("{}: {}; {remedy}", finding.name, finding.seen);
+            match finding.need {
+                Need::Must if self.stops(finding) => obstacles.push(table::obstacle(finding)),
+                _ if !last => {}
+                _ if self.ignored.contains(finding.name) => warn!("overridden by {IGNORE_VARIABLE}: {line}"),
+                Need::Must | Need::Should => warn!("{line}"),
+                Need::May => info!("{line}"),
+            }
+        }
+        let names: Vec<_> = findings.iter().filter(|found| self.stops(found)).map(|found| found.name).collect();
+        let Some(text) = obstacles.pop() else { return Ok(()) };
+        info!("K3S: condition: not met ({}); {} {} is not started", names.join(", "), self.role.word(), self.name);
+        obstacles.iter().for_each(|line| error!("{line}"));
+        Err(Failure { code: code(&names), text })
+    }
+}
+
+/// The exit code for these obstacles: 1 if all of them may disappear without intervention.
+fn code(names: &[&str]) -> u8 {
+    if names.iter().all(|name| TRANSIENT_FINDINGS.contains(name)) { 1 } else { EXIT_CONFIG }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::code;
+
+    #[test]
+    fn what_passes_is_tried_again() {
+        assert_eq!([code(&["wg0"]), code(&["clock", "wg0"])], [1, 1]);
+        assert_eq!([code(&["kmsg"]), code(&["wg0", "kmsg"])], [78, 78]);
+    }
+}

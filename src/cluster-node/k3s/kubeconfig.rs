@@ -1,0 +1,61 @@
+//! `node-agent kubeconfig`: prints the admin kubeconfig for another computer.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use log::warn;
+
+use crate::kubectl::ADMIN_KUBECONFIG;
+use crate::{configure, lan_address, subprocess, virtual_ip};
+use base::text::printable;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::kubeconfig::{ARGUMENTS, for_address};
+use node::{Failure, Node, Paths, firewall, print_text};
+
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
+/// mesh address.
+pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
+    let failed = |cause: String| Failure { code: 1, text: format!("unable to print a kubeconfig: {cause}") };
+    let (config, binary) = crate::installation::server(paths, "print a kubeconfig")?;
+    let node = Node::with_config(paths, &config)?;
+    let source = paths.resolve(Path::new(ADMIN_KUBECONFIG));
+    if !source.exists() {
+        return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
+    }
+    let shared = config.roles.virtual_ip().filter(|_| !mesh);
+    let address = match shared.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
+        _ if mesh => IpAddr::V4(node.address),
+        Some(address) => address,
+        None => return Err(failed("this host has no address outside of the mesh; add --mesh".to_owned())),
+    };
+    let mut command = Command::new(&binary);
+    command.arg("kubectl").args(ARGUMENTS).env("KUBECONFIG", &source);
+    subprocess::prepare_environment(&mut command);
+    let output = subprocess::output(&mut command, "", Instant::now() + KUBECTL_TIMEOUT).ok().flatten();
+    let output = output.ok_or_else(|| failed("'k3s kubectl config view' does not answer; try again".to_owned()))?;
+    let text = for_address(&output.out, address, API_PORT).ok_or_else(|| {
+        let cause = printable(output.err.lines().last().unwrap_or("it has no client certificate"));
+        failed(format!("{ADMIN_KUBECONFIG}: {cause}; 'initctl restart k3s' writes it again"))
+    })?;
+    if !mesh && firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT)) {
+        warn!(
+            "the firewall closes port {API_PORT} at {address}; add {API_PORT} to firewall.allow in node.yaml, or use \
+             --mesh for a computer in the mesh"
+        );
+    }
+    if shared.is_some() && !virtual_ip::report::read(paths).is_some_and(|status| status.has_holder()) {
+        warn!("this node knows of no holder of the virtual IP {address}; see 'node-agent status'");
+    }
+    let is_certified = match shared {
+        Some(address) => configure::lists(paths, address),
+        None => mesh || lan_address::started_with(paths) == Some(Some(address)),
+    };
+    if !is_certified {
+        warn!("k3s was not started with {address}, so its certificate may lack it; run 'initctl restart k3s'");
+    }
+    print_text(&text)
+}

@@ -1,0 +1,48 @@
+//! The address of this node outside of the mesh. k3s reads it only at its start, for the API's certificate and for
+//! Services of type LoadBalancer, so it is restarted when DHCP changes the address.
+
+use std::net::IpAddr;
+
+use log::{info, warn};
+
+use config::Config;
+use k3s_policy::address_change::LanWatch;
+use mesh::Subnet;
+use node::files::{self, Location};
+use node::state::host_address;
+use node::{Paths, clock, supervisor};
+
+/// The address at which other computers reach this host.
+pub(super) fn present(config: &Config, subnet: Subnet) -> Option<IpAddr> {
+    host_address::reachable(config, subnet)
+}
+
+/// The address with which k3s was started, if it had one; `None` if k3s was not started in this boot.
+pub(super) fn started_with(paths: &Paths) -> Option<Option<IpAddr>> {
+    Some(files::read(&paths.k3s_lan_address()).ok()??.trim().parse().ok())
+}
+
+/// Records the address with which k3s starts. A failure is only logged.
+pub(super) fn store(paths: &Paths, address: Option<IpAddr>) {
+    let (path, text) = (paths.k3s_lan_address(), address.map(|address| format!("{address}\n")).unwrap_or_default());
+    if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+        warn!("unable to write {}: {error}; if this host's address changes, restart k3s by hand", path.display());
+    }
+}
+
+/// Restarts k3s if the host has moved to another address since k3s was started.
+pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subnet) {
+    let Some(started) = started_with(paths) else { return };
+    let address = if host_address::has_fixed_address(config, subnet) {
+        config.discovery.advertised_name().and(config.discovery.advertised_address())
+    } else {
+        // A host that has lost its lease is left with IPv6 until the next one.
+        host_address::routed(config, subnet, &[])
+            .filter(|now| now.is_ipv4() || !started.is_some_and(|old| old.is_ipv4()))
+    };
+    let Some(now) = watch.moved(started, address, clock::since_boot()) else { return };
+    match supervisor::try_restart("k3s") {
+        Ok(()) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),
+        Err(cause) => warn!("unable to restart k3s for the address {now}: {cause}; run 'initctl restart k3s'"),
+    }
+}

@@ -1,0 +1,49 @@
+//! Starts, watches and stops k3s. [`k3s_policy`] makes the decisions; this crate reads the state of the host and
+//! performs the changes.
+//!
+//! `node-agent k3s` validates the settings (`plan`), repairs the host (`host`), follows a restore (`etcd`), chooses a
+//! server (`start`), and executes k3s in the same process, so that PID 1 supervises k3s itself. Pods outlive k3s: other
+//! units evict them (`drain`) and stop them (`stop`). `node-agent start` looks after the running k3s (`watch`), and on
+//! a machine `binary` fetches the program.
+#![forbid(unsafe_code)]
+
+mod address;
+pub mod binary;
+mod configure;
+pub mod drain;
+pub mod etcd;
+mod exposure;
+mod host;
+mod installation;
+mod iptables;
+mod kubeconfig;
+mod kubectl;
+pub mod lan_address;
+mod plan;
+mod registration;
+pub mod removal;
+mod start;
+mod stop;
+pub mod subprocess;
+mod token;
+pub mod virtual_ip;
+mod watch;
+
+#[cfg(test)]
+#[path = "../../../tests/kit/skip.rs"]
+mod skip;
+
+pub use address::{follow_address, has_etcd, must_keep_address};
+pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
+pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
+pub use exposure::exposure;
+pub use installation::{gossip_tag, is_in_cluster, is_missing, overlap};
+pub use kubeconfig::kubeconfig;
+pub use registration::refused_name;
+pub use start::command::command;
+pub use stop::cleanup::{clear, down};
+pub use stop::port_holders::{free_gossip_ports, free_port};
+pub use token::{server_token, token};
+pub use watch::readiness::{self, condition, kubernetes_node};
+pub use watch::renewal::certificate_findings;
+pub use watch::{clock::clock_obstacle, evidence, inspection, ports::unblock_ports, steward::steward, task::watch};

@@ -1,0 +1,45 @@
+//! The name and the password by which the servers know this node.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use crate::address::has_etcd;
+use crate::installation::{enabled_role, extra, name_suffix};
+use config::Config;
+use k3s_policy::certificates;
+use k3s_policy::rename::{self, KUBELET_CERTIFICATE};
+use mesh::hosts::is_hostname;
+use node::{Paths, files};
+
+const PASSWORD_PATH: &str = "/etc/rancher/node/password";
+
+/// The name under which this node has joined Kubernetes.
+pub(crate) fn registered_name(paths: &Paths) -> Option<String> {
+    let pem = files::read(&paths.resolve(Path::new(KUBELET_CERTIFICATE))).ok()??;
+    certificates::node_name(&pem).filter(|name| is_hostname(name))
+}
+
+/// Why k3s would not start on this node with `config` and this name, with the remedy.
+pub fn refused_name(paths: &Paths, config: &Config, name: &str) -> Option<String> {
+    let id = name_suffix(paths, extra(config, enabled_role(config)?));
+    let (cause, remedy) = rename::refusal(&registered_name(paths)?, name, id.as_deref(), has_etcd(paths))?;
+    Some(format!("{cause}; {remedy}"))
+}
+
+/// Whether the password's file exists without a password. A power cut may leave it empty, or full of zeros.
+pub(crate) fn is_password_empty(paths: &Paths) -> bool {
+    let content = fs::read(paths.resolve(Path::new(PASSWORD_PATH)));
+    content.is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()))
+}
+
+/// Writes a new password as k3s would, but durably. The file is written in place, because it may be a mount point.
+pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
+    let (path, mut bytes) = (paths.resolve(Path::new(PASSWORD_PATH)), [0; 32]);
+    node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+    file.write_all((base::text::to_hex(&bytes[..16]) + "\n").as_bytes())?;
+    file.sync_all()?;
+    File::open(path.parent().unwrap_or(&path))?.sync_all()
+}

@@ -1,0 +1,319 @@
+//! Reads the [`View`] of a server, and performs the steps that [`k3s_policy::removal`] decides.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use serde::de::DeserializeOwned;
+
+use crate::address::has_etcd;
+use crate::drain::client::Client;
+use crate::etcd;
+use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::plan::Plan;
+use crate::virtual_ip::handover;
+use cluster::Status;
+use config::Config;
+use k3s_policy::address_change::DATABASE_DIR;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::drain::objects::{self, List};
+use k3s_policy::drain::requests::{self, Cordoner};
+use k3s_policy::drain::{Purpose, retirement};
+use k3s_policy::removal::census::Census;
+use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
+use k3s_policy::removal::quorum::{EtcdMember, Need};
+use k3s_policy::removal::record::Record;
+use k3s_policy::removal::{Refusal, Step, View};
+use k3s_policy::role::{Role, Start};
+use mesh::NodeId;
+use node::files::{self, Location};
+use node::report::{Document, Peer};
+use node::state::config_file;
+use node::{Failure, Node, Paths, clock};
+
+/// The time limit of one drain. A drain that has not succeeded is reported, and repeated.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
+/// How often a request tries to change the record, which other servers change, too.
+const MAX_WRITES: usize = 5;
+
+/// This node as a server of k3s.
+pub struct Server<'a> {
+    paths: &'a Paths,
+    config: Config,
+    kubectl: Kubectl,
+}
+
+/// A view, and the Nodes from which it was made.
+pub struct Observation {
+    /// The view.
+    pub view: View,
+    nodes: Vec<objects::Node>,
+}
+
+fn deadline() -> Instant {
+    Instant::now() + KUBECTL_TIMEOUT
+}
+
+impl<'a> Server<'a> {
+    /// `None` if this node is not a server, or never ran as one.
+    pub fn find(paths: &'a Paths) -> Option<Server<'a>> {
+        let config = config_file::load(paths).ok()?;
+        Some(Server { paths, kubectl: Kubectl::find(paths, &config).ok()??, config })
+    }
+
+    /// Reads the removals. [`Server::observe`] checks whether they count.
+    pub fn record(&self) -> Result<Record, String> {
+        let latest = self.latest_serial();
+        Record::parse(&self.kubectl.read(&Record::read_request(), deadline())?, latest)
+    }
+
+    fn latest_serial(&self) -> u64 {
+        files::read(&self.paths.k3s_removal_serial()).ok().flatten().and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
+    /// A full disk must not hold a removal up, and the next look tries again.
+    fn remember(&self, serial: u64) {
+        if serial > self.latest_serial() {
+            drop(files::replace(&self.paths.k3s_removal_serial(), &serial.to_string(), false, Location::State));
+        }
+    }
+
+    fn store(&self, record: Record) -> Result<(), String> {
+        let identity = Node::with_config(self.paths, &self.config).map_err(|failure| failure.text)?.identity;
+        // The time keeps the order after the ConfigMap was deleted or restored.
+        let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::now());
+        self.send(&Record { serial, ..record }.write_request(&identity)).inspect(|()| self.remember(serial))
+    }
+
+    /// Reads what belongs to `record`. The census comes last, so that it knows each member that has a Node.
+    pub fn observe(&self, record: Record, census: impl Fn() -> Result<Census, String>) -> Result<Observation, String> {
+        let nodes = self.list(&requests::nodes())?;
+        let etcd = self.etcd()?;
+        let census = census()?;
+        let record = record.authenticated(&census).after_restore(etcd::last_restore(self.paths));
+        if record.signer.is_none() && record.open().next().is_some() {
+            warn!(
+                "cancelling all removals: their record is outdated, or no member has signed it; repeat 'node-agent remove'"
+            );
+        }
+        self.remember(record.serial);
+        let view = View::new(census, record, nodes.iter().map(retirement::registration).collect(), etcd);
+        Ok(Observation { view, nodes })
+    }
+
+    fn list<T: DeserializeOwned>(&self, request: &requests::Request) -> Result<Vec<T>, String> {
+        self.kubectl.read::<List<T>>(request, deadline()).map(|list| list.items)
+    }
+
+    fn send(&self, request: &requests::Request) -> Result<(), String> {
+        self.kubectl.send(request, deadline()).map(drop)
+    }
+
+    fn etcd(&self) -> Result<Vec<EtcdMember>, String> {
+        let own = Node::with_config(self.paths, &self.config).map_err(|failure| failure.text)?.address;
+        etcd::probe_members(self.paths, &self.config, &self.kubectl.binary, own)
+            .ok_or_else(|| "etcd does not answer".to_owned())
+    }
+
+    /// The kernel accepts connections for an etcd that hangs. etcd notices that in a removal, but it has no part in an
+    /// expulsion or a reset.
+    fn answering_etcd(&self) -> Result<Vec<EtcdMember>, String> {
+        let answers = |address| etcd::peer_members(self.paths, &self.kubectl.binary, address).is_some();
+        Ok(self.etcd()?.into_iter().map(|it| EtcdMember { is_up: it.is_up && answers(it.address), ..it }).collect())
+    }
+
+    /// Begins the deletion of the Node with this name, if there is one.
+    pub fn delete_node(&self, name: &str) -> Result<(), String> {
+        // kubectl would take such a name for an option, and no Node has it.
+        if name.starts_with('-') {
+            return Ok(());
+        }
+        let arguments = ["delete", "node", name, "--ignore-not-found", "--wait=false"].map(str::to_owned);
+        self.kubectl.run(&arguments, deadline()).map(drop)
+    }
+
+    /// How far each of `ids` has left.
+    fn progress(&self, census: impl Fn() -> Result<Census, String>, ids: &[NodeId]) -> Result<Answer, String> {
+        let view = self.observe(self.record()?, census)?.view;
+        let departure = |id| {
+            let removal = view.record.of(id).cloned();
+            Departure { is_gone: view.is_gone(id), wait: removal.as_ref().and_then(|it| view.wait(it)), removal }
+        };
+        Ok(Answer::Progress(ids.iter().map(departure).collect()))
+    }
+
+    /// Stores the record that `decide` makes. The answer has the volumes of the identities `leaving`.
+    fn change(
+        &self,
+        census: impl Fn() -> Result<Census, String>,
+        leaving: &[NodeId],
+        decide: impl Fn(&View) -> Result<Record, Refusal>,
+    ) -> Result<Answer, String> {
+        let mut writes = 0;
+        loop {
+            let seen = self.observe(self.record()?, &census)?;
+            let record = match decide(&seen.view) {
+                Ok(record) => record,
+                Err(refusal) => return Ok(Answer::Refused(refusal)),
+            };
+            let volumes = self.volumes(&seen, leaving)?;
+            let written = if record == seen.view.record { Ok(()) } else { self.store(record) };
+            writes += 1;
+            if written.is_ok() || writes == MAX_WRITES {
+                return written.map(|()| Answer::Accepted(volumes));
+            }
+        }
+    }
+
+    fn volumes(&self, seen: &Observation, ids: &[NodeId]) -> Result<Vec<LocalVolume>, String> {
+        let names: Vec<&str> = ids.iter().flat_map(|id| seen.view.nodes_of(id)).map(|node| &*node.name).collect();
+        let (leaving, staying): (Vec<_>, Vec<_>) = seen.nodes.iter().partition(|node| names.contains(&node.name()));
+        let mut pods = Vec::new();
+        for name in names {
+            pods.extend(self.list(&requests::pods_of(name))?);
+        }
+        Ok(retirement::lost_volumes(&self.list(&retirement::volumes())?, &leaving, &staying, &pods))
+    }
+
+    /// Performs a step that was decided on `seen`. A drain that has not succeeded is an error.
+    pub fn perform(
+        &self,
+        seen: &Observation,
+        step: Step,
+        hand_over: impl FnOnce(&NodeId),
+        expel: impl FnOnce(&NodeId) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
+        match step {
+            Step::Store(record) => self.store(record),
+            Step::Drain(removal, name) => {
+                hand_over(&removal.id);
+                let kubectl = Kubectl { node: name, ..self.kubectl.clone() };
+                let client = Client::new(self.paths, &kubectl, Cordoner::Coordinator);
+                let (outcome, _) = client.drain(Purpose::Removal, DRAIN_TIMEOUT, |_| ());
+                // Without the Node, a StatefulSet would replace a pod that is still terminating.
+                let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
+                let text = outcome.text(&kubectl.node);
+                self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
+                has_succeeded.then(|| info!("{text}")).ok_or(text)
+            }
+            Step::Release(names, record) => {
+                let cordoned =
+                    names.iter().filter_map(|name| node(name)).filter(|it| Cordoner::Coordinator.has_marked(it));
+                let mut releases = cordoned.filter_map(|node| requests::release(node, true));
+                releases.try_for_each(|request| self.send(&request))?;
+                self.store(record)
+            }
+            Step::Delete(name) => {
+                info!("deleting the Node {name} from Kubernetes");
+                node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
+            }
+            Step::Expel(id) => expel(&id),
+        }
+    }
+}
+
+/// Performs a request. After an error the caller may ask another server.
+pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> Result<Census, String>) -> Result<Answer, String> {
+    let server = Server::find(paths).ok_or("k3s has not started there");
+    match request {
+        Request::Etcd => server?.answering_etcd().map(Answer::Etcd),
+        Request::Remove(ids) => server?.change(census, ids, |view| view.admit(ids)),
+        Request::Check(ids) => server?.change(census, ids, |view| view.admit(ids).map(|_| view.record.clone())),
+        Request::Cancel(ids) => server?.change(census, &[], |view| view.cancel(ids)),
+        Request::Progress(ids) => server?.progress(census, ids),
+        Request::HandOver => {
+            handover::begin_for_removal(paths);
+            Ok(Answer::Accepted(Vec::new()))
+        }
+    }
+}
+
+/// Fails if the cluster needs this node's copy of etcd, or if that is unknown.
+pub fn check_wipe(paths: &Paths, rejoin: bool) -> Result<(), String> {
+    let report = Document::read(paths).ok().flatten();
+    if !has_etcd(paths) || has_tombstone(paths) || report.as_ref().is_some_and(|it| it.expelled_by.is_some()) {
+        return Ok(());
+    }
+    let own = Node::load(paths).map_err(|failure| failure.text)?.address;
+    let asked = Server::find(paths).and_then(|server| server.answering_etcd().ok());
+    let presumed = || {
+        let report = report.filter(|report| report.news.stale(clock::since_boot()).is_none())?;
+        Some(presumed_members(own, &report.peers, report.missing.iter().map(|it| it.node_id.as_str())))
+    };
+    let members = asked.filter(|members| members.iter().any(|member| member.address == own)).or_else(presumed);
+    let members = members
+        .ok_or("the other servers may need it, and neither etcd nor node-agent answers; see 'initctl status'")?;
+    Need::of(&members, own, rejoin).map_or(Ok(()), |need| Err(need.to_string()))
+}
+
+/// The members of etcd according to gossip. Each of the `missing` ids that gossip has forgotten may be a server.
+fn presumed_members<'a>(own: Ipv4Addr, peers: &[Peer], missing: impl Iterator<Item = &'a str>) -> Vec<EtcdMember> {
+    let known = || peers.iter().filter(|peer| peer.verified);
+    let servers = known().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+    let servers = servers.map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
+    let forgotten = missing.filter(|id| known().all(|peer| peer.node_id.as_deref() != Some(id)));
+    let all = servers.chain(forgotten.map(|_| (None, false))).chain([(Some(own), true)]);
+    all.map(|(at, is_up)| EtcdMember { address: at.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up, votes: true }).collect()
+}
+
+/// Whether k3s has noted that this server was taken out of etcd.
+fn has_tombstone(paths: &Paths) -> bool {
+    paths.resolve(Path::new(DATABASE_DIR)).join("etcd/tombstone").exists()
+}
+
+/// Fails unless this node may start as `start` says. The k3s of a removed server finds a tombstone at its next
+/// start, and joins again. Its expulsion would then take a vote from the quorum.
+pub(crate) fn check_rejoin(paths: &Paths, plan: &Plan, start: &Start) -> Result<(), Failure> {
+    let Some(kubectl) = Kubectl::find(paths, &plan.config)?.filter(|_| has_tombstone(paths)) else { return Ok(()) };
+    let node = Node::with_config(paths, &plan.config)?;
+    let own = node.identity.node_id();
+    let read = || {
+        let Start::Join(server) = start else {
+            return Err(Failure::internal(format!(
+                "unable to start k3s: this server has left etcd, and gossip shows no other one; trying again; to begin \
+                 a new cluster, move {DATABASE_DIR} away"
+            )));
+        };
+        let mut request = Record::read_request();
+        request.arguments.push(format!("--server=https://{server}:{API_PORT}"));
+        kubectl.read(&request, deadline()).and_then(|list| Record::parse(&list, 0)).map_err(|cause| {
+            Failure::internal(format!(
+                "unable to ask {server} why this server has left etcd: {cause}; trying again; to join without asking, \
+                 move {DATABASE_DIR} away"
+            ))
+        })
+    };
+    if node.expelled.of(own).is_some() || read()?.removes(own) {
+        let text = "unable to start k3s: this server was removed from the cluster; it can return only as a new node";
+        return Err(Failure::configuration(text.to_owned()));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Ipv4Addr, Need, Peer, presumed_members};
+
+    #[test]
+    fn without_etcd_a_forgotten_member_counts_as_a_server_that_is_down() {
+        let own = Ipv4Addr::new(10, 42, 0, 1);
+        let peer = |id: &str, role: &str, status: &str| Peer {
+            node_id: Some(id.to_owned()),
+            k3s: Some(role.to_owned()),
+            status: status.to_owned(),
+            verified: true,
+            connected: true,
+            ..Peer::default()
+        };
+        let is_needed = |peers: &[Peer], missing: &[&str]| {
+            Need::of(&presumed_members(own, peers, missing.iter().copied()), own, false).is_some()
+        };
+        let mut peers = [peer("a", "server", "alive"), peer("b", "server", "alive"), peer("c", "agent", "failed")];
+        assert!(!is_needed(&peers, &["c"]) && !is_needed(&[], &[]));
+        assert!(is_needed(&peers, &["c", "d"]) && is_needed(&[], &["a", "b"]));
+        peers[1] = peer("b", "server", "failed");
+        assert!(is_needed(&peers, &["b", "c"]));
+    }
+}

@@ -1,0 +1,71 @@
+//! The order of the steps of `node-agent k3s`, and the output of `--check`.
+
+use log::info;
+
+use super::{exec, log_link};
+use crate::installation::program;
+use crate::plan::Plan;
+use config::Config;
+use k3s_policy::cgroups::unit_cgroup;
+use k3s_policy::checker::Failures;
+use k3s_policy::{Facts, plan, table};
+use node::state::config_file;
+use node::{Failure, Paths, notify, print_json, print_text};
+
+/// Starts k3s. With `check`, only prints the findings.
+pub fn command(paths: &Paths, config: Config, check: bool, json: bool) -> Result<(), Failure> {
+    let role = config.k3s_role().map_err(|cause| {
+        Failure::configuration(format!("unable to start k3s: {cause}; correct it and start the node again"))
+    })?;
+    let binary = program();
+    let Some(role) = role else { return skipped(check, "NODE_K3S_ENABLED is false") };
+    if check {
+        let plan = Plan::new(paths, config, role, binary.as_deref(), true)?;
+        let mut facts = plan.inspect(paths, None, Vec::new());
+        facts.cgroup.own = unit_cgroup(&facts.cgroup).to_owned();
+        return show(paths, &plan, &facts, json);
+    }
+    let Some(binary) = binary else { return skipped(check, "there is no k3s in PATH") };
+    log_link::link_log(paths, role);
+    let plan = Plan::new(paths, config, role, Some(&binary), false)?;
+    let facts = plan.prepare(paths)?;
+    exec::start(paths, &plan, &binary, &facts)
+}
+
+/// Handles a node on which k3s does not run, which is not an error. A supervisor would treat the exit of this process
+/// as a failure, so under a supervisor this waits for a signal.
+fn skipped(check: bool, why: &str) -> Result<(), Failure> {
+    if check {
+        return print_text(&format!("k3s does not run here: {why}\n"));
+    }
+    info!("K3S: skipped: {why}");
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return Ok(());
+    }
+    notify::ready(&format!("skipped: {why}"));
+    loop {
+        nix::unistd::pause();
+    }
+}
+
+/// Prints the findings, as JSON if `json`. Fails if one of them prevents k3s from starting.
+fn show(paths: &Paths, shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
+    let findings = plan(facts, &Failures::new());
+    if json {
+        print_json(&serde_json::json!({
+            "version": 1,
+            "role": shown.role,
+            "ignored": shown.ignored,
+            "findings": findings,
+        }))?;
+    } else {
+        print_text(&config_file::platform(paths).advice(&table::table(&findings)))?;
+    }
+    match findings.iter().filter(|finding| shown.stops(finding)).count() {
+        0 => Ok(()),
+        count => Err(Failure {
+            code: 1,
+            text: format!("unable to start k3s here: {count} of its needs are not met; follow the remedies above"),
+        }),
+    }
+}

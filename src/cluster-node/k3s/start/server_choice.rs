@@ -1,0 +1,197 @@
+//! Reads the facts for the [`Choice`] of a k3s server, performs its decision, and waits for the k3s of that server.
+
+use std::fs;
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+
+use super::election::Election;
+use crate::plan::Plan;
+use crate::subprocess::{self, prepare_environment};
+use k3s_policy::Role;
+use k3s_policy::configuration::API_PORT;
+use k3s_policy::role::Start;
+use k3s_policy::server_choice::{Choice, Decision, Stored, to_probe};
+use node::files::{self, Location};
+use node::report::Document;
+use node::{Failure, Node, Paths, notify};
+
+/// Timeout for a connection to k3s on a server. A running k3s accepts it sooner.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the k3s of the chosen server may take to start. Afterwards k3s is executed all the same, and logs why it
+/// cannot join.
+const SERVER_START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between polls of the chosen server.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Decides whether k3s bootstraps a cluster, continues with its own, or joins a server. Waits for a server without a
+/// time limit, and stores the chosen one.
+pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result<Start, Failure> {
+    let stored = match files::read(&paths.k3s_server()) {
+        Ok(Some(text)) => text.trim().parse().map_or(Stored::Unusable, Stored::Server),
+        Ok(None) => Stored::Missing,
+        Err(_) => Stored::Unusable,
+    };
+    // The last server of a cluster that has shrunk has no other one to join.
+    let is_obsolete = has_data && stored.server().is_some_and(|server| is_expelled(paths, plan, server));
+    let stored = if is_obsolete { Stored::Unusable } else { stored };
+    let (expect, silent) = (plan.config.discovery.expect, silent_servers(paths));
+    let choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
+    let voter = choice.election_size().zip(plan.own.as_ref());
+    let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
+    let mut watch = None;
+    loop {
+        let document = Document::read(paths).ok().flatten();
+        let shown = document.as_ref().map(shown).unwrap_or_default();
+        let accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
+        let pause = match (choice.decide(&shown, &accepting), &mut election) {
+            (Decision::Join(server), _) => {
+                store(paths, server, stored.server());
+                drop(fs::remove_file(paths.k3s_silent()));
+                return Ok(Start::Join(server));
+            }
+            (Decision::JoinSilent(server), _) => {
+                store_silent(paths, server, stored.server());
+                return Ok(Start::Join(server));
+            }
+            (Decision::Begin, _) => return Ok(Start::ClusterInit),
+            (Decision::Elect, Some(election)) => match election.turn(document.as_ref())? {
+                Ok(()) => return Ok(Start::ClusterInit),
+                Err(pause) => pause,
+            },
+            (Decision::Elect, None) | (Decision::Wait, _) => None,
+        };
+        match &watch {
+            // The watch must exist before the next read of the file, so that no change is missed.
+            None => {
+                if election.is_none() {
+                    info!(
+                        "waiting for a server of k3s: no member of the gossip is one; the first has NODE_BOOTSTRAP=true, or the first few \
+                         have NODE_EXPECT"
+                    );
+                    notify::status("waiting for a server of k3s in gossip");
+                }
+                watch = Some(watch_directory(&paths.peers_json()).map_err(|errno| {
+                    Failure::internal(format!(
+                        "unable to watch {}: {}; trying again",
+                        paths.peers_json().display(),
+                        errno.desc()
+                    ))
+                })?);
+            }
+            Some(watch) => wait_for_change(watch, pause),
+        }
+    }
+}
+
+/// Whether `server` is the address of an expelled node, while this node is a member.
+fn is_expelled(paths: &Paths, plan: &Plan, server: Ipv4Addr) -> bool {
+    Node::with_config(paths, &plan.config).is_ok_and(|node| {
+        let is_member = node.expelled.of(node.identity.node_id()).is_none();
+        is_member && node.expelled.iter().any(|one| mesh::address::address(&one.node_id, node.subnet, 0) == server)
+    })
+}
+
+/// Waits until k3s on `server` serves the cluster's CA certificates. A new server that joins earlier exits at once. An
+/// agent retries by itself.
+pub(super) fn wait_for(binary: &Path, server: Ipv4Addr) {
+    let until = Instant::now() + SERVER_START_TIMEOUT;
+    let mut logged = false;
+    while Instant::now() < until {
+        let mut command = Command::new(binary);
+        command.args(["kubectl", "get", "--raw=/cacerts", "--insecure-skip-tls-verify", "--token=none"]);
+        command.args([format!("--server=https://{server}:{API_PORT}"), "--request-timeout=5s".to_owned()]);
+        command.env("KUBECONFIG", "/dev/null");
+        prepare_environment(&mut command);
+        // Without an answer in time, or if it cannot be executed, k3s itself reports the cause.
+        let Ok(Some(output)) = subprocess::output(&mut command, "", until) else { return };
+        if output.status.success() {
+            return;
+        }
+        if !logged {
+            info!("waiting until k3s on {server} has started");
+            notify::status(&format!("waiting until k3s on {server} has started"));
+            logged = true;
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Waits until a file in the directory has been written, or until `pause` has passed.
+fn wait_for_change(watch: &Inotify, pause: Option<Duration>) {
+    // Rounded up: waking a millisecond early would cause an additional read.
+    let limit = pause.map(|pause| pause.as_millis() + 1).and_then(|millis| i32::try_from(millis).ok());
+    let limit = limit.and_then(|millis| PollTimeout::try_from(millis).ok()).unwrap_or(PollTimeout::NONE);
+    if poll(&mut [PollFd::new(watch.as_fd(), PollFlags::POLLIN)], limit).is_ok_and(|ready| ready > 0) {
+        drop(watch.read_events());
+    }
+}
+
+/// Watches the directory of `file`, which it creates if needed.
+fn watch_directory(file: &Path) -> nix::Result<Inotify> {
+    files::create_parent(file, Location::Run)
+        .map_err(|error| nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO)))?;
+    let watch = Inotify::init(InitFlags::IN_CLOEXEC)?;
+    let directory = file.parent().unwrap_or(Path::new("/"));
+    watch.add_watch(directory, AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE)?;
+    Ok(watch)
+}
+
+/// The k3s servers among the verified members, each with whether it is alive.
+fn shown(document: &Document) -> Vec<(Ipv4Addr, bool)> {
+    let servers =
+        document.peers.iter().filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
+    servers.filter_map(|peer| Some((peer.address?, peer.status == "alive"))).collect()
+}
+
+/// Whether k3s on `server` accepts a connection.
+fn accepts(server: Ipv4Addr) -> bool {
+    TcpStream::connect_timeout(&(server, API_PORT).into(), CONNECT_TIMEOUT).is_ok()
+}
+
+/// Reads the list of servers that did not answer but were joined nevertheless.
+fn silent_servers(paths: &Paths) -> Vec<Ipv4Addr> {
+    let text = files::read(&paths.k3s_silent()).ok().flatten();
+    text.map(|text| text.lines().filter_map(|line| line.parse().ok()).collect()).unwrap_or_default()
+}
+
+/// Stores a server that did not answer, and adds it to the list of such servers.
+fn store_silent(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) {
+    let is_stored = store(paths, server, stored);
+    warn!(
+        "gossip does not show the server of k3s at {server} alive, which this node joins all the same; if it is gone for \
+         good, remove {} and run 'initctl restart k3s'",
+        paths.k3s_server().display()
+    );
+    let path = paths.k3s_silent();
+    let mut known = silent_servers(paths);
+    // A file that could not be written would look as if the operator had deleted it.
+    if !is_stored || known.contains(&server) {
+        return;
+    }
+    known.push(server);
+    let text: String = known.iter().map(|address| format!("{address}\n")).collect();
+    if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+        warn!("unable to write {}: {error}; the next start of k3s tries again", path.display());
+    }
+}
+
+/// Stores `server` as the one to join, unless it equals `stored`. Returns whether the file is up to date.
+fn store(paths: &Paths, server: Ipv4Addr, stored: Option<Ipv4Addr>) -> bool {
+    if stored == Some(server) {
+        return true;
+    }
+    let path = paths.k3s_server();
+    if let Err(error) = files::replace(&path, &format!("{server}\n"), false, Location::State) {
+        warn!("unable to store the k3s server in {}: {error}; the next boot asks gossip", path.display());
+        return false;
+    }
+    true
+}

@@ -1,0 +1,165 @@
+//! `node-agent k3s --down`: removes everything that k3s leaves behind, its pods included, after k3s was stopped.
+//! `--clear`: removes the remains of pods that no longer run.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use nix::mount::{MntFlags, umount2};
+use tokio::runtime::Builder;
+
+use super::containers;
+use super::pods::{Pods, processes, root};
+use crate::drain::farewell::Farewell;
+use crate::host::facts;
+use crate::iptables;
+use base::mounts::read;
+use base::stop_env;
+use k3s_policy::cgroups;
+use k3s_policy::leftovers::{LEASES, LINKS, NAMESPACES, is_k3s, is_k3s_name, is_lease, mounts, rules};
+use k3s_policy::stop_budget::StopBudget;
+use node::state::config_file;
+use node::wg::Links;
+use node::{Failure, Paths, files};
+
+/// Upper limit of the time between TERM and KILL for processes of pods that k3s's containerd does not know.
+const MAX_UNKNOWN_GRACE: Duration = Duration::from_secs(10);
+
+/// The reason and the time limit of this stop, from the variables that PID 1 gives to a `stop` command.
+pub(crate) fn stop_budget() -> StopBudget {
+    let [reason, span] = [stop_env::REASON_VARIABLE, stop_env::TIMEOUT_VARIABLE].map(|name| std::env::var(name).ok());
+    StopBudget::new(reason.as_deref(), span.as_deref())
+}
+
+/// Removes everything. Logs what cannot be removed, and then fails with exit code 1.
+pub fn down(paths: &Paths) -> Result<(), Failure> {
+    let pods = Pods::new(paths);
+    if let Some(cause) = refusal_reason(paths, &pods) {
+        return Err(Failure { code: 1, text: format!("unable to end the pods of k3s: {cause}") });
+    }
+    let mut left = Vec::new();
+    let (started, budget) = (Instant::now(), stop_budget());
+    // The pods also have to stop without a configuration.
+    let mut farewell = config_file::load(paths).ok().and_then(|config| Farewell::new(paths, &config));
+    if let Some(farewell) = &mut farewell {
+        farewell.withdraw_after_stop(paths, started + budget.withdrawal());
+    }
+    let within = budget.pods().saturating_sub(started.elapsed());
+    // After the containers, only sandboxes are left, which have no data. Pods of another runtime get TERM first.
+    let grace = if containers::stop_all(paths, within) { Duration::ZERO } else { within.min(MAX_UNKNOWN_GRACE) };
+    pods.terminate(grace, &mut left);
+    remove_leftovers(paths, &mut left);
+    // A StatefulSet must not start a replacement while a process or a mount of the old pod is left.
+    if let Some(mut farewell) = farewell.filter(|_| left.is_empty()) {
+        farewell.confirm_ends(paths, (started + budget.drain()).min(Instant::now() + budget.withdrawal()));
+    }
+    let runtime = Builder::new_current_thread().enable_all().build();
+    match runtime.and_then(|runtime| runtime.block_on(delete_links())) {
+        Ok(gone) if gone.is_empty() => {}
+        Ok(gone) => info!("deleted the links {}", gone.join(", ")),
+        Err(error) => left.push(format!("the links of pods: {error}")),
+    }
+    // Skip the iptables cleanup at shutdown: the rules go with the network namespace, and the pods need the time.
+    if !budget.is_shutdown() {
+        left.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()));
+    }
+    let Some(last) = left.pop() else { return Ok(()) };
+    left.iter().for_each(|what| warn!("unable to remove {what}; remove it by hand"));
+    Err(Failure { code: 1, text: format!("unable to remove {last}; remove it by hand") })
+}
+
+/// Removes the iptables rules of k3s's components.
+fn remove_rules(paths: &Paths, tool: &str) -> Result<(), String> {
+    let rules = rules(&iptables::run(paths, tool, "save", &[], "")?);
+    if !rules.is_empty() {
+        iptables::run(paths, tool, "restore", &["--noflush"], &rules)?;
+        info!("removed the rules of {tool} for pods");
+    }
+    Ok(())
+}
+
+/// Returns why the cleanup must not run: the pods may be the host's, or k3s is still running.
+fn refusal_reason(paths: &Paths, pods: &Pods) -> Option<String> {
+    if pods.exist() {
+        let (container, cgroup) = (facts::in_container(), facts::cgroup());
+        let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        // With cgroup v1 only the pid namespace separates the host's processes from the container's.
+        let seen = match cgroup.unified {
+            true => cgroups::foreign_pods_reason(container, &cgroup, &read(&mountinfo)),
+            false if container && facts::in_initial_pid_namespace() => {
+                Some("this container sees the processes of the host (--pid=host)".to_owned())
+            }
+            false => None,
+        };
+        if let Some(seen) = seen {
+            return Some(format!("{seen}; they may be the host's, so nothing was changed"));
+        }
+    }
+    let root = root(paths);
+    let named = |pid: &i32| is_k3s_name(fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim());
+    // Only a manual call is checked: the unit's stop command runs after PID 1 has stopped k3s, if it could.
+    let by_hand = std::env::var_os(stop_env::REASON_VARIABLE).is_none();
+    let running = by_hand.then(|| processes(|exe| is_k3s(exe, &root)).into_iter().find(named)).flatten()?;
+    Some(format!("k3s runs as process {running}; stop it first with 'initctl stop k3s'"))
+}
+
+/// Removes the mounts and the address leases of pods that are left after a crash of the node. Nothing is changed while
+/// a pod runs. What cannot be removed is logged, and does not keep k3s from starting.
+pub fn clear(paths: &Paths) -> Result<(), Failure> {
+    if Pods::new(paths).are_running() {
+        info!("pods run here: nothing of theirs is removed");
+        return Ok(());
+    }
+    let mut left = Vec::new();
+    remove_leftovers(paths, &mut left);
+    left.iter().for_each(|what| warn!("unable to remove {what}, which pods left; k3s starts nevertheless"));
+    Ok(())
+}
+
+/// Unmounts the mounts of pods, and deletes the files of their network namespaces and their address leases. `left` gets
+/// the errors.
+fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
+    let root = root(paths);
+    let mountinfo = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let points = mounts(&read(&mountinfo), &root);
+    for point in &points {
+        // Without this flag a symbolic link at the mount point would lead to a mount that is not a pod's.
+        let umount = |how| umount2(point.as_str(), how | MntFlags::UMOUNT_NOFOLLOW);
+        let gone = umount(MntFlags::MNT_FORCE).or_else(|_| umount(MntFlags::MNT_DETACH));
+        left.extend(gone.err().map(|errno| format!("{point}: {}", errno.desc())));
+    }
+    if !points.is_empty() {
+        info!("unmounted {} mounts of pods", points.len());
+    }
+    let directory = paths.resolve(Path::new(NAMESPACES.0));
+    for entry in files::entries(directory) {
+        if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1) {
+            left.extend(
+                fs::remove_file(entry.path()).err().map(|error| format!("{}: {error}", entry.path().display())),
+            );
+        }
+    }
+    for (directory, known) in LEASES {
+        let entries = files::entries(paths.resolve(Path::new(directory)));
+        for entry in entries.filter(|entry| is_lease(&entry.file_name().to_string_lossy(), known)) {
+            let path = entry.path();
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let gone = if is_directory { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            left.extend(gone.err().map(|error| format!("{}: {error}", path.display())));
+        }
+    }
+}
+
+/// Deletes the interfaces of flannel and kube-proxy, and returns their names.
+async fn delete_links() -> std::io::Result<Vec<String>> {
+    let links = Links::open()?;
+    let mut gone = Vec::new();
+    for name in LINKS {
+        if let Some(link) = links.find(name).await? {
+            links.delete(link.index).await?;
+            gone.push((*name).to_owned());
+        }
+    }
+    Ok(gone)
+}

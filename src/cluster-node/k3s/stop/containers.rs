@@ -1,0 +1,196 @@
+//! Stops the containers of pods as kubelet would, after k3s has stopped: the preStop hook, the stop signal to the main
+//! process, and SIGKILL after the grace period.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use log::{info, warn};
+use nix::sched::{CloneFlags, setns};
+use serde::Deserialize;
+
+use super::http_hook;
+use crate::subprocess;
+use k3s_policy::containers::{Container, Hook, first_share};
+use k3s_policy::drain::outcome::names;
+use k3s_policy::environment;
+use node::state::config_file;
+use node::{Node, Paths, files};
+use sys::signal;
+use units::boot::proc_stat::ProcStat;
+
+/// The OCI bundles of the running containers, each in a directory with the container's id.
+const BUNDLES: &str = "/run/k3s/containerd/io.containerd.runtime.v2.task/k8s.io";
+/// containerd's database.
+const DATABASE: &str = "/var/lib/rancher/k3s/agent/containerd/io.containerd.metadata.v1.bolt/meta.db";
+/// The state directory that the shims give to runc.
+const RUNC_ROOT: &str = "/run/containerd/runc/k8s.io";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A part of a bundle's `config.json`.
+#[derive(Deserialize)]
+struct Spec {
+    annotations: BTreeMap<String, String>,
+}
+
+/// A container whose main process runs.
+struct Running {
+    id: String,
+    bundle: PathBuf,
+    pid: i32,
+    container: Container,
+}
+
+/// Stops all containers within this time, but not the sandboxes of their pods. Returns false if containerd has no
+/// running container or sandbox.
+pub(super) fn stop_all(paths: &Paths, within: Duration) -> bool {
+    let started = Instant::now();
+    let bundles = files::entries(paths.resolve(Path::new(BUNDLES)));
+    let mut all: Vec<Running> = bundles.filter_map(|entry| Running::find(entry.path())).collect();
+    if all.is_empty() {
+        return false;
+    }
+    all.retain(|running| !running.is_sandbox());
+    let path = paths.resolve(Path::new(DATABASE));
+    let database = fs::read(&path).unwrap_or_default();
+    for running in &mut all {
+        match Container::read(&database, &running.id) {
+            Some(container) => running.container = container,
+            None => warn!("unable to find the container {} in {}; it gets no preStop hook", running.id, path.display()),
+        }
+    }
+    // Only the hook of a pod in the host's network needs the address, so the pods also stop without a configuration.
+    let node = config_file::or_warn(Node::load(paths)).map(|node| node.address);
+    let (last, first): (Vec<_>, Vec<_>) = all.iter().partition(|running| running.container.is_last);
+    let share = if last.is_empty() { within } else { first_share(within) };
+    for (group, until) in [(first, started + share), (last, started + within)] {
+        thread::scope(|scope| {
+            for running in group {
+                scope.spawn(move || running.stop(paths, node, until.saturating_duration_since(Instant::now())));
+            }
+        });
+    }
+    let mut pods: Vec<String> = all.into_iter().map(|running| running.container.pod).collect();
+    pods.sort();
+    pods.dedup();
+    if !pods.is_empty() {
+        info!("stopped {}", names(&pods));
+    }
+    true
+}
+
+impl Running {
+    fn find(bundle: PathBuf) -> Option<Running> {
+        let id = bundle.file_name()?.to_str()?.to_owned();
+        let pid = fs::read_to_string(bundle.join("init.pid")).ok()?.trim().parse().ok()?;
+        Some(Running { id, bundle, pid, container: Container::default() }).filter(Running::is_alive)
+    }
+
+    fn is_sandbox(&self) -> bool {
+        let spec = fs::read(self.bundle.join("config.json")).ok();
+        let spec = spec.and_then(|bytes| serde_json::from_slice::<Spec>(&bytes).ok());
+        spec.is_some_and(|spec| {
+            spec.annotations.get("io.kubernetes.cri.container-type").is_some_and(|it| it == "sandbox")
+        })
+    }
+
+    /// Whether the main process runs. Its cgroup has the container's id, unlike that of a process that reuses the pid.
+    fn is_alive(&self) -> bool {
+        let read = |file: &str| fs::read(format!("/proc/{}/{file}", self.pid)).unwrap_or_default();
+        String::from_utf8_lossy(&read("cgroup")).contains(&self.id)
+            && ProcStat::parse(&read("stat")).is_some_and(|stat| !stat.has_exited)
+    }
+
+    /// Waits for the exit of the main process until the time `until`. Returns whether it has exited.
+    fn wait(&self, until: Instant) -> bool {
+        while self.is_alive() {
+            if Instant::now() >= until {
+                return false;
+            }
+            sleep(POLL_INTERVAL);
+        }
+        true
+    }
+
+    fn send(&self, signal: i32) {
+        if self.is_alive() {
+            signal::send(self.pid, signal).unwrap_or_default();
+        }
+    }
+
+    fn stop(&self, paths: &Paths, node: Option<Ipv4Addr>, within: Duration) {
+        let (started, Container { pod, grace, .. }) = (Instant::now(), &self.container);
+        // With a grace period of 0 kubelet runs no hook either.
+        if let Some(hook) = self.container.hook.as_ref().filter(|_| !grace.is_zero())
+            && let Err(cause) = self.run_hook(paths, node, hook, started + self.container.hook_timeout(within))
+        {
+            warn!("unable to complete the preStop hook of {pod}: {}; it stops anyway", base::text::printable(&cause));
+        }
+        self.send(self.container.signal);
+        if self.wait(started + self.container.kill_time(started.elapsed(), within)) {
+            return;
+        }
+        self.send(libc::SIGKILL);
+        let (after, period) = (started.elapsed().as_secs(), grace.as_secs());
+        if *grace > within {
+            warn!(
+                "unable to give {pod} its grace period of {period} s: killed it after {after} s; raise the \
+                 stop-timeout of k3s-pods, and the --budget of clusteros-init"
+            );
+        } else {
+            warn!("killed {pod}: it has not exited in its grace period of {period} s");
+        }
+    }
+
+    fn run_hook(&self, paths: &Paths, node: Option<Ipv4Addr>, hook: &Hook, until: Instant) -> Result<(), String> {
+        match hook {
+            Hook::Exec(command) => self.exec(paths, command, until),
+            Hook::Http(get) => {
+                let host = get.host.clone().map_or_else(|| self.address(node).map(|it| it.to_string()), Ok)?;
+                http_hook::send(get, &host, until.saturating_duration_since(Instant::now()))
+            }
+            Hook::Sleep(time) => {
+                self.wait(Instant::now().checked_add(*time).map_or(until, |end| end.min(until)));
+                Ok(())
+            }
+        }
+    }
+
+    /// Runs a command with the user, environment and limits of the main process.
+    fn exec(&self, paths: &Paths, arguments: &[String], until: Instant) -> Result<(), String> {
+        let named = fs::read_to_string(self.bundle.join("runtime")).unwrap_or_default();
+        let runtime = if named.is_empty() { "runc" } else { &named };
+        // The parent is the shim, and k3s has unpacked runc beside it.
+        let stat = fs::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
+        let shim = ProcStat::parse(&stat).and_then(|stat| fs::read_link(format!("/proc/{}/exe", stat.parent)).ok());
+        let beside = shim.as_deref().and_then(Path::parent).map(|it| format!("{}:", it.display())).unwrap_or_default();
+        let path = beside + &environment::path(&std::env::var("PATH").unwrap_or_default());
+        let mut command = Command::new(runtime);
+        command.env_clear().env("PATH", path).arg("--root").arg(paths.resolve(Path::new(RUNC_ROOT)));
+        command.args(["exec", &self.id]).args(arguments);
+        match subprocess::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
+            Some(output) if output.status.success() || !self.is_alive() => Ok(()),
+            Some(output) => Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned)),
+            None => Err("it was not done in time".to_owned()),
+        }
+    }
+
+    /// The address of the pod: that of `eth0` in its network namespace, or the node's.
+    fn address(&self, node: Option<Ipv4Addr>) -> Result<Ipv4Addr, String> {
+        let namespace = format!("/proc/{}/ns/net", self.pid);
+        if fs::read_link(&namespace).ok() == fs::read_link("/proc/self/ns/net").ok() {
+            return node.ok_or_else(|| "the address of this node is unknown".to_owned());
+        }
+        // setns moves only the calling thread. The request comes from the node, as kubelet's would.
+        let find = move || {
+            setns(fs::File::open(namespace).ok()?, CloneFlags::CLONE_NEWNET).ok()?;
+            let mut own = nix::ifaddrs::getifaddrs().ok()?.filter(|it| it.interface_name == "eth0");
+            own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
+        };
+        thread::spawn(find).join().ok().flatten().ok_or_else(|| "the pod has no IPv4 address".to_owned())
+    }
+}

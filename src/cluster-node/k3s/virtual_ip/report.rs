@@ -1,0 +1,28 @@
+//! The file in which `node-agent start` reports the state of the virtual IP.
+
+use log::{info, warn};
+
+use base::text::printable;
+use k3s_policy::virtual_ip::status::{State, Status};
+use node::files::{self, Location};
+use node::{Paths, underlay};
+
+/// The last state; `None` if the node has no virtual IP.
+pub(crate) fn read(paths: &Paths) -> Option<Status> {
+    let status: Status = serde_json::from_str(&files::read(&paths.virtual_ip_json()).ok()??).ok()?;
+    // An agent that hangs has lost the address without a report.
+    let has_lapsed = status.is_held() && underlay::virtual_ip().is_none();
+    Some(if has_lapsed { Status { state: State::Vacant, ..status } } else { status })
+}
+
+/// Logs a new state, and stores it.
+pub(super) fn write(paths: &Paths, status: &Status) {
+    match status.warning() {
+        Some(warning) => warn!("{warning}"),
+        None => info!("virtual IP {}", printable(&status.text())),
+    }
+    let (path, text) = (paths.virtual_ip_json(), serde_json::to_string(status).unwrap_or_default());
+    if let Err(error) = files::replace(&path, &text, false, Location::Run) {
+        warn!("unable to write {}: {error}; the status shows an old state of the virtual IP", path.display());
+    }
+}

@@ -1,0 +1,137 @@
+//! Observes what an upgrade needs to know of Kubernetes. [`upgrade::pod_evidence`] judges it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use log::warn;
+
+use crate::installation::{enabled_role, living_servers, program};
+use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use crate::{binary, etcd};
+use config::Config;
+use k3s_policy::drain::objects::{List, Node, Pod};
+use k3s_policy::drain::requests;
+use k3s_policy::removal::quorum;
+use k3s_policy::{Role, probe};
+use node::Paths;
+use node::report::Document;
+use node::state::config_file;
+use node::supervisor::{self, ActiveState};
+use units::logs::line::stamp;
+use upgrade::pod_evidence::{Expectation, Observation, PodState, Pods, SETTLED_TIME};
+
+/// How long Kubernetes gets before an upgrade to show that it works. kubelet reads its manifests every 20 s.
+const BASELINE_TIMEOUT: Duration = Duration::from_secs(90);
+const BASELINE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Runs a probe, until this value is dropped.
+pub struct Observer {
+    paths: Paths,
+    id: u64,
+    image: Option<String>,
+}
+
+fn manifest_path(paths: &Paths) -> PathBuf {
+    paths.resolve(Path::new(probe::MANIFEST_FILE))
+}
+
+/// Removes the probe, also one that a power cut has left.
+pub fn remove_probe(paths: &Paths) {
+    drop(fs::remove_file(manifest_path(paths)));
+}
+
+impl Observer {
+    /// An observer whose probe has this container image. Without one it runs no probe.
+    pub fn new(paths: &Paths, image: Option<String>) -> Observer {
+        let mut bytes = [0; 32];
+        let id = node::random(&mut bytes).map_or_else(|_| node::clock::now(), |()| base::text::hash(bytes));
+        Observer { paths: paths.clone(), id, image }
+    }
+
+    /// Kubernetes on this node; `None` if node.yaml turns k3s off.
+    pub fn observe(&self) -> Option<Observation> {
+        // An image that rejects the settings has not turned k3s off. No other server is to blame for that.
+        let config = config_file::load(&self.paths).map_err(|failure| failure.text);
+        let config = match config.and_then(|config| config.k3s_role().map(|_| config)) {
+            Ok(config) => config,
+            Err(cause) => return Some(Observation { servers: usize::from(u8::MAX), pods: Err(cause) }),
+        };
+        let own = usize::from(enabled_role(&config)? == Role::Server);
+        let servers = own + living_servers(&self.paths).unwrap_or_default().len();
+        Some(Observation { servers, pods: self.pods(&config) })
+    }
+
+    fn pods(&self, config: &Config) -> Result<Pods, String> {
+        if supervisor::state("k3s") != Some(ActiveState::Active) {
+            return Err("k3s was not up".to_owned());
+        }
+        let kubectl = Kubectl::of_kubelet(&self.paths, config).map_err(|failure| failure.text)?;
+        let kubectl = kubectl.ok_or("kubelet had no credentials")?;
+        self.start_probe();
+        let until = || Instant::now() + KUBECTL_TIMEOUT;
+        if !probe::is_ready(&kubectl.read::<List<Node>>(&requests::node(&kubectl.node), until())?.items) {
+            return Err("kubelet did not report it".to_owned());
+        }
+        let pods = kubectl.read::<List<Pod>>(&requests::pods_of(&kubectl.node), until())?.items;
+        let settled = stamp(node::clock::now().saturating_sub(SETTLED_TIME.as_secs()) * 1000);
+        let others = probe::workloads(&pods, &settled);
+        let others =
+            others.map(|(name, workload, is_serving, is_settled)| PodState { name, workload, is_serving, is_settled });
+        Ok(Pods { has_probe: probe::runs(self.id, &pods), others: others.collect() })
+    }
+
+    fn start_probe(&self) {
+        let Some(manifest) = self.image.as_ref().map(|image| probe::manifest(self.id, image)) else { return };
+        let path = manifest_path(&self.paths);
+        if fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
+            return;
+        }
+        // kubelet would take a temporary file for a second pod, so the file is written in place.
+        if let Err(error) = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, manifest)) {
+            warn!("unable to write {}: {error}; no pod tests this node", path.display());
+        }
+    }
+}
+
+impl Drop for Observer {
+    fn drop(&mut self) {
+        remove_probe(&self.paths);
+    }
+}
+
+/// What works in Kubernetes before an upgrade; `None` if k3s is off or broken.
+pub fn expectation(paths: &Paths) -> Option<Expectation> {
+    let config = config_file::load(paths).ok()?;
+    let role = enabled_role(&config)?;
+    Kubectl::of_kubelet(paths, &config).ok()??;
+    supervisor::state("k3s").filter(|state| matches!(state, ActiveState::Active | ActiveState::Activating))?;
+    let containerd = fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).unwrap_or_default();
+    let (observer, began) = (Observer::new(paths, probe::sandbox_image(&containerd)), Instant::now());
+    let server_program = (role == Role::Server).then(|| binary::fingerprint(paths));
+    let mut best = None;
+    loop {
+        best = Expectation::of(&observer.observe()?, observer.image.clone(), server_program.clone()).or(best);
+        if best.as_ref().is_some_and(|it| it.probe_image == observer.image) || began.elapsed() >= BASELINE_TIMEOUT {
+            match &best {
+                None => warn!("this node is not Ready in Kubernetes, so the trial boot will not test Kubernetes"),
+                Some(Expectation { probe_image: None, .. }) => {
+                    warn!("no test pod has started on this node, so the trial boot will not expect one to start")
+                }
+                Some(_) => {}
+            }
+            return best;
+        }
+        sleep(BASELINE_INTERVAL);
+    }
+}
+
+/// Whether etcd would lose its quorum without this server; `None` if etcd is up, and does not answer.
+pub fn is_needed_by_etcd(paths: &Paths, config: &Config) -> Option<bool> {
+    let own = Document::read(paths).ok()??.own.address;
+    if !etcd::listens(own) {
+        return Some(false);
+    }
+    Some(quorum::is_needed(&etcd::probe_members(paths, config, &program()?, own)?, own))
+}

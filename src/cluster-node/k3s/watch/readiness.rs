@@ -1,0 +1,142 @@
+//! Asks k3s for the state of this node in Kubernetes.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::inspection;
+use super::renewal::certificate_warnings;
+use crate::installation::{enabled_role, living_servers, program};
+use crate::kubectl::{KUBELET_KUBECONFIG, Kubectl, name};
+use config::Config;
+use k3s_policy::Role;
+use k3s_policy::condition::{self, Condition};
+use node::files::{self, Location};
+use node::health::current::current_report;
+use node::health::start_failure::Step;
+use node::machine::image;
+use node::report::Document;
+use node::supervisor::ActiveState;
+use node::{Failure, Paths, clock, firewall, supervisor};
+use units::unit::UnitState;
+
+/// Timeout for kubectl. A health check waits for it.
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Health checks reuse the answer "ready" for this many seconds. Kubernetes itself reports a node as ready for 40 s
+/// after it has died.
+const READY_CACHE_SECS: u64 = 60;
+/// Failures of k3s count for this many milliseconds.
+const FAILURE_PERIOD_MS: u64 = 30 * 60 * 1000;
+
+/// The state of this node in Kubernetes; `None` if k3s is disabled, or has neither started nor failed here yet. With
+/// `recent`, an earlier answer "ready" is reused, because kubectl takes much CPU time.
+pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Condition> {
+    let (role, binary, state) = (enabled_role(config)?, program()?, supervisor::state("k3s"));
+    let is_down = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
+    let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
+    // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
+    let condition = if state == Some(ActiveState::Inactive) || supervisor::is_inactive("k3s-pods") {
+        credentials.exists().then(Condition::off)?
+    } else if is_down && let Some(why) = failures(paths) {
+        // Kubernetes shows the node as Ready for another minute, and for ever if kubelet runs between the failures.
+        Condition::not_ready(why)
+    } else if !credentials.exists() {
+        return None;
+    } else if let Some(condition) = last_ready(paths).filter(|_| recent && !is_down) {
+        condition
+    } else {
+        ask(paths, role, &Kubectl { binary, credentials, node: name(paths, config, role).ok()? })?
+    };
+    let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());
+    let is_returning = drained.is_some() && supervisor::state("k3s-node") == Some(ActiveState::Activating);
+    Some(Condition { drained: drained.filter(|text| !text.is_empty()), is_returning, ..condition })
+}
+
+/// Says how the unit k3s has failed, if it has done so for good, or more than once lately.
+fn failures(paths: &Paths) -> Option<String> {
+    let status = supervisor::status()?;
+    let unit = status.units.iter().find(|unit| unit.name == "k3s")?;
+    let recent = unit.history.iter().filter(|entry| entry.at + FAILURE_PERIOD_MS > clock::now() * 1000);
+    let failures: Vec<_> = recent.filter(|entry| entry.state == UnitState::Backoff).collect();
+    let (what, why) = match failures.last() {
+        _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
+        Some(last) if failures.len() > 1 => {
+            (if unit.state == UnitState::Up { "is up, but has failed repeatedly" } else { "keeps failing" }, &last.why)
+        }
+        _ => return None,
+    };
+    let why = Step::K3s.failure(paths).or_else(|| why.clone());
+    Some(format!("k3s {what}{}", why.map(|why| format!(": {why}")).unwrap_or_default()))
+}
+
+/// The name of this node in Kubernetes, and whether it is a server; `None` as for [`condition`].
+pub fn kubernetes_node(paths: &Paths, config: &Config) -> Option<(String, bool)> {
+    let role = member_role(paths, config)?;
+    Some((name(paths, config, role).ok()?, role == Role::Server))
+}
+
+/// The role of this node; `None` if k3s is off, or never ran here.
+fn member_role(paths: &Paths, config: &Config) -> Option<Role> {
+    enabled_role(config).filter(|_| paths.resolve(Path::new(KUBELET_KUBECONFIG)).exists())
+}
+
+/// Asks kubectl, and stores the answer if the node is ready.
+fn ask(paths: &Paths, role: Role, kubectl: &Kubectl) -> Option<Condition> {
+    let condition = match kubectl.run(&condition::arguments(&kubectl.node), Instant::now() + KUBECTL_TIMEOUT) {
+        Ok(answer) => Condition::parse(&answer)?,
+        Err(error) => {
+            let lacks_server = role == Role::Agent && living_servers(paths).is_some_and(|all| all.is_empty());
+            Condition::unanswered(&kubectl.node, error, lacks_server)
+        }
+    };
+    if condition.problem().is_none() {
+        let text = serde_json::json!([clock::since_boot(), condition]).to_string();
+        // Without the file, the next healthcheck asks again.
+        drop(files::replace(&paths.k3s_ready(), &text, false, Location::Run));
+    } else {
+        forget(paths);
+    }
+    Some(condition)
+}
+
+/// The state of the node, if it was ready at most [`READY_CACHE_SECS`] seconds ago.
+fn last_ready(paths: &Paths) -> Option<Condition> {
+    let (at, condition): (u64, _) = serde_json::from_str(&files::read(&paths.k3s_ready()).ok()??).ok()?;
+    (clock::since_boot().checked_sub(at)? < READY_CACHE_SECS).then_some(condition)
+}
+
+/// Deletes the stored answer, so that the next healthcheck asks k3s.
+pub(crate) fn forget(paths: &Paths) {
+    drop(fs::remove_file(paths.k3s_ready()));
+}
+
+/// Like [`current_report`], with the state of this node in Kubernetes, which may be up to a minute old if `recent`.
+/// Both are read at the same time. Without a usable `config` the state in Kubernetes is left out.
+pub fn with_kubernetes(paths: &Paths, config: Option<&Config>, now: u64, recent: bool) -> Result<Document, Failure> {
+    std::thread::scope(|scope| {
+        let condition = scope.spawn(|| condition(paths, config?, recent));
+        let warnings = scope.spawn(|| match config.filter(|config| config.is_k3s_enabled()) {
+            Some(_) if recent => inspection::stored(paths),
+            Some(config) => inspection::fresh(paths, config),
+            None => Vec::new(),
+        });
+        let mut document = current_report(paths, now);
+        let kubernetes = condition.join().unwrap_or_default();
+        if let (Ok(document), Some(config)) = (&mut document, config) {
+            document.warnings.extend(certificate_warnings(paths, config));
+            // Without the API the stored warnings are out of date, and the condition has the cause.
+            if kubernetes.as_ref().is_some_and(|condition| condition.ready.is_some()) {
+                document.warnings.extend(warnings.join().unwrap_or_default());
+            }
+            if kubernetes.as_ref().is_some_and(|condition| condition.ready == Some(true)) {
+                document.warnings.extend(failures(paths).map(|why| format!("{why}; see 'initctl logs k3s'")));
+            }
+        }
+        if let Ok(document) = &mut document {
+            document.virtual_ip = crate::virtual_ip::report::read(paths);
+            document.warnings.extend(document.virtual_ip.as_ref().and_then(|status| status.warning()));
+        }
+        let firewall = firewall::Status::present(paths);
+        document.map(|document| Document { kubernetes, firewall, system: image::state(paths), ..document })
+    })
+}

@@ -1,0 +1,130 @@
+//! Reads the certificates of k3s, and performs the steps of [`Renewal`].
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use log::{info, warn};
+
+use super::clock;
+use crate::installation::enabled_role;
+use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};
+use cluster::alerts::finding::Finding;
+use config::Config;
+use k3s_policy::Role;
+use k3s_policy::certificates::Certificates;
+use k3s_policy::facts::DATA_DIR;
+use k3s_policy::renewal::lock::{self, Cluster, Lock};
+use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
+use node::files::{self, Location};
+use node::{Paths, supervisor};
+
+/// The interval between looks at an obstacle that may last for days. Each look runs kubectl.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The warnings about the certificates of k3s. Only root can read those.
+pub fn certificate_warnings(paths: &Paths, config: &Config) -> Vec<String> {
+    let Some(role) = enabled_role(config) else { return Vec::new() };
+    certificates(paths, role).warnings(node::clock::now(), stored_attempt(paths).is_some())
+}
+
+/// The certificates of k3s that need the owner.
+pub fn certificate_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let Some(role) = config.and_then(enabled_role) else { return Vec::new() };
+    cluster::alerts::certificates::findings(&certificates(paths, role), node::clock::now())
+}
+
+fn certificates(paths: &Paths, role: Role) -> Certificates {
+    let directory = paths.resolve(Path::new(DATA_DIR));
+    Certificates::collect(role, |file| Some(files::read(&directory.join(file)).ok()??.to_string()))
+}
+
+fn stored_attempt(paths: &Paths) -> Option<Attempt> {
+    serde_json::from_str(&files::read(&paths.k3s_renewal()).ok()??).ok()
+}
+
+/// Performs the next step, while k3s is up. Returns the time until the next call, and a warning if the renewal waits.
+pub(super) fn advance(paths: &Paths, config: &Config, role: Role, renewal: &mut Renewal) -> (Duration, Option<String>) {
+    let kubectl = if role == Role::Server { Kubectl::find(paths, config) } else { Kubectl::of_kubelet(paths, config) };
+    let Ok(Some(kubectl)) = kubectl else { return (LONG_INTERVAL, None) };
+    let (certificates, now) = (certificates(paths, role), node::clock::now());
+    let attempt = stored_attempt(paths);
+    let facts = Facts {
+        name: &kubectl.node,
+        role,
+        certificates: &certificates,
+        attempt,
+        now,
+        since_boot: node::clock::since_boot(),
+    };
+    let mut node = Performer { paths, role, kubectl: &kubectl };
+    let unable = |cause: &str| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
+    match renewal.step(&facts, &mut node) {
+        Step::Idle => (LONG_INTERVAL, None),
+        Step::Wait(obstacle @ Obstacle::Locked(_)) => (SHORT_INTERVAL, unable(&obstacle.to_string())),
+        Step::Wait(obstacle) => (RETRY_INTERVAL, unable(&obstacle.to_string())),
+        Step::Release(lock) => (SHORT_INTERVAL, node.change(&lock, None).err().and_then(|cause| unable(&cause))),
+        Step::Restart { lock, attempt } => match node.restart(lock.as_ref(), attempt) {
+            Ok(()) => {
+                let expiry = certificates.oldest(now).map(|leaf| leaf.expiry(now)).unwrap_or_default();
+                info!("restarting k3s to renew its certificates: {expiry}; pods keep running");
+                (SHORT_INTERVAL, None)
+            }
+            Err(cause) => (RETRY_INTERVAL, unable(&cause)),
+        },
+        Step::Finish => {
+            info!("the certificates of k3s are renewed");
+            if let Err(error) = fs::remove_file(paths.k3s_renewal()) {
+                warn!("unable to remove {}: {error}; trying again", paths.k3s_renewal().display());
+            }
+            (LONG_INTERVAL, None)
+        }
+    }
+}
+
+/// Makes the requests of a renewal.
+struct Performer<'a> {
+    paths: &'a Paths,
+    role: Role,
+    kubectl: &'a Kubectl,
+}
+
+impl Performer<'_> {
+    fn run(&self, arguments: &[String]) -> Result<String, String> {
+        self.kubectl.run(arguments, Instant::now() + KUBECTL_TIMEOUT)
+    }
+
+    fn change(&self, lock: &Lock, holder: Option<&str>) -> Result<(), String> {
+        self.run(&lock.change(holder)).map(drop).map_err(|cause| format!("the servers' lock: {cause}"))
+    }
+
+    fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> Result<(), String> {
+        lock.map_or(Ok(()), |lock| self.change(lock, Some(&self.kubectl.node)))?;
+        let path = self.paths.k3s_renewal();
+        let text = serde_json::to_string(&attempt).map_err(io::Error::from);
+        let stored = text.and_then(|text| files::replace(&path, &text, false, Location::State));
+        stored.map_err(|error| format!("{}: {error}", path.display()))?;
+        supervisor::try_restart("k3s").map_err(|cause| cause.to_string())
+    }
+}
+
+impl Surroundings for Performer<'_> {
+    fn is_clock_confirmed(&mut self) -> bool {
+        clock::is_confirmed(self.paths)
+    }
+
+    fn cluster(&mut self) -> Result<Cluster, String> {
+        if self.role == Role::Agent {
+            return self.run(&lock::probe(&self.kubectl.node)).map(|_| Cluster::default());
+        }
+        let [lock, nodes] = lock::queries();
+        Cluster::parse(&self.run(&lock)?, &self.run(&nodes)?)
+            .map_err(|error| format!("kubectl printed no JSON: {error}"))
+    }
+}
+
+/// The interval between looks while k3s starts, or a server restarts. It also precedes the first look.
+pub(super) const SHORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The interval between looks at rest.
+pub(super) const LONG_INTERVAL: Duration = Duration::from_secs(3600);

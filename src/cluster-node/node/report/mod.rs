@@ -1,0 +1,397 @@
+//! `/run/cluster-os/peers.json`: the last report of `node-agent start`, readable by all users.
+
+pub mod missing;
+mod peer;
+pub mod staleness;
+pub mod tunnel_state;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv6Addr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::firewall::drops::Drops;
+use crate::wg::LinkStatus;
+use crate::{Paths, files};
+use base::duration::format_secs;
+use cluster::member::claimed_id;
+pub use cluster::reconciler::Lost;
+use cluster::reconciler::Reconciler;
+use cluster::sightings::Missing;
+use cluster::{LocalNode, Member, Roster, Status, membership};
+use k3s_policy::condition::Condition;
+use mesh::WgKey;
+use mesh::endpoints::{SESSION_TIMEOUT_SECS, has_live_session};
+use mesh::overlap::Overlap;
+use mesh::peers::{Observed, ObservedPeer};
+use mesh::record::{self, Tags};
+pub use peer::{Own, Peer};
+use staleness::Freshness;
+use tunnel_state::State;
+
+/// The version of the document.
+pub const VERSION: u32 = 1;
+
+/// The content of peers.json.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Document {
+    /// [`VERSION`].
+    pub version: u32,
+    /// This node.
+    #[serde(rename = "self")]
+    pub own: Own,
+    /// Number of members in each gossip state, including this node.
+    pub gossip: BTreeMap<String, usize>,
+    /// The addresses at which this node searches for others; empty if another node is alive.
+    pub asking: Vec<String>,
+    /// Since when no other node has answered, in seconds since boot; `None` if one answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alone_since: Option<u64>,
+    /// Whether gossip searches the local networks for other nodes while this node is alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub searching: bool,
+    /// The other members, by name.
+    pub peers: Vec<Peer>,
+    /// The members that gossip does not show as alive, the most recently seen first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Missing>,
+    /// What another firewall of this host drops on the interface.
+    #[serde(default, skip_serializing_if = "Drops::is_none")]
+    pub host_firewall_drops: Drops,
+    /// Problems of this node, each with advice.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trouble: Vec<String>,
+    /// Problems that leave the node healthy. The commands add those of a machine's status document.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// Possible reasons why gossip cannot reach other nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reasons: Vec<String>,
+    /// The one of `reasons` which says that another machine has this node's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name_conflict: Option<String>,
+    /// When gossip last answered.
+    #[serde(default)]
+    pub news: Freshness,
+    /// The node that expelled this one from the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expelled_by: Option<String>,
+    /// The state of this node's membership and key. Its problems are also in `trouble`.
+    #[serde(default)]
+    pub membership: membership::Status,
+    /// An address or route of this host that overlaps the mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
+    /// The state of this node in Kubernetes, if k3s runs here. Only `node-agent status` asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Condition>,
+    /// The virtual IP, if the node has one. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_ip: Option<k3s_policy::virtual_ip::status::Status>,
+    /// The version and upgrade status of the image, on a disk appliance. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<String>,
+    /// The state of a machine's channel, and of the test of its pods. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upgrade: Vec<String>,
+    /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<crate::firewall::Status>,
+}
+
+/// Whether the tunnel has received anything since gossip lost the member, which is then still alive.
+fn has_traffic_since(lost: Lost, seen: &ObservedPeer) -> bool {
+    seen.rx > lost.rx || seen.handshake.is_some_and(|at| at > lost.at)
+}
+
+impl Document {
+    /// Reads the last report; `None` if there is none.
+    pub fn read(paths: &Paths) -> io::Result<Option<Document>> {
+        // The report has an entry for each member, and may be larger than `files::read` accepts.
+        let text = files::read_shared(&paths.peers_json())?;
+        Ok(text.map(|text| serde_json::from_str(&String::from_utf8_lossy(&text))).transpose()?)
+    }
+
+    /// Creates the document from the membership and the decisions of the roster. `ula` is this node's IPv6 address.
+    /// [`Document::observe`] adds the state of the tunnels.
+    pub fn new(
+        local: &LocalNode,
+        ula: Option<Ipv6Addr>,
+        interface: &str,
+        members: &[Member],
+        roster: &Roster,
+        targets: &[String],
+    ) -> Document {
+        let record = &local.record;
+        let mut gossip = BTreeMap::new();
+        for member in members {
+            *gossip.entry(member.status.word().to_owned()).or_insert(0) += 1;
+        }
+        let alive = |member: &Member| member.name != record.name && member.status == Status::Alive;
+        let tags: BTreeMap<&str, &Tags> = members.iter().map(|member| (member.name.as_str(), &*member.tags)).collect();
+        let tag = |name: &str, key: &str| tags.get(name)?.get(key).cloned();
+        let announced = |name: &str, key: &str| record::announced(tags.get(name)?, key);
+        let mut peers: Vec<Peer> = roster
+            .verified()
+            .map(|peer| Peer {
+                node_id: Some(peer.record().node_id.to_string()),
+                address: Some(peer.record().address),
+                ula: Some(peer.ula()),
+                endpoint: peer.endpoint(),
+                key: Some(peer.record().key.to_string()),
+                verified: true,
+                k3s: tag(&peer.record().name, k3s_policy::TAG),
+                etcd: tag(&peer.record().name, k3s_policy::restore::TAG),
+                version: announced(&peer.record().name, record::SOFTWARE_TAG),
+                commit: announced(&peer.record().name, record::COMMIT_TAG),
+                ..Peer::new(&peer.record().name, peer.status())
+            })
+            .collect();
+        let refused: BTreeMap<&str, _> = roster.refused().collect();
+        peers.extend(members.iter().filter_map(|member| {
+            Some(Peer {
+                node_id: claimed_id(member).map(|id| id.to_string()),
+                reason: Some(refused.get(member.name.as_str())?.to_string()),
+                ..Peer::new(&member.name, member.status)
+            })
+        }));
+        peers.sort_by(|a, b| a.name.cmp(&b.name));
+        Document {
+            version: VERSION,
+            own: Own {
+                name: record.name.clone(),
+                node_id: record.node_id.to_string(),
+                address: record.address,
+                ula,
+                ipv6: false,
+                key: record.key.to_string(),
+                interface: interface.to_owned(),
+                mode: "absent".to_owned(),
+                mtu: None,
+                public_address: None,
+            },
+            gossip,
+            asking: if members.iter().any(alive) { Vec::new() } else { targets.to_vec() },
+            alone_since: None,
+            searching: false,
+            peers,
+            missing: Vec::new(),
+            host_firewall_drops: Drops::default(),
+            trouble: Vec::new(),
+            warnings: Vec::new(),
+            reasons: Vec::new(),
+            name_conflict: None,
+            news: Freshness::default(),
+            membership: membership::Status::default(),
+            overlap: None,
+            kubernetes: None,
+            virtual_ip: None,
+            system: None,
+            upgrade: Vec::new(),
+            firewall: None,
+            expelled_by: local.expelled.of(&record.node_id).map(|one| one.by.clone()),
+        }
+    }
+
+    /// Adds the state of the device, at the time `now` in seconds since 1970. Without a device no tunnel is connected.
+    pub fn observe(&mut self, mode: &str, link_status: LinkStatus, observed: Option<&Observed>, now: u64) {
+        mode.clone_into(&mut self.own.mode);
+        (self.own.mtu, self.own.ipv6) = (link_status.mtu, link_status.ipv6);
+        let held = observed.into_iter().flat_map(|device| &device.peers);
+        let held: BTreeMap<WgKey, &ObservedPeer> = held.map(|peer| (peer.key, peer)).collect();
+        for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
+            let key: Option<WgKey> = peer.key.as_deref().and_then(|key| key.parse().ok());
+            let seen = key.and_then(|key| held.get(&key));
+            peer.present = seen.is_some();
+            peer.endpoint = seen.and_then(|seen| seen.endpoint).or(peer.endpoint);
+            // After the clock was set forward the device has too early a time, and the agent's document the right one.
+            let corrected = seen.and_then(|seen| seen.handshake).and_then(|at| {
+                peer.handshake.filter(|known| {
+                    *known > at && now.checked_sub(*known).is_some_and(|age| age <= SESSION_TIMEOUT_SECS)
+                })
+            });
+            // A device in user space forgets the handshake with the session. Then the value from the agent's document
+            // stays.
+            peer.handshake = corrected.or(seen.and_then(|seen| seen.handshake)).or(peer.handshake);
+            // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
+            // alive.
+            let has_traffic = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
+            let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
+            let is_live = |seen: &ObservedPeer| corrected.is_some() || has_live_session(seen, now);
+            peer.connected = match peer.via {
+                Some(_) => peer.connected && peer.present && !failed,
+                // A session also outlasts the path on which it began.
+                None => {
+                    peer.outage.is_none() && seen.is_some_and(|seen| is_live(seen) && (!failed || has_traffic(seen)))
+                }
+            };
+            (peer.rx, peer.tx) = seen.map_or((0, 0), |seen| (seen.rx, seen.tx));
+        }
+        // The peers refuse such a node, so its silent tunnels are no evidence of a closed port.
+        let refusal = self.expelled_by.as_ref().map(|_| "this node was expelled".to_owned());
+        let refusal = refusal.or_else(|| self.name_conflict.clone()).filter(|_| self.counts().1 == 0);
+        for peer in &mut self.peers {
+            State::of(peer).word().clone_into(&mut peer.state);
+            let is_silent = peer.present && peer.status == Status::Alive.word();
+            peer.why = refusal.clone().filter(|_| is_silent).or_else(|| tunnel_state::why(peer, &self.own, now));
+        }
+    }
+
+    /// Adds the state of the tunnels to members that gossip has lost, by name.
+    pub fn lost(&mut self, lost: &BTreeMap<String, Lost>) {
+        for peer in &mut self.peers {
+            peer.lost = lost.get(&peer.name).copied();
+        }
+    }
+
+    /// Adds the paths. This comes before [`Document::observe`].
+    pub fn paths(&mut self, reconciler: &Reconciler) {
+        self.own.public_address = reconciler.public_address();
+        let mut paths = reconciler.pathfinder().paths();
+        for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
+            let path = paths.remove(&peer.name).unwrap_or_default();
+            (peer.via, peer.connected, peer.nat, peer.outage) = (path.via, path.answers, path.nat, path.outage);
+            peer.other_address = path.other_address;
+        }
+    }
+
+    /// The living peers that this node has been unable to reach for a while, with the cause for the first one.
+    pub fn unreachable(&self) -> Option<String> {
+        let mut cut_off: Vec<&Peer> = self.peers.iter().filter(|peer| peer.is_cut_off()).collect();
+        // A forwarded path fails with the tunnel to its relay, so a direct tunnel has the cause.
+        cut_off.sort_by_key(|peer| peer.via.is_some());
+        let first = cut_off.first()?;
+        let names: Vec<&str> = cut_off.iter().map(|peer| peer.name.as_str()).collect();
+        Some(format!("no path to {}: {}", names.join(", "), first.why.as_deref().unwrap_or_default()))
+    }
+
+    /// The warnings about missing members. A node that is shut out has none, because it cannot see healthy members.
+    pub fn missing_warnings(&self) -> Vec<String> {
+        if self.membership.standing == membership::Standing::Member {
+            missing::warnings(&self.missing)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Adds since when each peer has been one, by name.
+    pub fn since(&mut self, since: &BTreeMap<String, u64>) {
+        for peer in self.peers.iter_mut().filter(|peer| peer.verified) {
+            peer.since = since.get(&peer.name).copied();
+        }
+    }
+
+    /// Returns a one-line summary of this node's connection to the mesh. Fails if the report is stale, or if the node
+    /// was expelled, has a problem, has no interface, has no tunnel to any live peer, or is alone although it has nodes
+    /// to join. The bootstrap node (`begin`) may be alone. `since_boot` is in seconds.
+    pub fn mesh(&self, begin: bool, since_boot: u64) -> Result<String, String> {
+        if let Some(why) = self.news.stale(since_boot) {
+            return Err(why);
+        }
+        if let Some(by) = &self.expelled_by {
+            return Err(expelled(by));
+        }
+        if let Some(trouble) = self.trouble.first() {
+            return Err(trouble.clone());
+        }
+        let Own { address, interface, mode, .. } = &self.own;
+        if mode == "absent" {
+            return Err(format!("{interface} is not there; look at the unit wg0"));
+        }
+        if let Some(clash) = self.overlap.as_ref().filter(|clash| !clash.hides.is_empty()) {
+            return Err(clash.to_string());
+        }
+        let alive = self.peers.iter().filter(|peer| peer.verified && peer.status == Status::Alive.word());
+        let (all, connected) = (alive.clone().count(), alive.filter(|peer| peer.connected).count());
+        if all > 0 && connected == 0 {
+            let why = self.reasons.first().map_or("is udp open between the nodes?", String::as_str);
+            return Err(format!("no tunnel to any of {all} peers; {why}"));
+        }
+        // The bootstrap node is alone until the others start, and they may wait until it is healthy.
+        if all == 0 && !begin && !self.asking.is_empty() {
+            return Err(match self.reasons.first() {
+                Some(reason) => format!("no verified peer is alive: {reason}"),
+                None => format!(
+                    "no verified peer is alive, and {} does not answer; 'node-agent peers' says why one stays out",
+                    self.asking.join(", ")
+                ),
+            });
+        }
+        let search = self.searched(since_boot).map(|duration| format!("; searching for other nodes for {duration}"));
+        let search = search.unwrap_or_default();
+        Ok(format!("{address} on {interface}, {connected} of {all} peers connected{search}"))
+    }
+
+    /// How long this node has been searching its networks for others; `None` if it does not. `since_boot`: seconds
+    /// since boot.
+    pub fn searched(&self, since_boot: u64) -> Option<String> {
+        self.alone_since.filter(|_| self.searching).map(|since| format_secs(since_boot.saturating_sub(since)))
+    }
+
+    /// The number of peers, and of those that are connected.
+    pub fn counts(&self) -> (usize, usize) {
+        let verified = self.peers.iter().filter(|peer| peer.verified);
+        (verified.clone().count(), verified.filter(|peer| peer.connected).count())
+    }
+}
+
+/// The message for an expelled node: `by` is the node that expelled it.
+pub fn expelled(by: &str) -> String {
+    format!(
+        "{by} has expelled this node: the others refuse its identity for good; as a new node it may come back: remove \
+         /var/lib/cluster-os, and give it the key of 'node-agent invite' on a member; if it ran k3s, also remove \
+         /var/lib/rancher (with its local volumes) and /etc/rancher"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::peer::Peer;
+    use super::{LinkStatus, Observed, ObservedPeer, Status, WgKey};
+    use crate::sample_report::document;
+    use cluster::pathfinder::Outage;
+
+    #[test]
+    fn a_superseded_node_advises_no_expulsion() {
+        let (mut document, node_id) = (document(), mesh::Identity::from_seed(&[1; 32]).node_id().clone());
+        let name = "node1".to_owned();
+        document.missing = vec![super::Missing { name, node_id, last_seen: None, left: false, addresses: Vec::new() }];
+        assert_eq!(document.missing_warnings().len(), 1);
+        document.membership.standing = super::membership::Standing::Superseded { says: "node1".to_owned() };
+        assert!(document.missing_warnings().is_empty());
+    }
+
+    #[test]
+    fn a_recent_handshake_does_not_hide_an_outage_and_a_name_conflict_explains_it() {
+        let key: WgKey = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=".parse().unwrap();
+        let (psk, handshake) = (mesh::keyring::Psk::none(), Some(1000));
+        let peer =
+            ObservedPeer { key, endpoint: None, allowed: Vec::new(), keepalive: 0, psk, handshake, rx: 0, tx: 0 };
+        let device = Observed { peers: vec![peer], ..Observed::default() };
+        for outage in [None, Some(Outage::NoCommonPeer)] {
+            let mut document = document();
+            (document.peers[0].key, document.peers[0].outage) = (Some(key.to_string()), outage);
+            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            assert_eq!(document.peers[0].connected, outage.is_none());
+            assert_eq!(document.unreachable().is_some(), outage.is_some());
+            document.name_conflict = Some("the same name".to_owned());
+            document.observe("kernel", LinkStatus::default(), Some(&device), 1030);
+            assert_eq!(document.peers[0].why.as_deref(), outage.map(|_| "the same name"));
+        }
+    }
+
+    #[test]
+    fn a_blocked_tunnel_is_named_before_the_paths_through_it() {
+        let mut document = document();
+        let cut_off = |name: &str, via: Option<&str>, why: &str| Peer {
+            via: via.map(str::to_owned),
+            outage: Some(Outage::NoCommonPeer),
+            why: Some(why.to_owned()),
+            ..Peer::new(name, Status::Alive)
+        };
+        document.peers = vec![cut_off("pc", Some("server"), "is server up?"), cut_off("server", None, "is UDP open?")];
+        assert_eq!(document.unreachable().as_deref(), Some("no path to server, pc: is UDP open?"));
+    }
+}

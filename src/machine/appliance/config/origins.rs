@@ -1,0 +1,82 @@
+//! Says where each setting of a node comes from, for `node-agent config show`.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::difference::{flatten, shown, values};
+use base::text::printable;
+use config::shared_config::{self, Layer};
+use config::{NodeYaml, inherited, tree};
+
+/// A row for each setting: its key, its source, and its value unless that is a secret. `variable` reads the environment.
+pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option<String>) -> Vec<[String; 3]> {
+    let mut file = NodeYaml::parse(&shared_config::effective(own, layer));
+    let written = values(&file);
+    drop(file.apply_environment(variable));
+    let shared = layer.map(|layer| layer.file.as_bytes()).unwrap_or_default();
+    let sources = [
+        ("node.yaml", chosen_values(own)),
+        ("cluster.yaml", written_values(shared)),
+        ("node.yaml", written_values(own)),
+    ];
+    let mut rows = Vec::new();
+    for (key, value) in values(&file) {
+        let source = match sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))) {
+            _ if written.get(&key) != Some(&value) => "environment",
+            Some((name, _)) => *name,
+            None => "default",
+        };
+        rows.push([printable(&key), source.to_owned(), printable(&shown(&key, &value))]);
+    }
+    let has_shared_keys = layer.is_some_and(|it| it.replaces_keys) || NodeYaml::parse(own).login.keys.is_empty();
+    let source = if has_shared_keys { "cluster.yaml" } else { "node.yaml" };
+    rows.extend(file.login.keys.iter().map(|key| ["login.ssh_authorized_keys", source, key].map(str::to_owned)));
+    rows.sort_by(|one, other| one.first().cmp(&other.first()));
+    rows
+}
+
+/// The warning about the values of cluster.yaml that node.yaml overrides. They may be older than cluster.yaml, so the
+/// owner may have forgotten them.
+pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<String> {
+    let (own, mut shared) = (chosen_values(own), written_values(layer.file.as_bytes()));
+    shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
+    let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "node.yaml overrides {keys} of cluster.yaml; unless you want that, delete it with 'node-agent config edit'"
+        )
+    })
+}
+
+/// The note about the inherited values of node.yaml that cluster.yaml replaces with others.
+pub fn replaced(own: &[u8], layer: &Layer) -> Option<String> {
+    let (mut own, merged) = (written_values(own), written_values(&layer.below(own).ok()?));
+    let is_setting = |key: &str| !key.starts_with("login") && !key.starts_with(plain(inherited::KEY));
+    own.retain(|key, value| is_setting(key) && merged.get(key) != Some(value));
+    let keys = printable(&Vec::from_iter(own.into_keys()).join(", "));
+    (!keys.is_empty()).then(|| {
+        format!("cluster.yaml replaces {keys} of this file; to override it, change it with 'node-agent config edit'")
+    })
+}
+
+/// The values of node.yaml that override cluster.yaml.
+fn chosen_values(own: &[u8]) -> BTreeMap<String, Value> {
+    by_plain_keys(inherited::chosen(own).into())
+}
+
+/// The values that a file has, by their [`plain`] keys.
+fn written_values(content: &[u8]) -> BTreeMap<String, Value> {
+    by_plain_keys(tree::parse(content).unwrap_or_default())
+}
+
+fn by_plain_keys(file: Value) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    flatten("", file, &mut values);
+    values.into_iter().map(|(key, value)| (plain(&key).to_owned(), value)).collect()
+}
+
+/// A key without the prefix of its stored form.
+fn plain(key: &str) -> &str {
+    key.strip_prefix("roles.capabilities.").unwrap_or(key)
+}

@@ -1,0 +1,180 @@
+//! Makes a new version of cluster.yaml on the machine on which the owner types.
+
+use std::collections::BTreeSet;
+
+use super::history::{Cluster, History, Refusal};
+use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, signers_of};
+use super::view::View;
+use crate::config::change::{Procedure, Proof, SharedTrial, State};
+use crate::config::difference::Difference;
+use config::shared_config::{self, Layer};
+use config::{NodeYaml, inherited, joined};
+use upgrade::ssh_format;
+
+/// A checked file that waits for its signature.
+pub struct Draft {
+    /// The text of the file.
+    pub file: String,
+    /// What has to be signed.
+    pub statement: Statement,
+    /// The keys that can sign: they may log in now, and the file keeps them.
+    pub signers: BTreeSet<Key>,
+    /// How it differs from the newest version.
+    pub shared: Difference,
+    /// What changes on this machine.
+    pub own: Difference,
+    /// Whether the owner has to confirm it here.
+    pub procedure: Procedure,
+}
+
+/// The file that the owner changes: the newest version, or else one with the machine's SSH keys.
+pub fn current_file(history: &History, state: &State) -> Vec<u8> {
+    let keys = NodeYaml::parse(state.confirmed()).login.keys;
+    let file = history.chain().file.as_bytes();
+    let start: &[u8] = b"# What all machines share. The node.yaml of a machine overrides all but the SSH keys.\n";
+    match history.head() {
+        Some(_) if !history.is_repaired() => file.to_vec(),
+        Some(_) => shared_config::with_keys(file, &keys).unwrap_or_default(),
+        None => shared_config::with_keys(start, &keys).unwrap_or_default(),
+    }
+}
+
+impl Draft {
+    /// Checks a file, and makes its statement, which ends the concurrent versions of `view`.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
+    pub fn new(
+        content: &[u8],
+        history: &History,
+        state: &State,
+        view: &View,
+        cluster: &Cluster,
+    ) -> Result<Draft, String> {
+        let mistakes = shared_config::mistakes(content);
+        if !mistakes.is_empty() {
+            return Err(joined(&mistakes));
+        }
+        let file = String::from_utf8_lossy(content).into_owned();
+        let merged = Layer::new(&file).below(state.confirmed());
+        let merged = merged.map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
+        // The other machines keep a version if they keep their peers, so only this trial can show a lockout.
+        let closes_ssh = |content: &[u8]| NodeYaml::parse(content).firewall.closes_ssh();
+        if closes_ssh(content) && !closes_ssh(&merged) && !closes_ssh(&current_file(history, state)) {
+            return Err("it closes port 22, which this machine cannot try, because its node.yaml overrides the \
+                        firewall; add 22 to firewall.allow, or use a machine that follows cluster.yaml"
+                .to_owned());
+        }
+        let listed = signers_of(content);
+        if listed.len() > MAX_SIGNERS {
+            return Err(format!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some"));
+        }
+        let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
+        if signers.is_empty() {
+            return Err("it keeps no ed25519 key that may log in now, so none could sign it; add the new key first, \
+                        and remove the old one in a second version"
+                .to_owned());
+        }
+        // A machine that has never had the cluster's file must not replace it with its own, nearly empty one.
+        let has_version = history.head().is_some() && !history.has_moved(cluster);
+        if !has_version && inherited::version(state.confirmed()).is_some() {
+            return Err(format!(
+                "this machine has not got the cluster.yaml of its invitation yet; use a machine that has it, or, if none \
+                 is left, delete {}.{} with 'node-agent config edit'",
+                inherited::KEY,
+                inherited::VERSION
+            ));
+        }
+        let (mut ends, mut untrusted) = (Vec::new(), Vec::new());
+        for rival in &view.rivals {
+            match &rival.refusal {
+                Refusal::Concurrent { removed, branch } => match removed.intersection(&listed).next() {
+                    Some(key) => {
+                        let (version, key) = (&rival.version, ssh_format::line_of_key(&key.0));
+                        return Err(format!("the concurrent version {version} has removed {key}; remove it here, too"));
+                    }
+                    None => ends.extend(branch.iter().enumerate()),
+                },
+                Refusal::Untrusted { branch } if has_version => untrusted.extend(branch.iter().enumerate()),
+                _ => {}
+            }
+        }
+        // If not all fit, the versions that the peers have now come first.
+        ends.sort();
+        untrusted.sort();
+        let mut ended = BTreeSet::new();
+        for (_, digest) in ends.into_iter().chain(untrusted) {
+            ended.extend((ended.len() < MAX_ENDED).then_some(*digest));
+        }
+        let head = history.head();
+        let statement = Statement {
+            cluster: head.filter(|_| has_version).map_or(&cluster.id, |it| &it.statement.cluster).clone(),
+            serial: head.map_or(1, |head| head.statement.serial.saturating_add(1)),
+            parent: head.map(Link::digest),
+            ends: ended,
+            signers: listed,
+            file: digest_of(&file),
+        };
+        let shared = Difference::between(&current_file(history, state), content);
+        let own = Difference::between(&state.effective_with(state.confirmed()), &merged);
+        // Other machines may have other keys, or a concurrent version, and so change more than this one.
+        let is_risky = shared.can_cut_off || own.can_cut_off || head.is_none() || !statement.ends.is_empty();
+        let procedure = if is_risky { Procedure::Try } else { Procedure::Store };
+        Ok(Draft { file, statement, signers, shared, own, procedure })
+    }
+
+    /// Publishes the signed version, or begins its trial, which ends at `deadline`. Afterwards the caller stores
+    /// `history`, and then `state`.
+    ///
+    /// # Errors
+    /// The cause and the remedy.
+    pub fn submit(
+        &self,
+        link: Link,
+        history: &mut History,
+        state: &mut State,
+        cluster: &Cluster,
+        deadline: u64,
+    ) -> Result<(), String> {
+        if link.statement != self.statement || !link.is_authentic() {
+            return Err(
+                "its signature is for another file, or an earlier state of the cluster; sign it again".to_owned()
+            );
+        }
+        if !self.signers.contains(&link.signer) {
+            let key = ssh_format::line_of_key(&link.signer.0);
+            return Err(format!("{key} may not log in here, or is not in the file; sign with a key that is both"));
+        }
+        let accepted = with_own(history, &link, &self.file, state, cluster)?;
+        match self.procedure {
+            Procedure::Store => *history = accepted,
+            Procedure::Try => {
+                let trial = SharedTrial { link, layer: Layer::new(&self.file), proof: Proof::Owner };
+                state.begin_shared_trial(trial, deadline);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Keeps and publishes the version on trial, after [`State::confirm`] has allowed that. Afterwards the caller stores
+/// `history`, and then `state`.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn confirm(history: &mut History, state: &mut State, cluster: &Cluster) -> Result<(), String> {
+    let SharedTrial { link, layer, .. } = state.shared_trial().cloned().ok_or("no cluster.yaml is on trial")?;
+    *history = with_own(history, &link, &layer.file, state, cluster)?;
+    history.keep(link, layer.clone());
+    state.stored_shared(Some(layer));
+    Ok(())
+}
+
+/// The history with a version of this machine, which is judged like that of a peer.
+fn with_own(history: &History, link: &Link, file: &str, state: &State, cluster: &Cluster) -> Result<History, String> {
+    let mut changed = history.clone();
+    match changed.accept(history.extended(link, file), cluster, state.confirmed()) {
+        Ok(()) => Ok(changed),
+        Err(_) => Err("another version has arrived meanwhile; repeat 'node-agent config edit --all'".to_owned()),
+    }
+}
