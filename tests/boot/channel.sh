@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Three machines follow a channel on the test's web server. They refuse a release that panics after one of them has
-# tried it, take the next one, and say both to an alert receiver. Nothing is typed on them. Run it by hand.
+# tried it, take the next one, and say both to an alert receiver. Nothing is typed on them.
 #
 #   tests/boot/channel.sh           LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots two machines whose hardware clocks show 2012, in QEMU. One gets a time server without a reboot, and the other
-# must take its time, forward and back. Also changes a VLAN without a reboot. CI does not run it.
+# must take its time, forward and back. Also changes a VLAN without a reboot.
 #
 #   tests/boot/clock.sh             LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Kills the child of /init, which prepares the machine. After one crash the node must run from memory with its identity,
-# and after two the screen must say so. The disk must stay as it was. CI does not run it.
+# and after two the screen must say so. The disk must stay as it was.
 #
 #   LAB_BIN=DIR tests/boot/crash.sh     DIR has the programs
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the disk image on each supported release of Debian, in a chroot. The images must have the same files, and must
-# boot. A machine whose image differs only by Debian's previous kernel must take the upgrade. Run it by hand, before a
+# boot. A machine whose image differs only by Debian's previous kernel must take the upgrade. Run it before a
 # release and after a change of images/appliance.
 #
 #   LAB_BIN=DIR tests/boot/debian.sh [RELEASE...]     DIR has the programs; the default is bookworm trixie

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Boots two machines from the files of images/release-disks alone, in QEMU. They must get k3s from a web server and from
 # each other, change it, and survive wrong files, a full disk and a power cut. One takes an upgrade file that has only
-# its owner's SSH signature. A script stands for k3s. It is run by hand, and needs xz-utils, qemu-utils and ssh-keygen.
+# its owner's SSH signature. A script stands for k3s. It needs xz-utils, qemu-utils and ssh-keygen.
 #
 #   tests/boot/files.sh             LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #

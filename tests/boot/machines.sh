@@ -52,12 +52,14 @@ first() {
     printf '#!/bin/sh\necho k3s version v1.36.2+k3s1\n' >"$run/k3s"
     openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" && build image 0 '' "$@"
 }
-# `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT, which RELEASED_BIN may name.
+# `build_released COMMIT [ARGUMENT...]` is `first` with the scripts and the programs of COMMIT.
 build_released() {
+    local programs
+    programs=${RELEASED_BIN:-$("$repo/tests/kit/build-releases.sh" release "$1")/$1} || return
     mkdir -p "$run/released/target" && git -C "$repo" archive "$1" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
     mkdir -p "$repo/target/appliance" && ln -s "$repo/target/appliance" "$run/released/target/" || return
-    LAB_BIN=${RELEASED_BIN:-} repo=$run/released first "${@:2}"
+    LAB_BIN=$programs repo=$run/released first "${@:2}"
 }
 # `offer FILE` serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }

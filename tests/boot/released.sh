@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a machine of an earlier commit. It boots from a stick, and is installed on a disk. It rolls back to its own
 # image from a new one that panics, and from one that runs but is not healthy. It then keeps a new image, and rolls back
-# to that from a broken one. Its identity must stay. Run it by hand; the checkout needs its history.
+# to that from a broken one. Its identity must stay.
 #
 #   tests/boot/released.sh [COMMIT]     the default is 7fafa6c
 #

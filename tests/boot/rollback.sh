@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Upgrades a machine, and gives it kernel arguments that work, and others that panic. `node-agent rollback` then returns
-# it to its first image. Its identity, /root and a key from ssh-copy-id must stay. Run it by hand.
+# it to its first image. Its identity, /root and a key from ssh-copy-id must stay.
 #
-#   tests/boot/rollback.sh [COMMIT]     the first image is that of COMMIT, such as 7fafa6c or 9a9763c, or of this checkout
+#   tests/boot/rollback.sh [COMMIT]     the first image is that of the released COMMIT, or of this checkout
 #
 # LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 7fafa6c needs the default firmware.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
@@ -13,7 +13,7 @@ set -uo pipefail
 # shellcheck source=tests/boot/shell.sh
 . "$repo/tests/boot/shell.sh"
 commit=${1:-} old=0.2.0-20270101.000000 new=0.2.0-20270102.000000 working='console=ttyS0,115200 nomodeset'
-[ -z "$commit" ] || old=0.1.0-20270101.000000
+case $commit in 7fafa6c | 9a9763c) old=0.1.0-20270101.000000 ;; esac
 
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.
@@ -62,7 +62,7 @@ menu() {
 refuses() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
 in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }
-# No released image has the unit ssd-trim.
+# No image of 0.1.0 has the unit ssd-trim.
 refuses_unit() {
     configure && in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" &&
         has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml && in_units 'rm trim.toml'
@@ -76,7 +76,7 @@ step ssh-copy-id copies_key
 step arguments-are-kept tries "$working"
 step arguments-are-rolled-back panics
 step the-home-is-kept home_is_kept
-[ -z "$commit" ] || step a-later-key-prevents-the-rollback refuses
-[ -z "$commit" ] || step a-later-unit-prevents-the-rollback refuses_unit
+[[ $old != 0.1.0-* ]] || step a-later-key-prevents-the-rollback refuses
+[[ $old != 0.1.0-* ]] || step a-later-unit-prevents-the-rollback refuses_unit
 step rollback rolls_back
 summary

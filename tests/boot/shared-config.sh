@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Three machines in QEMU get a second SSH key and lose the first, by cluster.yaml and with OpenSSH's client. One of
-# them is off when the first key goes. Run it by hand.
+# them is off when the first key goes.
 #
 #   tests/boot/shared-config.sh     LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #

@@ -2,7 +2,7 @@
 # Runs a real pod on a machine in QEMU, with the kubelet and containerd of tests/kubernetes/pack.sh, and no API server.
 # Its files in a hostPath volume, on a further disk and on NFS must be there after a reboot, the status must name its
 # volume in memory, and its bandwidth must be limited. The machine also puts LUKS and XFS on an iSCSI disk. The servers
-# are NFS-Ganesha and tgt, in the namespace of the machine's router. Run it by hand; it takes about 15 minutes.
+# are NFS-Ganesha and tgt, in the namespace of the machine's router.
 #
 #   tests/boot/volumes.sh           LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #

@@ -1,5 +1,7 @@
 //! Tests the cgroups of a node in a container: the root cgroup is emptied, each unit has its own cgroup, and no
 //! process of a unit is left.
+//!
+//! Tags: host, guest
 
 use std::fs;
 
@@ -172,6 +174,7 @@ fn no_strace() -> Option<String> {
     tried.is_err().then(|| "no strace".to_owned())
 }
 
+/// Tags: host
 #[test]
 fn a_kernel_that_cannot_make_a_process_inside_is_helped() {
     need!("a_kernel_that_cannot", no_cgroup2().or_else(no_strace));

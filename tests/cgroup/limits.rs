@@ -1,4 +1,6 @@
 //! Tests the resource limits of units, and their values in the status. Needs a cgroup tree with controllers.
+//!
+//! Tags: guest
 
 use std::fs;
 use std::process::{Command, Stdio};

@@ -1,4 +1,6 @@
 //! Tests cgroups on a machine whose PID 1 is `clusteros-init`. The test itself runs as one of its units.
+//!
+//! Tags: guest
 
 use std::fs;
 use std::path::Path;

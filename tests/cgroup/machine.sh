@@ -2,7 +2,7 @@
 # Runs the cgroup tests in a QEMU guest with Debian's cloud kernel, where cgroup v2 has all controllers. clusteros-init
 # is the guest's PID 1, and the tests are one of its units.
 #
-#   images/appliance/build && tests/cgroup/machine.sh
+#   images/appliance/build --initramfs && tests/cgroup/machine.sh [TAG...]     the default is the tag `guest`
 #
 # Prints the output of the tests, and exits with their status.
 set -euo pipefail
@@ -14,6 +14,7 @@ build cgroup
 system clusteros-init logd
 # busybox's unshare has neither --cgroup nor --kill-child.
 tools unshare
-unit 'NEED=all /test/cgroup --test-threads=2 --nocapture --skip a_kernel_that_cannot'
+names=$(choose "$@")
+unit "NEED=all /test/cgroup --exact ${names//$'\n'/ } --test-threads=2 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 boot /init -smp 2

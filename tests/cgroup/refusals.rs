@@ -1,4 +1,6 @@
 //! Tests cgroup trees that do not belong to the node alone: PID 1 does not change them, and logs one line about it.
+//!
+//! Tags: host, guest
 
 use crate::kit::{Node, SOON, wait_until};
 use crate::need;

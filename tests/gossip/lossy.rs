@@ -4,6 +4,8 @@
 //!
 //! `MINUTES` (default 1) sets for how long packets are lost. From 3 on, a partition lasts three minutes, and a third
 //! cluster, of six `gossipd`, is partitioned too.
+//!
+//! Tags: guest
 
 use std::path::Path;
 use std::process::Command;

@@ -5,9 +5,9 @@
 # without it they are built. On an emulated CPU, a debug build encrypts so slowly that the other agents consider it
 # dead.
 #
-#   images/appliance/build && tests/gossip/machine.sh
+#   images/appliance/build --initramfs && tests/gossip/machine.sh [TAG...]     the default is the tag `guest`
 #
-# Prints the output of the tests, and exits with their status. ONLY names a single test to run.
+# Prints the output of the tests, and exits with their status.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -26,6 +26,7 @@ table=$(dpkg -L iproute2 | grep '/normal\.dist$') || fail "unable to find normal
 mkdir -p "$root$(dirname "$table")"
 cp "$table" "$root$table"
 modules veth bridge sch_netem virtio_pci virtio_rng
-unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip lossy::${ONLY:-} --test-threads=1 --nocapture"
+names=$(choose "$@")
+unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 GUEST_LIMIT=${GUEST_LIMIT:-$((600 + 180 * ${MINUTES:-1}))} boot /init -cpu max -smp 2

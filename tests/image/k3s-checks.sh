@@ -6,8 +6,6 @@ set -uo pipefail
 
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/check.sh"
-# shellcheck source=tests/kit/sample.sh
-. "$(dirname "${BASH_SOURCE[0]}")/sample.sh"
 
 image=cluster-os-node:k3s
 key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
@@ -201,19 +199,16 @@ wg0() {
     taken "${cgroups[@]}" "${log[@]}" --cap-add NET_ADMIN
 }
 
-drawn=$(printf '%s\n' cgroup-namespace evacuated kmsg kernel-sysctls controllers data-dir node-name node-password wg0 | sample 2)
-check_if_drawn() { [[ $'\n'$drawn$'\n' != *$'\n'$1$'\n'* ]] || check "$@"; }
-
 # The next two checks do not try their remedy: `green` already runs with the recommended flags.
-check_if_drawn cgroup-namespace cgroup_namespace
-check_if_drawn evacuated evacuated
+check cgroup-namespace cgroup_namespace
+check evacuated evacuated
 check green green
 check nothing-is-left nothing_is_left
-check_if_drawn kmsg kmsg
-check_if_drawn kernel-sysctls kernel_sysctls
-check_if_drawn controllers controllers
-check_if_drawn data-dir data_dir
-check_if_drawn node-name node_name
-check_if_drawn node-password node_password
-check_if_drawn wg0 wg0
+check kmsg kmsg
+check kernel-sysctls kernel_sysctls
+check controllers controllers
+check data-dir data_dir
+check node-name node_name
+check node-password node_password
+check wg0 wg0
 summary

@@ -6,8 +6,8 @@
 #   images/appliance/build && tests/image/machine.sh
 #
 # LAB_BIN names prebuilt programs; without it, cargo builds them. If CHECKS is set, only the checks whose name matches
-# that pattern run. With SAMPLE_SEED, only a sample of the checks for missing requirements runs. The script prints a
-# line for each check, and the totals as the last line. It needs root to create the guest's file system.
+# that pattern run. The script prints a line for each check, and the totals as the last line. It needs root
+# to create the guest's file system.
 set -uo pipefail
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -67,11 +67,11 @@ printf 'root:x:0:\n' >"$root/etc/group"
 printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\nhelper_binaries_dir = ["/usr/bin"]\n[containers]\nlog_driver = "k8s-file"\n' >"$root/etc/containers/containers.conf"
 storage() { printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$1" "$2"; }
 storage /var/lib/containers/storage /run/containers/storage >"$root/etc/containers/storage.conf"
-cp "$repo"/tests/kit/{check,sample}.sh "$repo/tests/image/k3s-checks.sh" "$root/test/"
+cp "$repo/tests/kit/check.sh" "$repo/tests/image/k3s-checks.sh" "$root/test/"
 rm -rf "$root"/etc/cluster-os/*
 cat >"$root/etc/cluster-os/units.toml" <<TOML
 [unit.tests]
-exec = ["bash", "-c", "CHECKS='${CHECKS:-}' SAMPLE_SEED='${SAMPLE_SEED:-}' /test/k3s-checks.sh; echo ended: \$?; kill -38 1"]
+exec = ["bash", "-c", "CHECKS='${CHECKS:-}' /test/k3s-checks.sh; echo ended: \$?; kill -38 1"]
 log = "inherit"
 restart = "never"
 TOML

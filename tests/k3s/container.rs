@@ -1,5 +1,7 @@
 //! Tests k3s as a unit of a node, in a container with its own cgroup, network, mounts and processes. A stand-in takes
 //! the place of k3s. The tests check how PID 1 and node-agent react to it.
+//!
+//! Tags: host, guest
 
 use std::process::{Command, Stdio};
 

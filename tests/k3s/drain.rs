@@ -1,5 +1,7 @@
 //! Tests a node's use of the Kubernetes API: the node's `Ready` condition, and the comparison of its settings with
 //! those of other servers. `tests/kubernetes` tests the drain.
+//!
+//! Tags: host, guest-slow
 
 use std::time::{Duration, Instant};
 

@@ -223,6 +223,7 @@ fn peers(k3s_tag: &str) -> String {
     )
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     need!("election::a_server_votes_once", kit::no_namespaces());
@@ -248,6 +249,7 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     assert_eq!((sandbox.text(vote).trim(), sandbox.text(tag).as_str()), (&*mark, "server\n"));
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_server_joins_the_cluster_that_there_is() {
     need!("election::a_server_joins", kit::no_namespaces());

@@ -1,5 +1,7 @@
 //! Tests /dev/kmsg as it is in containers: missing, not permitted, or denied. kubelet must be able to open it
 //! after node-agent's changes.
+//!
+//! Tags: host, guest-slow
 
 use super::{IGNORED_FINDINGS, Sandbox, kit};
 use crate::need;
@@ -55,6 +57,10 @@ fn denied() {
 }
 
 /// The kernel restricts its log to processes with CAP_SYSLOG.
+///
+/// The guest's Linux 6.1 accepts CAP_SYS_ADMIN in place of CAP_SYSLOG.
+///
+/// Tags: host
 #[test]
 fn not_permitted() {
     need!("kmsg::not_permitted", kit::no_namespaces());

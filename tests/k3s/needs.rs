@@ -1,5 +1,7 @@
 //! Tests each requirement of k3s alone. If it is not met, k3s must be refused with one line, and must start after the
 //! remedy in that line. `machine.rs` has the tests that need a machine of their own.
+//!
+//! Tags: host, guest-slow
 
 use super::kmsg::dev;
 use super::{IGNORED_FINDINGS, Sandbox, kit};

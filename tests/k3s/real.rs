@@ -181,6 +181,7 @@ fn the_stand_in_behaves_as_a_supervisor_expects() {
     check_behaviour(&Server::new("stand-in", None));
 }
 
+/// Tags: real-k3s
 #[test]
 #[ignore = "needs a real k3s: K3S=PATH cargo test --test k3s real:: -- --include-ignored"]
 fn a_real_k3s_behaves_like_its_stand_in() {

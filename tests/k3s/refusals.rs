@@ -1,5 +1,7 @@
 //! Tests errors that keep k3s from starting. Each must be one clear line, with exit code 78 (or 1 if a retry may help),
 //! and must change no file.
+//!
+//! Tags: host, guest-slow
 
 use super::{IGNORED_FINDINGS, Sandbox, files, kit};
 use crate::need;

@@ -1,4 +1,6 @@
 //! Tests the configuration and environment of k3s, and that it replaces node-agent in the same process.
+//!
+//! Tags: host, guest-slow
 
 use std::os::unix::fs::MetadataExt;
 use std::process::Child;

@@ -1,4 +1,6 @@
 //! Tests the source of the k3s token, and the information that `expel` gets about an expelled node's credentials.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::os::unix::fs::symlink;

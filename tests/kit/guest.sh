@@ -9,8 +9,8 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 built=$repo/target/appliance
 # `choose` and `boot` use these, and a guest of another architecture sets others.
 emulator=() qemu='qemu-system-x86_64' console=ttyS0 vmlinuz=$built/vmlinuz
-# shellcheck source=tests/kit/sample.sh
-. "$repo/tests/kit/sample.sh"
+# shellcheck source=tests/kit/tags.sh
+. "$repo/tests/kit/tags.sh"
 
 fail() {
     printf '%s: error: %s\n' "$guest" "$*" >&2
@@ -56,18 +56,8 @@ build() {
     bin=${program%/deps/*}
 }
 
-# `choose MODULES COUNT OPTION...` prints the names of the tests in $program that the libtest options select. If
-# SAMPLE_SEED is set, it prints all selected tests in MODULES (such as `a|b`), but only COUNT of the others.
-choose() {
-    local names module
-    for module in ${1//|/ }; do
-        [[ $'\n'$("${emulator[@]}" "$program" --list) == *$'\n'$module::* ]] || fail "unable to choose tests: there is no module $module"
-    done
-    names=$("${emulator[@]}" "$program" --list "${@:3}" | sed -n 's/: test$//p')
-    [ -n "$names" ] || fail "unable to choose tests: none is selected by ${*:3}"
-    grep -E "^($1)::" <<<"$names" || true
-    { grep -vE "^($1)::" <<<"$names" || true; } | sample "$2"
-}
+# `choose TAG...` prints the names of the tests in $program that have one of these tags. The default is `guest`.
+choose() { tagged "$guest" "${*:-guest}" "${emulator[@]}" "$program"; }
 
 # `system NAME...` creates the guest's root file system from busybox and the named programs of ours, with clusteros-init
 # as /init and the test binary in /test. The programs come from LAB_BIN if it is set, because a debug build takes

@@ -65,6 +65,12 @@ pub fn directory(name: &str) -> PathBuf {
     path
 }
 
+/// The path of one of our programs: in `LAB_BIN` if that is set, else beside the debug build of PID 1.
+#[allow(clippy::allow_attributes, dead_code, reason = "only some suites use it")]
+pub fn program(name: &str) -> PathBuf {
+    std::env::var_os("LAB_BIN").map_or_else(|| Path::new(INIT).with_file_name(name), |it| Path::new(&it).join(name))
+}
+
 /// Copies a program, by another process. A child of another test would inherit our descriptor of the copy until its
 /// exec, and meanwhile the kernel refuses to execute the copy (`ETXTBSY`).
 pub fn copy_program(from: impl AsRef<Path>, to: impl AsRef<Path>) {

@@ -399,36 +399,43 @@ no_net_admin() {
     lab start 11 && without_wg0 11 CAP_NET_ADMIN
 }
 
-# Prints the namespaces of all running nodes, and the pids of the parent and grandparent of each node's PID 1.
+# Prints the namespaces of all running nodes, and the pids of the parent and grandparent of each node's PID 1. It holds
+# each namespace open by a descriptor in $held, because the kernel gives a free inode number to the next namespace.
 belongings() {
-    local dir pid holder
+    local dir pid holder namespace fd
     for dir in "$LAB_STATE"/node*/; do
         pid=$(pid1 "$(basename "${dir%/}" | tr -dc 0-9)") || continue
         holder=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
-        readlink "/proc/$pid/ns"/{pid,mnt,net,uts,ipc}
+        for namespace in "/proc/$pid/ns"/{pid,mnt,net,uts,ipc}; do
+            exec {fd}<"$namespace" && held+=("$fd") && readlink "$namespace"
+        done
         printf '%s\n' "process:$holder" "process:$(awk '/^PPid/ { print $2 }' "/proc/$holder/status")"
     done
 }
 
-# Prints the processes and namespaces in $checks/before that still exist, and any interfaces and mounts of the lab.
-remains() {
-    local pid
-    for pid in /proc/[0-9]*; do
-        readlink "$pid"/ns/{pid,mnt,net,uts,ipc,pid_for_children} 2>/dev/null
-        echo "process:${pid#/proc/}"
-    done | sort -u | grep -Fxf "$checks/before"
-    lsns -n -o TYPE,NS | awk '{ print $1 ":[" $2 "]" }' | grep -Fxf "$checks/before"
+# Prints the processes in $checks/before that still exist, and its namespaces that a process or a mount still uses.
+remaining_namespaces() {
+    {
+        readlink /proc/[0-9]*/ns/{pid,mnt,net,uts,ipc,pid_for_children} 2>/dev/null
+        printf '%s\n' /proc/[0-9]* | sed 's,/proc/,process:,'
+        cut -d ' ' -f 4 /proc/self/mountinfo
+    } | sort -u | grep -Fxf "$checks/before"
+}
+remaining_links_and_mounts() {
     ip -o link | grep -o "${LAB_BRIDGE}[^ @:]*"
     grep "$LAB_STATE" /proc/mounts
-    return 0
 }
-nothing_remains() { [ -z "$(remains)" ]; }
+prints_nothing() { [ -z "$("$1")" ]; }
+vanish() { within 60 prints_nothing "$1" || because "left behind: $("$1" | sort -u | tr '\n' ' ')"; }
 
 down_leaves_nothing() {
+    local held=() fd status=0
     belongings >"$checks/before"
+    lab down && vanish remaining_namespaces || status=1
+    for fd in "${held[@]}"; do exec {fd}<&-; done
+
     [ "$(grep -c process: "$checks/before")" -ge $((2 * ${#nodes[@]})) ] || because "the lab's processes are not all to be found" || return
-    lab down || return
-    within 60 nothing_remains || because "left behind: $(remains | sort -u | tr '\n' ' ')"
+    [ "$status" = 0 ] && vanish remaining_links_and_mounts
 }
 
 down_up() {

@@ -1,4 +1,6 @@
 //! Tests alerts with real nodes, and a web server on their router.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

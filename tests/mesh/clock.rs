@@ -1,5 +1,7 @@
 //! Tests hosts whose clock is behind. The agent sets it forward to the time saved on disk. If that file is missing, the
 //! other nodes must still accept the host's packets. Also tests that the status shows a clock that differs.
+//!
+//! Tags: guest
 
 use std::fs;
 use std::net::UdpSocket;
@@ -142,6 +144,7 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
     assert_eq!(two.log().matches("info: the clock was set back").count(), 1, "{}", two.log());
 }
 
+/// Tags: host
 #[test]
 fn a_host_that_starts_anew_is_reached_in_user_space_too() {
     need!("a_host_that_starts_anew_is_reached_in_user_space_too", no_wireguard());
@@ -154,6 +157,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
     assert!(one.log().matches("is recreated: ").count() <= 1, "{}", one.log());
 }
 
+/// Tags: host
 #[test]
 fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
     need!("a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts", no_wireguard());
@@ -186,6 +190,8 @@ fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
 }
 
 /// Namespaces share the clock, so the test takes the port of the second node, and answers in its place.
+///
+/// Tags: host, guest
 #[test]
 fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     need!("a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status", no_wireguard());

@@ -1,4 +1,6 @@
 //! Tests a node that has a copy of another node's disk, and so its private key, and joins the same gossip.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 

@@ -1,4 +1,6 @@
 //! Tests a silent peer that can be reached at only one of its endpoints.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::net::SocketAddr;
@@ -71,6 +73,7 @@ fn no_dnat() -> Option<String> {
     tried.err().map(|error| format!("iptables-restore(8) passes nothing on: {error}"))
 }
 
+/// Tags: host
 #[test]
 fn a_node_behind_port_forwarding_is_found_before_its_last_endpoint_is_tried() {
     need!("behind_a_box_that_passes_on_a_node_is_found", no_wireguard().or_else(no_dnat));

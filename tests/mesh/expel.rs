@@ -1,4 +1,6 @@
 //! Tests `node-agent expel`: one command permanently removes a node that was stolen, lost or sold.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 

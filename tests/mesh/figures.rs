@@ -3,6 +3,8 @@
 //!
 //! `tests/mesh/figures.sh` runs it with many peers; a normal test run only checks that it works. `BENCH_PEERS` is a
 //! list of sizes (`8`), and `BENCH_ROUNDS` the number of rounds for each size (1).
+//!
+//! Tags: guest
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -194,6 +194,7 @@ fn firewall_status(running: &RunningNode) -> Value {
     serde_json::from_str::<Value>(&running.cli(&["status", "--json"]).1).expect("JSON")["firewall"].take()
 }
 
+/// Tags: host, guest
 #[test]
 fn a_neighbour_cannot_reach_the_mesh_addresses() {
     need!("a_neighbour_cannot_reach_the_mesh_addresses", no_firewall());
@@ -211,6 +212,7 @@ fn a_neighbour_cannot_reach_the_mesh_addresses() {
     ]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
     need!("a_neighbour_cannot_send_through_a_node_into_the_mesh", no_firewall());
@@ -223,6 +225,7 @@ fn a_neighbour_cannot_send_through_a_node_into_the_mesh() {
     site.closes(&[("another member", &|| arrives(&site.neighbour, at(address, 9), &member))]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
     need!("a_neighbour_cannot_resolve_the_mesh_address_by_arp", no_firewall());
@@ -238,6 +241,7 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
     site.closes(&[("wg0", &|| resolves(site.node.address.to_string())), ("cni0", &|| resolves("10.44.0.1".into()))]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
     need!("a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod", no_firewall());
@@ -255,6 +259,7 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
     ]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
     need!("a_neighbour_cannot_reach_pods_services_or_vxlan", no_firewall());
@@ -292,6 +297,7 @@ fn a_neighbour_cannot_reach_configured_ranges() {
     ]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     need!("a_neighbour_cannot_reach_a_port_that_is_not_allowed", no_firewall());
@@ -321,6 +327,7 @@ fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     ]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     need!("an_empty_list_passes_dhcp_icmp_discovery_and_replies", no_firewall());
@@ -340,6 +347,7 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     site.closes(&[("SSH", &|| site.accepts(NODE, 22))]);
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     need!("nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open", no_firewall());
@@ -566,6 +574,7 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
     );
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn no_service_takes_a_port_of_the_node() {
     need!("no_service_takes_a_port_of_the_node", no_firewall());
@@ -600,6 +609,7 @@ fn no_service_takes_a_port_of_the_node() {
     }
 }
 
+/// Tags: host, guest-slow
 #[test]
 fn reserved_ports_pass_a_stateful_firewall() {
     need!("reserved_ports_pass_a_stateful_firewall", no_firewall());

@@ -1,4 +1,6 @@
 //! Tests guests with the stock `wg-quick`, in a cluster whose nodes all have public addresses.
+//!
+//! Tags: host, guest-lan
 
 use std::net::Ipv4Addr;
 

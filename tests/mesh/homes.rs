@@ -1,7 +1,9 @@
 //! Tests nodes behind NAT. `tests/together/nat` checks the times, which a busy host would not keep.
+//!
+//! Tags: host, guest-nat
 
 mod addresses;
-mod by_hand;
+mod long;
 
 use std::fs;
 use std::thread::sleep;

@@ -1,4 +1,6 @@
 //! Tests that need the kernel's WireGuard.
+//!
+//! Tags: guest
 
 use std::net::UdpSocket;
 use std::process::Command;

@@ -1,4 +1,6 @@
 //! Tests changes of the cluster's key while the cluster runs: no packet and no session may be lost.
+//!
+//! Tags: host, guest-slow
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -207,18 +209,21 @@ fn the_key_changes(second: Gossip) {
     }
 }
 
+/// Tags: host, guest
 #[test]
 fn the_clusters_key_changes_and_nothing_is_lost() {
     need!("the_clusters_key_changes_and_nothing_is_lost", no_wireguard());
     the_key_changes(Gossip::Ours);
 }
 
+/// Tags: host
 #[test]
 fn the_clusters_key_changes_beside_serf() {
     need!("the_clusters_key_changes_beside_serf", no_wireguard().or_else(no_serf));
     the_key_changes(Gossip::Serf);
 }
 
+/// Tags: host
 #[test]
 fn a_key_change_that_would_lock_a_node_out_is_refused() {
     need!("a_key_change_that_would_lock_a_node_out_is_refused", no_wireguard());

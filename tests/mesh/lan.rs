@@ -1,4 +1,6 @@
 //! Tests nodes on one network that do not have each other's addresses.
+//!
+//! Tags: host, guest-slow
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;

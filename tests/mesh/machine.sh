@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # Runs the tests of wg0 with the kernel's WireGuard, under Debian's cloud kernel in QEMU.
 #
-#   images/appliance/build && tests/mesh/machine.sh [NAME...]     run only the tests whose name contains a NAME
+#   images/appliance/build --initramfs && tests/mesh/machine.sh [TAG...]     the default is the tag `guest`
 #
-# Prints the output of the tests, and exits with their status. With SAMPLE_SEED, the tests that also run on the host,
-# with userspace WireGuard, are reduced to a sample.
+# Prints the output of the tests, and exits with their status.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -34,18 +33,7 @@ for name in "${modules[@]}"; do
     cp "$module" "$root/mesh/"
 done
 printf '%s\n' "${modules[@]}" >"$root/mesh/modules"
-# The tests in `rest` and `homes` take minutes here, so they are skipped by default.
-[ "$#" != 0 ] || set -- --skip rest:: --skip homes::
-# These tests run only on the host: they need a kernel without WireGuard or a tool that the guest lacks, or start too
-# many processes for an emulated CPU.
-for name in without_the_capability without_a_tun_device the_process_in_user_space beside_serf would_lock_a_node_out insider:: \
-    collision:: in_user_space_too churn:: although_packets_are_lost cannot_be_believed preshared behind_port_forwarding invite:: \
-    does_not_lock_the_owner_out a_long_list_is_loaded a_mistake_is_shown configured_ranges a_router_without_k3s \
-    containers_and_trusted false_removes if_the_kernel_refuses slip_through reloads:: the_tables_are_restored membership:: released:: key_change_time:: \
-    advice:: missing:: overview:: underlay:: upgrade:: guests:: virtual_ip:: damage:: history:: departures:: shared_config::; do
-    set -- "$@" --skip "$name"
-done
-choose 'kernel|clock|figures|tunnels' 6 "$@" >"$root/mesh/only"
+choose "$@" >"$root/mesh/only"
 cat >"$root/mesh/init" <<'SH'
 #!/bin/busybox sh
 export PATH=/bin:/sbin:/usr/bin:/usr/sbin
@@ -55,11 +43,10 @@ ln -s /proc/self/fd /dev/fd && ln -s fd/0 /dev/stdin
 . /mesh/sizes
 for module in $(sed 's/#.*//' /etc/cluster-os/modules); do modprobe "$module"; done
 for module in $(cat /mesh/modules); do insmod /mesh/$module.ko*; done
-AGENT=/mesh/node-agent GOSSIPD=/mesh/gossipd /mesh/mesh --exact $(cat /mesh/only) --test-threads=1 --nocapture
+NEED=all OWN_MACHINE=1 LAB_BIN=/mesh /mesh/mesh --exact $(cat /mesh/only) --test-threads=1 --nocapture
 echo "ended: $?"
 poweroff -f
 SH
 chmod +x "$root/mesh/init"
 { cat "$built/initramfs.cpio" && pack "$root"; } >"$work/initramfs.cpio"
 boot /mesh/init -smp 1
-! grep -q '^skipped: .*: the kernel has no WireGuard' "$work/console" || fail "the machine's kernel has no WireGuard"

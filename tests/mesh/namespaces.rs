@@ -22,14 +22,6 @@ use zeroize::Zeroizing;
 
 use crate::kit;
 
-/// The program under test.
-const AGENT: &str = env!("CARGO_BIN_EXE_node-agent");
-
-/// The path of the program. In a test VM it differs from the build path.
-fn agent() -> PathBuf {
-    std::env::var_os("AGENT").map_or_else(|| PathBuf::from(AGENT), PathBuf::from)
-}
-
 /// Why this host cannot create network namespaces; `None` if it can.
 pub fn no_network() -> Option<String> {
     thread::spawn(|| unshare(CloneFlags::CLONE_NEWNET).err())
@@ -56,7 +48,7 @@ pub fn no_kernel_wireguard() -> Option<String> {
 
 /// Why a test must not change kernel modules or the clock here; `None` if it may.
 pub fn no_machine() -> Option<String> {
-    std::env::var_os("AGENT").is_none().then(|| "this is no machine of the tests' own".to_owned())
+    std::env::var_os("OWN_MACHINE").is_none().then(|| "this is no machine of the tests' own".to_owned())
 }
 
 fn kernel_has_wireguard() -> bool {
@@ -253,7 +245,8 @@ impl Node {
             let see = format!("mount --bind '{}' /proc/sys/kernel/random/boot_id && exec \"$@\"", file.display());
             return self.command_through(&["unshare", "--mount", "sh", "-c", &see, "sh"], arguments);
         }
-        let mut command = Command::new(self.programs.as_ref().map_or_else(agent, |all| all.join("node-agent")));
+        let program = self.programs.as_ref().map_or_else(|| kit::program("node-agent"), |all| all.join("node-agent"));
+        let mut command = Command::new(program);
         self.set_environment(command.arg("--root").arg(&self.root).args(arguments));
         command
     }
@@ -263,7 +256,12 @@ impl Node {
         let (program, wrapper_arguments) = before.split_first().expect("a program");
         let mut command = Command::new(program);
         self.set_environment(
-            command.args(wrapper_arguments).arg(agent()).arg("--root").arg(&self.root).args(arguments),
+            command
+                .args(wrapper_arguments)
+                .arg(kit::program("node-agent"))
+                .arg("--root")
+                .arg(&self.root)
+                .args(arguments),
         );
         command
     }

@@ -1,4 +1,6 @@
 //! Tests `node-agent network` on a machine whose network is still down.
+//!
+//! Tags: host, guest-slow
 
 use std::io::{BufRead, BufReader};
 use std::net::UdpSocket;

@@ -1,4 +1,6 @@
 //! Tests that impossible operations fail with one line, which tells the operator what to do.
+//!
+//! Tags: host, guest-slow
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::{Command, Output};
@@ -23,6 +25,7 @@ fn through(node: &Node, before: &[&str]) -> Output {
     node.namespace.enter(|| node.command_through(before, &["wg0"]).output().expect("the program"))
 }
 
+/// Tags: host
 #[test]
 fn without_the_capability() {
     let before = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"];
@@ -38,6 +41,7 @@ fn without_the_capability() {
     refused(&node, &output, 78, cause);
 }
 
+/// Tags: host
 #[test]
 fn without_a_tun_device() {
     need!("without_a_tun_device", no_wireguard());

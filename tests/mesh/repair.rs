@@ -1,4 +1,6 @@
 //! Tests manual changes to `wg0` while the nodes run: each one is repaired.
+//!
+//! Tags: host, guest-slow
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

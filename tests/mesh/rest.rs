@@ -1,8 +1,10 @@
 //! Runs five nodes without any change. Every health check, one per second, must succeed, and no packet may be lost.
 //!
 //! `REST_MINUTES=60` sets the duration. The default is longer than the lifetime of a WireGuard session.
+//!
+//! Tags: rest
 
-mod by_hand;
+mod cost;
 
 use std::thread;
 use std::time::{Duration, Instant};

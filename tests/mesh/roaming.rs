@@ -1,5 +1,7 @@
 //! Tests a host that gets another address while it runs, for example from DHCP or in another network. The node
 //! recovers without an operator.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::net::IpAddr;
@@ -59,6 +61,7 @@ fn a_host_at_another_address_is_back_by_itself_and_no_tunnel_is_made_anew() {
     a_host_moves(false);
 }
 
+/// Tags: host
 #[test]
 fn a_host_at_another_address_is_back_although_packets_are_lost() {
     need!("a_host_at_another_address_is_back_although_packets_are_lost", no_wireguard().or_else(no_loss));

@@ -1,4 +1,6 @@
 //! Runs whole nodes without PID 1: `wg0`, `gossipd` and `node-agent start`, and the commands of an operator.
+//!
+//! Tags: host, guest-slow
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -191,9 +193,7 @@ fn start(node: &Node, mut command: Command, log: &str) -> Process {
 
 /// The command that runs gossipd with this configuration.
 pub fn gossipd(configuration: &Path) -> Command {
-    // A machine that only runs the tests has the program at another path.
-    let program = std::env::var_os("GOSSIPD").unwrap_or_else(|| env!("CARGO_BIN_EXE_gossipd").into());
-    let mut command = Command::new(program);
+    let mut command = Command::new(crate::kit::program("gossipd"));
     // The same options as in units.toml.
     command.arg(format!("-config-file={}", configuration.display())).arg("-keep-joining");
     command
@@ -208,6 +208,7 @@ fn line(of: &RunningNode) -> String {
     format!("{}\t{}.mesh\n", of.node.address, of.node.interface)
 }
 
+/// Tags: host, guest
 #[test]
 fn a_node_joins_has_a_name_and_leaves() {
     need!("a_node_joins_has_a_name_and_leaves", no_wireguard());

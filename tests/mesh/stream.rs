@@ -1,4 +1,6 @@
 //! Tests large amounts of data. In user space, packets of one connection are coalesced (GRO) and segmented (GSO).
+//!
+//! Tags: host, guest-slow
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -1,4 +1,6 @@
 //! Tests that run with either implementation of WireGuard.
+//!
+//! Tags: host, guest
 
 use std::process::Command;
 
@@ -59,6 +61,7 @@ fn pings(one: &Node, two: &Node) {
     }
 }
 
+/// Tags: host
 #[test]
 fn a_preshared_key_changes_and_the_session_goes_on() {
     need!("a_preshared_key_changes_and_the_session_goes_on", no_wireguard());
@@ -293,6 +296,7 @@ fn a_change_of_the_link_wakes() {
     assert_eq!(woken, Ok(true));
 }
 
+/// Tags: host
 #[test]
 fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     need!("the_process_in_user_space_ends_when_told_and_when_it_lost_its_link", no_wireguard());

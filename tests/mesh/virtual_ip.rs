@@ -1,5 +1,7 @@
 //! Tests the virtual IP with real agents on a switch, whose router is the client. Threads stand for kubelet, the API and
 //! a Service. `tests/kubernetes/failover.sh` has the real ones.
+//!
+//! Tags: host, guest-lan
 
 use std::fs;
 use std::io::{Read, Write};

@@ -1,5 +1,7 @@
 //! Tests the process attributes that a table can set, as the process itself sees them, and the message for
 //! every failure to set one.
+//!
+//! Tags: host, guest-slow
 
 use crate::kit::{self, Plan};
 use crate::{need, notify_service};

@@ -1,5 +1,7 @@
 //! Tests a command without a table: PID 1 exits with the command's status, and the command inherits
 //! everything that PID 1 was given.
+//!
+//! Tags: host, early, guest-slow
 
 use std::process::Stdio;
 
@@ -153,7 +155,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
     need!("a_term_is_kept", kit::no_namespaces());
     for _ in 0..20 {
         let mut node = Plan::new("early").arguments(&["sleep", "1000"]).start();
-        // The program blocks signals at its entry point; the group `build` of tests/run.sh checks that. Earlier, during
+        // The program blocks signals at its entry point; the job `ns-early` of tests/run.sh checks that. Earlier, during
         // exec, the kernel discards signals to a PID 1, which no program can prevent.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
         node.signal(15);

@@ -1,5 +1,7 @@
 //! Tests PID 1 under long load and without any: thousands of orphans, a reader that blocks, floods
 //! of signals, and idleness.
+//!
+//! Tags: host, guest-slow
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -7,6 +9,7 @@ use std::time::{Duration, Instant};
 use crate::kit::{self, Plan, SOON, wait_until};
 use crate::need;
 
+/// Tags: host
 #[test]
 fn twenty_thousand_orphans_leave_no_zombie() {
     need!("twenty_thousand_orphans", kit::no_namespaces());

@@ -1,4 +1,6 @@
 //! Tests `initctl start`, `stop`, `restart` and `shutdown`, from outside a node's namespaces and from inside.
+//!
+//! Tags: host, guest-slow
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -1,4 +1,6 @@
 //! Tests `initctl status` and `initctl logs` from outside a node's namespaces.
+//!
+//! Tags: host, guest-slow
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};

@@ -1,4 +1,6 @@
 //! Tests units with a `schedule` on a node with a real PID 1.
+//!
+//! Tags: host, guest
 
 use std::path::Path;
 use std::process::Command;

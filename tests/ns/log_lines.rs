@@ -1,4 +1,6 @@
 //! Tests the log lines of units on a real node: where they are written, and that none is lost.
+//!
+//! Tags: host, guest-slow
 
 use crate::kit::{self, Plan, SOON, wait_until};
 use crate::need;
@@ -248,6 +250,7 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
     }
 }
 
+/// Tags: host
 #[test]
 fn among_many_units_each_command_writes_into_its_own_log() {
     need!("among_many_units", kit::no_namespaces());

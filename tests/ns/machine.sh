@@ -2,11 +2,11 @@
 # Runs the tests of PID 1 on Debian's cloud kernel in QEMU. That kernel is older than most hosts': the main loop reaps
 # there, and a pidfd can do less. The guest has Debian's programs, and clusteros-init as its PID 1.
 #
-#   tests/ns/machine.sh [ARGUMENT...]             the arguments select tests, as those of `cargo test --` do
+#   tests/ns/machine.sh [TAG...]                  the default is the tag `guest`
 #   APPLIANCE_ARCH=arm64 tests/ns/machine.sh      cross-build them, and use the kernel for arm64
 #
 # LAB_BIN or LAB_BIN_ARM64 names release programs. Without them the tests take eight times as long, and some time out.
-# Prints the output of the tests, and exits with their status. With SAMPLE_SEED, the tests are reduced to a sample.
+# Prints the output of the tests, and exits with their status.
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/guest.sh"
@@ -57,11 +57,7 @@ cp "$bin/clusteros-init" "$root"/test/released/{logd,initctl} "$root/test/bin/"
 cp "$program" "$root/test/ns"
 ln -s /test/released/clusteros-init "$root/init"
 cp "$repo/tests/golden/signals.txt" "$root/test/"
-# The timeouts of these tests of load are too short for an emulated processor.
-set -- "$@" --skip a_thousand_ --skip twenty_thousand_ --skip many_units --skip daemons_that_fork_twice --skip logd_is_upgraded
-# These need the exit status by pidfd of Linux 6.16.
-set -- "$@" --skip an_orphan_costs --skip a_pid_that_is_reused --skip known_without_ptrace_access
-names=$(choose 'reaping|jobs' 55 "$@")
+names=$(choose "$@")
 # Each node of the tests would load the guest's table. The tests look for the golden table where they were built.
 unit "rm /etc/cluster-os/units.toml && install -D -t ${repo@Q}/tests/golden /test/signals.txt &&
     NEED=all RELEASED=/test/released/clusteros-init /test/ns --test-threads=1 --exact ${names//$'\n'/ }"

@@ -1,5 +1,7 @@
 //! Tests several instances of clusteros-init: with a shared `/run`, started by a unit or a script, and started by a
 //! shell that already has children.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 

@@ -1,5 +1,7 @@
 //! Tests both ways of reaping: by the kernel if it supports that, and by the main loop of PID 1 otherwise.
 //! `CLUSTEROS_REAP=loop` makes all tests of this directory use the loop.
+//!
+//! Tags: host, guest
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -52,6 +54,9 @@ fn the_kernel_reaps_unless_orphans_are_logged() {
     assert!(!kernel_reaps(&loops));
 }
 
+/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
+///
+/// Tags: kernel-reaping
 #[test]
 fn an_orphan_costs_nothing() {
     need!("an_orphan_costs_nothing", kit::no_namespaces().or_else(no_kernel_reaping));
@@ -102,6 +107,9 @@ fn odd() {
     }
 }
 
+/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
+///
+/// Tags: kernel-reaping
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     need!("a_pid_that_is_reused_early", kit::no_namespaces().or_else(no_kernel_reaping));

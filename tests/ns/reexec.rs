@@ -1,4 +1,6 @@
 //! Tests that PID 1 replaces itself by another program, on request or after a fault, and that no unit is affected.
+//!
+//! Tags: host, guest
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,6 @@
 //! Tests reloads of the unit table in a real PID 1.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 
@@ -141,6 +143,7 @@ fn an_empty_table_is_named_as_the_cause() {
     node.wait_for("log/cluster-os/init.log", "units.toml: nothing is started of it; write a [unit.NAME]");
 }
 
+/// Tags: host
 #[test]
 fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     need!("a_thousand_reloads", kit::no_namespaces());

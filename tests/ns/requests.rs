@@ -1,4 +1,6 @@
 //! Tests requests to PID 1: queued signals with a number as their value.
+//!
+//! Tags: host, guest-slow
 
 use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
@@ -24,6 +26,7 @@ fn wait_counts(node: &Node, taken: u64, refused: u64) {
     assert!(kit::within(SOON, || head().contains(&wanted)), "{wanted} is not in {}", head());
 }
 
+/// Tags: host
 #[test]
 fn a_thousand_requests_at_once_lose_none() {
     need!("a_thousand_requests", kit::no_namespaces());

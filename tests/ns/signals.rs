@@ -2,6 +2,8 @@
 //!
 //! The processes that receive forwarded signals block all of them. So each signal stays pending, and the test can read
 //! it in `ShdPnd` of `/proc/PID/status`.
+//!
+//! Tags: host, early, guest
 
 use crate::kit::{self, Node, Plan, SOON, wait_until};
 use crate::need;

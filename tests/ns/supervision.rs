@@ -1,4 +1,6 @@
 //! Tests the supervision of units: order, readiness, main processes, restarts, and the status document.
+//!
+//! Tags: host, guest-slow
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -263,6 +265,7 @@ fn a_daemon_is_followed_through_every_change() {
     assert_eq!(node.end(), 0);
 }
 
+/// Tags: host
 #[test]
 fn daemons_that_fork_twice_run_once_each() {
     need!("daemons_that_fork_twice", kit::no_namespaces());
@@ -343,6 +346,9 @@ fn the_exit_status_of_an_unreaped_main_process_is_known() {
     assert!(!node.read("out").contains("taken for lost"), "{}", node.read("out"));
 }
 
+/// This needs the exit status by pidfd of Linux 6.16, which the guest lacks.
+///
+/// Tags: host
 #[test]
 fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
     need!("the_exit_status_of_a_main_process_is_known_without_ptrace_access", kit::no_namespaces());

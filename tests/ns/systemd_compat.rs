@@ -1,5 +1,7 @@
 //! Tests `initctl` under the names `systemctl` and `journalctl` on a node with a real PID 1, from
 //! outside and from inside.
+//!
+//! Tags: host, guest-slow
 
 use std::fs;
 use std::os::unix::process::CommandExt;

@@ -1,4 +1,6 @@
 //! Tests the startup with a unit table whose read hangs, or that is missing.
+//!
+//! Tags: host, guest-slow
 
 use std::time::{Duration, Instant};
 

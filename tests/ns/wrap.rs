@@ -1,4 +1,6 @@
 //! Tests the options for a command without a table, which are those of tini, dumb-init and catatonit.
+//!
+//! Tags: host, early, guest-slow
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;

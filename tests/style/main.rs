@@ -5,6 +5,9 @@ mod bans;
 mod checklist;
 mod crates;
 mod cycles;
+#[path = "../kit/golden.rs"]
+mod golden;
+mod jobs;
 mod licences;
 mod links;
 mod manual;
@@ -13,7 +16,6 @@ mod shape;
 #[path = "../kit/skip.rs"]
 mod skip;
 mod source;
-mod suites;
 
 use skip::skip;
 use source::Finding;

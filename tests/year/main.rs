@@ -5,6 +5,11 @@
 //! participant of a rollout, the trial boot, and the renewal of certificates. Gossip, Kubernetes, the disk and the boot
 //! loader are models. `calendar` says what happens, and `audit` compares the alerts with that.
 //!
+//! A year has weekly releases, of which a quarter are broken, power cuts, partitions, a dead disk and an expiring
+//! certificate. A storm is four days of overlapping faults, rollouts and edits. Each lasting fault must be reported
+//! within ten minutes, and each alert must be true. At the end each machine must have the last good release and the
+//! last cluster.yaml.
+//!
 //! `YEAR_SEED` is the first seed. `YEARS` and `STORMS` are the numbers of runs. A failure prints its seed and its last
 //! `YEAR_EVENTS` events, and `--nocapture` shows the totals of each run.
 

@@ -1,4 +1,6 @@
 //! Tests nodes with several addresses, and a node that moves to another network.
+//!
+//! Tags: host, guest-nat
 
 use std::fs;
 use std::net::UdpSocket;

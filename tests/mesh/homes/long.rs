@@ -15,6 +15,8 @@ use crate::namespaces::Node;
 use crate::running_node::{Gossip, RunningNode};
 
 /// This takes a minute, most of it for gossip to notice the failures.
+///
+/// Tags: long
 #[test]
 #[ignore = "takes a minute"]
 fn reboots_and_an_expulsion_behind_nat() {
@@ -69,6 +71,7 @@ fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Durat
     INTERVAL * sender.join().expect("the sender")
 }
 
+/// Tags: idle-host
 #[test]
 #[ignore = "measures a time"]
 fn a_crashed_relay_loses_at_most_a_second_of_packets() {
@@ -94,6 +97,7 @@ fn a_crashed_relay_loses_at_most_a_second_of_packets() {
     }
 }
 
+/// Tags: long
 #[test]
 #[ignore = "takes minutes"]
 fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
@@ -122,6 +126,8 @@ fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
 }
 
 /// The server's sessions outlast the block by up to three minutes.
+///
+/// Tags: long
 #[test]
 #[ignore = "takes five minutes"]
 fn no_node_fails_when_the_server_closes_its_wireguard_port() {
@@ -148,7 +154,7 @@ fn failures(nodes: &[&RunningNode]) -> usize {
     nodes.iter().map(|node| log(node).matches("EventMemberFailed").count()).sum()
 }
 
-/// `tests/mesh/released.sh` runs this.
+/// Tags: released
 #[test]
 #[ignore = "needs the programs of earlier commits"]
 fn released_nodes_keep_their_direct_tunnels() {
@@ -167,6 +173,8 @@ fn released_nodes_keep_their_direct_tunnels() {
 
 /// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home. With 15 this is the benchmark
 /// of the traffic. The first minute is not yet at rest.
+///
+/// Tags: long
 #[test]
 #[ignore = "takes minutes"]
 fn at_rest_no_node_fails_and_little_is_sent() {
@@ -201,7 +209,9 @@ fn at_rest_no_node_fails_and_little_is_sent() {
     is_healthy(&nodes);
 }
 
-/// Prints the throughput of TCP on a direct and on a forwarded path. It needs `iperf3`, and `--release` or `AGENT`.
+/// Prints the throughput of TCP on a direct and on a forwarded path. It needs `iperf3`, and `--release` or `LAB_BIN`.
+///
+/// Tags: benchmark
 #[test]
 #[ignore = "a benchmark"]
 fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {

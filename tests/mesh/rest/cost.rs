@@ -114,6 +114,8 @@ fn report(title: &str, [without, with]: &Figures) -> f64 {
 
 /// `REST_NODES` sets the size of each cluster. The count lasts for one period of the polls for cluster.yaml, or for
 /// `REST_MINUTES`. The poll of the channel is triggered once, and weighed by its interval.
+///
+/// Tags: benchmark
 #[test]
 #[ignore = "takes minutes"]
 fn the_cost_at_rest() {

@@ -1,0 +1,45 @@
+# Selects the tests of a Rust suite by their tags. tests/README.md lists the tags. The caller sets $repo.
+# shellcheck shell=bash disable=SC2154
+
+# `tagged SUITE 'TAG...' COMMAND...` prints the names of the tests that have one of the tags, and fails if a tag selects
+# none. COMMAND runs the suite. A TAG with `::` is the beginning of a name instead.
+#
+# A test has the tags of the line `/// Tags: a, b` above it, else those of `//! Tags: a, b` in its file, else `host`.
+# An ignored test has only those of its own line, so the entry points for child processes have none.
+tagged() {
+    local names ignored sources
+    names=$("${@:3}" --list --format terse) && ignored=$("${@:3}" --list --format terse --ignored) || return
+    mapfile -t sources < <(find "$repo/tests/$1" -name '*.rs')
+
+    ROOT=$repo/tests/$1/ awk -v "suite=$1" -v "wanted=$2" '
+        BEGIN { count = split(wanted, want, " ") }
+
+        part == "source" {
+            if (FNR == 1) {
+                module = substr(FILENAME, length(ENVIRON["ROOT"]) + 1)
+                sub(/(\/mod)?\.rs$/, "/", module); sub(/^main\//, "", module); gsub(/\//, "::", module)
+            }
+            if (/^\/\/! Tags: /) of_module[module] = substr($0, 11)
+            if (/^\/\/\/ Tags: /) above = substr($0, 11)
+            if (/^fn / && above != "") { sub(/\(.*/, "", $2); of_test[module $2] = above; above = "" }
+            next
+        }
+
+        !sub(/: test$/, "") { next }
+        part == "ignored" { if (!($0 in of_test)) of_test[$0] = ""; next }
+
+        {
+            module = $0; sub(/[^:]*$/, "", module)
+            tags = ($0 in of_test) ? of_test[$0] : (module in of_module) ? of_module[module] : "host"
+            is_selected = 0
+            for (i = 1; i <= count; i++)
+                if (want[i] ~ /::/ ? index($0, want[i]) == 1 && tags != "" : index(", " tags ", ", ", " want[i] ", "))
+                    is_selected = found[i] = 1
+            if (is_selected) print
+        }
+
+        END {
+            for (i = 1; i <= count; i++)
+                if (!found[i]) { print "error: no test of " suite " has the tag " want[i] "; see tests/README.md" >"/dev/stderr"; exit 1 }
+        }' part=source "${sources[@]}" part=ignored <(echo "$ignored") part=names <(echo "$names")
+}

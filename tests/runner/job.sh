@@ -1,0 +1,33 @@
+# Runs the command of one job. tests/run.sh sources this file in the job's own process.
+# shellcheck shell=bash disable=SC2154,SC2317,SC2329 # the commands of the table call the functions
+
+# `tests ARGUMENT...` is `cargo test`.
+tests() { cargo test --locked --no-fail-fast "$@"; }
+
+# `simulate ARGUMENT...` is `cargo test` for the optimised simulations.
+simulate() {
+    # A larger cache of freed memory saves 4 % of the time.
+    GLIBC_TUNABLES=glibc.malloc.tcache_count=127 tests --profile sim --no-default-features --features gossip,machine "$@"
+}
+
+# `one COMMAND...` counts a command that prints no totals as one test.
+one() { "$@" && printf '\n1 passed, 0 failed, 0 skipped\n'; }
+
+# `execute JOB` runs its command, with the variables that name the results of its builds.
+execute() {
+    local built
+    built=$target/$(rustc -vV | sed -n 's/^host: //p')
+    if has programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
+    if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
+    if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
+    if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
+    has real-k3s "${host_needs[$1]}" || unset K3S
+    has "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/runner/no-compiler
+
+    # Where the kernel shares the processors between sessions (autogroup), the niceness of the session counts.
+    [ "${load[$1]}" != idle ] || { echo 19 >/proc/self/autogroup; } 2>/dev/null
+
+    echo "--- ${command[$1]}"
+    TIMEFORMAT=$'\n--- cpu %0U %0S'
+    time (eval "${command[$1]}")
+}

@@ -1,0 +1,62 @@
+# What a job of tests/jobs.txt can need of the host. tests/run.sh sources this file.
+# shellcheck shell=bash disable=SC2034
+
+static_busybox=/var/lib/dpkg/info/busybox-static.list:busybox-static
+namespaces='unshare:util-linux setpriv:util-linux'
+network="$namespaces ip:iproute2 ping:iputils-ping wg:wireguard-tools sysctl:procps jq:jq"
+lab="$network $static_busybox iptables:iptables update-ca-certificates:ca-certificates"
+qemu="$network $static_busybox qemu-system-x86_64:qemu-system-x86 cpio:cpio depmod:kmod nft:nftables mke2fs:e2fsprogs"
+
+# Each need, with its arguments for install_packages.
+declare -A packages=(
+    [root]=$namespaces
+    [network]=$network
+    [lab]=$lab
+    [bed]="$lab runc:runc openssl:openssl conntrack:conntrack ipset:ipset dnsmasq:dnsmasq-base curl:curl"
+    [qemu]=$qemu
+    [disk]="$qemu /usr/share/OVMF/OVMF_CODE_4M.fd:ovmf mcopy:mtools dnsmasq:dnsmasq-base openssl:openssl sfdisk:fdisk
+        zstd:zstd xz:xz-utils dropbear:dropbear-bin scp:openssh-client gpg:gpg gpg-agent:gpg-agent python3:python3 socat:socat"
+    [debian-root]="$lab debootstrap:debootstrap"
+    [docker]='dockerd:docker.io docker:^docker(\.io|-cli)$'
+    [podman]='podman:podman runc:runc'
+    [gcc-arm64]='aarch64-linux-gnu-gcc:gcc-aarch64-linux-gnu /usr/aarch64-linux-gnu/lib/libc.a:libc6-dev-arm64-cross'
+    [qemu-arm64]='qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user'
+    [unit-tools]='openssl:openssl ssh-keygen:openssh-client zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
+    [ns-tools]='tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps'
+    [mesh-tools]='serf:serf iptables-restore:iptables nft:nftables wireguard-go:wireguard-go strace:strace
+        ssh-agent:openssh-client dropbear:dropbear-bin'
+    [media-tools]='fsck.vfat:dosfstools genisoimage:genisoimage qemu-img:qemu-utils'
+    [debhelper]='dh:debhelper lintian:lintian'
+    [binutils]=readelf:binutils
+    [g++]=c++:g++
+    [iperf3]=iperf3:iperf3
+    [serf]=serf:serf
+    [shellcheck]=shellcheck:shellcheck
+    [supervisord]=supervisord:supervisor
+    [valgrind]=valgrind:valgrind
+    [history]=''
+    [real-k3s]=''
+    [runsc]=''
+)
+# Docker's own packages have Compose as a plugin, without a command of that name.
+docker compose version >/dev/null 2>&1 || packages[docker]+=' docker-compose:^docker-compose(-v2)?$'
+
+# The jobs with one of these needs share a bridge or a directory, so only one of them runs at a time.
+exclusive_needs=(lab bed debian-root)
+
+# `lack NEED` prints why this host does not meet the need, apart from its packages. The first line is the main reason.
+lack() {
+    case $1 in
+    root | network | lab | bed | qemu | disk | debian-root)
+        [ "$(id -u)" = 0 ] || echo 'it needs root'
+        unshare --pid --fork --mount --net true 2>/dev/null || echo 'root may not create namespaces here'
+        ;;&
+    network | lab | bed | disk | debian-root) [ -c /dev/net/tun ] || echo 'there is no /dev/net/tun' ;;&
+    qemu | disk) [ "$(uname -m)" = x86_64 ] && grep -qsx ID=debian /etc/os-release || echo 'it needs Debian on amd64' ;;
+    bed) command -v micromamba >/dev/null || echo 'micromamba, which fetches Kubernetes, is not installed' ;;
+    debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
+    history) git cat-file -e '4729dd7^{commit}' 2>/dev/null || echo 'it needs a clone with the whole history' ;;
+    real-k3s) [ -x "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to its path' ;;
+    runsc) command -v "${RUNSC:-runsc}" >/dev/null || echo "it needs gVisor's runsc, in PATH or in RUNSC" ;;
+    esac
+}

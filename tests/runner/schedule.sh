@@ -1,0 +1,130 @@
+# Decides when each job starts, and records its result. tests/run.sh sources this file.
+#
+# The builds run first. The jobs with real timers follow, the longest first, and as many at once as their loads allow.
+# shellcheck shell=bash disable=SC2154
+
+processors=$(nproc)
+waiting=()
+# By the name of a job: the pid of a running one, when it began, and its result.
+declare -A running=() began=() result=()
+
+# `row JOB RESULT PASSED FAILED SKIPPED BEGAN SECONDS CPU` prints a row of the results.
+row() { printf '%-22s %-8s %7s %7s %7s %7s %7s %7s\n' "$@"; }
+# `record JOB RESULT ...` adds that row to the results of this run.
+record() { result[$1]=$2 && row "$@" >>"$logs/results"; }
+
+# `count_with_load LOAD JOB...` prints how many of the jobs have this load.
+count_with_load() {
+    local job count=0
+    for job in "${@:2}"; do [ "${load[$job]}" != "$1" ] || count=$((count + 1)); done
+    echo "$count"
+}
+
+# `may_start JOB` succeeds if its builds have ended, and it can run beside the running jobs.
+may_start() {
+    local other need used=0
+    for other in ${builds[$1]}; do [ -n "${result[$other]:-}" ] || return 1; done
+    for other in "${!running[@]}"; do
+        [ "${load[$other]}" != alone ] || return 1
+        [[ ${load[$other]} != [0-9]* ]] || used=$((used + ${load[$other]}))
+        for need in "${exclusive_needs[@]}"; do
+            ! { has "$need" "${host_needs[$1]}" && has "$need" "${host_needs[$other]}"; } || return 1
+        done
+    done
+
+    case ${load[$1]} in
+    # Each build uses all processors, except while it links, downloads or waits for cargo's lock.
+    build) [ "$(count_with_load build "${!running[@]}")" -lt 4 ] ;;
+    idle) [ "$(count_with_load idle "${!running[@]}")" = 0 ] ;;
+    alone) [ "${#running[@]}" = 0 ] && [ "$(count_with_load alone "${waiting[@]}")" = "${#waiting[@]}" ] ;;
+    *)
+        [ "$(count_with_load build "${waiting[@]}" "${!running[@]}")" = 0 ] &&
+            ((used == 0 || used + ${load[$1]} <= 100 * processors))
+        ;;
+    esac
+}
+
+# `start JOB` starts it in a process group of its own, so that a timeout ends all that it has started.
+start() {
+    local other prefix=() limit=$((600 + 4 * ${seconds[$1]}))
+    for other in ${builds[$1]}; do
+        [ "${result[$other]}" != ok ] || continue
+        say "$1: not run, because $other has failed"
+        record "$1" not-run 0 1 0 - - -
+        return
+    done
+
+    # These jobs share the processors, so each may take as long as the whole run.
+    ! has "${load[$1]}" build idle || limit=$((limit + total_seconds))
+    [ "${load[$1]}" != idle ] || prefix=(setsid nice -n 19)
+    say "$1: started"
+    # The output goes to a file, because a pipe would stay open if a process outlives the tests.
+    "${prefix[@]}" timeout --verbose --kill-after=30 "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
+    running[$1]=$! began[$1]=$SECONDS
+}
+
+# `finish JOB STATUS` reports and records a job that has ended.
+finish() {
+    local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu
+    unset "running[$1]"
+    read -r passed failed skipped < <(count_tests "$out")
+    cpu=$(grep -a '^--- cpu ' "$out" | awk 'END { print $3 + $4 }')
+
+    # Only a job without a tier may end without a test: it is a build for other jobs.
+    if [ "$failed" = 0 ] && [[ $2 != 0 || ($((passed + skipped)) = 0 && ${tier[$1]} != -) ]]; then
+        failed=1
+        echo "not ok: exit status $2 after $passed tests" >>"$out"
+    fi
+    if [ "${NEED:-}" = all ] && [ "$skipped" != 0 ]; then
+        echo "not ok: $skipped skipped although NEED=all" >>"$out"
+        failed=$((failed + skipped)) skipped=0
+    fi
+
+    [ "$failed" = 0 ] || verdict=FAILED
+    record "$1" "$verdict" "$passed" "$failed" "$skipped" "${began[$1]}" "$took" "$cpu"
+    [[ -z $journal || $verdict != ok ]] || row "$1" earlier "$passed" 0 "$skipped" - "$took" "$cpu" >>"$journal"
+    say "$1: $verdict, $passed passed, $failed failed, $skipped skipped, $took s"
+    show_notes "$out"
+    [ "$failed" = 0 ] || show_failures "$out"
+}
+
+# Waits until a job has ended. It polls, because `wait -n` misses a job that has ended before the call.
+finish_next() {
+    local job
+    while [ "${#running[@]}" != 0 ]; do
+        for job in "${!running[@]}"; do
+            ! kill -0 "${running[$job]}" 2>/dev/null || continue
+            wait "${running[$job]}"
+            finish "$job" $?
+            return
+        done
+        sleep 0.2
+    done
+}
+
+# `run_jobs JOB...` runs each job and its builds once.
+run_jobs() {
+    local job index
+    mapfile -t waiting < <(for job in $(with_builds "$@" | sort -u); do echo "${seconds[$job]} $job"; done | sort -s -rn | cut -d ' ' -f 2)
+    total_seconds=0
+    for job in "${waiting[@]}"; do total_seconds=$((total_seconds + ${seconds[$job]})); done
+
+    while [ $((${#waiting[@]} + ${#running[@]})) != 0 ]; do
+        for index in "${!waiting[@]}"; do
+            may_start "${waiting[index]}" || continue
+            start "${waiting[index]}"
+            unset 'waiting[index]'
+        done
+        finish_next
+    done
+}
+
+# Ends the running jobs. The tests get 30 s to remove their nodes and mounts.
+stop_jobs() {
+    local pid end=$((SECONDS + 30))
+    for pid in "${running[@]}"; do kill "$pid" 2>/dev/null; done
+    for pid in "${running[@]}"; do
+        while kill -0 -- "-$pid" 2>/dev/null && [ "$SECONDS" -lt "$end" ]; do sleep 0.1; done
+        kill -KILL -- "-$pid" 2>/dev/null
+    done
+}

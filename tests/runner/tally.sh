@@ -1,0 +1,27 @@
+# Reads the output of a job. tests/run.sh sources this file.
+# shellcheck shell=bash
+
+# `count_tests FILE` prints the numbers of passed, failed and skipped tests.
+#
+# A script ends with the line `N passed, N failed, N skipped`. A Rust test that cannot run prints `skipped: NAME: REASON`,
+# although its harness reports it as passed. An ignored test counts as skipped, unless it is marked `not a test`.
+count_tests() {
+    tr -d '\0\r' <"$1" | awk '
+        /^[0-9]+ passed, [0-9]+ failed, [0-9]+ skipped$/ { totals = $1 " " $3 " " $5 }
+        /^test result: / { passed += $4; failed += $6 }
+        /^skipped: / { skipped++ }
+        /^test .* \.\.\. ignored/ && !/not a test/ { ignored++ }
+        END { print (totals ? totals : (passed > skipped ? passed - skipped : 0) " " (failed + 0) " " (skipped + ignored)) }'
+}
+
+# `show_notes FILE` prints the sizes and the skipped tests.
+show_notes() { grep -aE '^size |^skipped:? ' "$1" | head -n 20 | sed 's/^/    /'; }
+
+# `show_failures FILE` prints the failures, and the last lines.
+show_failures() {
+    # A panic's message is on the lines after `panicked at`, so three more lines are printed.
+    awk '/panicked at/ { more = 4 } /^not ok|\.\.\. FAILED|^error/ && more < 1 { more = 1 }
+        more > 0 { print "    " NR ":" substr($0, 1, 400); more-- }' "$1" | head -n 40
+    tail -n 30 "$1" | cut -c 1-400 | sed 's/^/    | /'
+    echo "    the whole output is in $1"
+}
