@@ -3,64 +3,20 @@
 //! Tags: host, guest-slow
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::thread;
-use std::time::Duration;
 
 use crate::cluster::Cluster;
 use crate::kit::within;
-use crate::namespaces::{Namespace, Node, no_network, no_wireguard};
+use crate::machine::web::ALERT_TIMEOUT;
+pub use crate::machine::web::Receiver;
+use crate::namespaces::{Node, no_network, no_wireguard};
 use crate::need;
 use crate::router::Router;
 use crate::running_node::RunningNode;
 
-const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 const TOPIC: &str = "my-secret-topic";
 const PULSE: &str = "my-secret-pulse";
 
-/// A web server that records the head and the body of each request.
-pub struct Receiver {
-    pub port: u16,
-    requests: Arc<Mutex<Vec<(String, String)>>>,
-}
-
 impl Receiver {
-    /// It answers a path that ends with a number with that status.
-    pub fn start(namespace: &Namespace) -> Receiver {
-        let listener = namespace.bind(|| TcpListener::bind("0.0.0.0:0"));
-        let receiver = Receiver { port: listener.local_addr().expect("a port").port(), requests: Arc::default() };
-        let requests = receiver.requests.clone();
-        let answer = move |mut client: TcpStream| -> std::io::Result<()> {
-            client.set_read_timeout(Some(Duration::from_secs(10)))?;
-            let (mut reader, mut head, mut body) = (BufReader::new(&client), String::new(), String::new());
-            while reader.read_line(&mut head)? > 0 && !head.ends_with("\r\n\r\n") {}
-            let length =
-                head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
-            reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
-            let status = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()?.parse().ok()).unwrap_or(200);
-            requests.lock().expect("the requests").push((head, body));
-            write!(client, "HTTP/1.1 {status} X\r\nRetry-After: 7\r\nLocation: /\r\nContent-Length: 0\r\n\r\n")
-        };
-        thread::spawn(move || listener.incoming().flatten().for_each(|client| drop(answer(client))));
-        receiver
-    }
-
-    pub fn requests(&self) -> Vec<(String, String)> {
-        self.requests.lock().expect("the requests").clone()
-    }
-
-    /// The posts that contain `text`.
-    fn posts(&self, text: &str) -> Vec<String> {
-        self.requests().into_iter().map(|(_, body)| body).filter(|body| body.contains(text)).collect()
-    }
-
-    fn awaits(&self, text: &str) -> String {
-        assert!(within(ALERT_TIMEOUT, || !self.posts(text).is_empty()), "no {text:?} in {:?}", self.posts("sent by"));
-        self.posts(text).remove(0)
-    }
-
     /// Gives the node with this number the URLs of this server, or of a closed port beside it.
     fn configure(&self, node: &mut RunningNode, number: u8, is_reachable: bool, after: &str) {
         let [a, b, c, d] = Router::address(number).octets();

@@ -95,6 +95,11 @@ impl Home {
         RunningNode::start(node, "")
     }
 
+    /// The router's own network. Its interface `wire` is the uplink.
+    pub fn namespace(&self) -> &Namespace {
+        &self.0
+    }
+
     /// Replaces the public address by the one that ends in `number`. The kernel drops the mappings with the old one.
     pub fn renumber(&self, number: u8) {
         run(&self.0, "ip -4 address flush dev wire");

@@ -1,124 +1,21 @@
 //! Tests cluster.yaml with real agents, and with OpenSSH's `ssh-agent` and `ssh-keygen`. A node counts as a machine by
-//! its status document. The test stands in for the unit `node-yaml`, which needs a partition and PID 1.
+//! its status document. The test stands in for the unit `node-yaml`, so it can hold a machine at each step.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use clusteros_init::agent::machine::config_state::Lock;
 use clusteros_init::agent::machine::{appliance_status, shared_config, upgrade_state};
 use clusteros_init::agent::paths::Paths;
-use clusteros_init::appliance::config::change::{State, Step};
-use clusteros_init::config::NodeYaml;
 
 use crate::cluster::Cluster;
 use crate::kit::{wait_until, within};
+use crate::machine::TURNS_TIMEOUT;
+use crate::machine::bare::activate;
+pub use crate::machine::bare::{boot, publish};
+pub use crate::machine::laptop::Laptop;
 use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::running_node::{Gossip, Process, SETTLE_TIMEOUT};
-
-/// The timeout for all machines to take their turns.
-const TURNS_TIMEOUT: Duration = Duration::from_secs(300);
-const AUTHORIZED_KEYS: &str = "etc/dropbear/authorized_keys";
-
-/// The owner's computer.
-pub struct Laptop {
-    directory: PathBuf,
-    _agent: Process,
-}
-
-impl Laptop {
-    /// Makes the keys `a` and `b`, and starts an SSH agent that has `a`.
-    pub fn new(directory: PathBuf) -> Laptop {
-        fs::create_dir_all(&directory).expect("a directory");
-        let socket = directory.join("agent");
-        let agent = Command::new("ssh-agent").arg("-Da").arg(&socket).stdout(Stdio::null()).spawn().expect("ssh-agent");
-        let laptop = Laptop { directory, _agent: Process(agent) };
-        for name in ["a", "b"] {
-            laptop.run(&format!("ssh-keygen -q -t ed25519 -N '' -C {name} -f {name}"));
-        }
-        wait_until("the SSH agent listens", SETTLE_TIMEOUT, || {
-            std::os::unix::net::UnixStream::connect(&socket).is_ok()
-        });
-        laptop.run("ssh-add -q a");
-        laptop
-    }
-
-    fn run(&self, script: &str) {
-        let mut shell = Command::new("sh");
-        shell.args(["-c", script]).current_dir(&self.directory).env("SSH_AUTH_SOCK", self.directory.join("agent"));
-        assert!(shell.status().expect("a shell").success(), "{script}");
-    }
-
-    /// The section `login` with these keys.
-    pub fn login(&self, names: &[&str]) -> String {
-        let line =
-            |name| format!("  - {}", fs::read_to_string(self.directory.join(format!("{name}.pub"))).expect("a key"));
-        format!("login:\n  ssh_authorized_keys:\n{}", names.iter().map(line).collect::<String>())
-    }
-
-    /// Writes a file, and returns its path.
-    pub fn write(&self, name: &str, text: &str) -> String {
-        fs::write(self.directory.join(name), text).expect("a file");
-        self.directory.join(name).to_str().expect("a path").to_owned()
-    }
-
-    /// Writes a cluster.yaml with the signature that `ssh-keygen` makes of its statement.
-    fn signed(&self, cluster: &Cluster, number: u8, text: &str, options: &str) -> String {
-        let path = self.write("cluster.yaml", text);
-        self.write("statement", &cluster.run(number, &["config", "statement", &path]));
-        self.run(&format!("ssh-keygen -q -Y sign {options} <statement >>cluster.yaml"));
-        path
-    }
-}
-
-/// Does what the boot of a machine does, whose node.yaml has this section `login`.
-pub fn boot(root: &Path, login: &str) {
-    let paths = Paths::new(root.to_owned());
-    let state = State::booted_with(login.as_bytes(), shared_config::history(&paths).layer().cloned());
-    Lock::take(&paths).and_then(|lock| lock.publish(&paths, &state)).expect("the state");
-    fs::write(paths.appliance_json(), "{}").expect("the status");
-    write_keys(root, state.effective());
-}
-
-fn write_keys(root: &Path, content: &[u8]) {
-    fs::create_dir_all(root.join("etc/dropbear")).expect("a directory");
-    fs::write(root.join(AUTHORIZED_KEYS), NodeYaml::parse(content).login.keys.join("\n")).expect("the keys");
-}
-
-/// Does what the unit `node-yaml` does. Returns the names of the keys that can log in, or `None` during a trial.
-fn activate(root: &Path) -> Option<String> {
-    let paths = Paths::new(root.to_owned());
-    let lock = Lock::take(&paths).expect("the lock");
-    let mut state = lock.load().expect("the state");
-    if let Step::Activate(content, _) = state.next(0) {
-        write_keys(root, &content);
-        state.activated(Some(0));
-        lock.save(&state).expect("the state");
-    }
-    let keys = fs::read_to_string(root.join(AUTHORIZED_KEYS)).expect("the keys");
-    state.deadline().is_none().then(|| keys.lines().filter_map(|line| line.chars().last()).collect())
-}
-
-/// Runs a command that begins a trial, and confirms that.
-pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str], editor: &str) -> String {
-    let node = &cluster[number].node;
-    let mut command = node.command(arguments);
-    command.env("SSH_AUTH_SOCK", laptop.directory.join("agent")).env("VISUAL", editor).stdin(Stdio::null());
-    let mut child = command.stdout(Stdio::piped()).spawn().expect("a process");
-    wait_until("the command ends", TURNS_TIMEOUT, || {
-        activate(&node.root);
-        child.try_wait().expect("its status").is_some()
-    });
-    let said = String::from_utf8_lossy(&child.wait_with_output().expect("its output").stdout).into_owned();
-    assert!(said.contains("is in force on this machine, on trial"), "{said}");
-    let paths = Paths::new(node.root.clone());
-    let lock = Lock::take(&paths).expect("the lock");
-    assert!(shared_config::confirm(&paths, &lock, &mut lock.load().expect("the state")).is_ok());
-    said
-}
+use crate::running_node::Gossip;
 
 fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));
@@ -175,13 +72,14 @@ fn machines_get_a_second_key_and_lose_the_first() {
     assert_eq!(fs::metadata(stored).expect("the versions").permissions().mode() & 0o777, 0o600);
 
     let only = laptop.login(&["b"]);
+    let signed = |options| laptop.signed(&only, options, |path| cluster.run(2, &["config", "statement", path]));
     for (options, cause) in
         [("-n git -f b", "another namespace"), ("-n clusteros-config -f a", "or is not in the file")]
     {
-        let (code, _, err) = cluster[2].cli(&["config", "apply", "--all", &laptop.signed(&cluster, 2, &only, options)]);
+        let (code, _, err) = cluster[2].cli(&["config", "apply", "--all", &signed(options)]);
         assert!(code == Some(78) && err.contains(cause), "{err}");
     }
-    let removal = laptop.signed(&cluster, 2, &only, "-n clusteros-config -f b");
+    let removal = signed("-n clusteros-config -f b");
     publish(&cluster, 2, &laptop, &["config", "apply", "--all", &removal], "");
     let shows = |cluster: &Cluster, text: &str| {
         let table = || cluster[2].cli(&["nodes"]).1;
