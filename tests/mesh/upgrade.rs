@@ -83,15 +83,31 @@ fn replay(machine: &Machine, coordinator: &Machine, version: &str) -> Value {
     serde_json::from_slice::<Value>(&answer.expect("an answer")).expect("a report")["phase"].clone()
 }
 
+/// Reboots a machine without a leave, so that `witness` sees it fail.
+fn cut_power(machine: &Machine, witness: &Machine) {
+    machine.power_off();
+    let failure = format!("EventMemberFailed: {}", machine.name);
+    kit::wait_until("gossip sees the machine down", SETTLE_TIMEOUT, || witness.console().contains(&failure));
+    machine.power_on();
+}
+
 /// Waits until the command exits or its own machine reboots. Returns the command's exit code and its output without
-/// times and progress.
+/// times and progress. The machine n3 loses its power during its shutdown.
 fn follow(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Option<i32>, String) {
     let mut status = None;
     let ended = within(ROLLOUT_TIMEOUT, || {
         // A machine may ask for its reboot before it has sent the outcome of its drain, and this shutdown is fast.
         let printed = fs::read_to_string(&log).expect("its log");
         for machine in machines.iter().filter(|machine| printed.contains(&format!("{} has no pods", machine.name))) {
-            drop(fs::remove_file(machine.path("run/held")));
+            let held = machine.path("run/held");
+            if !held.exists() {
+                continue;
+            }
+            if machine.name == "n3" {
+                cut_power(machine, &machines[0]);
+            } else {
+                fs::remove_file(held).expect("removed");
+            }
         }
         status = command.0.try_wait().expect("its status");
         status.is_some()

@@ -11,8 +11,10 @@ use crate::namespaces::Namespace;
 
 /// A machine that is plugged in, and has not booted yet. [`super::site::Site::plan`] makes one.
 pub struct Plan {
-    /// Its whole node.yaml.
+    /// Its node.yaml, without `login`.
     pub node_yaml: String,
+    /// The section `login`.
+    pub login: String,
     /// The image of the version 1.
     pub image: String,
     /// How long it stays off in a reboot.
@@ -56,16 +58,16 @@ impl Plan {
         ))
     }
 
-    /// Makes it a container: a node without the units and the status document of a machine.
+    /// Makes it a container: a node without the login, the units and the status document of a machine.
     pub fn container(self) -> Plan {
-        Plan { is_container: true, ..self }
+        Plan { is_container: true, login: String::new(), ..self }
     }
 
     /// Writes its disk, and begins the first boot.
     pub fn start(self) -> Machine {
         let disk = kit::directory("machine");
         loader::install(&disk.join("esp"), &self.image);
-        write(&disk.join("config/node.yaml"), &self.node_yaml);
+        write(&disk.join("config/node.yaml"), format!("{}{}", self.node_yaml, self.login));
         write(&disk.join("config/units.d/own.toml"), &self.units);
 
         let machine = Machine {

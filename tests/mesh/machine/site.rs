@@ -57,12 +57,12 @@ impl Site {
 
         let seed = if number == 1 { String::new() } else { address(1) };
         let node_yaml = format!(
-            "cluster: {{auth_key: '{}'}}\ndiscovery: {{node_name: n{number}, bootstrap_peers: [{seed}]}}\n{}",
+            "cluster: {{auth_key: '{}'}}\ndiscovery: {{node_name: n{number}, bootstrap_peers: [{seed}]}}\n",
             STANDARD.encode(KEY),
-            self.laptop.login(&["a"]),
         );
         Plan {
             node_yaml,
+            login: self.laptop.login(&["a"]),
             image: ":".to_owned(),
             reboot_time: Duration::from_secs(1),
             name: format!("n{number}"),
