@@ -14,15 +14,15 @@ use clusteros_init::appliance::status::Disks;
 
 use super::init::{self, AUTHORIZED_KEYS, write_keys};
 use super::laptop::Laptop;
-use super::{TURNS_TIMEOUT, image, loader, release, write};
+use super::{TURNS_TIMEOUT, loader, release, write};
 use crate::cluster::Cluster;
-use crate::kit::wait_until;
+use crate::kit::{self, wait_until};
 
 /// Gives a node an ESP with the version 1, and what it needs to verify an upgrade.
 pub fn install(root: &Path) {
     loader::install(&root.join("esp"), "");
     fs::create_dir_all(root.join("usr/bin")).expect("a directory");
-    symlink(image::tested_programs().join("applianced"), root.join("usr/bin/applianced")).expect("the program");
+    symlink(kit::program("applianced"), root.join("usr/bin/applianced")).expect("the program");
     write(&root.join("etc/cluster-os/upgrade.pub"), release::public_key());
 }
 

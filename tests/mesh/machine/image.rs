@@ -34,7 +34,7 @@ chmod 755 compat/dropbear
 
 /// The directory of the programs under test.
 pub fn tested_programs() -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_applianced")).parent().expect("a directory").to_owned()
+    kit::program("applianced").parent().expect("a directory").to_owned()
 }
 
 /// An image with the programs of a directory, such as those of a released version. A script may be appended.
