@@ -37,7 +37,8 @@ pub fn tested_programs() -> PathBuf {
     kit::program("applianced").parent().expect("a directory").to_owned()
 }
 
-/// An image with the programs of a directory, such as those of a released version. A script may be appended.
+/// An image with the programs of a directory, such as those of a released version. The unit tables are those of
+/// this tree, so a script must be appended if the programs need others.
 pub fn with_programs(directory: &Path) -> String {
     format!("{PROGRAMS_PREFIX}{}\n", directory.display())
 }
