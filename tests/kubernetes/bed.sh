@@ -1,8 +1,10 @@
 # Runs the test bed: a lab (images/lab.sh) whose nodes run real parts of Kubernetes. Source it in bash, as root.
 #
-#   BED=NAME     at most 10 characters; beds with different names can run at once. The default is closbed
-#   BED_PARTS    the directory of the parts, see pack.sh
-#   LAB_BIN      our programs; without it, the lab builds them
+#   BED=NAME         at most 10 characters; beds with different names can run at once. The default is closbed
+#   BED_SERVERS=3    the first three nodes are servers, with etcd members and leader elections. The default is 1
+#   BED_ADDONS=1     the servers deploy CoreDNS and Traefik
+#   BED_PARTS        the directory of the parts, see pack.sh
+#   LAB_BIN          our programs; without it, the lab builds them
 # shellcheck shell=bash
 
 bed_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -18,36 +20,58 @@ lab() { "$bed_sources/../../images/lab.sh" "$@"; }
 # `on K COMMAND...` runs COMMAND on node K.
 on() { lab exec "$@"; }
 
-# Runs kubectl as the admin, on the server.
-kube() { on 1 k3s kubectl "$@"; }
+# Runs kubectl as the admin, on the first server that has power.
+kube() {
+    local k=1
+    while [ "$k" -lt "${BED_SERVERS:-1}" ] && [ ! -e "$LAB_STATE/node$k/pid" ]; do k=$((k + 1)); done
+    on "$k" k3s kubectl "$@"
+}
+
+# `bed_copy_parts DIR [addons]` copies what pack.sh has packed to DIR, unless that exists.
+bed_copy_parts() {
+    local parts
+    parts=$("$bed_sources/pack.sh" "${@:2}") || return
+    [ ! -e "$1" ] || return 0
+
+    mkdir -p "${1%/*}"
+    # With hard links the nodes share the page cache.
+    cp -al "$parts" "$1" 2>/dev/null || { rm -rf "$1" && cp -a "$parts" "$1"; }
+}
 
 # `bed_lay DIR` puts the parts and the scripts of a node into DIR, which is to be its /var/lib/rancher/k3s/data/parts.
 bed_lay() {
-    local parts
-    parts=$("$bed_sources/pack.sh") || return
-    if [ ! -e "$1" ]; then
-        mkdir -p "${1%/*}"
-        # With hard links the nodes share the page cache.
-        cp -al "$parts" "$1" 2>/dev/null || { rm -rf "$1" && cp -a "$parts" "$1"; } || return
-    fi
+    bed_copy_parts "$1" || return
+    [ "${BED_ADDONS:-0}" = 0 ] || bed_copy_parts "$1/addons" addons || return
+    [ "${BED_SERVERS:-1}" = 1 ] || touch "$1/several-servers"
     rm -rf "$1/node" && cp -R "$bed_sources/node" "$1/node"
 }
 
-# `bed_up [N]` starts the server node1 and N - 1 agents, by default two, and waits until all are Ready. It keeps what the
-# caller has put into $LAB_STATE/nodeK before, such as knobs and etc/node.yaml. Further arguments go to `lab up`.
+# `bed_knob K KNOB` gives node K that knob of the lab.
+bed_knob() { grep -qsx "$2" "$LAB_STATE/node$1/knobs" || echo "$2" >>"$LAB_STATE/node$1/knobs"; }
+
+# `bed_up [N]` starts N nodes, and waits until they and the add-ons are ready. By default one server has two agents, and
+# several have one. It keeps what the caller has put into $LAB_STATE/nodeK before, such as knobs and etc/node.yaml.
+# Further arguments go to `lab up`.
 bed_up() {
-    local k knob knobs=(private-sysctls)
-    [ -e /sys/fs/cgroup/cgroup.controllers ] || knobs+=(NODE_K3S_IGNORE=cgroup-v2)
-    for k in $(seq "${1:-3}"); do
+    local k nodes servers=${BED_SERVERS:-1}
+    if [[ $servers != [1-7] ]]; then
+        echo "unable to start the bed: BED_SERVERS is '$servers'; set it to a number from 1 to 7" >&2
+        return 64
+    fi
+    nodes=${1:-$((servers == 1 ? 3 : servers + 1))}
+
+    for k in $(seq "$nodes"); do
         bed_lay "$LAB_STATE/node$k/rancher/lib/k3s/data/parts" || return
         # On a busy machine the replacement of a pod may need more than the 45 s of a drain to start.
         mkdir -p "$LAB_STATE/node$k/etc/units.d"
         printf '[unit.k3s-node]\nstop-timeout = "150s"\n' >"$LAB_STATE/node$k/etc/units.d/bed.toml"
-        for knob in "${knobs[@]}"; do
-            grep -qsx "$knob" "$LAB_STATE/node$k/knobs" || echo "$knob" >>"$LAB_STATE/node$k/knobs"
-        done
+        bed_knob "$k" private-sysctls
+        [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$k" NODE_K3S_IGNORE=cgroup-v2
+        if [ "$servers" != 1 ] && [ "$k" -le "$servers" ]; then bed_knob "$k" NODE_ROLES=server; fi
     done
-    lab up "${1:-3}" --k3s "$bed_sources/node/k3s" "${@:2}"
+
+    lab up "$nodes" --k3s "$bed_sources/node/k3s" "${@:2}" || return
+    [ "${BED_ADDONS:-0}" = 0 ] || kube --namespace=kube-system rollout status deployments,daemonsets --timeout=180s
 }
 
 # `bed_kill K` cuts the power of node K. Its veth is deleted first, because open connections would keep it for a while.
@@ -84,6 +108,12 @@ refuses() {
 
 # `is_ready K` succeeds if Kubernetes reports node K as Ready.
 is_ready() { [ "$(kube get node "node$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; }
+
+# Prints the number of the server whose controller manager holds the lease.
+leading_server() {
+    kube --namespace=kube-system --request-timeout=10s get lease kube-controller-manager -o 'jsonpath={.spec.holderIdentity}' |
+        sed -n 's/^node\([0-9]*\)_.*/\1/p' | grep .
+}
 
 # `web_up NAME REPLICAS` creates a Deployment and a Service, and waits for the pods. They prefer different nodes, and
 # answer HTTP on port 80 with their own name. Their preStop hook gives kube-proxy time to stop sending them requests.

@@ -2,7 +2,8 @@
 # Fetches the parts of the test bed, packs them into one directory, and prints its path. A directory that this version
 # of the script has packed is reused.
 #
-#   tests/kubernetes/pack.sh      BED_PARTS names the directory; the default is target/kubernetes-parts
+#   tests/kubernetes/pack.sh            BED_PARTS names the directory; the default is target/kubernetes-parts
+#   tests/kubernetes/pack.sh addons     only images of conda-forge's CoreDNS and Traefik; it appends -addons to the name
 #
 # Kubernetes comes from conda-forge, by micromamba. containerd 2, etcd and the CNI plugins come from Debian's testing
 # release, through the mirror in this host's apt sources; they are unpacked, not installed. The other programs are this
@@ -14,6 +15,8 @@ set -euo pipefail
 umask 022
 
 kubernetes_version=1.34.3
+coredns_version=1.8.4
+traefik_version=3.7.1
 debian_suite=forky
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
@@ -34,10 +37,15 @@ quietly() {
     fail "unable to $1: $2 failed; its messages are above"
 }
 
+# `fetch_conda DESCRIPTION PACKAGE...` unpacks these packages of conda-forge into $work/conda.
+fetch_conda() {
+    say "fetching $1"
+    quietly "fetch $1" micromamba create --yes --root-prefix "$work/mamba" --prefix "$work/conda" --no-deps \
+        --override-channels --channel conda-forge "${@:2}"
+}
+
 fetch_kubernetes() {
-    say "fetching Kubernetes $kubernetes_version"
-    quietly "fetch Kubernetes" micromamba create --yes --root-prefix "$work/mamba" --prefix "$work/conda" --no-deps \
-        --override-channels --channel conda-forge kubernetes-{server,node,client}="$kubernetes_version"
+    fetch_conda "Kubernetes $kubernetes_version" kubernetes-{server,node,client}="$kubernetes_version"
     cp -l "$work"/conda/bin/{kube-{apiserver,controller-manager,scheduler,proxy},kubelet,kubectl} "$new/bin"
     echo "v$kubernetes_version" >"$new/version"
 }
@@ -68,22 +76,57 @@ copy_from_host() {
     { ldd "$new"/{bin,cni}/* 2>/dev/null || true; } | awk '$2 == "=>" { print $3 }' | sort -u | xargs cp -L -t "$new/lib"
 }
 
-# Both images are a static busybox, in the format of `docker save`. Their default command sleeps until SIGTERM.
+# `save_image NAME ROOT COMMAND...` prints the directory ROOT as bed.invalid/NAME:1, in the format of `docker save`.
+save_image() {
+    local layer
+    tar -C "$2" -cf "$work/layer.tar" .
+    layer=sha256:$(sha256sum "$work/layer.tar" | cut -c 1-64)
+
+    printf '%s\n' "${@:3}" | jq -nR --arg layer "$layer" --arg name "$1" --arg cpu "$(dpkg --print-architecture)" '{
+        architecture: $cpu, os: "linux", author: $name, rootfs: {type: "layers", diff_ids: [$layer]},
+        config: {Env: ["PATH=/bin"], Cmd: [inputs]}}' >"$work/config.json"
+    jq -n --arg tag "bed.invalid/$1:1" '[{Config: "config.json", RepoTags: [$tag], Layers: ["layer.tar"]}]' >"$work/manifest.json"
+    tar -C "$work" -cf - manifest.json config.json layer.tar
+}
+
+# Both images are a static busybox. Their default command sleeps until SIGTERM.
 make_images() {
-    local applet name
-    mkdir -p "$work"/image/root/{bin,tmp}
-    cd "$work/image"
-    cp /bin/busybox root/bin
-    for applet in $(root/bin/busybox --list); do [ -e "root/bin/$applet" ] || ln -s busybox "root/bin/$applet"; done
-    tar -C root -cf layer.tar .
+    local applet name root=$work/busybox
+    mkdir -p "$root"/{bin,tmp}
+    cp /bin/busybox "$root/bin"
+    for applet in $(/bin/busybox --list); do [ -e "$root/bin/$applet" ] || ln -s busybox "$root/bin/$applet"; done
+
     for name in pause busybox; do
-        jq -n --arg layer "sha256:$(sha256sum layer.tar | cut -c 1-64)" --arg name "$name" --arg cpu "$(dpkg --print-architecture)" '{
-            architecture: $cpu, os: "linux", author: $name, rootfs: {type: "layers", diff_ids: [$layer]},
-            config: {Env: ["PATH=/bin"], Cmd: ["sh", "-c", "trap exit TERM; sleep 99999999 & wait"]}}' >config.json
-        jq -n --arg tag "bed.invalid/$name:1" '[{Config: "config.json", RepoTags: [$tag], Layers: ["layer.tar"]}]' >manifest.json
-        tar -cf "$new/images/$name.tar" manifest.json config.json layer.tar
+        save_image "$name" "$root" sh -c 'trap exit TERM; sleep 99999999 & wait' >"$new/images/$name.tar"
     done
 }
+
+pack_nodes() {
+    mkdir "$new"/{bin,cni,lib,images}
+    fetch_kubernetes
+    fetch_debian
+    copy_from_host
+    make_images
+}
+
+pack_addons() {
+    local name
+    fetch_conda "CoreDNS $coredns_version and Traefik $traefik_version" coredns="$coredns_version" traefik="$traefik_version"
+    mkdir -p "$work"/{coredns,traefik}/bin
+    # Traefik needs no library, but the dynamic loader relocates it.
+    cp -L --parents "$(ldd "$BASH" | awk '$1 ~ /ld-linux/ { print $1 }')" "$work/traefik"
+
+    for name in coredns traefik; do
+        cp -l "$work/conda/bin/$name" "$work/$name/bin"
+        save_image "$name" "$work/$name" "$name" >"$new/$name.tar"
+    done
+}
+
+case $* in
+'') pack=pack_nodes ;;
+addons) pack=pack_addons parts+=-addons ;;
+*) fail "unable to pack '$*': there are no such parts; pass 'addons', or no argument" ;;
+esac
 
 # Comments do not count, so that editing one fetches nothing.
 stamp=$(grep -v '^ *#' "$self" | sha256sum)
@@ -98,11 +141,8 @@ if [ "$(cat "$parts/stamp" 2>/dev/null)" != "$stamp" ]; then
     # apt downloads as a user of its own.
     chmod 755 "$work"
     new=$work/parts
-    mkdir -p "$new"/{bin,cni,lib,images}
-    fetch_kubernetes
-    fetch_debian
-    copy_from_host
-    make_images
+    mkdir "$new"
+    "$pack"
     echo "$stamp" >"$new/stamp"
     rm -rf "$parts"
     mv "$new" "$parts"

@@ -8,8 +8,9 @@
 #   LAB_BIN=DIR                             prebuilt programs; without it, cargo builds debug ones
 #   BED_KEEP=1                              reuse the bed of an earlier run, and do not remove it on exit
 #
-# Each scenario finds three Ready nodes, and must leave them so. Only the last one takes a node away. The first three
-# share the Deployment `web`, which the third removes.
+# Each scenario finds all nodes Ready, and must leave them so. Only the last one takes a node away. The first three
+# share the Deployment `web`, which the third removes. A scenario that needs another bed sets the variables of bed.sh in
+# a line such as `# Bed: BED_SERVERS=3`.
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -35,6 +36,14 @@ for name in "${@:-*}"; do
     scenarios+=("$bed_sources"/scenarios/??-$name.sh)
     [ -e "${scenarios[-1]}" ] || { echo "there is no scenario $name; see $bed_sources/scenarios" >&2 && exit 64; }
 done
+
+bed_of() { sed -n 's/^# Bed: //p' "$1"; }
+for scenario in "${scenarios[@]}"; do
+    [ "$(bed_of "$scenario")" = "$(bed_of "${scenarios[0]}")" ] ||
+        { echo "${scenarios[0]##*/} and ${scenario##*/} need different beds; run them separately" >&2 && exit 64; }
+done
+for setting in $(bed_of "${scenarios[0]}"); do declare "$setting"; done
+
 if [ -z "${LAB_BIN:-}" ]; then
     (cd "$repo" && cargo build --bins) || exit 1
     LAB_BIN=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/debug
@@ -105,7 +114,7 @@ if [ -z "${BED_KEEP:-}" ]; then
     bed_down >/dev/null 2>&1
 fi
 CHECKS='*' check parts "$bed_sources/pack.sh"
-[ "$failed" != 0 ] || CHECKS='*' check three-nodes-are-ready bed_up
+[ "$failed" != 0 ] || CHECKS='*' check all-nodes-are-ready bed_up
 for scenario in "${scenarios[@]}"; do
     # After a failure the bed is in an unknown state, and each further check would wait for its timeout.
     [ "$failed" = 0 ] || break

@@ -2,6 +2,9 @@
 # Tests restores of etcd and removals of servers with a real k3s, on three servers and an agent. It needs root, and no
 # image.
 #
+# A snapshot is restored, also with a power cut, and a lost quorum is recovered. One server loses its disk and is
+# replaced, the cluster shrinks to one server, and the agent is reinstalled.
+#
 #   K3S=/path tests/kubernetes/servers.sh
 #   CHECKS='restore*'     only the checks whose name matches
 #   LAB_BIN=DIR           our programs. Use a release build: a new member of etcd may never catch up through debug WireGuard

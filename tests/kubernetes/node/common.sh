@@ -8,11 +8,35 @@ tls=$data/server/tls
 admin_kubeconfig=/etc/rancher/k3s/k3s.yaml
 containerd_socket=/run/k3s/containerd/containerd.sock
 supervisor_port=9345
+balancer_port=6444
 export PATH="$parts/bin:$PATH" OPENSSL_CONF=/dev/null
 
 # `value KEY` prints a string of config.yaml, and `list KEY` the items of a list. They parse only what node-agent writes.
 value() { sed -n "s/^$1: \"\(.*\)\"\$/\1/p" /etc/rancher/k3s/config.yaml; }
 list() { sed -n "/^$1:\$/,/^[a-z]/s/^  - \"\(.*\)\"\$/\1/p" /etc/rancher/k3s/config.yaml; }
+
+# `service_ip N` prints the Nth address of the Services' range. Only a server knows that range.
+service_ip() { value service-cidr | sed "s,0/.*,$1,"; }
+
+# bed.sh makes these files from BED_SERVERS and BED_ADDONS.
+has_several_servers() { [ -e "$parts/several-servers" ]; }
+has_addons() { [ -e "$parts/addons" ]; }
+
+# `check_token TOKEN` ends a CGI program unless TOKEN is the cluster's.
+check_token() {
+    [ "$1" != "$(cat "$(value token-file)")" ] || return 0
+    printf 'Status: 401 Unauthorized\r\n\r\n'
+    exit
+}
+
+# `etcd_member VERB JSON` calls the membership API of this server's etcd.
+etcd_member() { wget -q -O - --post-data "$2" "http://127.0.0.1:2379/v3/cluster/member/$1"; }
+
+# Prints a line for each member of etcd: its address, its id, and `learner` or `voter`.
+etcd_members() {
+    etcd_member list '{}' | tr '{' '\n' |
+        awk -F '"' 'match($0, /[0-9.]+:2380/) { print substr($0, RSTART, RLENGTH - 5), $4, (/isLearner/ ? "learner" : "voter") }'
+}
 
 new_key() { openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "$@" 2>/dev/null; }
 

@@ -1,4 +1,5 @@
-# No Service, hostPort or pod takes the ports of WireGuard and gossip. It needs `conntrack` and `nft`.
+# No Service, hostPort or pod takes the ports of WireGuard and gossip. The mesh must keep them beside Services with and
+# without pods, hostPorts, and a pod that binds them. It needs `conntrack` and `nft`.
 # shellcheck shell=bash disable=SC2154
 
 lan=${LAB_NET%.*}

@@ -1,5 +1,6 @@
-# node2 is removed while it has the virtual IP, a replica, and a StatefulSet's pod with a local volume and a budget. Then
-# node3 is removed while it is dead. Run this scenario last, since the nodes do not come back.
+# node2 is removed while it has the virtual IP, a replica, and a StatefulSet's pod with a local volume and a budget. The
+# budget delays the removal, which is cancelled and repeated. Then node3 is removed while it is dead. Run this scenario
+# last, since the nodes do not come back.
 # shellcheck shell=bash
 
 virtual_ip=${LAB_NET%.*}.50 said=$LAB_STATE/node3/remove.said

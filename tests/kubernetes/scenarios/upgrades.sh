@@ -1,5 +1,8 @@
 # A trial boot marks an image good only if pods run with it. The server and node2 take upgrades like machines, by
 # node/boot. node3 coordinates them.
+#
+# A good image stays on the server and on the agent. One that starts no pod, or breaks one workload, is rolled back. A
+# trial without the server is made up for later, and no probe is left. The scenario takes about 22 minutes.
 # shellcheck shell=bash disable=SC2154
 
 node_parts=/var/lib/rancher/k3s/data/parts
