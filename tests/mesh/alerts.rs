@@ -6,8 +6,7 @@ use std::fs;
 
 use crate::cluster::Cluster;
 use crate::kit::within;
-use crate::machine::web::ALERT_TIMEOUT;
-pub use crate::machine::web::Receiver;
+use crate::machine::web::{ALERT_TIMEOUT, Receiver};
 use crate::namespaces::{Node, no_network, no_wireguard};
 use crate::need;
 use crate::router::Router;

@@ -26,7 +26,7 @@ tools bash ip nft wg
 cp "$(command -v wg-quick)" "$root/usr/bin/"
 printf 'export BENCH_PEERS="%s" BENCH_ROUNDS="%s" REST_MINUTES="%s"\n' "${BENCH_PEERS:-8}" "${BENCH_ROUNDS:-1}" "${REST_MINUTES:-4}" >"$root/mesh/sizes"
 # insmod loads the modules in this order, so each comes after its dependencies.
-modules=(veth llc stp bridge nf_nat nft_nat nft_chain_nat nft_masq nf_reject_ipv4 nf_reject_ipv6 nft_reject nft_reject_inet)
+modules=(veth llc stp bridge nf_reject_ipv4 nf_reject_ipv6 nft_reject nft_reject_inet)
 for name in "${modules[@]}"; do
     module=$(find "$built/kernel/lib/modules" -name "$name.ko*" | head -n 1)
     [ -n "$module" ] || fail "unable to find the module $name in $built/kernel: it is not there; run images/appliance/build again"

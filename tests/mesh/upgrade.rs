@@ -1,6 +1,6 @@
 //! Tests `node-agent upgrade --all` on [machines](crate::machine). A script stands in for k3s.
 
-pub mod channel;
+mod channel;
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,6 @@ use clusteros_init::gossip::node::UPGRADE_QUERY;
 use serde_json::{Value, json};
 
 use crate::kit::{self, within};
-pub use crate::machine::bare::{install, publish_disks};
 use crate::machine::site::Site;
 use crate::machine::{Machine, Plan, connected, no_machines, release};
 use crate::need;

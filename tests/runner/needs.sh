@@ -23,8 +23,8 @@ declare -A packages=(
     [qemu-arm64]='qemu-system-aarch64:qemu-system-arm /usr/share/AAVMF/AAVMF_CODE.fd:qemu-efi-aarch64 qemu-aarch64:qemu-user'
     [unit-tools]='openssl:openssl ssh-keygen:openssh-client zsh:zsh fish:fish groff:groff-base python3:python3 ip:iproute2'
     [ns-tools]='tini:tini dumb-init:dumb-init catatonit:catatonit strace:strace script:bsdutils python3:python3 ps:procps'
-    [mesh-tools]='serf:serf iptables-restore:iptables nft:nftables wireguard-go:wireguard-go strace:strace
-        ssh-agent:openssh-client dropbear:dropbear-bin'
+    [mesh-tools]="serf:serf iptables-restore:iptables nft:nftables wireguard-go:wireguard-go strace:strace
+        ssh-agent:openssh-client dropbear:dropbear-bin $static_busybox"
     [media-tools]='fsck.vfat:dosfstools genisoimage:genisoimage qemu-img:qemu-utils'
     [debhelper]='dh:debhelper lintian:lintian'
     [binutils]=readelf:binutils

@@ -10,13 +10,14 @@ use std::{fs, thread};
 use clusteros_init::agent::machine::shared_config::{history, history_path};
 use clusteros_init::agent::paths::Paths;
 
-use crate::alerts::Receiver;
 use crate::cluster::Cluster;
 use crate::kit::{self, wait_until};
+use crate::machine::bare::{boot, install, publish, publish_disks, set_clock};
+use crate::machine::laptop::Laptop;
+use crate::machine::release;
+use crate::machine::web::{Receiver, serve};
 use crate::namespaces::Node;
 use crate::running_node::{Gossip, Process, RunningNode};
-use crate::shared_config::{Laptop, boot, publish};
-use crate::upgrade::{channel, install, publish_disks};
 
 /// An address of the router, which has the web servers.
 const SERVER: &str = "198.51.100.5";
@@ -49,9 +50,9 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
         (node, Gossip::Ours)
     }));
     let receiver = Receiver::start(cluster.router.namespace());
-    channel::publish(directory, "1", "good");
-    channel::sign(directory);
-    channel::serve(cluster.router.namespace(), directory.to_owned());
+    release::publish(directory, "1", "good");
+    release::sign(directory);
+    serve(cluster.router.namespace(), directory.to_owned());
     let (keys, port) = (laptop.login(&["a", "b"]), receiver.port);
     let shared = format!(
         "{keys}alerts: {{url: 'http://{SERVER}:{port}/topic', heartbeat: 'http://{SERVER}:{port}/pulse'}}\n\
@@ -69,7 +70,7 @@ fn machines(count: u8, directory: &Path) -> (Cluster, Receiver) {
         fs::write(paths.node_yaml(), own + &shared).expect("node.yaml");
         boot(root, &keys);
         publish_disks(root);
-        channel::set_clock(root);
+        set_clock(root);
     }
     (cluster, receiver)
 }

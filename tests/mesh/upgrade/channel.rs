@@ -8,11 +8,8 @@ use serde_json::{Value, json};
 
 use super::{KUBECTL, k3s_agent};
 use crate::kit::{self, within};
-pub use crate::machine::bare::set_clock;
-use crate::machine::release::list;
-pub use crate::machine::release::{publish, sign};
+use crate::machine::release::{list, publish, sign};
 use crate::machine::site::Site;
-pub use crate::machine::web::serve;
 use crate::machine::{Machine, connected, no_machines};
 use crate::need;
 
