@@ -1,21 +1,26 @@
-//! Tests clusters of this version and the released ones. `tests/mesh/released.sh` builds those, and runs this.
+//! Tests clusters of this version and the released ones. `$RELEASES/COMMIT` has the programs of each.
+//!
+//! Tags: released
 
 use std::fs;
 use std::path::PathBuf;
 
+use serde_json::Value;
+
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::history::compact;
 use crate::keys::OLD;
-use crate::kit::wait_until;
+use crate::kit::{wait_until, within};
 use crate::membership::{invitation, restart_with};
 use crate::namespaces::{Node, no_wireguard};
 use crate::need;
-use crate::router::{Traffic, connected, peer};
+use crate::router::{Traffic, connected, peer, report};
 use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 
 const FIRST: Option<&str> = Some("4729dd7");
 const SECOND: Option<&str> = Some("7fafa6c");
 const THIRD: Option<&str> = Some("9a9763c");
+const LAST: Option<&str> = Some("4d8a198");
 const THIS: Option<&str> = None;
 
 /// The directory with the programs of a released version.
@@ -24,7 +29,7 @@ fn programs(version: &str) -> Option<PathBuf> {
 }
 
 fn no_releases() -> Option<String> {
-    no_wireguard().or_else(|| programs("").is_none().then(|| "run it by tests/mesh/released.sh".to_owned()))
+    no_wireguard().or_else(|| programs("").is_none().then(|| "RELEASES names no directory of releases".to_owned()))
 }
 
 fn cluster(versions: &[Option<&str>]) -> Cluster {
@@ -42,15 +47,97 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
     cluster.power_on(number, node);
 }
 
+/// Waits until `node-agent nodes` on the node `at` has a row for `name` with this value.
+fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
+    let mut table = Value::Null;
+    let is_listed = within(SETTLE_TIMEOUT, || {
+        table = serde_json::from_str(&cluster[at].cli(&["nodes", "--json"]).1).expect("JSON");
+        table["nodes"].as_array().expect("nodes").iter().any(|row| row["name"] == name && row[field] == value)
+    });
+    assert!(is_listed, "node {at} lacks {name} with {field}={value}: {table}");
+}
+
+/// Tags: last-release
+#[test]
+fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels() {
+    need!("this_version_and_the_last_release_carry_traffic", no_releases());
+    let cluster = cluster(&[THIS, LAST, THIS, LAST]);
+    let traffic = Traffic::begin(&cluster[1], &cluster[2]);
+
+    let mut keys = vec![OLD.1.to_owned()];
+    let mut has_new_key = |members: &[u8], outsiders: &[u8]| {
+        let key = cluster.converge(members, outsiders);
+        assert!(!keys.contains(&key));
+        keys.push(key);
+    };
+    for by in [1, 2] {
+        cluster.run(by, &["keys", "rotate"]);
+        has_new_key(&[1, 2, 3, 4], &[]);
+    }
+    cluster.expel(1, 4);
+    has_new_key(&[1, 2, 3], &[4]);
+    cluster.expel(2, 3);
+    has_new_key(&[1, 2], &[3, 4]);
+
+    assert_eq!(traffic.end().1, 0, "packets were lost");
+}
+
+/// Tags: last-release
+#[test]
+fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
+    need!("this_version_and_the_last_release_list_each_other", no_releases());
+    let mut cluster = cluster(&[THIS, LAST, THIS, LAST]);
+    lists(&cluster, 1, cluster.name(4), "healthy", true);
+    lists(&cluster, 2, cluster.name(3), "healthy", true);
+
+    for dead in [3, 4].map(|number| cluster.power_off(number)) {
+        let name = dead.interface.as_str();
+        for at in [1, 2] {
+            wait_until("it is missing", CONVERGENCE, || {
+                report(&cluster[at])["missing"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name))
+            });
+            lists(&cluster, at, name, "answered", false);
+        }
+    }
+}
+
+/// Tags: last-release
+#[test]
+fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
+    need!("a_node_of_the_last_release_is_upgraded_and_rolled_back", no_releases());
+    let mut cluster = cluster(&[LAST, LAST, LAST]);
+    cluster.expel(1, 3);
+
+    let mut guests = Vec::new();
+    for (version, guest) in [(THIS, "laptop"), (LAST, "phone")] {
+        cluster.run(1, &["guest", "add", guest]);
+        guests.push(format!("\n{guest} "));
+        cluster.run(1, &["keys", "rotate"]);
+        let key = cluster.converge(&[1, 2], &[3]);
+
+        // The other member is off, or it would supply what this one is unable to read.
+        let other = cluster.power_off(2);
+        install(&mut cluster, 1, version);
+        assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
+        cluster.shows(1, &format!("{} is missing, last seen 2", other.interface));
+        let listed = cluster.run(1, &["guest", "list"]);
+        assert!(guests.iter().all(|guest| listed.contains(guest)), "{listed}");
+
+        cluster.power_on(2, other);
+        assert_eq!(cluster.converge(&[1, 2], &[3]), key);
+        assert!(cluster[1].node.reaches(&cluster[2].node));
+    }
+}
+
 #[test]
 fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     need!("nodes_of_every_version_take_part_in_a_rotation_by_any_of_them", no_releases());
-    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, THIS]);
+    let mut cluster = cluster(&[THIS, FIRST, SECOND, THIRD, LAST, THIS]);
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
     let mut keys = vec![OLD.1.to_owned()];
-    for by in [1, 2, 3, 4, 5] {
+    for by in 1..=6 {
         cluster.run(by, &["keys", "rotate"]);
-        let key = cluster.converge(&[1, 2, 3, 4, 5], &[]);
+        let key = cluster.converge(&[1, 2, 3, 4, 5, 6], &[]);
         assert!(!keys.contains(&key));
         keys.push(key);
     }
@@ -267,7 +354,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
     need!("every_disk_version_accepts_the_configuration_of_an_ephemeral_node", no_releases());
     let mut node = Node::new();
     node.ephemeral = "true";
-    for version in [THIS, SECOND, THIRD] {
+    for version in [THIS, SECOND, THIRD, LAST] {
         node.programs = version.and_then(programs);
         assert!(node.run(&["init"]).status.success(), "{version:?}");
         let text = fs::read_to_string(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
