@@ -1,29 +1,66 @@
 //! The crates of clusteros-init under one name, for the tests in `tests/`. The programs do not use this library, and it
 //! is no stable interface. `src/ARCHITECTURE.md` describes the crates.
+//!
+//! The modules below add the paths that a release had for what has moved since. `tests/agent/library.rs` names them.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "appliance")]
 pub use applianced;
-pub use base::{rng, text};
-#[cfg(feature = "ctl")]
-pub use initctl as ctl;
+pub use base::{logging as say, rng, text};
 #[cfg(feature = "agent")]
 pub use node::netconf;
-pub use units::{control, jobs, logs};
-#[cfg(feature = "machine")]
-pub use {appliance, config};
+pub use units::{boot, jobs, logs};
 #[cfg(feature = "gossip")]
 pub use {gossip, gossipd};
-pub use {logd, pid1, sys};
+pub use {logd, pid1};
 #[cfg(feature = "mesh")]
 pub use {mesh, upgrade};
 
-/// `node-agent`, with the parts of it that are in the crates `node` and `k3s`.
+/// `node-agent`, with the parts of it that are in the crates `node`, `k3s` and `config`.
 #[cfg(feature = "agent")]
 pub mod agent {
+    pub use ::config::{self, environment, network};
     pub use agent::{command, gossip_client as gossip};
     pub use k3s;
-    pub use node::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure, machine, paths, rpc, wg};
+    pub use node::state::{hosts, keyring, seeds, serf_config as serf};
+    pub use node::{EXIT_CONFIG, EXIT_INTERNAL, EXIT_USAGE, Failure};
+    pub use node::{clock, files, machine, notify, paths, report, rpc, supervisor, underlay};
+
+    /// The type of a function that performs `node-agent network`.
+    pub type NetworkCommand = fn(&paths::Paths, bool) -> Result<(), Failure>;
+
+    /// The WireGuard device, and `node-agent wg0`.
+    pub mod wg {
+        pub use agent::wg0_command as command;
+        pub use node::wg::*;
+    }
+}
+
+/// The decisions of a machine.
+#[cfg(feature = "machine")]
+pub mod appliance {
+    pub use appliance::*;
+
+    /// Its configuration.
+    pub mod config {
+        pub use appliance::config::{shared_config as shared, *};
+    }
+
+    /// Its network.
+    pub mod network {
+        pub use appliance::network::*;
+
+        /// The state that the kernel should have.
+        pub mod wanted {
+            pub use appliance::network::kernel_state::{Item, KernelState, Route};
+            pub use appliance::network::wanted::*;
+        }
+    }
+}
+
+/// The formats in which the commands print.
+pub mod cli {
+    pub use base::render::{columns, roff, size, svg};
 }
 
 /// The decisions of a cluster node, with those that are in the crate `k3s-policy`.
@@ -33,10 +70,67 @@ pub mod cluster {
     pub use k3s_policy::{self as k3s, virtual_ip};
 }
 
+/// The parser of `node.yaml` and `cluster.yaml`.
+#[cfg(feature = "machine")]
+pub mod config {
+    pub use config::{shared_config as shared, *};
+}
+
+/// What PID 1 and `initctl` exchange.
+pub mod control {
+    pub use base::render::{columns, roff, svg};
+    #[cfg(feature = "ctl")]
+    pub use initctl::display::{calendar, systemd};
+    pub use units::control::{resource_usage as consumption, wrap_options as wrap, *};
+    pub use units::logs::line;
+}
+
+/// `initctl`.
+#[cfg(feature = "ctl")]
+pub mod ctl {
+    pub use initctl::*;
+
+    /// What it prints.
+    pub mod display {
+        pub use initctl::display::*;
+
+        /// What it prints as `systemctl`.
+        pub mod systemd {
+            pub use base::text::pattern::matches_pattern;
+            pub use initctl::display::systemd::*;
+        }
+    }
+}
+
+/// The system calls.
+pub mod sys {
+    pub use sys::file::{lock, mount};
+    pub use sys::machine::power;
+    pub use sys::program::{early_start as early, inherited, own_limits as limit};
+    pub use sys::socket::address;
+    pub use sys::spawn::{cgroup, exec_attributes, log_pipe};
+    pub use sys::*;
+
+    /// Signals.
+    pub mod signal {
+        pub use sys::program::entry_point::block_all;
+        pub use sys::signal::*;
+    }
+}
+
 /// The units, with the parts of them that are in the crate `base`.
 pub mod unit {
-    pub use base::{duration, signal};
+    pub use base::{duration, signal, suggest};
+    #[cfg(feature = "ctl")]
+    pub use initctl::display::excerpt;
+    pub use units::unit::machine::finish;
     pub use units::unit::parser::{keys, size};
-    pub use units::unit::table::attributes;
-    pub use units::unit::*;
+    pub use units::unit::table::{attributes, cgroup};
+    pub use units::unit::{env_file as assignment, messages as words, *};
+
+    /// The environment of a stop command.
+    pub mod stop_env {
+        pub use base::stop_env::{REASON_VARIABLE, TIMEOUT_VARIABLE};
+        pub use units::unit::stop_env::*;
+    }
 }

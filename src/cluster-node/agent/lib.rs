@@ -41,6 +41,8 @@ use log::{LevelFilter, error};
 
 use node::state::config_file;
 
+pub use commands::wg0::command as wg0_command;
+
 /// Runs the command in `arguments`, which do not include the program's name. `build` follows the version.
 pub fn command(arguments: impl Iterator<Item = OsString>, build: &str) -> ExitCode {
     sys::seccomp::force_clone_fallback();

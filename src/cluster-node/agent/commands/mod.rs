@@ -20,7 +20,7 @@ mod reset;
 pub(crate) mod status;
 mod support;
 pub(crate) mod upgrade;
-mod wg0;
+pub(crate) mod wg0;
 
 use std::ffi::OsString;
 
