@@ -8,6 +8,8 @@ mod generated;
 mod golden;
 mod host;
 mod invite;
+#[cfg(all(feature = "appliance", feature = "ctl"))]
+mod library;
 mod metrics_docs;
 mod node_yaml_docs;
 mod page;
@@ -16,6 +18,7 @@ mod shared_config;
 mod shells;
 #[path = "../kit/skip.rs"]
 mod skip;
+mod stored;
 #[cfg(all(feature = "appliance", feature = "https"))]
 mod upgrade;
 

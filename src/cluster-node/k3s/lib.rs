@@ -41,6 +41,7 @@ pub use installation::{gossip_tag, is_in_cluster, is_missing, overlap};
 pub use kubeconfig::kubeconfig;
 pub use registration::refused_name;
 pub use start::command::command;
+pub use start::election::Election;
 pub use stop::cleanup::{clear, down};
 pub use stop::port_holders::{free_gossip_ports, free_port};
 pub use token::{server_token, token};

@@ -226,7 +226,7 @@ fn correction_target(now: u64, stored: Option<u64>, built: Option<u64>) -> Optio
 }
 
 /// Parses a stored time. Fails if it is damaged or implausible.
-fn read(text: &str, built: Option<u64>) -> Result<u64, String> {
+pub fn read(text: &str, built: Option<u64>) -> Result<u64, String> {
     let digits = text.strip_suffix('\n').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     let time =
         digits.and_then(|digits| digits.parse().ok()).ok_or("it is damaged: not a number of seconds since 1970")?;

@@ -1,7 +1,7 @@
 //! `node-agent k3s`: prepares this host, chooses the server to join, and executes k3s in the same process.
 
 pub(crate) mod command;
-mod election;
+pub(crate) mod election;
 mod exec;
 mod log_link;
 mod server_choice;
