@@ -30,7 +30,8 @@ fi
 [ "$*" != --build ] || exit 0
 program=$(find "$out" -path "*/${profile/dev/debug}/examples/fuzz" -type f -perm -u+x | head -n 1)
 if [ "$#" = 0 ]; then
-    set -- table events notify request snapshot values lines import packets streams clients nodes records
+    set -- table events notify request snapshot values lines import packets streams clients nodes records \
+        node-yaml manifest membership alerts
 fi
 mkdir -p "$out/broken"
 

@@ -2,11 +2,23 @@
 //! tests/properties calls them with proptest, which shrinks a failing input. tests/fuzz calls them with libFuzzer,
 //! which is coverage-guided.
 
+#[cfg(feature = "mesh")]
+#[path = "alerts.rs"]
+mod alerts;
 #[path = "import.rs"]
 mod import;
+#[cfg(feature = "mesh")]
+#[path = "manifest.rs"]
+mod manifest;
+#[cfg(feature = "mesh")]
+#[path = "membership.rs"]
+mod membership;
 #[cfg(feature = "gossip")]
 #[path = "node.rs"]
 mod node;
+#[cfg(feature = "machine")]
+#[path = "node_yaml.rs"]
+mod node_yaml;
 #[cfg(feature = "mesh")]
 #[path = "records.rs"]
 pub mod records;
@@ -53,6 +65,14 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("nodes", node::nodes),
     #[cfg(feature = "mesh")]
     ("records", records::records),
+    #[cfg(feature = "machine")]
+    ("node-yaml", node_yaml::file),
+    #[cfg(feature = "mesh")]
+    ("manifest", manifest::file),
+    #[cfg(feature = "mesh")]
+    ("membership", membership::messages),
+    #[cfg(feature = "mesh")]
+    ("alerts", alerts::messages),
 ];
 
 /// Parses the unit table; the files are separated by zero bytes. The result must be a valid table, or errors with valid

@@ -224,6 +224,45 @@ proptest! {
     }
 }
 
+/// The targets whose parsers random bytes hardly pass, each with each of its seeds.
+#[cfg(feature = "machine")]
+fn seeds() -> Vec<(targets::Target, String)> {
+    let mut seeds = Vec::new();
+    for name in ["node-yaml", "manifest", "membership", "alerts"] {
+        let (_, target) = targets::TARGETS.iter().find(|(known, _)| *known == name).expect("a target");
+        let directory = format!("{}/tests/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR"));
+        for file in std::fs::read_dir(directory).expect("a corpus") {
+            seeds.push((*target, std::fs::read_to_string(file.expect("a seed").path()).expect("a text")));
+        }
+    }
+    seeds
+}
+
+#[cfg(feature = "machine")]
+#[test]
+fn the_seeds_keep_the_properties() {
+    seeds().into_iter().for_each(|(target, text)| target(text.as_bytes()));
+}
+
+#[cfg(feature = "machine")]
+proptest! {
+    #![proptest_config(cases(200))]
+
+    #[test]
+    fn a_seed_with_another_word_keeps_the_properties(
+        (target, text) in select(seeds()),
+        at in any::<Index>(),
+        word in "0|18446744073709551615|4294967295|true|null|[ -~é\n]{0,4}",
+    ) {
+        let is_separator = |letter: char| !letter.is_alphanumeric();
+        let mut parts: Vec<&str> = text.split_inclusive(is_separator).collect();
+        let at = at.index(parts.len());
+        let changed = word + parts[at].trim_start_matches(char::is_alphanumeric);
+        parts[at] = &changed;
+        target(parts.concat().as_bytes());
+    }
+}
+
 /// A value for a tag of a record, in most cases invalid.
 #[cfg(feature = "mesh")]
 fn tag_value() -> impl Strategy<Value = String> {
