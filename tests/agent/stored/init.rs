@@ -5,6 +5,7 @@ use std::os::fd::IntoRawFd;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
+use clusteros_init::logs::start_index;
 use clusteros_init::sys::program::snapshot_memfd::SnapshotFile;
 use clusteros_init::unit::{Snapshot, Table, Time, UnitState, parse_table};
 
@@ -38,6 +39,18 @@ fn initctl_shows_every_line_of_the_logs() {
             let stored = release.text(&format!("var/log/cluster-os/{unit}.log"));
             assert_eq!(String::from_utf8_lossy(&output.stdout), stored, "{output:?}");
         }
+    }
+}
+
+#[test]
+fn the_index_of_the_logs_has_its_owner_and_the_starts() {
+    for release in Release::since("7fafa6c") {
+        let index = release.text("var/log/cluster-os/.index");
+        assert!(start_index::owner(index.as_bytes()).is_some_and(|owner| owner.contains(" pid:[")), "{release:?}");
+
+        let (_, _, starts) = start_index::units(index.as_bytes()).find(|(_, name, _)| *name == "web").expect("a line");
+        let [start] = &starts[..] else { panic!("{release:?}: {starts:?}") };
+        assert!(index.contains(&format!("\nweb {}:{}:", start.booted, start.millis)));
     }
 }
 
