@@ -3,20 +3,22 @@
 #
 #   tests/run.sh             the tier quick: one debug build, the unit tests, a real PID 1 and a small cluster
 #   tests/run.sh ci          the tier ci: the lints, and all else that .ci/run adds to the tier quick
-#   tests/run.sh all         the tiers quick, ci and all. It takes hours, and continues where it was interrupted
+#   tests/run.sh all         the tiers quick, ci and all. It takes a day, and continues where it was interrupted
 #   tests/run.sh JOB...      only these jobs, after the builds that they need
-#   tests/run.sh --list ...  names the jobs that would run, and those that this host cannot run
+#   tests/run.sh --list ...  names these jobs, and what this host lacks for them besides packages
 #
-#   NEED=all                 a test that cannot run here fails instead of being skipped
+#   NEED=all                 the run fails if a test cannot run here
 #   LAB_BIN=DIR              built programs, in place of the release build
 #   JOB_LIMIT=SECONDS        the timeout of each job; the default is ten minutes plus four times its seconds
 #   JOB_TABLE=FILE           another table
 #
 # As root it installs the Debian packages that the jobs need, and says which. The output of a job is in
-# target/test-logs/JOB.out. The last line is `N passed, N failed, N skipped`. The exit status is 0 only if nothing failed.
+# target/test-logs/JOB.out. The last line is `N passed, N failed, N skipped`. The exit status is 0 if tests ran and none failed.
 set -uo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
+case ${1:-} in -h | --help) exec sed -n '2,16s/^# \{0,1\}//p' "$self" ;; esac
+for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"; done
 cd "${self%/*/*}" || exit 70
 say() { printf 'run: %s\n' "$*"; }
 fail() {
@@ -89,21 +91,21 @@ install_needs() {
     done
 }
 
-# Prints a digest of what the results depend on: the sources, and the programs that the caller has named.
+# Prints a digest of what the results depend on: the sources, the variables, and the programs that they name.
 fingerprint() {
     {
-        echo "$NEED ${K3S:-}"
+        echo "$NEED ${K3S:-} ${CHECKS:-}"
         find -H .cargo Cargo.* README.md images rootfs src tests "$table" ${LAB_BIN:+"$LAB_BIN"} \
             -type f -not -name '*.pyc' -exec cksum {} + | sort
     } | sha256sum
 }
 
-# Removes from $selected the jobs that have passed in an unfinished run of the same sources.
+# Removes from $selected the jobs that have ended in an interrupted run of the same sources.
 resume() {
     local index digest
     journal=$logs/journal digest=$(fingerprint)
     if [ "$(head -n 1 "$journal" 2>/dev/null)" != "$digest" ]; then
-        [ ! -e "$journal" ] || say "starting anew: the sources have changed since the unfinished run"
+        [ ! -e "$journal" ] || say "starting anew: the sources or the variables have changed since the interrupted run"
         echo "$digest" >"$journal"
         return
     fi
@@ -116,7 +118,8 @@ resume() {
 
 interrupted() {
     trap '' INT TERM HUP
-    stop_jobs
+    end_groups "${running[@]}"
+    [ -z "$journal" ] || say "interrupted; 'tests/run.sh all' continues here"
     give_back "$PWD"
     exit 130
 }
@@ -134,7 +137,6 @@ case ${1:-} in
     exit
     ;;
 --list) is_listing=yes && shift ;;
--h | --help) exec sed -n '2,16s/^# \{0,1\}//p' "$self" ;;
 esac
 
 for word in "${@:-quick}"; do
@@ -150,7 +152,7 @@ if [ -n "$is_listing" ]; then
     exit
 fi
 
-mkdir -p "$logs" && exec 7>"$logs/lock" || exit
+mkdir -p "$logs" && exec 7>"$logs/lock" || fail "unable to write $logs; change its owner, or set CARGO_TARGET_DIR" 73
 flock --nonblock 7 || fail "another run uses $logs; wait until it has ended" 75
 : >"$logs/results"
 trap interrupted INT TERM HUP PIPE
@@ -164,7 +166,7 @@ say "the seed is $seed"
 run_jobs "${selected[@]}"
 
 read -r passed failed skipped < <(awk '{ ok += $3; bad += $4; skipped += $5 } END { print ok, bad, skipped }' "$logs/results")
-[[ -z $journal || $failed != 0 ]] || rm "$journal"
+[ -z "$journal" ] || rm "$journal"
 
 # A test leaves its directory if that has mounts. After a failure the directories stay, to be looked at.
 for directory in /var/tmp/clusteros-[0-9]*; do
@@ -178,4 +180,4 @@ row job result passed failed skipped began seconds cpu
 sort -s -n -k 6,6 "$logs/results"
 give_back "$PWD"
 printf '\n%s\n%d passed, %d failed, %d skipped\n' "all in $SECONDS s, with $(($(idle_seconds) - idle_before)) s of idle processors" "$passed" "$failed" "$skipped"
-[ "$failed" = 0 ]
+[ "$failed" = 0 ] && [[ $passed != 0 || $skipped = 0 ]]

@@ -7,6 +7,7 @@
 #   tests/fuzz/run.sh --build         only build the fuzzer
 #   FUZZ_PROFILE=dev tests/fuzz/run.sh    without optimisation: the build takes a third of the time
 #
+# FUZZ_JOBS (2) targets run at once.
 # FUZZ_SEED sets libFuzzer's seed. New inputs are stored in target/fuzz/corpus/TARGET, and those that fail in
 # target/fuzz/broken. The last line is `N passed, N failed, N skipped`.
 set -uo pipefail
@@ -39,23 +40,23 @@ mkdir -p "$out/broken"
 fuzz() {
     mkdir -p "$out/corpus/$1"
     FUZZ_TARGET=$1 "$program" -seed="${FUZZ_SEED:-0}" -max_total_time="$seconds" -timeout=120 -rss_limit_mb=2048 -print_final_stats=1 \
-        -artifact_prefix="$out/broken/$1-" "$out/corpus/$1" "corpus/$1" >"$out/$1.log" 2>&1
-    echo $? >"$out/$1.status"
+        -artifact_prefix="$out/broken/$1-" "$out/corpus/$1" "corpus/$1" >"$out/$1-$profile.log" 2>&1
+    echo $? >"$out/$1-$profile.status"
 }
 for target; do
-    rm -f "$out/$target.status"
+    rm -f "$out/$target-$profile.status"
     fuzz "$target" &
-    [ "$(jobs -rp | wc -l)" -lt "$(nproc)" ] || wait -n
+    [ "$(jobs -rp | wc -l)" -lt "${FUZZ_JOBS:-2}" ] || wait -n
 done
 wait
 for target; do
-    if [ "$(cat "$out/$target.status")" = 0 ]; then
+    if [ "$(cat "$out/$target-$profile.status")" = 0 ]; then
         passed=$((passed + 1))
-        echo "ok $target: $(sed -n 's/^stat::number_of_executed_units: */runs /p' "$out/$target.log"), $(grep -o 'cov: [0-9]*' "$out/$target.log" | tail -n 1)"
+        echo "ok $target: $(sed -n 's/^stat::number_of_executed_units: */runs /p' "$out/$target-$profile.log"), $(grep -o 'cov: [0-9]*' "$out/$target-$profile.log" | tail -n 1)"
     else
         failed=$((failed + 1))
         echo "not ok $target"
-        tail -n 40 "$out/$target.log"
+        tail -n 40 "$out/$target-$profile.log"
     fi
 done
 echo "$passed passed, $failed failed, 0 skipped"

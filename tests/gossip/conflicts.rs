@@ -25,6 +25,7 @@ fn the_later_of_two_agents_with_one_name_exits() {
     }
 }
 
+/// Tags: only-gossipd
 #[test]
 fn a_crashed_member_may_return_at_another_address() {
     crate::need!(

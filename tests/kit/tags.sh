@@ -15,13 +15,15 @@ tagged() {
         BEGIN { count = split(wanted, want, " ") }
 
         part == "source" {
+            sub(/\r$/, "")
             if (FNR == 1) {
                 module = substr(FILENAME, length(ENVIRON["ROOT"]) + 1)
                 sub(/(\/mod)?\.rs$/, "/", module); sub(/^main\//, "", module); gsub(/\//, "::", module)
+                of_module[module] = "host"
             }
             if (/^\/\/! Tags: /) of_module[module] = substr($0, 11)
             if (/^\/\/\/ Tags: /) above = substr($0, 11)
-            if (/^fn / && above != "") { sub(/\(.*/, "", $2); of_test[module $2] = above; above = "" }
+            if (above != "" && sub(/^(pub[^ ]* )?fn /, "")) { sub(/\(.*/, ""); of_test[module $0] = above; above = "" }
             next
         }
 
@@ -30,6 +32,7 @@ tagged() {
 
         {
             module = $0; sub(/[^:]*$/, "", module)
+            while (!(module in of_module) && sub(/[^:]*::$/, "", module)) continue
             tags = ($0 in of_test) ? of_test[$0] : (module in of_module) ? of_module[module] : "host"
             is_selected = 0
             for (i = 1; i <= count; i++)

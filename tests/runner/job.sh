@@ -11,7 +11,7 @@ simulate() {
 }
 
 # `one COMMAND...` counts a command that prints no totals as one test.
-one() { "$@" && printf '\n1 passed, 0 failed, 0 skipped\n'; }
+one() { "$@" && printf '\ntest result: ok. 1 passed; 0 failed\n'; }
 
 # `execute JOB` runs its command, with the variables that name the results of its builds.
 execute() {
@@ -19,6 +19,8 @@ execute() {
     built=$target/$(rustc -vV | sed -n 's/^host: //p')
     if has programs "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/release}; fi
     if has debug "${builds[$1]}"; then export LAB_BIN=${LAB_BIN:-$built/debug}; fi
+    if has programs-arm64 "${builds[$1]}"; then export LAB_BIN_ARM64=$target/arm64-init/aarch64-unknown-linux-gnu/release; fi
+    if has gate-modules "${builds[$1]}"; then export GATE_MODULES=$built/release/examples/bench-modules; fi
     if has last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
     if has releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
     has real-k3s "${host_needs[$1]}" || unset K3S

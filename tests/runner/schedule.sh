@@ -59,13 +59,29 @@ start() {
     [ "${load[$1]}" != idle ] || prefix=(setsid nice -n 19)
     say "$1: started"
     # The output goes to a file, because a pipe would stay open if a process outlives the tests.
-    "${prefix[@]}" timeout --verbose --kill-after=30 "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
+    "${prefix[@]}" timeout "${JOB_LIMIT:-$limit}" "$self" --job "$1" >"$logs/$1.out" 2>&1 </dev/null 7>&- &
     running[$1]=$! began[$1]=$SECONDS
 }
+
+# `end_groups PGID...` ends what is left of these jobs. The tests get 30 s to remove their nodes and mounts.
+end_groups() {
+    local group end=$((SECONDS + 30))
+    # timeout passes the signal on to its group, and a second one would interrupt the cleanup.
+    for group; do kill "$group" 2>/dev/null; done
+    for group; do
+        while has_processes "$group" && [ "$SECONDS" -lt "$end" ]; do sleep 0.1; done
+        kill -KILL -- "-$group" 2>/dev/null
+    done
+}
+
+# `has_processes PGID` succeeds if the group has a process that is no zombie.
+has_processes() { kill -0 -- "-$1" 2>/dev/null && grep -qsE "\) [^Z] [0-9]+ $1 " /proc/[0-9]*/stat; }
 
 # `finish JOB STATUS` reports and records a job that has ended.
 finish() {
     local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu
+    [ "$2" = 124 ] || kill -- "-${running[$1]}" 2>/dev/null
+    end_groups "${running[$1]}"
     unset "running[$1]"
     read -r passed failed skipped < <(count_tests "$out")
     cpu=$(grep -a '^--- cpu ' "$out" | awk 'END { print $3 + $4 }')
@@ -73,7 +89,11 @@ finish() {
     # Only a job without a tier may end without a test: it is a build for other jobs.
     if [ "$failed" = 0 ] && [[ $2 != 0 || ($((passed + skipped)) = 0 && ${tier[$1]} != -) ]]; then
         failed=1
-        echo "not ok: exit status $2 after $passed tests" >>"$out"
+        case $2 in
+        0) echo "not ok: it has counted no test; end a script with 'summary', or put 'one' before another command" ;;
+        124) echo "not ok: timed out after $took s; JOB_LIMIT sets another limit" ;;
+        *) echo "not ok: exit status $2 after $passed tests" ;;
+        esac >>"$out"
     fi
     if [ "${NEED:-}" = all ] && [ "$skipped" != 0 ]; then
         echo "not ok: $skipped skipped although NEED=all" >>"$out"
@@ -82,7 +102,8 @@ finish() {
 
     [ "$failed" = 0 ] || verdict=FAILED
     record "$1" "$verdict" "$passed" "$failed" "$skipped" "${began[$1]}" "$took" "$cpu"
-    [[ -z $journal || $verdict != ok ]] || row "$1" earlier "$passed" 0 "$skipped" - "$took" "$cpu" >>"$journal"
+    # A failure stays a failure in a continued run. A skipped test gets its chance there, since the host may have changed.
+    [[ -z $journal || ($failed = 0 && $skipped != 0) ]] || row "$1" "$verdict" "$passed" "$failed" "$skipped" earlier "$took" "$cpu" >>"$journal"
     say "$1: $verdict, $passed passed, $failed failed, $skipped skipped, $took s"
     show_notes "$out"
     [ "$failed" = 0 ] || show_failures "$out"
@@ -116,15 +137,5 @@ run_jobs() {
             unset 'waiting[index]'
         done
         finish_next
-    done
-}
-
-# Ends the running jobs. The tests get 30 s to remove their nodes and mounts.
-stop_jobs() {
-    local pid end=$((SECONDS + 30))
-    for pid in "${running[@]}"; do kill "$pid" 2>/dev/null; done
-    for pid in "${running[@]}"; do
-        while kill -0 -- "-$pid" 2>/dev/null && [ "$SECONDS" -lt "$end" ]; do sleep 0.1; done
-        kill -KILL -- "-$pid" 2>/dev/null
     done
 }

@@ -13,9 +13,9 @@ read_table() {
     local line number=0 job needs need
     local row='^([a-z0-9-]+) +(quick|ci|all|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
     while read -r line || [ -n "$line" ]; do
-        number=$((number + 1))
+        number=$((number + 1)) line=${line%$'\r'} line=${line//$'\t'/ }
         [[ $line == [^#]* ]] || continue
-        [[ $line =~ $row ]] || fail "$1:$number: this is no row; the head of tests/jobs.txt explains the six columns" 65
+        [[ $line =~ $row ]] || fail "$1:$number: this is no row; write NAME TIER SECONDS LOAD NEEDS COMMAND, as the head of tests/jobs.txt explains" 65
 
         job=${BASH_REMATCH[1]}
         [ -z "${tier[$job]:-}" ] || fail "$1:$number: there is a job $job already; choose another name" 65
@@ -39,6 +39,7 @@ read_table() {
 # `jobs_of WORD` prints the jobs of a tier, or the job of that name. It fails if there is none.
 jobs_of() {
     local job tiers=$1
+    # `release` and `slow` are earlier names of these tiers.
     case $1 in
     all | release) tiers='quick ci all' ;;
     slow) tiers=ci ;;

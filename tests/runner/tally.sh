@@ -7,7 +7,7 @@
 # although its harness reports it as passed. An ignored test counts as skipped, unless it is marked `not a test`.
 count_tests() {
     tr -d '\0\r' <"$1" | awk '
-        /^[0-9]+ passed, [0-9]+ failed, [0-9]+ skipped$/ { totals = $1 " " $3 " " $5 }
+        /^[0-9]+ passed, [0-9]+ failed, [0-9]+ skipped$/ { ok += $1; bad += $3; left += $5; totals = ok " " bad " " left }
         /^test result: / { passed += $4; failed += $6 }
         /^skipped: / { skipped++ }
         /^test .* \.\.\. ignored/ && !/not a test/ { ignored++ }

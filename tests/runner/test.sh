@@ -35,6 +35,11 @@ failures() {
     ends 1 '1 passed, 5 failed' && happened once
 }
 
+leftovers() {
+    table "parent quick 1 1 - sleep 600 & echo \$! >$checks/child; one true"
+    ends 0 '1 passed' && ! grep -s ' [RS] ' "/proc/$(<"$checks/child")/stat"
+}
+
 hang() { table 'hang quick 1 1 - one sleep 600' && JOB_LIMIT=1 ends 1 '0 passed, 1 failed'; }
 
 impossible() {
@@ -66,7 +71,7 @@ compiler() {
         ends 1 '1 failed' && grep 'may not compile' "$checks/said"
 }
 
-# Interrupts `all` in its second job.
+# Interrupts `all` in the job `second`.
 interrupt() {
     rm -f "$checks/pid"
     "$repo/tests/run.sh" all &
@@ -75,12 +80,12 @@ interrupt() {
     [ $? = 130 ] && ! kill -0 "$(<"$checks/pid")" || because "the run or its job has not ended"
 }
 resumes() {
-    table "first all 2 200 - echo first >>$events; one true" \
+    table "first all 2 200 - echo first >>$events; one true" "bad all 3 200 - echo bad >>$events; false" \
         "second all 1 200 - echo second >>$events; one test -e $checks/pid || { echo \$BASHPID >$checks/pid; exec sleep 600; }"
-    interrupt && ends 0 '2 passed' all && happened 'first second second' || return
+    interrupt && ends 1 '2 passed, 1 failed' all && happened 'bad first second second' || return
 
     : >"$events"
-    interrupt && echo '# A change' >>"$JOB_TABLE" && ends 0 '2 passed' all && happened 'first second first second'
+    interrupt && echo '# A change' >>"$JOB_TABLE" && ends 1 '2 passed' all && happened 'bad first second bad first second'
 }
 
 listing() {
@@ -98,6 +103,7 @@ tags() {
 
 check both-kinds-of-output-are-counted counts
 check each-kind-of-failure-counts-and-none-is-retried failures
+check no-process-outlives-its-job leftovers
 check a-job-that-hangs-fails hang
 check a-job-that-cannot-run-is-named impossible
 check a-mistake-in-the-table-has-its-line mistakes

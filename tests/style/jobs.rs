@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::golden::{assert_golden, golden};
-use super::source::{Finding, Source, files, finding, rust};
+use super::source::{Finding, Source, files, finding, repo, rust};
 
 /// The directories below `tests` whose scripts are data, or the files of a test node.
 const DATA: [&str; 4] = ["tests/golden/", "tests/stored/", "tests/fuzz/corpus/", "tests/kubernetes/node/"];
@@ -14,6 +14,7 @@ struct Job<'a> {
     subject: &'a str,
     name: &'a str,
     tier: &'a str,
+    needs: Vec<&'a str>,
     /// The words of the command.
     command: Vec<&'a str>,
 }
@@ -25,10 +26,21 @@ impl Job<'_> {
         (self.tier != "-").then(|| &self.command[at + start.len()..])
     }
 
+    /// The suite and the tags that it selects, on the host or in a guest.
+    fn selection(&self) -> Option<(&str, Vec<&str>)> {
+        let (suite, arguments) = match self.after(&["tests/suite.sh"]) {
+            Some([suite, arguments @ ..]) => (*suite, arguments),
+            _ => self
+                .command
+                .iter()
+                .find_map(|word| word.strip_prefix("tests/")?.strip_suffix("/machine.sh").zip(self.after(&[word])))?,
+        };
+        Some((suite, arguments.iter().copied().take_while(|word| word.starts_with(char::is_alphabetic)).collect()))
+    }
+
     /// Whether it runs the tests of `suite` that have this tag.
     fn runs_tag(&self, suite: &str, tag: &str) -> bool {
-        let tags = self.after(&["tests/suite.sh", suite]).or(self.after(&[&format!("tests/{suite}/machine.sh")]));
-        tags.is_some_and(|tags| tags.contains(&tag))
+        self.selection().is_some_and(|(selected, tags)| selected == suite && tags.contains(&tag))
     }
 
     /// Whether it runs the tests of `suite` that name no tag. A word that is no option is a filter.
@@ -65,8 +77,8 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
         let words: Vec<_> = line.split_whitespace().collect();
         if let Some(comment) = line.strip_prefix('#') {
             subject = comment.trim();
-        } else if let [name, tier, _seconds, _load, _needs, command @ ..] = &words[..] {
-            jobs.push(Job { subject, name, tier, command: command.to_vec() });
+        } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..] {
+            jobs.push(Job { subject, name, tier, needs: needs.split(',').collect(), command: command.to_vec() });
         }
     }
     jobs
@@ -96,6 +108,12 @@ fn scripts_without_job(jobs: &[Job], scripts: &[Source]) -> Vec<Finding> {
     left.iter().map(|script| finding(script, 1, "no job runs this script; add a row to tests/jobs.txt")).collect()
 }
 
+fn resembles_tags(line: &str) -> bool {
+    let comment = line.trim_start().strip_prefix("//").unwrap_or_default();
+    let text = comment.trim_start_matches([' ', '/', '!']).to_lowercase();
+    text.starts_with("tags:") || text.starts_with("tag:")
+}
+
 /// The tags of a file that no job selects or that `tests/kit/tags.sh` would not read, and ignored tests without tags.
 fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
     let suite = source.path.split('/').nth(1).unwrap_or_default();
@@ -107,9 +125,11 @@ fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
         let of_test = line.strip_prefix("/// Tags: ").filter(|_| lines.get(index + 1) == Some(&"#[test]"));
         if let Some(tags) = of_test.or(line.strip_prefix("//! Tags: ")) {
             for tag in tags.split(", ").filter(|tag| !jobs.iter().any(|job| job.runs_tag(suite, tag))) {
-                report(&format!("no job selects the tag `{tag}` of {suite}; add a row to tests/jobs.txt"));
+                report(&format!(
+                    "no job selects the tag `{tag}` of {suite}; correct it, or add a row to tests/jobs.txt"
+                ));
             }
-        } else if source.path.starts_with("tests/") && line.trim_start_matches([' ', '/', '!']).starts_with("Tags:") {
+        } else if source.path.starts_with("tests/") && resembles_tags(line) {
             report("write `/// Tags: a, b` directly above #[test], without indentation");
         }
 
@@ -139,12 +159,45 @@ fn every_script_has_a_job() {
     super::none(&scripts_without_job(&jobs(&table()), &test_scripts()));
 }
 
+/// The tags in the files below `directory`.
+fn tags_in(directory: &str) -> BTreeSet<String> {
+    let sources = rust(directory);
+    let lines = sources.iter().flat_map(|source| source.text.lines());
+    let lists = lines.filter_map(|line| line.strip_prefix("/// Tags: ").or(line.strip_prefix("//! Tags: ")));
+    lists.flat_map(|list| list.split(", ")).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_job_is_reached_and_names_what_exists() {
+    let table = table();
+    let jobs = jobs(&table);
+    for job @ Job { name, command, .. } in &jobs {
+        let is_needed = jobs.iter().any(|other| other.needs.contains(name));
+        assert!(job.tier != "-" || is_needed, "{name} has no tier, and no job needs it");
+
+        for path in command.iter().filter(|word| word.starts_with("tests/") || word.starts_with("images/")) {
+            assert!(repo().join(path).exists(), "{name}: there is no {path}");
+        }
+
+        if let Some((suite, tags)) = job.selection() {
+            let known = tags_in(&format!("tests/{suite}"));
+            for tag in tags {
+                assert!(tag == "host" || known.contains(tag), "{name}: {suite} has no tag {tag}, only {known:?}");
+            }
+        }
+    }
+}
+
 #[test]
 fn every_script_begins_with_its_description() {
     for script in test_scripts() {
         let mut lines = script.text.lines().filter(|line| !line.starts_with("#!") && !line.starts_with("# shellcheck"));
         let first = lines.next().unwrap_or_default();
-        assert!(first.starts_with("# ") || first.starts_with("\"\"\""), "{}", script.path);
+        assert!(
+            first.starts_with("# ") || first.starts_with("\"\"\""),
+            "{}: begin with a comment that says what it does",
+            script.path
+        );
     }
 }
 
@@ -199,10 +252,7 @@ fn the_readme_has_every_job_and_tag() {
     let (written, _) = page.split_once(mark).expect("the mark of the generated part");
     assert_golden("../README.md", &format!("{written}{mark}{rows}"));
 
-    let sources = rust("tests");
-    let lines = sources.iter().flat_map(|source| source.text.lines());
-    let lists = lines.filter_map(|line| line.strip_prefix("/// Tags: ").or(line.strip_prefix("//! Tags: ")));
-    for tag in lists.flat_map(|list| list.split(", ")).collect::<BTreeSet<_>>() {
+    for tag in tags_in("tests") {
         assert!(written.contains(&format!("`{tag}`")), "tests/README.md does not explain the tag {tag}");
     }
 }

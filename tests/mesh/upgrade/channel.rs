@@ -48,11 +48,10 @@ fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> boo
     let read_channel = || machines[0].spawn("exec node-agent upgrade --channel");
     let mut command = read_channel();
     let held = within(TIMEOUT, || {
-        std::thread::sleep(Duration::from_secs(2));
-        let rebooting = machines.iter().filter(|machine| !machine.is_settled()).count();
-        assert!(rebooting < 2, "two machines reboot at once");
+        let rebooting = || machines.iter().filter(|machine| !machine.is_settled()).count();
+        assert!(!within(Duration::from_secs(2), || rebooting() > 1), "two machines reboot at once");
 
-        let is_done = rebooting == 0 && holds(machines);
+        let is_done = rebooting() == 0 && holds(machines);
         if !is_done && machines[0].is_settled() && command.0.try_wait().expect("its status").is_some() {
             command = read_channel();
         }
@@ -97,6 +96,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     run_until(&machines, "a rollback", has_stopped);
     let rebooted = Vec::from_iter(machines.iter().filter(|machine| machine.boots().len() > 1));
     assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
+    assert_eq!(rebooted[0].boots(), ["1", "2", "2", "2", "1"]);
     let status = rebooted[0].status();
     assert!(status.contains("because 2 did not become good") && status.contains("no new pod started"), "{status}");
 

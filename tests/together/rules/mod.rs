@@ -11,7 +11,7 @@
 //! 8. Nothing that a node signed or learnt in another cluster, or while it was left out, changes the members of the
 //!    cluster that invites it.
 //!
-//! `RULES_RUNS=2000` and `MOVES_RUNS=200` are the long forms of the random scenarios.
+//! `RULES_RUNS` and `MOVES_RUNS` are the numbers of the random scenarios.
 
 mod damage;
 mod ephemeral;

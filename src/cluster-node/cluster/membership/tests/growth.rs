@@ -155,7 +155,7 @@ impl Network {
     }
 }
 
-/// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS=1000` is the long form.
+/// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS` is their number.
 #[test]
 fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
     let rounds: usize = option_env!("RECORD_ROUNDS").map_or(14, |text| text.parse().unwrap());
