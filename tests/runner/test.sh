@@ -22,6 +22,7 @@ ends() {
     [[ ${PIPESTATUS[0]} = "$1" && $(tail -n 1 "$checks/said") == *"$2"* ]] || because "it does not end with $1 and '$2'"
 }
 happened() { [ "$(paste -s -d ' ' "$events")" = "$1" ] || because "the events are: $(paste -s -d ' ' "$events")"; }
+has_ended() { ! grep -s ') [^Z] ' "/proc/$1/stat"; }
 
 counts() {
     table 'script quick 1 1 - echo 2 passed, 0 failed, 1 skipped' 'later ci 1 1 - false' \
@@ -37,7 +38,7 @@ failures() {
 
 leftovers() {
     table "parent quick 1 1 - sleep 600 & echo \$! >$checks/child; one true"
-    ends 0 '1 passed' && ! grep -s ' [RS] ' "/proc/$(<"$checks/child")/stat"
+    ends 0 '1 passed' && has_ended "$(<"$checks/child")"
 }
 
 hang() { table 'hang quick 1 1 - one sleep 600' && JOB_LIMIT=1 ends 1 '0 passed, 1 failed'; }
@@ -77,7 +78,8 @@ interrupt() {
     "$repo/tests/run.sh" all &
     within 120 test -s "$checks/pid" && kill $!
     wait $!
-    [ $? = 130 ] && ! kill -0 "$(<"$checks/pid")" || because "the run or its job has not ended"
+    [[ $? = 130 ]] || because "the run has not ended with 130" || return
+    has_ended "$(<"$checks/pid")" || because "its job has not ended"
 }
 resumes() {
     table "first all 2 200 - echo first >>$events; one true" "bad all 3 200 - echo bad >>$events; false" \

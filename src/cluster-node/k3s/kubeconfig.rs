@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use log::warn;
 
 use crate::kubectl::ADMIN_KUBECONFIG;
-use crate::{configure, lan_address, subprocess, virtual_ip};
+use crate::{lan_address, settings, subprocess, virtual_ip};
 use base::text::printable;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::kubeconfig::{ARGUMENTS, for_address};
@@ -51,7 +51,7 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         warn!("this node knows of no holder of the virtual IP {address}; see 'node-agent status'");
     }
     let is_certified = match shared {
-        Some(address) => configure::lists(paths, address),
+        Some(address) => settings::lists(paths, address),
         None => mesh || lan_address::started_with(paths) == Some(Some(address)),
     };
     if !is_certified {

@@ -1,19 +1,17 @@
 //! Starts, watches and stops k3s. [`k3s_policy`] makes the decisions; this crate reads the state of the host and
 //! performs the changes.
 //!
-//! `node-agent k3s` validates the settings (`plan`), repairs the host (`host`), follows a restore (`etcd`), chooses a
-//! server (`start`), and executes k3s in the same process, so that PID 1 supervises k3s itself. Pods outlive k3s: other
-//! units evict them (`drain`) and stop them (`stop`). `node-agent start` looks after the running k3s (`watch`), and on
-//! a machine `binary` fetches the program.
+//! `node-agent k3s` validates the settings (`plan`), repairs the host (`requirements`), follows a restore (`etcd`),
+//! chooses a server (`start`), and executes k3s in the same process, so that PID 1 supervises k3s itself. Pods outlive
+//! k3s: other units evict them (`drain`) and stop them (`stop`). `node-agent start` looks after the running k3s
+//! (`watch`), and on a machine `binary` fetches the program.
 #![forbid(unsafe_code)]
 
-mod address;
+mod address_change;
 pub mod binary;
-mod configure;
 pub mod drain;
 pub mod etcd;
 mod exposure;
-mod host;
 mod installation;
 mod iptables;
 mod kubeconfig;
@@ -22,6 +20,8 @@ pub mod lan_address;
 mod plan;
 mod registration;
 pub mod removal;
+mod requirements;
+mod settings;
 mod start;
 mod stop;
 pub mod subprocess;
@@ -33,7 +33,7 @@ mod watch;
 #[path = "../../../tests/kit/skip.rs"]
 mod skip;
 
-pub use address::{follow_address, has_etcd, must_keep_address};
+pub use address_change::{follow_address, has_etcd, must_keep_address};
 pub use drain::legacy_nodes::{drain_remote, is_server, uncordon_drained};
 pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;

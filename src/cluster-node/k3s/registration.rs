@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::address::has_etcd;
+use crate::address_change::has_etcd;
 use crate::installation::{enabled_role, extra, name_suffix};
 use config::Config;
 use k3s_policy::certificates;

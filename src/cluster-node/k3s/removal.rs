@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 use serde::de::DeserializeOwned;
 
-use crate::address::has_etcd;
+use crate::address_change::has_etcd;
 use crate::drain::client::Client;
 use crate::etcd;
 use crate::kubectl::{KUBECTL_TIMEOUT, Kubectl};

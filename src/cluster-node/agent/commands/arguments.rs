@@ -561,12 +561,12 @@ pub(super) enum Request<'a> {
     /// Prints each setting with its source.
     Show,
     /// Concerns cluster.yaml.
-    Shared(SharedRequest<'a>),
+    SharedConfig(SharedConfigRequest<'a>),
 }
 
 /// A request about cluster.yaml.
 #[derive(Clone, Copy)]
-pub(super) enum SharedRequest<'a> {
+pub(super) enum SharedConfigRequest<'a> {
     /// Applies a file, with the seconds to confirm it.
     Apply(&'a OsStr, u64),
     /// Edits the newest version, with the seconds to confirm it.
@@ -586,10 +586,10 @@ impl Request<'_> {
             ("apply" | "statement", [_]) => {
                 return Err(format!("config {word} needs a file, or '-' for standard input"));
             }
-            ("apply", [_, file]) if args.all => Request::Shared(SharedRequest::Apply(file, timeout)),
-            ("edit", [_]) if args.all => Request::Shared(SharedRequest::Edit(timeout)),
-            ("statement", [_, file]) => Request::Shared(SharedRequest::Statement(file)),
-            ("export", [_]) => Request::Shared(SharedRequest::Export),
+            ("apply", [_, file]) if args.all => Request::SharedConfig(SharedConfigRequest::Apply(file, timeout)),
+            ("edit", [_]) if args.all => Request::SharedConfig(SharedConfigRequest::Edit(timeout)),
+            ("statement", [_, file]) => Request::SharedConfig(SharedConfigRequest::Statement(file)),
+            ("export", [_]) => Request::SharedConfig(SharedConfigRequest::Export),
             _ if args.all => return Err("--all is for config apply FILE and config edit".to_owned()),
             ("show", [_]) => Request::Show,
             ("apply", [_, file]) => Request::Apply(file, timeout),

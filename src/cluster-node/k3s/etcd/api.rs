@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::state::present_view;
-use crate::address::has_etcd;
+use crate::address_change::has_etcd;
 use crate::kubectl::ADMIN_KUBECONFIG;
 use crate::subprocess::{self, prepare_environment};
 use config::Config;

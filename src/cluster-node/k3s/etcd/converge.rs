@@ -18,7 +18,7 @@ use super::api;
 use super::data::{Data, staged_snapshot};
 use super::state::{cluster, open_lock, present_view, runs_etcd, store};
 use crate::plan::Plan;
-use crate::{address, configure, subprocess, token};
+use crate::{address_change, settings, subprocess, token};
 use base::logging::reason;
 use base::text::printable;
 use k3s_policy::facts::Facts;
@@ -160,7 +160,7 @@ impl Unit<'_> {
         let Some(mut intent) = view.intent else { return Ok(()) };
         self.report("restoring etcd");
         // k3s refuses a reset while its configuration has `server`.
-        let own = configure::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
+        let own = settings::configure(self.paths, self.plan, self.facts, &Start::ClusterInit)?;
         let data = Data::new(self.paths, intent.mark.epoch);
         let result =
             data.prepare_reset(intent.source).map_err(|error| format!("unable to copy the data: {}", reason(&error)));
@@ -172,7 +172,7 @@ impl Unit<'_> {
         });
         match result {
             Ok(after) => {
-                address::store(self.paths, own);
+                address_change::store(self.paths, own);
                 self.start = Some(Start::ClusterInit);
                 info!("etcd is restored, with this server as its only member");
                 let current = Some(Mark { after: Some(after), ..intent.mark });

@@ -53,7 +53,7 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
 fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> Result<PathBuf, String> {
     let configured = config.k3s.server.get("etcd-snapshot-dir").and_then(|value| value.as_str());
     let directory = paths.resolve(Path::new(configured.unwrap_or(SNAPSHOT_DIR)));
-    if !crate::address::has_etcd(paths) {
+    if !crate::address_change::has_etcd(paths) {
         return Err("this server has no etcd yet; 'initctl status k3s' says why".to_owned());
     }
     fs::create_dir_all(&directory).map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;

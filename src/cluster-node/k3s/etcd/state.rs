@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use crate::address::has_etcd;
+use crate::address_change::has_etcd;
 use crate::installation::enabled_role;
 use config::Config;
 use k3s_policy::Role;

@@ -7,11 +7,11 @@ use std::process::Command;
 use log::info;
 
 use super::server_choice;
-use crate::configure::configure;
 use crate::installation::has_data;
 use crate::plan::Plan;
+use crate::settings::configure;
 use crate::subprocess::prepare_environment;
-use crate::{address, etcd, readiness, registration, removal};
+use crate::{address_change, etcd, readiness, registration, removal};
 use k3s_policy::facts::Facts;
 use k3s_policy::role::{Role, Start};
 use node::health::start_failure;
@@ -36,7 +36,7 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         server_choice::wait_for(binary, server);
     }
     let address = configure(paths, plan, facts, &begin)?;
-    address::store(paths, address);
+    address_change::store(paths, address);
     // From here on `node-agent start` restarts k3s if the address changes. It did not do so while this process waited
     // for a server, so the configuration and the address are loaded once more.
     let now = Node::load(paths)?.address;

@@ -29,7 +29,7 @@ pub(super) fn command(paths: &Paths, args: &ConfigArgs, has_root: bool) -> Resul
         Request::Check(None) => check_own(paths),
         Request::Print(query, source) => print_value(paths, query, source),
         Request::Show => show(paths),
-        Request::Shared(request) => shared_config::command(paths, request),
+        Request::SharedConfig(request) => shared_config::command(paths, request),
         _ if !is_machine => Err(Failure {
             code: 1,
             text: format!(

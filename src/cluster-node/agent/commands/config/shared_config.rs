@@ -1,7 +1,7 @@
 //! The commands for cluster.yaml. They only record the signed version: the unit `node-yaml` and the agents do the rest.
 
 use super::{source, ssh_agent};
-use crate::commands::arguments::SharedRequest;
+use crate::commands::arguments::SharedConfigRequest;
 use appliance::config::change::{Procedure, State};
 use appliance::config::shared_config::authoring::{self, Draft};
 use appliance::config::shared_config::history::History;
@@ -21,7 +21,7 @@ use upgrade::ssh_signature::{self, SshSignature};
 const LAST_EDIT_FILE: &str = "last-edit.yaml";
 
 /// Performs a request.
-pub(super) fn command(paths: &Paths, request: SharedRequest) -> Result<(), Failure> {
+pub(super) fn command(paths: &Paths, request: SharedConfigRequest) -> Result<(), Failure> {
     if config_file::platform(paths) != Platform::Machine {
         let text =
             "unable to use cluster.yaml: this node did not boot from clusteros.img; type the command on a machine";
@@ -29,14 +29,16 @@ pub(super) fn command(paths: &Paths, request: SharedRequest) -> Result<(), Failu
     }
     let (_, history, state) = load(paths)?;
     match request {
-        SharedRequest::Export => print_text(&String::from_utf8_lossy(&authoring::current_file(&history, &state))),
-        SharedRequest::Statement(file) => {
+        SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&authoring::current_file(&history, &state))),
+        SharedConfigRequest::Statement(file) => {
             let content = source::read(file)?;
             let (_, history, state) = load(paths)?;
             print_text(&draft(paths, &source::name_of(file), split(&content).0, &history, &state)?.statement.text())
         }
-        SharedRequest::Apply(file, timeout) => apply(paths, &source::name_of(file), &source::read(file)?, timeout),
-        SharedRequest::Edit(timeout) => {
+        SharedConfigRequest::Apply(file, timeout) => {
+            apply(paths, &source::name_of(file), &source::read(file)?, timeout)
+        }
+        SharedConfigRequest::Edit(timeout) => {
             let on_trial = state.shared_trial().map(|trial| trial.layer.file.clone().into_bytes());
             let content = on_trial.unwrap_or_else(|| authoring::current_file(&history, &state));
             // An owner without an agent should learn that before the work, not after it.

@@ -69,7 +69,7 @@ pub(super) fn inspect(
         link,
         interface,
         address: plan.address(),
-        last_address: crate::address::stored_address(paths).filter(|_| !crate::etcd::is_replaced(paths)),
+        last_address: crate::address_change::stored_address(paths).filter(|_| !crate::etcd::is_replaced(paths)),
         networks,
         ranges: plan.ranges,
         routed: is_routed(plan.ranges.services.first()),
