@@ -152,7 +152,7 @@ if [ -n "$is_listing" ]; then
     exit
 fi
 
-mkdir -p "$logs" && exec 7>"$logs/lock" || fail "unable to write $logs; change its owner, or set CARGO_TARGET_DIR" 73
+{ mkdir -p "$logs" && exec 7>"$logs/lock"; } || fail "unable to write $logs; change its owner, or set CARGO_TARGET_DIR" 73
 flock --nonblock 7 || fail "another run uses $logs; wait until it has ended" 75
 : >"$logs/results"
 trap interrupted INT TERM HUP PIPE
