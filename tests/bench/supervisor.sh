@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs ten programs from one supervisord.conf, alternating between `initctl run` and supervisord as PID 1. It measures
+# Runs ten programs and the socket from one file, alternating between `initctl run` and supervisord as PID 1. It measures
 # the time until the first program has printed the clock, and the memory of all other processes once the ten run. It
 # prints the samples as JSON (see tests/bench/report.rs); `tests/bench/run supervisor` makes a table of them. It needs
 # root and an idle host.
@@ -27,6 +27,10 @@ measure() {
 [supervisord]
 nodaemon=true
 childlogdir=/var/log
+[unix_http_server]
+file=/run/supervisor.sock
+[rpcinterface:supervisor]
+supervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface
 [program:service]
 command=bash -c 'echo ${EPOCHREALTIME/./} >>/run/starts; exec sleep 1000'
 numprocs=10

@@ -21,6 +21,7 @@ pub fn files(bytes: &[u8]) {
         read: &|path| Ok(if path == "/etc/passwd" { "www:x:33:33::/srv:\n" } else { other }.to_owned()),
         list: &|path| (path == "/app").then(|| vec!["a.ini".to_owned()]),
         exists: &|path| path.starts_with("/app"),
+        is_stream: &|path| path.starts_with("/dev"),
     };
     for (path, header) in [("supervisord.conf", "[supervisord]\n"), ("Procfile", ""), ("crontab", "")] {
         let Ok(plan) = translate(&[(path.to_owned(), format!("{header}{text}"))], &host) else { continue };
@@ -29,9 +30,7 @@ pub fn files(bytes: &[u8]) {
         match parse_table(&[(String::new(), table.clone())]) {
             Ok(parsed) => {
                 let names = parsed.units.iter().map(|unit| unit.name.as_str());
-                let is_barrier =
-                    |name: &str| name.strip_prefix("priority-").is_some_and(|rest| rest.parse::<i64>().is_ok());
-                let names = names.filter(|name| !["jobd", "log-files"].contains(name) && !is_barrier(name));
+                let names = names.filter(|name| !["jobd", "log-files", "supervisor-server"].contains(name));
                 assert!(names.eq(plan.programs.iter().map(|program| program.unit.as_str())), "{table}");
             }
             // The table may refuse a value, such as a timeout of years.

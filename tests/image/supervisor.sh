@@ -81,7 +81,8 @@ builds() {
     mkdir "$scratch/context" && cp "$bin"/{clusteros-init,logd,initctl} "$scratch/context/" || return
     {
         printf '%s\n' "$head" 'RUN rm -r /usr/bin/python3* /usr/lib/python3* /usr/bin/supervisor* /var/log/supervisor'
-        sed -n '/^COPY clusteros-init/,/^ENTRYPOINT/p' "$repo/src/docs/guide/supervisord.md"
+        sed -n '/^### Debian/,/^```$/p' "$repo/src/docs/guide/supervisord.md" | sed '1,/^```dockerfile/d; $d'
+        echo 'ENTRYPOINT ["/usr/bin/supervisord", "-n", "-c", "/etc/supervisord.conf"]'
     } >"$scratch/context/Dockerfile"
     docker build --network none --tag after "$scratch/context"
 }

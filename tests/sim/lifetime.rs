@@ -12,7 +12,7 @@ use clusteros_init::unit::{
 use crate::fake_kernel::{FakeKernel, Process};
 use crate::random_source::RandomSource;
 use crate::tables;
-use crate::unit_model::UnitModel;
+use crate::unit_model::{UnitModel, is_in_another_stop_group};
 
 /// Timeout from the end of all faults until every wanted unit is up: enough for a chain of eight units, each with its
 /// longest backoff, wait for `wants`, and stop timeout.
@@ -279,6 +279,7 @@ impl Lifetime {
         if self.trace {
             eprintln!("{:>14} {event:?}", self.now.nanos());
         }
+        let retry = self.expected_retry(&event);
         let reaped = match &event {
             Event::Exited { pid, how } => {
                 self.note_probe(*pid, *how);
@@ -316,6 +317,7 @@ impl Lifetime {
                 }
                 None
             }
+            Event::Shutdown(_) if self.shutdowns > 0 && self.has_supervisor() => None,
             Event::Shutdown(_) => {
                 self.note_shutdown();
                 None
@@ -335,6 +337,7 @@ impl Lifetime {
             _ => None,
         };
         self.machine.handle(self.now, event);
+        retry.map_or(Ok(()), |retry| self.check_retry(&retry))?;
         if let Some((unit, old, new)) = named
             && self.machine.main_process(unit) == Some(new)
         {
@@ -461,6 +464,10 @@ impl Lifetime {
         let started_at =
             self.model.get(&unit.name).map_or(process.spawned_at, |model| model.started_at.max(process.spawned_at));
         let worked = self.now.since(started_at) >= Duration::from_secs(1);
+        let uptime = self.now.since(self.model.get(&unit.name).map_or(started_at, |model| model.started_at));
+        let is_failed_start =
+            unit.supervisor.as_ref().is_some_and(|rules| !self.up[id.index()] || uptime < rules.start_time);
+        let [stays, ran, worked] = [stays, ran, worked].map(|holds| holds && !is_failed_start);
         // A unit that is being stopped after a failure has not exited by itself.
         if works_on && worked && !self.finish_due[id.index()] && self.state(&unit.name) == "up" {
             let pause = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
@@ -496,9 +503,10 @@ impl Lifetime {
                 eprintln!("{:>14}   -> {action:?}", self.now.nanos());
             }
             self.note_action(&action);
+            let kills_group = self.is_kill_of_group(&action);
             self.perform(action)?;
             let forced = self.shutdowns >= 3 || self.over_budget();
-            if let Some(pid) = self.kernel.killed_unasked.take().filter(|_| !forced) {
+            if let Some(pid) = self.kernel.killed_unasked.take().filter(|_| !forced && !kills_group) {
                 return Err(format!("pid {pid} is killed, and was not asked to end before"));
             }
         }
@@ -681,7 +689,8 @@ impl Lifetime {
             for (at, other) in self.kernel.table.units.iter().enumerate() {
                 let refers = other.needs.iter().any(|need| need.unit == id)
                     || other.binds.contains(&id)
-                    || other.wants.contains(&id);
+                    || other.wants.contains(&id)
+                    || at > id.index() && is_in_another_stop_group(unit, other);
                 let Some(Pid(running)) = self.kernel.process_of(UnitId(at as u16), Role::Main).filter(|_| refers)
                 else {
                     continue;

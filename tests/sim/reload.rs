@@ -209,6 +209,7 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
         if random.chance(5) {
             unit.kind = if unit.kind == Kind::Service { Kind::Oneshot } else { Kind::Service };
             unit.schedule = None;
+            unit.supervisor = None;
         }
         if random.chance(10) {
             unit.when = When { path: random.chance(50).then(|| format!("/{}", random.below(100))), ..When::default() };

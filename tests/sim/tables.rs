@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clusteros_init::unit::{
     Backoff, ExitRule, GiveUp, GiveUpAction, Health, Kill, Kind, Need, NotifyFrom, Probe, Ready, Restart, Rewrite,
-    Signal, Table, Unit, UnitId, When,
+    Signal, Supervisor, Table, Unit, UnitId, When,
 };
 
 use crate::random_source::RandomSource;
@@ -19,6 +19,18 @@ pub const STOP_SIGNALS: [Signal; 3] = [Signal(15), Signal(2), Signal(3)];
 pub fn table(random: &mut RandomSource) -> Table {
     let count = 1 + random.below(8);
     let mut units: Vec<Unit> = (0..count).map(|at| unit(random, at as u16)).collect();
+    // This draws no random number, so that the other tables stay as their seeds have recorded them.
+    if units[0].stop_timeout.as_millis() % 8 == 5 {
+        for unit in units.iter_mut().filter(|unit| unit.kind == Kind::Service) {
+            let number = unit.stop_timeout.as_millis() as u32;
+            unit.supervisor = Some(Box::new(Supervisor {
+                start_time: Duration::from_secs((number % 7).into()),
+                start_retries: number % 5,
+                kills_group: number.is_multiple_of(2),
+                stop_group: number.is_multiple_of(3).then(|| "group".into()),
+            }));
+        }
+    }
     if random.chance(40) {
         let mut logd = Unit::new("logd", vec!["logd".into()]);
         logd.last = true;

@@ -1,9 +1,12 @@
 //! Records for each unit what was requested and what has happened, and checks the state machine against it: every
 //! accepted request is performed once, with the settings from the table.
 
+use std::time::Duration;
+
 use clusteros_init::unit::stop_env::Reason;
 use clusteros_init::unit::{
-    Difference, Kind, Need, Operation, ReloadEffect, Request, Restart, Role, Table, Time, Unit, UnitId, UnitView,
+    Action, Difference, Event, Kill, Kind, Need, Operation, ReloadEffect, Request, Restart, Role, Signal, Table, Time,
+    Unit, UnitId, UnitView,
 };
 
 use crate::lifetime::Lifetime;
@@ -41,7 +44,68 @@ pub struct PendingRequest {
     runs_again: bool,
 }
 
+/// The exit of a unit with `supervisor` that was up.
+pub struct SupervisedExit {
+    unit: UnitId,
+    is_early: bool,
+    retries: u32,
+}
+
+/// Whether `later` must stop before `unit` because of `supervisor`. A unit without dependencies starts before all later
+/// ones of the table.
+pub fn is_in_another_stop_group(unit: &Unit, later: &Unit) -> bool {
+    let Some((own, other)) = unit.supervisor.as_ref().zip(later.supervisor.as_ref()) else { return false };
+    let is_free = unit.needs.is_empty() && unit.binds.is_empty() && unit.wants.is_empty();
+    is_free && (own.stop_group.is_none() || own.stop_group != other.stop_group)
+}
+
 impl Lifetime {
+    /// Whether a unit of the last table has `supervisor`.
+    pub fn has_supervisor(&self) -> bool {
+        let is_listed = |unit: &&Unit| self.names_now.is_empty() || self.names_now.contains(&unit.name);
+        self.kernel.table.units.iter().filter(is_listed).any(|unit| unit.supervisor.is_some())
+    }
+
+    /// Whether `action` is the SIGKILL of `kill-group`, which also reaches processes that got no stop signal.
+    pub fn is_kill_of_group(&self, action: &Action) -> bool {
+        let Action::Signal { target, signal: Signal(9) } = action else { return false };
+        let main = self.kernel.processes.get(&target.pid().0).filter(|main| main.asked);
+        main.and_then(|main| self.unit(main.unit?).supervisor.as_ref()).is_some_and(|rules| rules.kills_group)
+    }
+
+    /// Describes `event`, if it is an exit whose result only `supervisor` decides.
+    pub fn expected_retry(&self, event: &Event) -> Option<SupervisedExit> {
+        let Event::Exited { pid, .. } = event else { return None };
+        let id = self.kernel.processes.get(&pid.0)?.unit.filter(|id| self.machine.main_process(*id) == Some(*pid))?;
+        let unit = self.unit(id);
+        let rules = unit.supervisor.as_ref()?;
+        let view = self.machine.views(self.now).into_iter().find(|view| view.name == unit.name)?;
+
+        let is_plain = unit.kill != Kill::Cgroup && unit.give_up.is_none() && self.started(id)?.finish.is_none();
+        let is_early = self.now.since(self.model.get(&unit.name)?.started_at) < rules.start_time;
+        (is_plain && view.state.word() == "up" && view.pending.is_none()).then_some(SupervisedExit {
+            unit: id,
+            is_early,
+            retries: rules.start_retries,
+        })
+    }
+
+    /// Checks that a failed start waits for whole seconds or gives up, and that any other exit waits at most one.
+    pub fn check_retry(&self, exit: &SupervisedExit) -> Result<(), String> {
+        let views = self.machine.views(self.now);
+        let Some(view) = views.iter().find(|view| view.name == self.unit(exit.unit).name) else { return Ok(()) };
+        let delay = view.until.map_or(Duration::ZERO, |until| until.since(self.now));
+        let gave_up = format!("gave up after {} ", exit.retries + 1);
+        let fine = match view.state.word() {
+            "backoff" if exit.is_early => (1..=exit.retries).any(|count| delay == Duration::from_secs(count.into())),
+            "backoff" => delay <= Duration::from_secs(1),
+            "failed" => view.why.as_ref().is_some_and(|why| why.starts_with(&gave_up)) == exit.is_early,
+            "done" => !exit.is_early,
+            state => state == "off",
+        };
+        if fine { Ok(()) } else { Err(format!("an exit (early: {}) has led to {view:?}", exit.is_early)) }
+    }
+
     fn unit(&self, id: UnitId) -> &Unit {
         &self.kernel.table.units[id.index()]
     }

@@ -7,9 +7,20 @@ use crate::none;
 use crate::source::{Finding, Source, files, finding, rust};
 
 /// The beginnings of names that look like variables, but are capabilities, fields of os-release, of blkid or of
-/// sd_notify, or variables of the build.
-const NO_VARIABLES: &[&str] =
-    &["CAP_", "VERSION_ID", "CLUSTEROS_GRUB", "CLUSTEROS_K3S", "ID_", "EXTEND_TIMEOUT_USEC", "CARGO_", "SOURCE_"];
+/// sd_notify, events of Supervisor, or variables of the build.
+const NO_VARIABLES: &[&str] = &[
+    "CAP_",
+    "VERSION_ID",
+    "CLUSTEROS_GRUB",
+    "CLUSTEROS_K3S",
+    "ID_",
+    "EXTEND_TIMEOUT_USEC",
+    "CARGO_",
+    "SOURCE_",
+    "PROCESS_",
+    "SUPERVISOR_STATE_",
+    "REMOTE_COMMUNICATION",
+];
 /// The ends of the paths of files that are no part of a program, or that list capabilities.
 const OTHER_FILES: &[&str] = &["build.rs", "tests.rs", "units/unit/table/attributes.rs"];
 

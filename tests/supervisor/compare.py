@@ -3,8 +3,7 @@
 
     LAB_BIN=DIR tests/supervisor/compare.py FILE...
 
-It compares argv, environment, user, groups, umask, directory, and the order of the pids. It allows one difference:
-PID 1 runs no event listener.
+It compares argv, environment, user, groups, umask, directory, and the order of the pids.
 
 No command of a FILE is run. Each FILE gets an overlay of the root directory without a network, in which a stand-in
 replaces the programs, and in which the users, directories and variables of the FILE exist. It needs root, cc and the
@@ -12,7 +11,7 @@ package supervisor.
 """
 import ctypes, os, pathlib, pwd, re, shlex, shutil, subprocess, sys, tempfile, time, traceback
 
-from supervisor import options, supervisord
+from supervisor import options
 
 CONFIGURATION = "/app/supervisord.conf"
 NEW_MOUNTS, NEW_PIDS, NEW_NETWORK = 0x20000, 0x20000000, 0x40000000
@@ -60,11 +59,10 @@ def add_directory(path):
 
 
 def furnish(text):
-    """Creates what the file needs, as Supervisor's parser asks for it. Returns the number of programs that start, and
-    the names of the listeners."""
+    """Creates what the file needs, as Supervisor's parser asks for it. Returns the number of programs that start."""
     pathlib.Path(CONFIGURATION).write_bytes(text)
     os.environ.clear()
-    os.environ.update(PATH="/usr/local/bin:/usr/bin:/bin", HOME="/root", LANG="C.UTF-8")
+    os.environ.update(PATH="/usr/local/bin:/usr/bin:/bin", HOME="/root")
     # "1" is valid as a number, a boolean, a user and a path.
     os.environ.update({name.decode(): "1" for name in re.findall(rb"%\(ENV_(\w+)\)", text) if name not in os.environb})
     os.environ.update({name.decode(): "info" for name in re.findall(rb"loglevel *= *%\(ENV_(\w+)\)", text)})
@@ -84,19 +82,17 @@ def furnish(text):
             add_directory(str(path.parent))
             path.unlink(missing_ok=True)
             os.link("/stand-in", path)
-    listeners = {process.name for process in processes if isinstance(process, options.EventListenerConfig)}
-    return sum(process.autostart and process.name not in listeners for process in processes), listeners
+    return sum(process.autostart for process in processes)
 
 
-def started(listeners):
+def started():
     """The records of the stand-ins, in the order of their pids."""
     pids = sorted(int(name) for name in os.listdir("/started") if name.isdigit())
     texts = [pathlib.Path(f"/started/{pid}").read_text().split("\0") for pid in pids]
-    records = [set(text) for text in texts]
-    return [record for record in records if not any(f"eSUPERVISOR_PROCESS_NAME={name}" in record for name in listeners)]
+    return [set(text) for text in texts]
 
 
-def observe(supervise, count, listeners):
+def observe(supervise, count):
     """Runs supervise() as PID 1 until `count` programs have started. Returns their records, and its output."""
     reader, writer = os.pipe()
     os.fchmod(writer, 0o666)
@@ -109,7 +105,7 @@ def observe(supervise, count, listeners):
     def watch():
         assert libc.unshare(NEW_PIDS) == 0
         pid, end = child(init), time.monotonic() + 20
-        while len(started(listeners)) < count and time.monotonic() < end:
+        while len(started()) < count and time.monotonic() < end:
             time.sleep(0.05)
         # A program that should not start gets the time to show itself.
         time.sleep(0.2)
@@ -118,7 +114,7 @@ def observe(supervise, count, listeners):
 
     os.waitpid(child(watch), 0)
     os.close(writer)
-    records = started(listeners)
+    records = started()
     shutil.rmtree("/started"), add_directory("/started")
     return records, os.fdopen(reader).read()
 
@@ -128,14 +124,14 @@ def compare(file, scratch):
     text = pathlib.Path(file).read_bytes()
     enter_overlay(scratch)
     try:
-        count, listeners = furnish(text)
+        count = furnish(text)
     except SystemExit:
         return 2
-    theirs, output = observe(lambda: supervisord.main(["-n", "-c", CONFIGURATION]), count, listeners)
+    theirs, output = observe(lambda: os.execv("/usr/bin/supervisord", ["supervisord", "-n", "-c", CONFIGURATION]), count)
     if len(theirs) != count or not theirs:
         print(output, flush=True)
         return 2
-    ours, output = observe(lambda: os.execv("/ours/initctl", ["initctl", "run", CONFIGURATION]), count, listeners)
+    ours, output = observe(lambda: os.execv("/ours/initctl", ["initctl", "run", CONFIGURATION]), count)
     if ours != theirs:
         print(output, *(f"theirs: {a - b}\nours: {b - a}" for a, b in zip(theirs, ours) if a != b), sep="\n", flush=True)
     return int(ours != theirs)

@@ -2,6 +2,7 @@
 # Tests `initctl run`, `supervisord` and `supervisorctl` with a real init, each check in its own namespaces. It needs root.
 #
 #   LAB_BIN=DIR tests/supervisor/run.sh
+#   LAB_BIN=DIR tests/supervisor/run.sh --clients    tests Debian's supervisorctl and superlance's memmon against us
 #   tests/supervisor/run.sh --record      writes session.txt with the real Supervisor, which must be in PATH
 #
 # Prints `ok NAME` or `not ok NAME: why` for each check, and the totals as the last line.
@@ -57,9 +58,14 @@ session() {
     rm more.ini
     say update
     [ "$(supervisorctl pid web)" = "$before" ]
+    say avail 'remove web' 'remove Once no' 'add Once web no' 'clear web' 'tail web'
     say shutdown
 }
-same_session() { "$0" --isolated session | diff "$here/session.txt" -; }
+their_session() {
+    ln -sf /usr/bin/supervisorctl /run/bin/
+    session
+}
+same_session() { "$0" --isolated "$1" | diff "$here/session.txt" -; }
 
 # The init runs below this shell, as under `docker run --init`.
 any_uid() {
@@ -94,12 +100,12 @@ command=sh -c 'until [ -e db -a -e web ]; do sleep 0.1; done; echo try >>order; 
 startsecs=30
 startretries=1
 [eventlistener:exit]
-command=sh -c 'echo READY; read event; kill $PPID'
+command=sh -c 'echo READY; read event; kill $(cat supervisord.pid); exec cat'
 events=PROCESS_STATE_FATAL
 END
     local code=0
     timeout -s KILL 60 unshare -pf --kill-child --mount-proc supervisord -c s.conf || code=$?
-    [ "$code $(cat order web.log | xargs)" = '5 try try web db bye' ]
+    [ "$code $(cat order web.log | xargs)" = '0 try try web db bye' ]
 }
 
 # A worker that has left a child is restarted, although a program with a lower priority keeps failing.
@@ -133,7 +139,7 @@ rotation() {
 }
 
 reload() {
-    printf '[program:a]\ncommand=sleep 1000\n' >s.conf
+    printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=sleep 1000\n' >s.conf
     supervisord -c s.conf
     prints 'another supervisord' supervisord -c s.conf
     printf '[program:b]\ncommand=sleep 1000\n' >>s.conf
@@ -149,12 +155,215 @@ reload() {
     for name in c b a; do is $name RUNNING; done
     [ "$(supervisorctl pid a)" != "$before" ]
     echo 'autostart=perhaps' >>s.conf
-    prints 's.conf:7: ' supervisorctl update
-    prints 's.conf:7: ' initctl reload
+    prints 's.conf:9: ' supervisorctl update
+    prints 's.conf:9: ' initctl reload
     supervisorctl status
 }
 
+# The reader of the container's output begins only when the program is blocked.
+output() {
+    cat >s.conf <<'END'
+[supervisord]
+silent=true
+[program:lines]
+command=sh -c 'echo $$ >pid; exec seq -f %%080g 50000 >&2'
+startsecs=0
+redirect_stderr=true
+stdout_logfile=/dev/stdout
+[program:fifo]
+command=sh -c 'echo one; until grep -q one got; do sleep 0.1; done; echo two; exec sleep 1000'
+stdout_logfile=fifo
+END
+    mkfifo fifo
+    cat fifo >got &
+    supervisord -n -c s.conf 2>errors | { has go yes && cat >out; } &
+    has pid .
+    has "/proc/$(<pid)/stat" '(seq) S'
+    echo yes >go
+    has out 050000
+    has got two
+    supervisorctl shutdown
+    wait
+    seq -f %080g 50000 | cmp - out
+}
+
+debug_log() {
+    printf '[supervisord]\nloglevel=debug\nlogfile=log\n[program:a]\ncommand=echo shown\nstartsecs=0\nstdout_logfile=a\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    for file in a log out; do has $file '^shown'; done
+    has log 'INFO exited: a (exit status 0; expected)'
+}
+
+# Debian's main file is missing, there is no locale, and the first process is a shell.
+surroundings() {
+    cp /etc/passwd /etc/group .
+    mount -t tmpfs none /etc
+    mkdir -p /etc/supervisor/conf.d
+    cp passwd group /etc/
+    cat >/etc/supervisor/conf.d/a.conf <<'END'
+[program:a]
+command=sh -c 'echo "$LC_CTYPE" $(cat /proc/$PPID/comm) $(cut -d "" -f 1 /proc/$PPID/cmdline) $(ls /run/*.sock); exec cat'
+stdout_logfile=/proc/1/fd/1
+END
+    env -i PATH="$PATH" unshare -pf --mount-proc sh -c 'supervisord; exec sleep 1000' >>out 2>&1 &
+    has out sock
+    [ "$(<out)" = 'C.UTF-8 supervisord /run/bin/supervisord /run/supervisor.sock' ]
+}
+
+instances() {
+    printf '[program:a]\ncommand=cat\nstartsecs=0\n' >a.conf
+    printf '[supervisord]\nuser=nobody\n[program:b]\ncommand=cat\nstartsecs=0\n' >b.conf
+    for name in a b; do supervisord -n -c $name.conf >$name.out 2>&1 & done
+    for name in a b; do within 30 prints "^$name .*RUNNING" supervisorctl -c $name.conf status; done
+    prints '^b: stopped' supervisorctl -c b.conf <<<'stop b'
+    supervisorctl -c b.conf shutdown
+    wait $!
+    prints 'unable to reach' supervisorctl -c b.conf shutdown
+    is a RUNNING
+}
+
+stops() {
+    cat >s.conf <<'END'
+[DEFAULT]
+startsecs=0
+[program:redis]
+command=sh -c 'trap "echo redis >>order; exit" TERM; echo up >redis; while :; do sleep 0.1; done'
+[program:worker]
+command=sh -c 'trap "kill $PPID; sleep 1.5; echo worker >>order; exit" TERM; echo up >worker; while :; do sleep 0.1; done'
+stopwaitsecs=60
+[program:setup]
+command=sh -c 'sleep 1000 & echo $! >server'
+stopasgroup=true
+[program:stubborn]
+command=sh -c 'trap "" TERM; sleep 1000 & echo $! >child; wait'
+killasgroup=true
+stopwaitsecs=0
+END
+    supervisord -n -c s.conf >out 2>&1 &
+    for file in redis worker child; do has $file .; done
+    is setup EXITED
+    supervisorctl stop stubborn
+    within 30 test ! -e "/proc/$(<child)"
+    kill -0 "$(<server)"
+    kill $!
+    wait $!
+    [ "$(xargs <order)" = 'worker redis' ]
+}
+
+# The listener rejects its first event. The count of failed starts must survive a new PID 1.
+listener() {
+    cat >listen <<'END'
+result=NO
+while echo READY && read -r header </dev/stdin && read -rN "${header##*len:}" payload; do
+    name=${header#*eventname:}
+    [[ $payload = processname:a* ]] && echo "${name% *} ${payload#*from_state:}" >>events || result=OK
+    printf 'RESULT 2\n%s' $result
+    [ -e events ] && result=OK || result=NO
+done
+END
+    printf '[eventlistener:l]\ncommand=bash listen\nevents=PROCESS_STATE\n' >s.conf
+    printf '[program:a]\ncommand=true\nautorestart=false\nstartsecs=60\nstartretries=1\n' >>s.conf
+    supervisord -c s.conf
+    has events BACKOFF
+    initctl reexec
+    has events FATAL
+    printf 'PROCESS_STATE_%s\n' 'STARTING STOPPED tries:0'{,} 'BACKOFF STARTING tries:1' 'STARTING BACKOFF tries:1' \
+        'BACKOFF STARTING tries:2' 'FATAL BACKOFF' | diff - events
+}
+
+# `post LENGTH BODY` sends a request with the login a:b, and prints the response.
+post() {
+    {
+        printf 'POST /RPC2 HTTP/1.0\r\nAuthorization: Basic YTpi\r\nContent-Length: %s\r\n\r\n%s' "$1" "$2" >&3
+        timeout 30 cat <&3
+    } 3<>/dev/tcp/127.0.0.1/9001
+}
+
+# `as UID URL ARGUMENT...` runs supervisorctl.
+as() { setpriv --reuid "$1" --regid "$1" --clear-groups supervisorctl -s "${@:2}"; }
+
+socket() {
+    ip link set lo up
+    printf '[unix_http_server]\nfile=sock\nchown=12345:7\nchmod=0760\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
+    supervisord -c s.conf
+    [ "$(stat -c '%u %g %a' sock) $(wc -l </proc/net/tcp)" = '12345 7 760 1' ]
+    prints '^a: stopped' as 12345 unix:///run/app/sock stop a
+    prints 'ermission denied' as 12346 unix:///run/app/sock status
+
+    printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' >>s.conf
+    kill -HUP "$(supervisorctl pid)"
+    within 30 prints RUNNING as 12346 http://127.0.0.1:9001 -u a -p b status
+    prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
+    prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
+
+    local silent call='<methodCall><methodName>supervisor.getAllProcessInfo</methodName></methodCall>'
+    for _ in {1..100}; do
+        exec {silent}<>/dev/tcp/127.0.0.1/9001
+        printf POST >&"$silent"
+    done
+    prints '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
+    prints '^HTTP/1.1 400' post 3 '<a>'
+    prints '<string>RUNNING<' post ${#call} "$call"
+}
+
+reload_by_a_program() {
+    printf '[program:a]\ncommand=sh -c "mkdir once && supervisorctl reload || echo again >a; cat"\nstopasgroup=true\n' >s.conf
+    supervisord -c s.conf
+    has a again
+    is a RUNNING
+    prints '"restarts": *1' initctl status --json a
+}
+
+crontab_and_procfile() {
+    printf '0 2 1 1 * true\n0 3 1 1 * cd /run/app; echo up >job; cat fifo >>job\n' >./crontab
+    printf 'web: false\nbackup: touch backup\n' >Procfile
+    mkfifo fifo
+    initctl run --only web crontab Procfile >out 2>&1 &
+    within 30 initctl start crontab-2
+    has job up
+    sed -i 1d crontab
+    initctl reload
+    timeout 30 tee fifo <<<finished
+    has job finished
+    is web FATAL
+    [ ! -e backup ]
+}
+
+# memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
+superlance() {
+    cat >supervisord.conf <<'END'
+[unix_http_server]
+file=/run/sock
+[supervisorctl]
+serverurl=unix:///run/sock
+[program:a]
+command=sh -c 'echo start $$ | tee -a starts; exec sleep 1000'
+[eventlistener:memmon]
+command=/usr/bin/python3 -m superlance.memmon -p a=1KB
+events=TICK_5
+END
+    supervisord
+    is a RUNNING
+    PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
+    within 60 prints '^[2-9] ' wc -l starts
+    has followed "$(tail -n 1 starts)"
+    local before
+    before=$(supervisorctl pid memmon)
+    /usr/bin/supervisorctl reload
+    within 30 test ! -e "/proc/$before"
+    is memmon RUNNING
+}
+
 case ${1:-} in
+--clients)
+    check supervisorctl same_session their_session
+    if /usr/bin/python3 -c 'import superlance' 2>/dev/null; then
+        check superlance "$0" --isolated superlance
+    else
+        skip superlance "it needs the Python package superlance"
+    fi
+    summary
+    ;;
 --record) LAB_BIN='' "$0" --isolated session >"$here/session.txt" && rm -r "$checks" ;;
 --isolated) rm -r "$checks" && exec unshare -pf --kill-child --mount-proc --net "$0" --inside "$2" ;;
 --inside)
@@ -173,8 +382,11 @@ case ${1:-} in
 *)
     : "${LAB_BIN:?name the directory of the programs}"
     if unshare -pf --mount-proc --net true 2>/dev/null; then
-        check session same_session
-        for name in any_uid fatal restarts rotation reload; do check "$name" "$0" --isolated "$name"; done
+        check session same_session session
+        for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
+            reload_by_a_program crontab_and_procfile; do
+            check "$name" "$0" --isolated "$name"
+        done
     else
         skip supervisor "it needs root and namespaces"
     fi

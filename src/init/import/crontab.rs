@@ -1,4 +1,4 @@
-//! Translates a crontab into jobs, by the rules of Debian's cron.
+//! Translates a crontab into jobs, by the rules of Debian's cron, BusyBox's crond or supercronic.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +20,73 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_once([' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
+/// The schedule of a job.
+struct Fields<'a> {
+    /// The five fields of cron, or a name such as `@daily`.
+    schedule: String,
+    /// supercronic has the seconds as the first of seven fields.
+    seconds: Option<&'a str>,
+    /// supercronic has the year as the last of six or seven fields.
+    year: Option<&'a str>,
+}
+
+/// Whether `word` can only be a field of a schedule, and no command.
+fn is_field(word: &str) -> bool {
+    word.chars().all(|letter| letter.is_ascii_digit() || "*/,-?".contains(letter))
+}
+
 /// The schedule at the start of `line`, and the rest.
-fn split_schedule(line: &str) -> (String, &str) {
+fn split_schedule(line: &str) -> (Fields<'_>, &str) {
+    let words: Vec<&str> = line.split_ascii_whitespace().take(8).collect();
+    let is_weekday = |word: &str| is_field(word) || Schedule::parse(&format!("* * * * {word}")).is_ok();
+    let count = match words[..] {
+        _ if line.starts_with('@') => 1,
+        [_, _, _, _, _, weekday, year, _] if is_weekday(weekday) && is_field(year) => 7,
+        [_, _, _, _, _, year, _, ..] if is_field(year) => 6,
+        _ => 5,
+    };
+
     let (mut fields, mut rest) = (Vec::new(), line);
-    for _ in 0..if line.starts_with('@') { 1 } else { 5 } {
+    for _ in 0..count {
         let (field, after) = first_word(rest);
-        fields.push(field);
+        fields.push(if field == "?" { "*" } else { field });
         rest = after;
     }
-    (fields.join(" "), rest)
+    let year = fields.pop_if(|_| count > 5);
+    let seconds = (count == 7).then(|| fields.remove(0));
+    (Fields { schedule: fields.join(" "), seconds, year }, rest)
+}
+
+impl Fields<'_> {
+    /// The `schedule` of the unit, and the seconds that the job then waits.
+    fn translate(&self) -> Result<(String, u8), String> {
+        if self.year.is_some_and(|year| year != "*") {
+            return Err(format!("the last of six or seven fields is the year, and must be *; or {FIVE_FIELDS}"));
+        }
+        let seconds = self.seconds.unwrap_or("0");
+        let step = if seconds == "*" { Some("1") } else { seconds.strip_prefix("*/").or(seconds.strip_prefix("0/")) };
+        let step = step.and_then(|step| step.parse::<u8>().ok()).filter(|step| 60_u8.is_multiple_of(*step));
+        match (seconds.parse(), step) {
+            (Ok(second @ 0..60), _) => Ok((self.schedule.clone(), second)),
+            (_, Some(step)) if self.schedule == "* * * * *" => Ok((format!("every {step}s"), 0)),
+            _ => Err("unable to schedule these seconds; write one from 0 to 59, or a divisor of 60 as in \
+                      \"*/15 * * * * * *\""
+                .to_owned()),
+        }
+    }
 }
 
 /// Whether `line` begins with a valid schedule.
 pub(crate) fn is_job(line: &str) -> bool {
-    let (schedule, _) = split_schedule(line);
+    let schedule = split_schedule(line).0.schedule;
     schedule == AT_START || Schedule::parse(&schedule).is_ok()
+}
+
+/// The name of the job of each of `lines`, if that job exists already.
+fn former_names<'a>(path: &str, lines: &[(String, &str)], host: &Host<'a>) -> Vec<Option<&'a String>> {
+    let mut jobs: Vec<_> = host.context.jobs.iter().filter(|(file, ..)| file == path).collect();
+    let mut take = |line: &str| Some(&jobs.remove(jobs.iter().position(|(_, former, _)| former == line)?).2);
+    lines.iter().map(|(_, line)| take(line)).collect()
 }
 
 /// The name and the value, if `line` sets a variable.
@@ -113,8 +165,15 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         SPOOLS.contains(&parent(path)) || file_name(parent(path)) == "crontabs" && host.user(name).is_some()
     });
     let has_users = owner.is_none() && has_users(path, &lines, host, plan)?;
-    let (mut variables, mut count) = (BTreeMap::from([("SHELL".to_owned(), "/bin/sh".to_owned())]), 0);
-    for (place, line) in lines {
+    let is_alpine = (host.exists)("/etc/alpine-release");
+    let is_busybox = parent(path) == "/etc/crontabs" || owner.is_some() && is_alpine;
+    let is_supercronic = lines.iter().any(|(_, line)| is_job(line) && split_schedule(line).0.year.is_some());
+    let former = former_names(path, &lines, host);
+    let mut new_names =
+        (1..).map(|number| format!("{}-{number}", file_name(path))).filter(|name| !former.contains(&Some(name)));
+
+    let mut variables = BTreeMap::from([("SHELL".to_owned(), "/bin/sh".to_owned())]);
+    for ((place, line), former) in lines.into_iter().zip(&former) {
         if let Some(text) = lookalike(line) {
             plan.note(&place, text);
         }
@@ -128,18 +187,21 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             variables.insert(name.to_owned(), value.to_owned());
             continue;
         }
-        let (schedule, rest) = split_schedule(line);
+        let (fields, rest) = split_schedule(line);
+        let (schedule, delay) = fields.translate().map_err(|text| format!("{place}: {text}"))?;
+        if fields.year.is_some() && fields.seconds.is_none() {
+            plan.note(&place, "the last of six fields is the year, as in supercronic; for seconds, write seven");
+        }
         if !is_ever_due(&schedule, line).map_err(|text| format!("{place}: {text}"))? {
             plan.note(&place, "is skipped, because its day never comes");
             continue;
         }
         let (user, command) = if has_users { (Some(first_word(rest).0), first_word(rest).1) } else { (owner, rest) };
-        if first_word(command).0.chars().all(|letter| letter.is_ascii_digit() || "*/,-?".contains(letter)) {
-            return Err(format!("{place}: the schedule has a sixth field, or no command; {FIVE_FIELDS}"));
+        if is_field(first_word(command).0) {
+            return Err(format!("{place}: the schedule has too many fields, or no command; {FIVE_FIELDS}"));
         }
-        count += 1;
-        let name = format!("{}-{count}", file_name(path));
-        let mut job = Program { is_task: true, ..Program::new(path, &name) };
+        let name = former.cloned().or_else(|| new_names.next()).unwrap_or_default();
+        let mut job = Program { is_task: true, line: Some(line.to_owned()), ..Program::new(path, &name) };
         if schedule == AT_START {
             job.set_text("restart", "never");
             job.set_text("kill", "main");
@@ -150,7 +212,11 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
                 job.set_text("time-zone", zone);
             }
         }
-        let (mut variables, mut script) = (variables.clone(), script(command, &place, plan));
+        let mut variables = variables.clone();
+        let mut script = if is_busybox || is_supercronic { command.to_owned() } else { script(command, &place, plan) };
+        if delay > 0 {
+            script = format!("sleep {delay}; {script}");
+        }
         if let Some(name) = user {
             let found =
                 host.user(name).ok_or_else(|| format!("{place}: /etc/passwd has no user {name}; add the user"))?;
@@ -178,7 +244,7 @@ fn script(command: &str, place: &str, plan: &mut Plan) -> String {
     let unescape = |part: &str| part.split("\\%").map(|part| part.replace('%', "\n")).collect::<Vec<_>>().join("%");
     let text = command.split("\\\\").map(unescape).collect::<Vec<_>>().join("\\\\");
     let Some((command, input)) = text.split_once('\n') else { return text };
-    plan.note(place, "the text after % is the command's input, as in cron; write \\% for a percent sign");
+    plan.note(place, "the text after % is the command's input, as in Debian's cron; write \\% for a percent sign");
     let input = input.strip_suffix('\n').unwrap_or(input).replace('\'', "'\\''");
     format!("printf '%s\\n' '{input}' | {{ {command}\n}}")
 }

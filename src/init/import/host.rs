@@ -26,6 +26,12 @@ pub struct Context {
     /// The units that run already, by the full names of their programs. These programs keep their units.
     #[serde(skip)]
     pub units: BTreeMap<String, String>,
+    /// The jobs that exist already: the crontab, the line and the name of each. An unchanged line keeps its name.
+    #[serde(skip)]
+    pub jobs: Vec<(String, String, String)>,
+    /// The processes of a Procfile that run; empty for all.
+    #[serde(default)]
+    pub only: Vec<String>,
     /// `None` for a table that has to work without `initctl run`, and so has no log files of its own.
     pub helper: Option<Helper>,
 }
@@ -49,6 +55,8 @@ pub struct Host<'a> {
     pub list: &'a dyn Fn(&str) -> Option<Vec<String>>,
     /// Whether a path exists.
     pub exists: &'a dyn Fn(&str) -> bool,
+    /// Whether a path leads to a FIFO, a device or a descriptor of the process that opens it.
+    pub is_stream: &'a dyn Fn(&str) -> bool,
 }
 
 /// A line of `/etc/passwd`.

@@ -8,8 +8,10 @@
 mod crontab;
 pub mod host;
 mod lines;
+mod log_file;
 pub mod plan;
 mod procfile;
+pub mod server;
 pub mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -87,5 +89,9 @@ pub fn translate(files: &[(String, String)], host: &Host<'_>) -> Result<Plan, St
             Format::Table | Format::Supervisor => plan.tables.push((path, text.to_owned())),
         }
     }
-    Ok(plan)
+    let is_known = |name: &&String| plan.programs.iter().any(|one| one.priority.is_none() && one.group == **name);
+    match host.context.only.iter().find(|name| !is_known(name)) {
+        Some(name) => Err(format!("--only: no Procfile has a process {name}; write the name before a colon")),
+        None => Ok(plan),
+    }
 }

@@ -1,19 +1,21 @@
 //! The result of a translation, and the unit table that it becomes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
 use crate::host::Helper;
+pub use crate::log_file::LogFile;
+use crate::server::{Pool, Server};
 use base::text::{hash, printable};
 use units::unit::parser::MAX_UNITS;
 use units::unit::{JOBD, is_valid_name, literal};
 
 /// The unit that writes the log files of the programs, and the command of `initctl` that it runs.
 const LOG_FILES: &str = "log-files";
-/// The start of the name of a oneshot that stands between two priorities.
-const BARRIER: &str = "priority-";
+/// The unit behind the socket and the listeners, and the command of `initctl` that it runs.
+pub const SERVER: &str = "supervisor-server";
 /// The variable in which `initctl launch` gets its command. If the command were in `exec`, PID 1 would take a child that
 /// the program leaves behind for its daemon, and would not restart the program.
 pub const COMMAND_VARIABLE: &str = "INITCTL_COMMAND";
@@ -22,7 +24,7 @@ pub const READY_FD: i32 = 3;
 /// The longest name that leaves space for a suffix.
 const MAX_STEM_BYTES: usize = 55;
 /// The longest time that PID 1 accepts is a year.
-pub(crate) const MAX_SECONDS: u32 = 365 * 86_400;
+pub const MAX_SECONDS: u32 = 365 * 86_400;
 /// The default of both `stopwaitsecs` and `stop-timeout`.
 pub(crate) const STOP_SECONDS: u32 = 10;
 
@@ -33,8 +35,9 @@ pub struct Plan {
     pub programs: Vec<Program>,
     /// The files that are unit tables already: the path and the text of each.
     pub tables: Vec<(String, String)>,
-    /// The full names of the programs whose file or directory was missing. No other program waits for them.
-    pub(crate) missing: BTreeSet<String>,
+    /// The sockets and the log of supervisord.
+    #[serde(default)]
+    pub server: Server,
     /// [`Context::units`](crate::host::Context::units).
     #[serde(skip)]
     pub(crate) former_units: BTreeMap<String, String>,
@@ -75,12 +78,20 @@ pub struct Program {
     pub is_task: bool,
     /// The priority of the group, for a program of supervisord.
     pub priority: Option<i64>,
+    /// The priority within the group.
+    #[serde(default)]
+    pub own_priority: i64,
+    /// The line of the crontab, for a job.
+    pub line: Option<String>,
+    /// The events that it gets, for a listener.
+    pub pool: Option<Pool>,
+    /// `exitcodes`.
+    #[serde(default)]
+    pub exit_codes: Vec<u8>,
     /// Whether it starts only on request.
     pub is_manual: bool,
     /// `startsecs`.
     pub start_seconds: u32,
-    /// `startretries`.
-    pub start_retries: u32,
     /// The files of stdout and stderr.
     pub log_files: [Option<LogFile>; 2],
     /// Whether its output bypasses `logd`.
@@ -88,31 +99,6 @@ pub struct Program {
     pub(crate) stop_seconds: u32,
     /// The lines of the unit in TOML.
     pub(crate) keys: String,
-}
-
-/// A file to which the output of a program is copied.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogFile {
-    /// Its absolute path.
-    pub path: String,
-    /// The size at which it is rotated; 0 for never.
-    pub max_bytes: u64,
-    /// The number of rotated files.
-    pub backups: u32,
-}
-
-impl LogFile {
-    /// Parses an argument of `initctl log-files`: `MAX_BYTES:BACKUPS:PATH`.
-    pub fn parse(text: &str) -> Option<LogFile> {
-        let mut parts = text.splitn(3, ':');
-        let (max_bytes, backups) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some(LogFile { path: parts.next()?.to_owned(), max_bytes, backups })
-    }
-
-    /// The FIFO in `directory` that leads to this file.
-    pub fn fifo(&self, directory: &str) -> String {
-        format!("{directory}/{:016x}", hash(self.path.bytes()))
-    }
 }
 
 impl Program {
@@ -158,8 +144,7 @@ impl Plan {
         let stem = stem.to_ascii_lowercase().replace(|letter: char| !is_word(letter) && letter != '.', "-");
         let stem = Some(stem.trim_matches(['-', '_', '.'])).filter(|stem| !stem.is_empty()).unwrap_or("program");
         let mut unit = stem.get(..MAX_STEM_BYTES).unwrap_or(stem).to_owned();
-        let is_barrier = unit.strip_prefix(BARRIER).is_some_and(|rest| rest.parse::<i64>().is_ok());
-        if !is_valid_name(&unit) || is_barrier || [JOBD, LOG_FILES].contains(&unit.as_str()) {
+        if !is_valid_name(&unit) || [JOBD, LOG_FILES, SERVER].contains(&unit.as_str()) {
             unit.push_str("-program");
         }
         if let Some(former) = self.former_units.get(&full_name) {
@@ -175,6 +160,11 @@ impl Plan {
         }
         self.programs.push(Program { unit: unit.clone(), ..program });
         Ok(unit)
+    }
+
+    /// Whether it has a group of this name.
+    pub fn has_group(&self, group: &str) -> bool {
+        self.programs.iter().any(|program| program.group == group)
     }
 
     /// Records that a setting at `place` does not keep its meaning.
@@ -218,40 +208,37 @@ impl Plan {
         {
             files.insert(path.clone(), format!("{max_bytes}:{backups}:{path}"));
         }
-        let writer = helper.filter(|_| !files.is_empty());
-        if let Some(Helper { initctl, directory }) = writer {
-            let mut exec = vec![initctl.clone(), LOG_FILES.to_owned(), directory.clone()];
-            exec.extend(files.into_values());
-            units.push(format!("[unit.{LOG_FILES}]\nexec = {}\nlog = \"inherit\"\n", list(&exec)));
+
+        let mut helpers = Vec::new();
+        if let Some(Helper { initctl, directory }) = helper {
+            if !files.is_empty() {
+                let mut exec = vec![initctl.clone(), LOG_FILES.to_owned(), directory.clone()];
+                exec.extend(self.server.copy_options());
+                exec.extend(files.into_values());
+                units.push(format!("[unit.{LOG_FILES}]\nexec = {}\nlog = \"inherit\"\n", list(&exec)));
+                helpers.push(LOG_FILES);
+            }
+            if self.server.has_work() || self.programs.iter().any(|program| program.pool.is_some()) {
+                let exec = list([initctl, SERVER, directory]);
+                units.push(format!(
+                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nforward = [\"HUP\"]\n"
+                ));
+                helpers.push(SERVER);
+            }
         }
-        // All programs wait for the writer, so that they keep their order.
-        let mut earlier = Vec::from_iter(writer.map(|_| LOG_FILES.to_owned()));
-        let mut lower = Vec::new();
-        for programs in self.programs.chunk_by(|one, next| one.priority == next.priority) {
-            let priority = programs[0].priority;
-            if let Some(priority) = priority.filter(|_| !lower.is_empty()) {
-                earlier.append(&mut lower);
-                // The oneshot stays done, so a program that fails later does not delay the restarts of the others.
-                if let Some(Helper { initctl, .. }) = helper {
-                    let (name, exec) = (format!("{BARRIER}{priority}"), list([initctl, "--version"]));
-                    let wants = list(&earlier);
-                    units.push(format!(
-                        "[unit.{name}]\ntype = \"oneshot\"\nexec = {exec}\nlog = \"none\"\nwants = {wants}\n"
-                    ));
-                    earlier = vec![name];
+
+        // All programs wait for the same units, so they start in the order of the table.
+        for program in &self.programs {
+            let mut text = format!("[unit.{}]\n{}", key(&program.unit), program.keys);
+            // The pipes of a listener end with the server.
+            let (binds, wants): (Vec<&str>, _) =
+                helpers.iter().partition(|name| **name == SERVER && program.pool.is_some());
+            for (key, names) in [("binds", binds), ("wants", wants)] {
+                if program.priority.is_some() && !names.is_empty() {
+                    text.push_str(&format!("{key} = {}\n", list(names)));
                 }
             }
-            let wants = if priority.is_none() || earlier.is_empty() {
-                String::new()
-            } else {
-                format!("wants = {}\n", list(&earlier))
-            };
-            for program in programs {
-                units.push(format!("[unit.{}]\n{}{wants}", key(&program.unit), program.keys));
-                if priority.is_some() && !self.missing.contains(&program.full_name()) {
-                    lower.push(program.unit.clone());
-                }
-            }
+            units.push(text);
         }
         units.join("\n")
     }

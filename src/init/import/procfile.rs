@@ -62,6 +62,11 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         } else {
             variables.extend(ports.next().map(|port| ("PORT".to_owned(), port.to_string())));
         }
+        // A process keeps its port, whichever others are chosen.
+        let only = &host.context.only;
+        if !program.is_task && !only.is_empty() && !only.iter().any(|chosen| chosen == name) {
+            continue;
+        }
         if let Some(release) = &release {
             program.set("needs", list([release]));
         }

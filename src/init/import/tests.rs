@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use crate::host::{Context, Helper, Host, file_name, parent};
 use crate::plan::{COMMAND_VARIABLE, Plan};
+use crate::server::Login;
 use crate::supervisor::control::{Change, Process, State, changes, status_lines, with_groups};
-use crate::supervisor::split_command;
+use crate::supervisor::events::Observer;
+use crate::supervisor::{split_command, xml_rpc};
 use crate::{Format, translate};
 use units::control::status::HistoryEntry;
 use units::control::{Status, UnitStatus};
 use units::unit::table::attributes::UserOrGroup;
-use units::unit::{GiveUpAction, Kill, Log, Reason, Restart, Unit, UnitId, UnitState, parse_table};
+use units::unit::{ExitReason, Kill, Log, Reason, Restart, Unit, UnitId, UnitState, parse_table};
 
 const FILES: &[(&str, &str)] = &[
     ("/etc/passwd", "www:x:33:34::/srv:\nnode:x:1000:1000::/home/node:\n"),
@@ -22,26 +24,34 @@ const FILES: &[(&str, &str)] = &[
     ("/etc/conf.d/2.conf", "[program:a]\ncommand=%(here)s/second"),
     ("/etc/conf.d/1.conf", "[program:a]\ncommand=first\nuser=www"),
     ("/etc/conf.d/.3.conf", "broken"),
-    ("/bin/stop.sh", "echo READY\nread line\nkill -3 $(cat /run/supervisord.pid)"),
-    ("/app/some.py", "if event['processname'] == 'web':\n  os.kill(os.getppid(), 15)"),
-    ("/bin/alert", "# kill 1\nmail root"),
+    ("/usr/lib/locale/de_DE.utf8", ""),
 ];
 
 /// Translates one file as the user `user`.
 fn translated(path: &str, text: &str, user: u32) -> Result<(Plan, Vec<Unit>), String> {
-    let context = Context {
+    translated_in(path, text, &|context| context.user = user)
+}
+
+fn translated_in(path: &str, text: &str, adjust: &dyn Fn(&mut Context)) -> Result<(Plan, Vec<Unit>), String> {
+    let mut context = Context {
         variables: [("X".to_owned(), "a b".to_owned())].into(),
         directory: "/app".to_owned(),
-        user,
         helper: Some(Helper { initctl: "initctl".to_owned(), directory: "/private".to_owned() }),
         ..Context::default()
     };
+    adjust(&mut context);
     let read = |path: &str| FILES.iter().find(|file| file.0 == path).map(|file| file.1.to_owned()).ok_or(String::new());
     let list = |path: &str| {
         let names = FILES.iter().filter(|file| parent(file.0) == path).map(|file| file_name(file.0).to_owned());
         Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty())
     };
-    let host = Host { context: &context, read: &read, list: &list, exists: &|path| read(path).is_ok() };
+    let host = Host {
+        context: &context,
+        read: &read,
+        list: &list,
+        exists: &|path| read(path).is_ok(),
+        is_stream: &|path| path.starts_with("/dev"),
+    };
     let plan = translate(&[(path.to_owned(), text.to_owned())], &host)?;
     let table = parse_table(&[(String::new(), plan.table(context.helper.as_ref()))]).unwrap();
     Ok((plan, table.units))
@@ -92,55 +102,139 @@ fn groups_start_by_priority_and_name() {
     let names: Vec<_> =
         plan.programs.iter().map(|program| format!("{} {}", program.full_name(), program.unit)).collect();
     assert_eq!(names, ["main main-program", "g:Z z", "g:10 w-10", "g:9 w-9", "a a"]);
-    assert_eq!((units[5].name.as_str(), &units[5].wants[..]), ("priority-999", &[1, 2, 3, 4].map(UnitId)[..]));
-    assert_eq!(units[6].wants, [UnitId(5)]);
+    let groups = units.into_iter().map(|unit| unit.supervisor.unwrap().stop_group.unwrap());
+    assert!(groups.eq(["main", "g", "g", "g", "a"]));
 }
 
 #[test]
-fn no_program_waits_for_a_missing_one() {
-    for (lines, waits) in
-        [("x", 1), ("./x\ndirectory=/srv", 0), ("x\ndirectory=/no", 0), ("x\nenvironment=PATH=/no", 0)]
-    {
-        assert_eq!(unit(&format!("[program:b]\npriority=1\ncommand={lines}")).wants.len(), waits, "{lines}");
-    }
-}
-
-#[test]
-fn only_failed_starts_use_up_the_retries() {
-    for (seconds, retries) in
-        [1, 2, 5, 60].into_iter().flat_map(|seconds| (0..12).map(move |retries| (seconds, retries)))
-    {
-        let unit = unit(&format!("startsecs={seconds}\nstartretries={retries}"));
-        let (rule, delay) = (unit.give_up.unwrap(), unit.backoff.cap);
-        let pauses = rule.after - 1;
-        assert!(pauses >= retries && delay * pauses >= Duration::from_secs((1..=retries).sum::<u32>().into()));
-        assert!(delay * pauses * 9 / 8 < rule.within && rule.within <= Duration::from_secs(seconds) * pauses);
-    }
-    assert_eq!((unit("startsecs=0").give_up, unit("startretries=99999999999").give_up), (None, None));
+fn starts_and_stops_keep_their_settings() {
+    let rules = unit("startsecs=5\nstartretries=99999999999\nkillasgroup=true").supervisor.unwrap();
+    assert_eq!((rules.start_time, rules.start_retries, rules.kills_group), (Duration::from_secs(5), u32::MAX, true));
     let restarts = ["", "autorestart=False", "autorestart=1", "exitcodes=2"].map(|line| unit(line).restart);
     assert_eq!(restarts, [Restart::OnFailure, Restart::Never, Restart::Always, Restart::Always]);
 }
 
 #[test]
-fn a_listener_that_ends_supervisord_keeps_its_effect() {
-    use GiveUpAction::{Shutdown, Stay};
-    for (command, state, expected) in [
-        ("sh -c 'echo READY; read l; kill -QUIT $PPID'", "FATAL", (9, Shutdown)),
-        ("sh -c 'read l && supervisorctl shutdown'", "FATAL", (9, Shutdown)),
-        ("stop.sh", "EXITED", (1, Shutdown)),
-        ("python3 some.py", "EXITED", (9, Shutdown)),
-        ("stop.sh", "RUNNING", (9, Stay)),
-        ("sh -c 'sleep 1 && pkill chrome; kill $APPID'", "EXITED", (9, Stay)),
-        ("sh -c 'echo exited unexpectedly; kill $PPID'", "EXITED", (1, Shutdown)),
-        ("sh -c 'case $p in *:web*) kill $PPID;; esac'", "EXITED", (9, Shutdown)),
-        ("sh -c 'case $p in processname:web\\ *) kill $PPID;; esac'", "FATAL", (9, Stay)),
-        ("sh -c 'case $p in processname:a\\ *) kill $PPID;; esac'", "EXITED", (1, Shutdown)),
-        ("alert", "FATAL", (9, Stay)),
+fn the_server_runs_only_if_the_file_asks_for_it() {
+    for (lines, runs) in [
+        ("[supervisord]\nlogfile=/dev/null", false),
+        ("[supervisord]\nlogfile=/log", true),
+        ("[unix_http_server]\nfile=/s", true),
+        ("[eventlistener:l]\ncommand=x\nevents=TICK_5", true),
+        ("[eventlistener:l]\ncommand=x\nevents=PROCESS_LOG", false),
     ] {
-        let rule =
-            unit(&format!("[eventlistener:l]\ncommand={command}\nevents=PROCESS_STATE_{state}")).give_up.unwrap();
-        assert_eq!((rule.after, rule.then), expected, "{command}");
+        assert_eq!(program(lines).1[0].name == "supervisor-server", runs, "{lines}");
     }
+}
+
+#[test]
+fn a_missing_locale_becomes_utf_8() {
+    for (name, value, is_coerced) in [
+        ("LANG", "", true),
+        ("LC_CTYPE", "POSIX", true),
+        ("LANG", "en_US.UTF-8", true),
+        ("LANG", "de_DE.UTF-8", false),
+        ("LC_ALL", "C", false),
+        ("PYTHONCOERCECLOCALE", "0", false),
+    ] {
+        let set = |context: &mut Context| context.variables = [(name.into(), value.into())].into();
+        let units = translated_in("/s", "[program:a]\ncommand=a", &set).unwrap().1;
+        assert_eq!(units[0].env.contains_key("LC_CTYPE"), is_coerced, "{name}={value}");
+    }
+    assert_eq!(unit("environment=LC_CTYPE=C").env["LC_CTYPE"], "C");
+}
+
+#[test]
+fn a_login_needs_the_name_and_the_password() {
+    let login = |user: &str, password: &str| Login { user: user.into(), password: password.into() };
+    let hashed = "{SHA}82ab876d1387bfafe46cc1c8a2ef074eae50cb1d";
+    for server in [login("a", "thepassword"), login("a", hashed)] {
+        assert!(server.admits(&login("a", "thepassword").header()));
+        for wrong in
+            [login("b", "thepassword").header(), login("a", hashed).header(), login("a", "").header(), "".into()]
+        {
+            assert!(!server.admits(&wrong), "{wrong}");
+        }
+    }
+}
+
+#[test]
+fn a_call_comes_back_as_it_was_and_has_limits() {
+    let values = [serde_json::json!(["<&ä>", -3, true, { "a": [] }])];
+    assert_eq!(xml_rpc::parse(&xml_rpc::call("m", &values)), Ok(("m".into(), values.into())));
+
+    let deep = "<value><array><data>".repeat(20_000) + &"</data></array></value>".repeat(20_000);
+    assert!(xml_rpc::parse(&format!("<methodCall><params><param>{deep}</param></params></methodCall>")).is_err());
+    assert!(xml_rpc::parse("<!DOCTYPE a [<!ENTITY b 'c'>]><methodCall>&b;</methodCall>").is_err());
+}
+
+#[test]
+fn states_between_two_documents_are_reported_once() {
+    use UnitState::{Backoff, Done, Starting, Up, Waiting};
+    let (plan, _) = program("");
+    let states = [(0, Starting), (1, Up), (9, Backoff), (1009, Waiting), (1009, Starting), (1010, Up), (3000, Done)];
+    let history =
+        states.map(|(at, state)| HistoryEntry { at, state, pid: (state == Up).then_some(7), why: None }).into();
+    let (first_start_us, last_exit) = (Some(0), Some(ExitReason::Code(0)));
+    let unit =
+        UnitStatus { name: "a".into(), restarts: 1, history, first_start_us, last_exit, ..UnitStatus::default() };
+    let status = Status { written: 3000, units: vec![unit], ..Status::default() };
+
+    let mut observer = Observer::default();
+    let events = observer.observe(&plan, &status);
+    let texts = events[2..].iter().map(|event| event.payload.replace("processname:a groupname:a", &event.name));
+    let expected = [
+        "PROCESS_STATE_STARTING from_state:STOPPED tries:0",
+        "PROCESS_STATE_BACKOFF from_state:STARTING tries:1",
+        "PROCESS_STATE_STARTING from_state:BACKOFF tries:1",
+        "PROCESS_STATE_RUNNING from_state:STARTING pid:7",
+        "PROCESS_STATE_EXITED from_state:RUNNING expected:1 pid:7",
+    ];
+    assert_eq!(Vec::from_iter(texts), expected);
+    assert_eq!(observer.observe(&plan, &status), []);
+}
+
+#[test]
+fn two_exits_in_one_document_keep_their_own_codes() {
+    use UnitState::{Backoff, Done, Starting, Up, Waiting};
+    let history = [Starting, Up, Backoff, Waiting, Starting, Up, Done]
+        .map(|state| HistoryEntry { state, ..HistoryEntry::default() });
+    let unit = UnitStatus {
+        name: "a".into(),
+        restarts: 1,
+        history: history.into(),
+        first_start_us: Some(0),
+        previous_exit: Some(ExitReason::Code(1)),
+        last_exit: Some(ExitReason::Code(0)),
+        ..UnitStatus::default()
+    };
+    let events =
+        Observer::default().observe(&program("startsecs=0").0, &Status { units: vec![unit], ..Status::default() });
+    let exits = events.iter().filter(|event| event.name == "PROCESS_STATE_EXITED");
+    assert!(exits.map(|event| event.payload.contains("expected:1")).eq([false, true]));
+}
+
+#[test]
+fn a_crontab_may_have_the_fields_of_supercronic() {
+    for (fields, schedule, script) in [
+        ("0 5 3 ? * MON *", "5 3 * * MON", "x 5%"),
+        ("30 * * * * * *", "* * * * *", "sleep 30; x 5%"),
+        ("*/15 * * * * * *", "every 15s", "x 5%"),
+        ("5 3 * * * *", "5 3 * * *", "x 5%"),
+    ] {
+        let job = translated("/jobs", &format!("{fields} x 5%"), 0).unwrap().1.remove(0);
+        assert_eq!([&job.schedule.unwrap(), &job.exec[2]], [schedule, script]);
+    }
+}
+
+#[test]
+fn chosen_processes_keep_their_ports_and_the_release() {
+    let only =
+        |name: &str| translated_in("/Procfile", "a: x\nb: x\nrelease: x", &|context| context.only = vec![name.into()]);
+    let units = only("b").unwrap().1;
+    assert!(units.iter().map(|unit| &unit.name).eq(["release", "b"]));
+    assert_eq!(units[1].env["PORT"], "5100");
+    assert!(only("c").unwrap_err().contains("no Procfile has a process c"));
 }
 
 #[test]
@@ -160,16 +254,13 @@ fn output_goes_where_the_file_says() {
 fn a_setting_that_changes_its_meaning_is_named() {
     let (plan, _) =
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
-    assert!(plan.notes().map(|note| note.contains("HUP")).eq([true]));
+    assert!(plan.notes().next().is_none());
     for (lines, word) in [
         ("depends_on=b", "depends_on"),
-        ("killasgroup=true", "killasgroup"),
-        ("", "startretries=3 becomes FATAL at 9"),
-        ("", "an expected exit within startsecs"),
+        ("[eventlistener:l]\ncommand=x\nevents=TICK,PROCESS_LOG", "gets no PROCESS_LOG"),
         ("command=x ${PUID}", "no shell"),
         ("environment=PATH='/x:$PATH'", "%(ENV_X)s"),
         ("autorestrat=true\nstopwaitsecs=999999999", "did you mean autorestart"),
-        ("stdout_logfile=/dev/stdout", "both go"),
         ("stdout_syslog=true", "syslog"),
         ("  user=www", "indented"),
         ("user=www", "uid 7"),
@@ -195,7 +286,11 @@ fn a_mistake_has_its_place_and_its_cause() {
         ("/Procfile", "a: b\nc d", "NAME: COMMAND"),
         ("/Procfile", "a: b\na: c", "two programs"),
         ("/crontab", "\n61 * * * * a", "minute"),
-        ("/crontab", "\n* * * * * * a", "five fields"),
+        ("/crontab", "\n* * * * * 2030 a", "five fields"),
+        ("/crontab", "\n*/7 * * * * * * a", "seconds"),
+        ("/s", "[eventlistener:a]\nevents=TICK_7", "no event"),
+        ("/s", "[inet_http_server]\nport=web", "127.0.0.1:9001"),
+        ("/s", "\n[inet_http_server]\nport=1\npassword=a", "username"),
         ("/crontab", "\n* * * * /bin/x", "too few"),
         ("/etc/cron.d/a", "@daily /bin/x\n@daily www x", "names none"),
         ("/etc/cron.d/a", "\n* * * * * nobody a", "no user"),
@@ -224,7 +319,8 @@ fn a_crontab_may_name_users() {
         ("/etc/cron.d/a", "/bin/a b", None, "/bin/a b"),
         ("/jobs", "node a", None, "node a"),
         ("/jobs", "www date +\\%F", Some("www"), "date +%F"),
-        ("/etc/crontabs/www", "cat%a%b", Some("www"), "printf '%s\\n' 'a\nb' | { cat\n}"),
+        ("/etc/crontabs/www", "date +%F", Some("www"), "date +%F"),
+        ("/var/spool/cron/crontabs/www", "cat%a%b", Some("www"), "printf '%s\\n' 'a\nb' | { cat\n}"),
     ] {
         let job = translated(path, &format!("A = 'b'\nCRON_TZ=UTC\n*/5\t* * * *  {line}"), 0).unwrap().1.remove(0);
         assert_eq!(
@@ -249,8 +345,17 @@ fn the_state_depends_on_startsecs() {
         let (pid, written) = ((state == UnitState::Up).then_some(7), seconds * 1000);
         let history = vec![HistoryEntry { state: UnitState::Starting, ..HistoryEntry::default() }];
         let (since, ready_ms) = (if pid.is_some() { 0 } else { written }, Some(0));
-        let unit =
-            UnitStatus { name: "a".into(), state, reason, pid, since, history, ready_ms, ..UnitStatus::default() };
+        let unit = UnitStatus {
+            name: "a".into(),
+            state,
+            reason,
+            pid,
+            since,
+            history,
+            ready_ms,
+            failed_starts: (seconds < 5).then_some(1),
+            ..UnitStatus::default()
+        };
         let status = Status { written, units: vec![unit], ..Status::default() };
         let process = Process::find(&plan.programs[0], &status).unwrap();
         assert_eq!(process.state(), expected);
@@ -276,7 +381,7 @@ fn a_guess_or_a_skipped_line_is_named() {
         ("/srv/Procfile", "web: x", "X overrides"),
         ("/srv/Procfile", "web: x", "not expanded"),
         ("/units", "exec: x", "taken for a Procfile"),
-        ("/a.conf", "[inet_http_server]\nport=1", "not opened"),
+        ("/crontab", "* * * * * * x", "the year"),
     ] {
         assert!(translated(path, text, 0).unwrap().0.notes().any(|note| note.contains(word)), "{text}");
     }

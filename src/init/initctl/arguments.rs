@@ -146,6 +146,9 @@ pub(crate) enum Command {
         /// The time limit for a shutdown, such as 40s.
         #[arg(long, value_name = "TIME", value_hint = ValueHint::Other)]
         budget: Option<String>,
+        /// Run only these processes of a Procfile, such as web,worker.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',', value_hint = ValueHint::Other)]
+        only: Vec<String>,
     },
     /// Check a unit table.
     ///
@@ -209,11 +212,26 @@ pub(crate) enum Command {
 #[command(name = "initctl")]
 pub(crate) enum Internal {
     Launch(LaunchArgs),
-    LogFiles {
-        directory: String,
-        #[arg(value_parser = |text: &str| LogFile::parse(text).ok_or("it is not MAX_BYTES:BACKUPS:PATH"))]
-        files: Vec<LogFile>,
-    },
+    LogFiles(LogFilesArgs),
+    SupervisorServer { directory: PathBuf },
+    SupervisorReload { directory: PathBuf },
+}
+
+#[derive(Args)]
+pub(crate) struct LogFilesArgs {
+    pub directory: String,
+    #[arg(value_parser = log_file)]
+    pub files: Vec<LogFile>,
+    /// A file that gets the output of all programs.
+    #[arg(long, value_parser = log_file)]
+    pub copy: Option<LogFile>,
+    /// Print the output of all programs.
+    #[arg(long)]
+    pub show: bool,
+}
+
+fn log_file(text: &str) -> Result<LogFile, &'static str> {
+    LogFile::parse(text).ok_or("it is not MAX_BYTES:BACKUPS:PATH")
 }
 
 #[derive(Args)]
@@ -224,6 +242,9 @@ pub(crate) struct LaunchArgs {
     pub stderr: Option<String>,
     #[arg(long)]
     pub user: Option<u32>,
+    /// The private directory, and below it the name of the pool.
+    #[arg(long)]
+    pub listener: Option<String>,
     #[arg(long)]
     pub directory: String,
 }

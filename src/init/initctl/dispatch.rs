@@ -13,7 +13,7 @@ use crate::display::key_help;
 use crate::exit_code::Error;
 use crate::output::print_ok;
 use crate::readers::log_reader::TimeRange;
-use crate::run::{launch, log_files, record, start};
+use crate::run::{launch, log_files, record, server, session, start};
 use cli::Invocation;
 use units::unit::Operation;
 use units::unit::table::SHIPPED_TABLE;
@@ -26,7 +26,9 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
     if arguments.first().and_then(|name| name.to_str()).is_some_and(Internal::has_subcommand) {
         return match cli::parse(arguments)? {
             Invocation::Run(Internal::Launch(arguments)) => launch::run(&arguments),
-            Invocation::Run(Internal::LogFiles { directory, files }) => log_files::run(&directory, files),
+            Invocation::Run(Internal::LogFiles(arguments)) => log_files::run(arguments),
+            Invocation::Run(Internal::SupervisorServer { directory }) => server::run(directory),
+            Invocation::Run(Internal::SupervisorReload { directory }) => session::restart_all(&directory),
             Invocation::Help(_) | Invocation::Version => print_ok(&help_page("run")),
         };
     }
@@ -59,7 +61,7 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::Metrics(target) => status::metrics(&target),
         Command::Check { root, json: true, .. } => check::print_json(root.as_deref().unwrap_or(Path::new("/"))),
         Command::Check { files, root, .. } => check::run(root.as_deref().unwrap_or(Path::new("/")), &files),
-        Command::Run { files, budget } => start::run(&files, budget),
+        Command::Run { files, budget, only } => start::run(&files, budget, only),
         Command::Table => print_ok(SHIPPED_TABLE),
         Command::List(target) => status::names(&target),
         Command::Jobd => jobd::run(),

@@ -55,7 +55,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
     }
     if path.ends_with("supervisorctl") {
         sys::logger::init("supervisorctl", Target::Stderr, LevelFilter::Info);
-        return run::supervisorctl::run(arguments.collect());
+        return run::supervisorctl::run(path, arguments.collect());
     }
     systemd_compat::run(&program, &mut arguments).unwrap_or_else(|| run_initctl(arguments, build))
 }

@@ -179,7 +179,7 @@ pub fn run(version: &'static str) -> u8 {
         Task::License => print(1, concat!("clusteros-init is under ", env!("CARGO_PKG_LICENSE"), "\n")),
         Task::Check => check(&options),
         Task::Rescue => {
-            process::set_name(PROCESS_NAME);
+            process::set_name(process_name());
             rescue::reap(platform, call.foreign)
         }
         Task::ReadTable => read_table(&options, platform, given.signal_state),
@@ -190,7 +190,11 @@ pub fn run(version: &'static str) -> u8 {
 }
 
 /// Our name in lists of processes, independent of the name of our program's file. Clients find PID 1 by it.
-const PROCESS_NAME: &CStr = c"clusteros-init";
+/// In the place of supervisord it has that name, which probes and init scripts look for.
+fn process_name() -> &'static CStr {
+    let is_supervisord = std::env::args_os().next().is_some_and(|own| Path::new(&own).ends_with("supervisord"));
+    if is_supervisord { c"supervisord" } else { c"clusteros-init" }
+}
 
 /// The signal state, the descriptors and the parent with which this process was started.
 struct Inherited {
@@ -201,7 +205,10 @@ struct Inherited {
 
 /// Runs as an init until the node has shut down. Returns the exit status.
 fn run_init(mut options: Options, platform: Platform, call: Invocation, given: Inherited) -> u8 {
-    process::set_name(PROCESS_NAME);
+    process::set_name(process_name());
+    if let Some(level) = options.log_level {
+        log::set_max_level(level);
+    }
     let (resume, drill) = (options.resume.take(), options.drill);
     rescue::arm(platform, &call.foreign);
     let started = match resume {

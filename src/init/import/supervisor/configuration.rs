@@ -3,17 +3,20 @@
 use std::collections::BTreeMap;
 
 use super::ini::{DEFAULTS, Ini, Section};
-use super::listener;
 use super::program::{self, Shared, other_user};
 use super::settings::Settings;
+use super::{locale, sockets};
 use crate::host::{Context, Host, join, parent};
-use crate::plan::{Plan, Process};
+use crate::plan::{LogFile, Plan, Process};
+use crate::server::{Address, Level, Login};
 use base::suggest::nearest;
 use base::text::lookalike::lookalike;
 use base::text::pattern::is_pattern;
 
 const MAIN: &str = "supervisord";
 const DEFAULT_PRIORITY: i64 = 999;
+/// Listeners start first, and stop last.
+const LISTENER_PRIORITY: i64 = -1;
 
 /// Adds the programs of `files` to `plan`. Each file is given as its absolute path and its text.
 pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
@@ -30,23 +33,22 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
     main.define("host_node_name", &host.context.host_name);
     let context = own_process(&main, host, plan)?;
     // Supervisor expands this value twice.
-    let variables =
+    let mut variables =
         main.define_variables(&main.expand("environment", &main.text("environment")?.unwrap_or_default())?)?;
-    let mut shared = Shared {
+    if let Some(locale) = locale::coerced(host) {
+        variables.entry("LC_CTYPE".to_owned()).or_insert_with(|| locale.to_owned());
+    }
+    own_log(&main, host, plan)?;
+    for section in of_kind(&ini, "unix_http_server").chain(of_kind(&ini, "inet_http_server")) {
+        plan.server.sockets.push(sockets::socket(&main.of(section), host)?);
+    }
+
+    let shared = Shared {
         host: Host { context: &context, ..*host },
         variables,
-        server_url: server_url(&ini, &main, &host.context.directory)?,
+        server_url: plan.server.sockets.first().map(|socket| socket.address.url()),
         umask: main.umask()?.or(Some(0o22)).filter(|_| plan.process.detaches),
-        listeners: Vec::new(),
     };
-    for section in of_kind(&ini, "eventlistener") {
-        let mut listener = main.of(section);
-        let name = listener.name()?;
-        for (expansion, value) in [("program_name", name.as_str()), ("group_name", &name), ("process_num", "0")] {
-            listener.define(expansion, value);
-        }
-        shared.listeners.push(listener::effect(&listener, &shared.host, plan)?);
-    }
     for ((priority, group), members) in groups(&ini, &main)? {
         for section in members {
             program::translate(main.of(section), &group, priority, &shared, plan)?;
@@ -55,13 +57,11 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
     if context.helper.is_none() {
         plan.note(
             &main.header(),
-            "with this table, stdin is /dev/null, supervisorctl does not work, and HUP only reloads",
+            "with this table, stdin is /dev/null, there is no socket, logfile or supervisorctl, and HUP only reloads",
         );
         if let Some(seconds) = plan.budget_seconds() {
             plan.note(&main.header(), &format!("stopwaitsecs needs clusteros-init --budget {seconds}s"));
         }
-    } else {
-        plan.note(&main.header(), "HUP neither reads the files nor restarts the programs; use supervisorctl reload");
     }
     ini.sections.iter().for_each(|section| note_the_rest(section, plan));
     Ok(())
@@ -125,23 +125,49 @@ fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<
     if let Some(directory) = main.text("directory")?.filter(|_| plan.process.detaches) {
         context.directory = join(&context.directory, &directory);
     }
-    if main.text("logfile")?.is_some_and(|path| !path.starts_with("/dev/") && !path.starts_with("/proc/")) {
-        plan.note(&main.header(), "logfile is not written: PID 1 logs to the container's output");
-    }
-    main.take("logfile_maxbytes");
-    main.take("logfile_backups");
     Ok(context)
 }
 
-/// The address of supervisord's server, which its programs get in a variable.
-fn server_url<'a>(ini: &'a Ini, main: &Settings<'a>, directory: &str) -> Result<Option<String>, String> {
-    if let Some(section) = of_kind(ini, "unix_http_server").next() {
-        return Ok(Some(format!("unix://{}", join(directory, &main.of(section).required("file")?))));
+/// Reads the settings for the log of supervisord.
+fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> Result<(), String> {
+    let level = main.parsed("loglevel", "critical, error, warn, info, debug, trace or blather", |text| match text {
+        "critical" | "error" => Some(Level::Error),
+        "warn" | "warning" => Some(Level::Warn),
+        "info" => Some(Level::Info),
+        "debug" | "trace" | "blather" => Some(Level::Debug),
+        _ => None,
+    })?;
+    let path = main.text("logfile")?.map(|path| join(&host.context.directory, &path));
+    let is_stream = path.as_ref().is_some_and(|path| (host.is_stream)(path));
+    let max_bytes = main.size("logfile_maxbytes")?.unwrap_or(50 << 20);
+    let backups = main.count("logfile_backups", 10)?;
+
+    let server = &mut plan.server;
+    server.level = level.unwrap_or_default();
+    // `silent` with `logfile=/dev/stdout` is the usual way to get each line once.
+    server.is_silent = main.flag("silent", false)? && (!is_stream || path.as_deref() == Some("/dev/null"));
+    server.log = path.filter(|_| !is_stream).map(|path| LogFile { path, max_bytes, backups });
+    server.identifier = main.text("identifier")?.unwrap_or_else(|| "supervisor".to_owned());
+    // These concern only the files of automatic logs, whose names are random.
+    main.take("childlogdir");
+    main.take("nocleanup");
+    if main.flag("strip_ansi", false)? {
+        plan.note(&main.header(), "strip_ansi is ignored: the logs keep their colours");
     }
-    let Some(section) = of_kind(ini, "inet_http_server").next() else { return Ok(None) };
-    let address = main.of(section).required("port")?.to_lowercase();
-    let (host, port) = address.rsplit_once(':').unwrap_or(("", &address));
-    Ok(Some(format!("http://{}:{port}", if ["", "*"].contains(&host) { "localhost" } else { host })))
+    Ok(())
+}
+
+/// The address and the login in the `[supervisorctl]` of the file at `path`.
+///
+/// # Errors
+/// The first mistake.
+pub fn client(path: &str, text: &str, host: &Host<'_>) -> Result<(Option<Address>, Option<Login>), String> {
+    let mut ini = Ini::default();
+    ini.read(path, text)?;
+    include(&mut ini, parent(path), host, &mut Plan::default())?;
+    let Some(section) = ini.section("supervisorctl") else { return Ok((None, None)) };
+    let settings = Settings::new(&ini, section, &host.context.variables);
+    Ok((settings.text("serverurl")?.and_then(|url| Address::from_url(&url)), sockets::login(&settings)?))
 }
 
 /// The programs of each group, by the group's priority and name.
@@ -168,6 +194,10 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
     for section in of_kind(ini, "program").filter(|section| !listed.contains(&&section.name)) {
         groups.entry(key(&main.of(section))?).or_default().push(section);
     }
+    for listener in of_kind(ini, "eventlistener").map(|section| main.of(section)) {
+        let key = (listener.integer("priority", LISTENER_PRIORITY)?, listener.name()?);
+        groups.entry(key).or_default().push(listener.section);
+    }
     Ok(groups)
 }
 
@@ -175,13 +205,11 @@ fn groups<'a>(ini: &'a Ini, main: &Settings<'a>) -> Result<Groups<'a>, String> {
 fn note_the_rest(section: &Section, plan: &mut Plan) {
     let mut note = |text: &str| plan.note(&format!("[{}]", section.name), text);
     match kind(section) {
-        "eventlistener" | "supervisorctl" => {}
+        "supervisorctl" => {}
         "rpcinterface" if section.name == "rpcinterface:supervisor" => {}
-        "unix_http_server" | "inet_http_server" => {
-            note("is not opened: supervisorctl works without it, for root and for the user of PID 1");
-        }
         "fcgi-program" => note("is not run: write a [program:NAME] that opens its socket itself"),
-        MAIN | DEFAULTS | "program" | "group" | "include" => {
+        MAIN | DEFAULTS | "program" | "group" | "include" | "eventlistener" | "unix_http_server"
+        | "inet_http_server" => {
             let mut unused = Vec::new();
             for (key, entry) in &section.entries {
                 let is_setting =

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
+
+use super::xml_rpc::Code;
 use crate::plan::{Plan, Program};
 use base::signal::{self, Signal};
 use units::control::{Status, UnitStatus};
@@ -12,27 +15,34 @@ use units::unit::{ExitReason, Reason, UnitState};
 pub const NOT_FOUND: u8 = 127;
 /// The exit code of `initctl launch` for a file that it may not execute.
 pub const NOT_EXECUTABLE: u8 = 126;
+/// A process of a Procfile that still has to wait after this many restarts is shown as FATAL.
+const PROCFILE_RETRIES: u32 = 3;
 
 /// Supervisor's state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     /// It was stopped, or never started.
-    Stopped,
+    Stopped = 0,
     /// It has run for less than `startsecs`.
-    Starting,
+    Starting = 10,
     /// It has run for longer.
-    Running,
+    Running = 20,
     /// Its start has failed, and is retried.
-    Backoff,
+    Backoff = 30,
     /// It has got the stop signal.
-    Stopping,
+    Stopping = 40,
     /// It has exited after `startsecs`.
-    Exited,
+    Exited = 100,
     /// Its start has failed, and is not retried.
-    Fatal,
+    Fatal = 200,
 }
 
 impl State {
+    /// Its name in Supervisor.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_ascii_uppercase()
+    }
+
     /// Whether `start` has nothing to do, and `stop` has.
     pub fn is_started(self) -> bool {
         matches!(self, State::Starting | State::Running | State::Backoff)
@@ -47,7 +57,8 @@ impl State {
 /// A program and its unit, at the time of a status document.
 #[derive(Clone, Copy)]
 pub struct Process<'a> {
-    program: &'a Program,
+    /// The program.
+    pub program: &'a Program,
     /// The unit.
     pub unit: &'a UnitStatus,
     now: u64,
@@ -60,10 +71,14 @@ impl<'a> Process<'a> {
         Some(Process { program, unit, now: status.written })
     }
 
+    /// The time of its last start in milliseconds, or 0.
+    fn last_start(&self) -> u64 {
+        self.unit.history.iter().rfind(|entry| entry.state == UnitState::Starting).map_or(0, |entry| entry.at)
+    }
+
     /// The milliseconds that its present or last run lacks for `startsecs`.
     pub fn missing_ms(&self) -> u64 {
-        let start =
-            self.unit.history.iter().rfind(|entry| entry.state == UnitState::Starting).map_or(0, |entry| entry.at);
+        let start = self.last_start();
         let end = if self.unit.pid.is_some() { self.now } else { self.unit.since };
         (start + u64::from(self.program.start_seconds) * 1000).saturating_sub(end)
     }
@@ -73,14 +88,14 @@ impl<'a> Process<'a> {
         self.unit.ready_ms.is_none() && matches!(self.unit.state, UnitState::Backoff | UnitState::Failed)
     }
 
-    /// What is wrong with the file of the program, in the words of `start` and in those of `status`.
-    pub fn file_error(&self) -> Option<(&'static str, String)> {
+    /// What is wrong with the file of the program, as the fault of `start` and in the words of `status`.
+    pub fn file_error(&self) -> Option<(Code, String)> {
         let file = &self.program.executable;
         match self.unit.last_exit.filter(|_| self.cannot_run())? {
-            _ if self.unit.reason() == Some(Reason::ExecFailed) => Some(("no such file", self.unit.why.clone()?)),
-            ExitReason::Code(NOT_FOUND) => Some(("no such file", format!("can't find command '{file}'"))),
+            _ if self.unit.reason() == Some(Reason::ExecFailed) => Some((Code::NO_FILE, self.unit.why.clone()?)),
+            ExitReason::Code(NOT_FOUND) => Some((Code::NO_FILE, format!("can't find command '{file}'"))),
             ExitReason::Code(NOT_EXECUTABLE) => {
-                Some(("file is not executable", format!("command at '{file}' is not executable")))
+                Some((Code::NOT_EXECUTABLE, format!("command at '{file}' is not executable")))
             }
             _ => None,
         }
@@ -89,24 +104,55 @@ impl<'a> Process<'a> {
     /// The state that supervisord would show.
     pub fn state(&self) -> State {
         let (unit, has_started) = (self.unit, self.missing_ms() == 0);
-        let cannot_run = self.cannot_run();
         match unit.state {
             UnitState::Off | UnitState::Skipped => State::Stopped,
             UnitState::Up if has_started => State::Running,
             UnitState::Up | UnitState::Waiting | UnitState::Starting => State::Starting,
             UnitState::Stopping | UnitState::Stuck => State::Stopping,
-            // With `startsecs=0` the unit has no `give-up`, and a missing program must not pass a health check.
-            UnitState::Backoff if cannot_run && unit.restarts >= self.program.start_retries => State::Fatal,
-            UnitState::Backoff if cannot_run || !has_started => State::Backoff,
-            UnitState::Failed | UnitState::Done
-                if cannot_run || !has_started || unit.reason() == Some(Reason::GaveUp) =>
-            {
-                State::Fatal
+            UnitState::Backoff if unit.failed_starts.is_some() => State::Backoff,
+            UnitState::Failed if unit.reason() == Some(Reason::GaveUp) => State::Fatal,
+            // The process of a Procfile is retried for ever, but must not pass a health check meanwhile.
+            UnitState::Backoff if self.program.priority.is_none() => {
+                if unit.restarts >= PROCFILE_RETRIES {
+                    State::Fatal
+                } else {
+                    State::Backoff
+                }
             }
             // supervisord restarts such a program before it answers, so a health check passes.
             UnitState::Backoff => State::Starting,
             UnitState::Failed | UnitState::Done => State::Exited,
         }
+    }
+
+    /// The result of `getProcessInfo`. `offset` is that of the local time, in seconds.
+    pub fn info(&self, offset: i64) -> Value {
+        let (unit, state) = (self.unit, self.state());
+        let runs = |state| matches!(state, UnitState::Starting | UnitState::Up | UnitState::Stopping);
+        let end = unit.history.windows(2).rfind(|pair| runs(pair[0].state) && !runs(pair[1].state));
+        let has_failed = matches!(state, State::Backoff | State::Fatal);
+        let exit_status = match unit.last_exit.filter(|_| unit.pid.is_none() && !has_failed) {
+            Some(ExitReason::Code(code)) => i32::from(code),
+            Some(_) => -1,
+            None => 0,
+        };
+        let [stdout, stderr] = self.program.log_files.each_ref().map(|log| log.as_ref().map_or("", |log| &log.path));
+        json!({
+            "name": self.program.name,
+            "group": self.program.group,
+            "start": self.last_start() / 1000,
+            "stop": end.map_or(0, |pair| pair[1].at / 1000),
+            "now": self.now / 1000,
+            "state": state as u8,
+            "statename": state.name(),
+            "spawnerr": if has_failed { self.description(offset) } else { String::new() },
+            "exitstatus": exit_status,
+            "logfile": stdout,
+            "stdout_logfile": stdout,
+            "stderr_logfile": stderr,
+            "pid": unit.pid.unwrap_or(0),
+            "description": self.description(offset),
+        })
     }
 
     /// The last column of `status`. `offset` is that of the local time, in seconds.
@@ -144,7 +190,7 @@ impl<'a> Process<'a> {
 pub fn status_lines(processes: &[Process<'_>], offset: i64) -> Vec<String> {
     let width = processes.iter().map(|process| process.program.full_name().chars().count()).fold(30, usize::max) + 3;
     let line = |process: &Process<'_>| {
-        let state = format!("{:?}", process.state()).to_ascii_uppercase();
+        let state = process.state().name();
         format!("{:width$}{state:10}{}", process.program.full_name(), process.description(offset))
     };
     processes.iter().map(line).collect()
@@ -222,7 +268,6 @@ pub fn changes(old: &Plan, new: &Plan) -> BTreeMap<String, Change> {
 /// The plan `old`, with these `groups` as they are in `new`.
 pub fn with_groups(old: &Plan, new: &Plan, groups: &[&str]) -> Plan {
     let mut plan = old.clone();
-    plan.missing.clone_from(&new.missing);
     plan.programs.retain(|program| !groups.contains(&program.group.as_str()));
     for program in new.programs.iter().filter(|program| groups.contains(&program.group.as_str())) {
         let later =

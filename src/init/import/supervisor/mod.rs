@@ -3,12 +3,19 @@
 
 pub(crate) mod configuration;
 pub mod control;
+mod defaults;
+pub mod events;
 mod ini;
 mod listener;
+mod locale;
 mod output;
 mod program;
 mod restarts;
 mod settings;
+mod sockets;
 mod syntax;
+pub mod xml_rpc;
 
+pub use configuration::client;
+pub use defaults::packaged_file;
 pub use syntax::split_command;

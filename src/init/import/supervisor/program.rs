@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::control::parse_signal;
-use super::listener::{self, Effect};
 use super::settings::Settings;
 use super::syntax::split_command;
-use super::{output, restarts};
-use crate::host::{Host, User, candidates, file_name, join};
+use super::{listener, output, restarts};
+use crate::host::{Host, User, file_name, join};
 use crate::plan::{COMMAND_VARIABLE, MAX_SECONDS, Plan, Program, READY_FD, STOP_SECONDS, list};
 use base::signal;
 use base::text::placeholder::variable;
+use units::unit::literal;
 use units::unit::parser::MAX_UNITS;
 use units::unit::parser::value::is_program;
 
@@ -21,7 +21,6 @@ pub struct Shared<'a> {
     pub variables: BTreeMap<String, String>,
     pub server_url: Option<String>,
     pub umask: Option<u64>,
-    pub listeners: Vec<Effect>,
 }
 
 /// Adds the processes of a program to `plan`, in the order of their names. `priority` is that of its `group`.
@@ -35,12 +34,15 @@ pub fn translate(
     let name = settings.name()?;
     settings.define("program_name", &name);
     settings.define("group_name", group);
-    if settings.integer("priority", priority)? != priority {
-        plan.note(
-            &settings.header(),
-            "priority has no effect in a group: its programs start in the order of their list",
-        );
+    let own_priority = settings.integer("priority", 999)?;
+    let is_listener = settings.section.name.starts_with("eventlistener:");
+    let pool = if is_listener { listener::pool(&settings, plan)? } else { None };
+    if is_listener && (pool.is_none() || shared.host.context.helper.is_none()) {
+        plan.note(&settings.header(), if pool.is_none() { "is not run" } else { "only initctl run runs a listener" });
+        settings.section.entries.values().for_each(|entry| entry.is_used.set(true));
+        return Ok(());
     }
+
     let (count, first) = (settings.count("numprocs", 1)?, settings.integer("numprocs_start", 0)?);
     if count as usize > MAX_UNITS {
         return Err(settings.mistake("numprocs", &format!("it is too large; write at most {MAX_UNITS}")));
@@ -54,7 +56,7 @@ pub fn translate(
         settings.define("process_num", &number.to_string());
         let process = process(
             settings.clone(),
-            Program { priority: Some(priority), ..Program::new(group, &name) },
+            Program { priority: Some(priority), own_priority, pool: pool.clone(), ..Program::new(group, &name) },
             shared,
             plan,
         )?;
@@ -112,7 +114,7 @@ fn process(
     if own_variables.values().any(|value| variable(value).is_some()) {
         plan.note(&settings.header(), "$X in environment is not expanded, as under supervisord; write %(ENV_X)s");
     }
-    let mut options = output::translate(&settings, context, &mut program, plan)?;
+    let mut options = output::translate(&settings, &shared.host, &mut program, plan)?;
     if let Some(mask) = settings.umask()?.or(shared.umask) {
         program.set_text("umask", &format!("{:03o}", mask & 0o777));
     }
@@ -120,8 +122,8 @@ fn process(
     if program.is_manual {
         program.set("enabled", false);
     }
-    restarts::translate(&settings, listener::ending(&shared.listeners, &program.name), &mut program, plan)?;
-    stop(&settings, is_proxied, &mut program, plan)?;
+    restarts::translate(&settings, &mut program)?;
+    start_and_stop(&settings, is_proxied, &mut program)?;
 
     let url = settings.text("serverurl")?.filter(|url| !url.eq_ignore_ascii_case("auto")).or(shared.server_url.clone());
     let mut variables = BTreeMap::new();
@@ -140,12 +142,8 @@ fn process(
     let directory = join(&context.directory, settings.text("directory")?.as_deref().unwrap_or("."));
     program.executable.clone_from(&argv[0]);
     if let Some(helper) = &context.helper {
-        if let Some(key) = missing_key(&argv[0], &directory, &variables, &shared.host) {
-            plan.note(
-                &settings.header(),
-                &format!("its {key} does not exist, so priority does not apply to this program"),
-            );
-            plan.missing.insert(program.full_name());
+        if program.pool.is_some() {
+            options.push(format!("--listener={}/{}", helper.directory, program.group));
         }
         options.extend(user.map(|user| format!("--user={}", user.uid)));
         // The slash keeps PID 1 from taking the directory's name for that of a program.
@@ -167,20 +165,8 @@ fn process(
     Ok(program)
 }
 
-/// The key whose path does not exist, for a program with these `variables`.
-fn missing_key(
-    executable: &str,
-    directory: &str,
-    variables: &BTreeMap<String, String>,
-    host: &Host<'_>,
-) -> Option<&'static str> {
-    let path = variables.get("PATH").or(host.context.variables.get("PATH")).map(String::as_str);
-    let is_found = candidates(executable, path, directory).iter().any(|file| (host.exists)(file));
-    if (host.exists)(directory) { (!is_found).then_some("command") } else { Some("directory") }
-}
-
-/// Sets the keys for a stop. `stops_all`: all processes of the program get the signal.
-fn stop(settings: &Settings<'_>, stops_all: bool, program: &mut Program, plan: &mut Plan) -> Result<(), String> {
+/// Sets the keys for a start and a stop. `stops_all`: all processes of the program get the stop signal.
+fn start_and_stop(settings: &Settings<'_>, stops_all: bool, program: &mut Program) -> Result<(), String> {
     if let Some(signal) = settings.parsed("stopsignal", "a signal such as TERM or QUIT", parse_signal)? {
         program.set_text("stop-signal", &signal::name(signal));
     }
@@ -189,14 +175,18 @@ fn stop(settings: &Settings<'_>, stops_all: bool, program: &mut Program, plan: &
         program.set_text("stop-timeout", &format!("{}s", program.stop_seconds));
     }
     let as_group = settings.flag("stopasgroup", false)?;
-    if settings.flag("killasgroup", as_group)? != as_group {
-        plan.note(
-            &settings.header(),
-            "killasgroup follows stopasgroup: SIGKILL goes to the same processes as stopsignal",
-        );
-    }
     if !stops_all {
         program.set_text("kill", if as_group { "group" } else { "main" });
     }
+
+    program.start_seconds = settings.count("startsecs", 1)?.min(MAX_SECONDS);
+    let rules = format!(
+        "{{ start-time = \"{}s\", start-retries = {}, kill-group = {}, stop-group = {} }}",
+        program.start_seconds,
+        settings.count("startretries", 3)?,
+        settings.flag("killasgroup", as_group)?,
+        literal(&program.group),
+    );
+    program.set("supervisor", rules);
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! `initctl launch`: prepares a process as supervisord does, and executes a program in it.
 //!
-//! The unit is ready just before the exec. So the programs keep their order, and `supervisorctl` can tell a missing
-//! program from one that has exited with 127.
+//! The unit is ready just before the exec. So a missing program is always a failed start, and `supervisorctl` can tell it
+//! from one that has exited with 127.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +15,9 @@ use log::warn;
 use nix::unistd::{AccessFlags, access, dup2_stderr};
 
 use super::account::become_user;
-use super::log_files::connect;
+use super::listeners;
+use super::log_files::create_fifo;
+use super::record::is_ours;
 use crate::arguments::LaunchArgs;
 use crate::exit_code::{Error, FAILURE};
 use base::logging::reason;
@@ -25,7 +28,7 @@ use import::supervisor::split_command;
 use sys::descriptor;
 
 /// Executes the program. Returns only after a failure.
-pub(crate) fn run(LaunchArgs { stdout, stderr, user, directory }: &LaunchArgs) -> Result<u8, Error> {
+pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &LaunchArgs) -> Result<u8, Error> {
     let unable = |code, verb: &str, path: &str, cause: io::Error| {
         Error::new(code, format!("unable to {verb} {path}: {}", reason(&cause)))
     };
@@ -36,12 +39,17 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, directory }: &LaunchArgs) -
         Ok(pipe) => _ = command.stdin(pipe),
         Err(cause) => warn!("unable to open a pipe in /proc: {}; stdin is /dev/null", reason(&cause)),
     }
-    let open = |path| connect(path).map_err(|cause| unable(FAILURE, "open", path, cause));
+    let open = |path| open_sink(path).map_err(|cause| unable(FAILURE, "open", path, cause));
     if let Some(path) = stdout {
         command.stdout(open(path)?);
     }
     if let Some(path) = stderr {
         command.stderr(open(path)?);
+    }
+    if let Some((directory, pool)) = listener.as_ref().and_then(|path| path.rsplit_once('/')) {
+        let pipes = listeners::join(Path::new(directory), pool);
+        let (events, answers) = pipes.map_err(|cause| unable(FAILURE, "get the events of", pool, cause))?;
+        command.stdin(events).stdout(answers);
     }
     user.map_or(Ok(()), become_user)?;
     env::set_current_dir(directory).map_err(|cause| unable(FAILURE, "enter the directory", directory, cause))?;
@@ -54,8 +62,40 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, directory }: &LaunchArgs) -
     Err(unable(NOT_FOUND, "execute", program, cause))
 }
 
+/// Opens `path` as the output of a program.
+fn open_sink(path: &str) -> io::Result<File> {
+    let open = || File::options().append(true).custom_flags(libc::O_NOCTTY).open(path);
+    // The container's output may be a socket, or belong to another user, so it is not opened again.
+    let duplicate = |is_stdout: bool| {
+        let own = if is_stdout {
+            io::stdout().as_fd().try_clone_to_owned()
+        } else {
+            io::stderr().as_fd().try_clone_to_owned()
+        };
+        own.map(File::from)
+    };
+    let link = Path::new(path).read_link().unwrap_or_default();
+    for name in [path, &link.to_string_lossy()] {
+        match name {
+            "/dev/stdout" | "/dev/stderr" => return duplicate(name == "/dev/stdout"),
+            "/proc/1/fd/1" | "/proc/1/fd/2" if sys::process::parent() == 1 => return duplicate(name.ends_with('1')),
+            "/proc/1/fd/1" | "/proc/1/fd/2" => return open().or_else(|_| duplicate(name.ends_with('1'))),
+            _ => {}
+        }
+    }
+
+    if Path::new(path).parent().is_some_and(is_ours) {
+        create_fifo(Path::new(path))?;
+    }
+    // This waits for the reader of a FIFO. Without one, the output of a short program would be lost at its exit.
+    let file = open()?;
+    // A program that is also a reader gets no SIGPIPE while the real reader restarts.
+    let is_fifo = file.metadata()?.file_type().is_fifo();
+    Ok(if is_fifo { File::options().read(true).write(true).open(path).unwrap_or(file) } else { file })
+}
+
 /// Tells PID 1 that this unit is ready, and closes the descriptor for that.
-fn report_ready() {
+pub(super) fn report_ready() {
     // The write fails only if PID 1 is stopping the unit.
     let _ = descriptor::write_once(READY_FD, b"\n");
     descriptor::close_inherited(vec![READY_FD]);

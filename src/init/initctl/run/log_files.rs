@@ -17,6 +17,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
+use crate::arguments::LogFilesArgs;
 use crate::exit_code::{Error, FAILURE, OK};
 use crate::output::print;
 use base::logging::reason;
@@ -28,44 +29,36 @@ use sys::Wait;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Creates the FIFO `path`, unless the path exists.
-fn create_fifo(path: &str) -> io::Result<()> {
+pub(super) fn create_fifo(path: &Path) -> io::Result<()> {
     match mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR) {
         // A program of any user may open /dev/stdout. The directory keeps others out.
         Ok(()) => fs::set_permissions(path, Permissions::from_mode(0o666)),
-        Err(_) if Path::new(path).exists() => Ok(()),
+        Err(_) if path.exists() => Ok(()),
         Err(errno) => Err(errno.into()),
     }
 }
 
-/// Opens the FIFO `path` as the output of a program.
-pub(super) fn connect(path: &str) -> io::Result<File> {
-    create_fifo(path)?;
-    // The first open waits for the reader. Without one, the output of a short program would be lost at its exit.
-    let _writer = File::options().write(true).open(path)?;
-    File::options().read(true).write(true).open(path)
-}
-
-/// `initctl log-files`: copies from the FIFOs in `directory` to `files`, until SIGTERM.
-pub(crate) fn run(directory: &str, files: Vec<LogFile>) -> Result<u8, Error> {
-    copy(directory, files).map(|()| OK).map_err(|cause| {
+/// `initctl log-files`: copies from the FIFOs to the files, until SIGTERM.
+pub(crate) fn run(arguments: LogFilesArgs) -> Result<u8, Error> {
+    let directory = arguments.directory.clone();
+    copy(arguments).map(|()| OK).map_err(|cause| {
         Error::new(FAILURE, format!("unable to read the programs' output in {directory}: {}", reason(&cause)))
     })
 }
 
-fn copy(directory: &str, files: Vec<LogFile>) -> io::Result<()> {
+fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Result<()> {
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
     let mut streams = Vec::new();
     for log in files {
-        let path = log.fifo(directory);
-        create_fifo(&path)?;
-        // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
-        drop(fs::create_dir_all(parent(&log.path)));
-        let mut writer = Writer { log, is_failing: false };
-        writer.write(b"");
+        let path = log.fifo(&directory);
+        create_fifo(Path::new(&path))?;
+        let writer = Writer::new(log);
         streams.push((File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?, writer));
     }
+    let mut copy = copy.map(Writer::new);
+
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let mut wait = Wait::default();
@@ -74,7 +67,17 @@ fn copy(directory: &str, files: Vec<LogFile>) -> io::Result<()> {
         wait.sleep(None)?;
         for (fifo, writer) in streams.iter_mut().filter(|(fifo, _)| wait.ready(fifo.as_raw_fd())) {
             if let Ok(length) = fifo.read(&mut buffer) {
-                writer.write(&buffer[..length]);
+                let bytes = &buffer[..length];
+                let is_written = writer.write(bytes);
+                if let Some(copy) = &mut copy {
+                    copy.write(bytes);
+                }
+                // A full or read-only disk must not block the program. An automatic log is shown, as `logd` does.
+                if show || !is_written {
+                    drop(print(bytes));
+                } else if parent(&writer.log.path) == directory {
+                    drop(io::stderr().write_all(bytes));
+                }
             }
         }
         if wait.ready(stop.as_raw_fd()) {
@@ -84,23 +87,32 @@ fn copy(directory: &str, files: Vec<LogFile>) -> io::Result<()> {
 }
 
 /// One log file.
-struct Writer {
+pub(super) struct Writer {
     log: LogFile,
     /// Whether the last write has failed, and was reported.
     is_failing: bool,
 }
 
 impl Writer {
-    /// Appends `bytes` to the file, or else prints them: a full or read-only disk must not block the program.
-    fn write(&mut self, bytes: &[u8]) {
+    /// Creates the file.
+    pub fn new(log: LogFile) -> Writer {
+        // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
+        drop(fs::create_dir_all(parent(&log.path)));
+        let mut writer = Writer { log, is_failing: false };
+        writer.write(b"");
+        writer
+    }
+
+    /// Appends `bytes` to the file. Returns whether that has worked.
+    pub fn write(&mut self, bytes: &[u8]) -> bool {
         let result = self.append(bytes);
-        if let Err(cause) = &result {
-            if !self.is_failing {
-                warn!("unable to write {}: {}; its lines go to the container's output", self.log.path, reason(cause));
-            }
-            drop(print(bytes));
+        if let Err(cause) = &result
+            && !self.is_failing
+        {
+            warn!("unable to write {}: {}; its lines go to the container's output", self.log.path, reason(cause));
         }
         self.is_failing = result.is_err();
+        result.is_ok()
     }
 
     /// Opens the file for each write, so that logrotate needs no signal.

@@ -2,11 +2,20 @@
 //!
 //! `start` writes the table into a private directory, and executes PID 1 with `--units`. The status document names that
 //! table, which is how `supervisorctl` finds the `record` beside it. PID 1 knows nothing of the translation.
+//!
+//! A `session` performs Supervisor's operations. `actions` presents them as `supervisorctl`, and `methods` as XML-RPC.
+//! The unit `server` has the sockets, the `listeners` and the log of supervisord.
 
 mod account;
+mod actions;
+mod http;
 pub(crate) mod launch;
+mod listeners;
 pub(crate) mod log_files;
+mod methods;
 pub(crate) mod record;
+pub(crate) mod server;
+pub(crate) mod session;
 pub(crate) mod start;
 pub(crate) mod supervisorctl;
 pub(crate) mod supervisord;

@@ -10,15 +10,17 @@ use nix::unistd::{geteuid, mkdtemp};
 use serde::{Deserialize, Serialize};
 
 use super::account::become_user;
-use super::translation::{expand, table, translate};
-use crate::exit_code::{CONFIGURATION, Error, FAILURE, UNAVAILABLE};
+use super::translation::{read_all, table, translate};
+use crate::exit_code::{Error, FAILURE};
 use crate::readers::status_document::Document;
 use crate::readers::table_files::read_node_files;
 use crate::readers::untrusted_files::read_text;
 use crate::target::Target;
 use base::logging::reason;
 use import::host::Context;
-use import::plan::Plan;
+use import::plan::{Plan, Program};
+use import::server::Address;
+use sys::process;
 
 /// The places for the directory. `/dev/shm` is writable for any uid under a read-only root, and no image keeps it.
 const PARENTS: [&str; 3] = ["/dev/shm", "/run", "/tmp"];
@@ -57,24 +59,46 @@ fn directory_of(target: &Target) -> Option<PathBuf> {
     Path::new(&file).parent().filter(|directory| is_ours(directory)).map(Path::to_owned)
 }
 
-fn is_ours(directory: &Path) -> bool {
+/// Whether `directory` has the name of a private directory.
+pub(super) fn is_ours(directory: &Path) -> bool {
     directory.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// Finds the init that `initctl run` has started, and its directory. The init may run below another one, as with
-/// `docker run --init`. The directories of the caller's own user then lead to it.
-pub(super) fn find() -> Result<(Target, PathBuf), Error> {
-    let entries = PARENTS.iter().flat_map(fs::read_dir).flatten().flatten();
-    let own = entries
-        .filter(|entry| is_ours(&entry.path()) && entry.metadata().is_ok_and(|file| file.uid() == geteuid().as_raw()));
-    let pids = own.filter_map(|entry| fs::read_to_string(entry.path().join(PID)).ok()?.trim().parse().ok());
+/// The init of `directory`. Root may lack the capability to enter `/proc/PID/root` of another user.
+pub(super) fn target(directory: &Path) -> Option<Target> {
+    let pid = read_text(&directory.join(PID), libc::O_NOFOLLOW).ok()?.trim().parse().ok()?;
+    Some(Target { pid: Some(pid), root: Some("/".into()) })
+}
+
+/// Finds a running init of `initctl run` that this user may control, and its directory. Among several, the first choice
+/// is that with `file` or `address`, and the next an ancestor. With `is_exact`, one with other sockets does not count.
+pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: bool) -> Option<(Target, PathBuf)> {
+    let (ancestors, file) = (process::ancestors(), file.and_then(|file| file.canonicalize().ok()));
+    let rank = |directory: PathBuf| {
+        let target = target(&directory)?;
+        let is_foreign = directory.symlink_metadata().ok()?.uid() != geteuid().as_raw();
+        let record: Record = serde_json::from_str(&read_text(&directory.join(RECORD), libc::O_NOFOLLOW).ok()?).ok()?;
+        let sockets = &record.plan.server.sockets;
+        let is_named = sockets.iter().any(|socket| Some(&socket.address) == address)
+            || file.is_some() && record.files.iter().any(|own| fs::canonicalize(own).ok() == file);
+        let distance = ancestors.iter().position(|pid| Some(*pid) == target.pid).unwrap_or(usize::MAX);
+        let rank = (!is_named, distance, is_foreign && target.pid != Some(1), target.pid);
+        (is_named || !is_exact || address.is_none() || sockets.is_empty())
+            .then_some((rank, is_foreign, target, directory))
+    };
+    let paths = PARENTS.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+    let mut found: Vec<_> = paths.filter(|path| is_ours(path)).filter_map(rank).collect();
+    found.sort_by_key(|(rank, ..)| *rank);
+    // A request for an instance that has exited must not go to another one.
+    if is_exact && found.first().is_some_and(|((is_other, ..), ..)| !is_other) {
+        found.retain(|((is_other, ..), ..)| !is_other);
+    }
+
     // A new init has no document yet, and the last document outlives its init.
-    let answers = |target: &Target| Document::open(target).and_then(|document| document.refresh()).is_ok();
-    let mut targets = [None].into_iter().chain(pids.map(Some)).map(|pid| Target { pid, root: None }).filter(answers);
-    targets.find_map(|target| directory_of(&target).map(|directory| (target, directory))).ok_or_else(|| {
-        let text =
-            "unable to reach supervisord: it does not run, does not answer, or belongs to another user; try initctl status";
-        Error::new(UNAVAILABLE, text.to_owned())
+    found.into_iter().find_map(|(_, is_foreign, target, directory)| {
+        // Another user may have written any pid, which only the lock proves to be an init.
+        let document = Document::open(&target).ok().filter(|document| document.is_locked() || !is_foreign)?;
+        (document.refresh().is_ok() && directory_of(&target)? == directory).then_some((target, directory))
     })
 }
 
@@ -112,10 +136,11 @@ impl Record {
 
     /// Translates the files as they are now, and logs the notes that are new.
     pub fn translate_again(&self) -> Result<Plan, Error> {
-        let texts = read_node_files(&expand(&self.files, &self.context));
-        let texts = texts.map_err(|cause| Error::new(CONFIGURATION, format!("unable to read {cause}")))?;
+        let texts = read_all(&self.files, &self.context, read_node_files)?;
         let units = self.plan.programs.iter().map(|program| (program.full_name(), program.unit.clone())).collect();
-        let plan = translate(&texts, &Context { units, ..self.context.clone() })?;
+        let job = |job: &Program| Some((job.group.clone(), job.line.clone()?, job.name.clone()));
+        let jobs = self.plan.programs.iter().filter_map(job).collect();
+        let plan = translate(&texts, &Context { units, jobs, ..self.context.clone() })?;
         let known: Vec<String> = self.plan.notes().collect();
         plan.notes().filter(|note| !known.contains(note)).for_each(|note| warn!("{note}"));
         table(&plan, &self.context).map(|_| plan)

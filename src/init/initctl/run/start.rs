@@ -7,49 +7,83 @@ use std::process::{self, Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
-use log::warn;
+use log::{LevelFilter, warn};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::account::become_user;
+use super::http;
 use super::record::{self, PID, Record, TABLE};
-use super::translation::{expand, host, own_context, translate};
-use crate::exit_code::{CONFIGURATION, Error, FAILURE, OK};
+use super::translation::{host, own_context, read_all, translate};
+use crate::exit_code::{Error, FAILURE, OK};
 use crate::readers::status_document::Document;
 use crate::readers::table_files::read_files;
 use crate::target::Target;
 use base::logging::reason;
 use import::host::{Context, Helper, join};
+use import::plan::{MAX_SECONDS, SERVER};
+use import::server::Level;
+use units::control::{Status, UnitStatus};
 
 const INIT: &str = "clusteros-init";
 /// How often, and how many times, to look whether an init in the background has published its status.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLLS: u32 = 1000;
 
-/// Runs `files`, with a time limit for the shutdown. Returns only after a failure.
-pub(crate) fn run(files: &[PathBuf], budget: Option<String>) -> Result<u8, Error> {
-    start(files, own_context(), budget)
+/// Runs `files`, with a time limit for the shutdown, and `only` some processes of a Procfile. Returns after a failure.
+pub(crate) fn run(files: &[PathBuf], budget: Option<String>, only: Vec<String>) -> Result<u8, Error> {
+    start(files, Context { only, ..own_context() }, budget, None)
 }
 
-/// Runs `files` in `context`. Returns after a failure, or if PID 1 runs in the background.
-pub(super) fn start(files: &[PathBuf], context: Context, budget: Option<String>) -> Result<u8, Error> {
+/// Runs `files` in `context`, and gives PID 1 `name`. Returns after a failure, or if PID 1 runs in the background.
+pub(super) fn start(
+    files: &[PathBuf],
+    context: Context,
+    budget: Option<String>,
+    name: Option<&Path>,
+) -> Result<u8, Error> {
     let directory = record::create_directory()?;
-    start_in(&directory, files, context, budget).map_err(|error| {
+    start_in(&directory, files, context, budget, name).map_err(|error| {
         drop(fs::remove_dir_all(&directory));
         error.with_hint("nothing was started")
     })
 }
 
-fn start_in(directory: &Path, files: &[PathBuf], mut context: Context, budget: Option<String>) -> Result<u8, Error> {
+fn start_in(
+    directory: &Path,
+    files: &[PathBuf],
+    mut context: Context,
+    budget: Option<String>,
+    name: Option<&Path>,
+) -> Result<u8, Error> {
     let files: Vec<_> = files.iter().map(|path| join(&context.directory, &path.to_string_lossy())).collect();
-    let texts = read_files(&expand(&files, &context))
-        .map_err(|cause| Error::new(CONFIGURATION, format!("unable to read {cause}")))?;
+    let texts = read_all(&files, &context, read_files)?;
     context.helper =
         Some(Helper { initctl: program("initctl", &context)?, directory: directory.display().to_string() });
     let mut init = Command::new(program(INIT, &context)?);
     let plan = translate(&texts, &context)?;
+    if let Some(socket) = plan.server.sockets.iter().find(|socket| http::is_in_use(&socket.address)) {
+        let cause = format!("another supervisord or another program listens on {}", socket.address.url());
+        return Err(Error::new(FAILURE, format!("unable to start: {cause}; stop it, or choose another address")));
+    }
+
+    if let Some(name) = name {
+        init.arg0(name);
+    }
+    if plan.server.is_silent || plan.server.level < Level::Info {
+        let level = match plan.server.level {
+            _ if plan.server.is_silent => LevelFilter::Off,
+            Level::Error => LevelFilter::Error,
+            _ => LevelFilter::Warn,
+        };
+        init.arg("--log-level").arg(level.as_str());
+        // A failure of this start must still be seen.
+        log::set_max_level(level.max(LevelFilter::Error));
+    }
     plan.notes().for_each(|note| warn!("{note}"));
     init.arg("--units").arg(directory.join(TABLE));
-    if let Some(time) = budget.or(plan.budget_seconds().map(|seconds| format!("{seconds}s"))) {
+    // Under supervisord only `stopwaitsecs` limits a shutdown, also for programs that an update adds.
+    let is_supervisord = name.is_some() || plan.budget_seconds().is_some();
+    if let Some(time) = budget.or(is_supervisord.then(|| format!("{MAX_SECONDS}s"))) {
         init.arg("--budget").arg(time);
     }
 
@@ -62,6 +96,10 @@ fn start_in(directory: &Path, files: &[PathBuf], mut context: Context, budget: O
     }
     Record { files, context, plan }.write(directory)?;
     let publish = |pid: u32| {
+        if is_supervisord && own.pid_file.is_none() {
+            // Listeners read this default. The file has not asked for it, so a read-only directory is no mistake.
+            drop(fs::write("supervisord.pid", format!("{pid}\n")));
+        }
         for path in own.pid_file.iter().map(PathBuf::from).chain([directory.join(PID)]) {
             if let Err(cause) = fs::write(&path, format!("{pid}\n")) {
                 warn!("unable to write the pidfile {}: {}; going on", path.display(), reason(&cause));
@@ -69,7 +107,7 @@ fn start_in(directory: &Path, files: &[PathBuf], mut context: Context, budget: O
         }
     };
     if own.detaches {
-        publish(detach(init).map_err(|cause| unable("start clusteros-init in the background", &cause))?);
+        detach(init, &publish).map_err(|cause| unable("start clusteros-init in the background", &cause))?;
         return Ok(OK);
     }
     publish(process::id());
@@ -80,21 +118,24 @@ fn unable(what: &str, cause: &io::Error) -> Error {
     Error::new(FAILURE, format!("unable to {what}: {}", reason(cause)))
 }
 
-/// Starts `init` in the background, and returns its pid once `supervisorctl` can reach it.
-fn detach(mut init: Command) -> io::Result<u32> {
+/// Starts `init` in the background, passes its pid to `publish`, and returns once `supervisorctl` can reach it.
+fn detach(mut init: Command, publish: &dyn Fn(u32)) -> io::Result<()> {
     let mut child = init.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
+    publish(child.id());
     let pid = child.id().cast_signed();
     let target = Target { pid: Some(pid), root: None };
+    let is_opening = |unit: &UnitStatus| unit.name == SERVER && unit.first_ready_us.is_none();
+    let is_up = |status: Status| status.pid == pid && !status.units.iter().any(is_opening);
     for _ in 0..MAX_POLLS {
         if child.try_wait()?.is_some() {
             return Err(io::Error::other("it has exited; add -n to see why"));
         }
-        if Document::open(&target).and_then(|document| document.read()).is_ok_and(|read| read.status.pid == pid) {
+        if Document::open(&target).and_then(|document| document.read()).is_ok_and(|read| is_up(read.status)) {
             break;
         }
         thread::sleep(POLL_INTERVAL);
     }
-    Ok(child.id())
+    Ok(())
 }
 
 /// Finds the program `name` beside this one, or in `PATH`.

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::translation::own_context;
-use super::{record, start};
+use super::start;
+use super::translation::{host, own_context};
 use crate::exit_code::{Error, OK, report};
 use crate::output::print_ok;
+use import::supervisor::packaged_file;
 
 /// The version of Supervisor whose behaviour these programs have. Scripts compare it.
 pub(super) const VERSION: &str = "4.2.5";
@@ -69,22 +70,22 @@ fn start(program: &Path, matches: &ArgMatches) -> Result<u8, Error> {
     context.options = values.chain(flags).collect();
     // A container would end with its first process.
     context.may_detach = std::process::id() != 1;
-    if context.may_detach && record::find().is_ok() {
-        let text = "unable to start: another supervisord runs here; stop it with supervisorctl shutdown";
-        return Err(Error::new(USAGE, text.to_owned()));
-    }
     let file =
         matches.get_one::<String>("configuration").map_or_else(|| default_file(program), |file| Ok(file.into()))?;
-    start::start(&[file], context, None)
+    // The command line of a script has its whole path.
+    let name = host(&context).program(&program.to_string_lossy()).map_or_else(|| program.to_owned(), PathBuf::from);
+    start::start(&[file], context, None, Some(&name))
 }
 
 /// The first of supervisord's default files that exists. Two of them are relative to the directory above `program`.
-fn default_file(program: &Path) -> Result<PathBuf, Error> {
+pub(super) fn default_file(program: &Path) -> Result<PathBuf, Error> {
     let program = if program.is_absolute() { program.to_owned() } else { std::env::current_exe().unwrap_or_default() };
     let prefix = program.ancestors().nth(2).unwrap_or(Path::new("/"));
     let others = [".", "etc", "/etc", "/etc/supervisor"].map(PathBuf::from);
     let directories = [prefix.join("etc"), prefix.to_owned()].into_iter().chain(others);
-    directories.map(|directory| directory.join("supervisord.conf")).find(|file| file.exists()).ok_or_else(|| {
+    let files: Vec<_> = directories.map(|directory| directory.join("supervisord.conf")).collect();
+    let is_packaged = |file: &&PathBuf| packaged_file(&file.to_string_lossy(), &host(&own_context())).is_some();
+    files.iter().find(|file| file.exists()).or_else(|| files.iter().find(is_packaged)).cloned().ok_or_else(|| {
         let text = "unable to find supervisord.conf in ., etc, /etc or /etc/supervisor; name the file with -c";
         Error::new(USAGE, text.to_owned())
     })

@@ -1,7 +1,7 @@
 //! Gives the translation this process's environment and files, and checks the resulting table.
 
 use std::path::{Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, iter};
 
 use log::warn;
 use nix::unistd::{geteuid, gethostname};
@@ -14,7 +14,11 @@ use crate::readers::time_zone::Zones;
 use base::text::printable;
 use import::host::{Context, Host};
 use import::plan::Plan;
+use import::supervisor::packaged_file;
 use units::unit::parse_table;
+
+/// The longest chain of links that is followed.
+const MAX_LINKS: usize = 8;
 
 /// The state of this process.
 pub(super) fn own_context() -> Context {
@@ -37,7 +41,16 @@ pub(super) fn host(context: &Context) -> Host<'_> {
             Some(fs::read_dir(path).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
         },
         exists: &|path| Path::new(path).exists(),
+        is_stream: &is_stream,
     }
+}
+
+/// See [`Host::is_stream`]. A link to `/dev/stdout` counts whatever this process has there.
+fn is_stream(path: &str) -> bool {
+    let links = iter::successors(Some(PathBuf::from(path)), |link| Some(link.parent()?.join(link.read_link().ok()?)));
+    let is_descriptor =
+        |path: PathBuf| ["/proc", "/dev/fd", "/dev/stdout", "/dev/stderr"].iter().any(|at| path.starts_with(at));
+    links.take(MAX_LINKS).any(is_descriptor) || fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir())
 }
 
 /// Translates `texts`, which are the names and the contents of files.
@@ -70,8 +83,22 @@ pub(super) fn table(plan: &Plan, context: &Context) -> Result<String, Error> {
     Ok(text)
 }
 
+/// Reads the files with these absolute `paths` or patterns by `read`.
+pub(super) fn read_all(
+    paths: &[String],
+    context: &Context,
+    read: impl Fn(&[PathBuf]) -> Result<Vec<(String, String)>, String>,
+) -> Result<Vec<(String, String)>, Error> {
+    match paths {
+        [path] if let Some(text) = packaged_file(path, &host(context)) => Ok(vec![(path.clone(), text.to_owned())]),
+        _ => {
+            read(&expand(paths, context)).map_err(|cause| Error::new(CONFIGURATION, format!("unable to read {cause}")))
+        }
+    }
+}
+
 /// Replaces each pattern among the absolute `paths` by the files that match it. An `ENTRYPOINT` has no shell for that.
-pub(super) fn expand(paths: &[String], context: &Context) -> Vec<PathBuf> {
+fn expand(paths: &[String], context: &Context) -> Vec<PathBuf> {
     let files = |path: &String| {
         let matching = if Path::new(path).exists() { Vec::new() } else { host(context).glob(path) };
         if matching.is_empty() { vec![path.clone()] } else { matching }

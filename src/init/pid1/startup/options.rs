@@ -45,6 +45,8 @@ pub struct Options {
     pub adopt: bool,
     /// How often `-v` was typed.
     pub verbose: usize,
+    /// `--log-level`: the most detailed lines that are logged with a unit table.
+    pub log_level: Option<LevelFilter>,
 }
 
 /// The action to run.
@@ -214,6 +216,11 @@ impl Parser {
                     format!("unable to read the option --budget: {} is not {}", text.display(), duration::SYNTAX_HINT)
                 };
                 self.options.budget = Some(span.ok_or_else(cause)?);
+            }
+            "log-level" => {
+                let level = self.value(&option, value)?.to_str().and_then(|name| name.parse().ok());
+                let cause = "unable to read the option --log-level: it is none of off, error, warn, info and debug";
+                self.options.log_level = Some(level.ok_or(cause)?);
             }
             "resume" => self.options.resume = Some(number(&option, &self.value(&option, value)?)?),
             "check-snapshot" => self.options.check_snapshot = Some(number(&option, &self.value(&option, value)?)?),

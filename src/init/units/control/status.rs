@@ -133,6 +133,10 @@ pub struct UnitStatus {
     pub next_start: Option<u64>,
     /// The number of starts after the first.
     pub restarts: u32,
+    /// For a unit with `supervisor` whose last unrequested exit was a failed start: the number of those in a row.
+    pub failed_starts: Option<u32>,
+    /// For a unit with `supervisor`: the exit before `last_exit`.
+    pub previous_exit: Option<ExitReason>,
     /// How its main process last exited.
     pub last_exit: Option<ExitReason>,
     /// Milliseconds from the last start to ready.
@@ -282,6 +286,8 @@ objects! {
         last_success if is_some,
         next_start if is_some,
         restarts,
+        failed_starts if is_some,
+        previous_exit if is_some,
         last_exit,
         ready_ms,
         failed_probes if is_some,
@@ -326,6 +332,8 @@ impl UnitStatus {
             last_success: view.schedule.and(view.history.last_success).map(|ended| at(ended, now, wall)),
             next_start: None,
             restarts: view.restarts,
+            failed_starts: Some(view.history.failed_starts).filter(|count| *count > 0),
+            previous_exit: view.history.previous_exit,
             last_exit: view.last_exit,
             ready_ms: view.ready_after.map(millis),
             failed_probes: view.failed_probes,

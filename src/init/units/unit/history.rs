@@ -1,6 +1,6 @@
 //! The history of a unit: its last transitions, and when it first reached each stage.
 
-use super::{Pid, UnitState};
+use super::{ExitReason, Pid, UnitState};
 use base::Time;
 
 /// The number of transitions that are kept: two full rounds of waiting, starting, up and backoff.
@@ -16,6 +16,10 @@ pub struct History {
     pub(super) milestones: Milestones,
     /// When the last successful run of a job ended.
     pub(crate) last_success: Option<Time>,
+    /// For a unit with `supervisor`: the number of failed starts in a row, at its last unrequested exit.
+    pub(crate) failed_starts: u32,
+    /// For such a unit: the exit before the last. Both can come between two status documents.
+    pub(crate) previous_exit: Option<ExitReason>,
 }
 
 /// A change of state.

@@ -333,6 +333,7 @@ pub(super) fn cause(unit: &Unit, why: &DownReason) -> String {
     match why {
         DownReason::Ended(how) => format!("it {}", describe_exit(*how)),
         DownReason::EarlyEnd(how) if unit.schedule.is_some() => format!("it {}", describe_exit(*how)),
+        DownReason::EarlyEnd(how) if unit.supervisor.is_some() => format!("it {} too soon", describe_exit(*how)),
         DownReason::EarlyEnd(how) => format!("it {} before it was ready", describe_exit(*how)),
         DownReason::Fork(errno) => format!("no process could be made: {}", errno_text(*errno)),
         DownReason::Exec(error) => not_run(unit, Role::Main, error),

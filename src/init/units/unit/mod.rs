@@ -43,6 +43,7 @@ pub use table::difference::{Difference, ReloadEffect, difference};
 pub use table::give_up::{GiveUp, GiveUpAction};
 pub use table::log::Log;
 pub use table::readiness::{Health, Probe, Ready};
+pub use table::supervisor::Supervisor;
 pub use table::{Backoff, ExitRule, Kill, Kind, Need, NotifyFrom, Restart, Rewrite, Table, Unit, UnitId, When};
 pub use unit_state::UnitState;
 pub use view::UnitView;

@@ -2,6 +2,7 @@
 //! to, and those whose deadline has passed. So the cost does not depend on the number of units.
 
 use super::runtimes::BitSet;
+use super::shutdown::NodePhase;
 use super::state::UnitRuntime;
 use crate::unit::table::dependency_index::edges;
 use crate::unit::{Machine, UnitId};
@@ -114,6 +115,9 @@ impl Machine {
             recheck_leaving.add(position);
             if let Some(unit) = self.table.units.get(unit.index()) {
                 edges(unit).for_each(|near| due.add(self.dependency_index.position(near)));
+                if unit.supervisor.is_some() {
+                    queue_earlier(due, position, &self.phase);
+                }
             }
             self.dependency_index
                 .dependents(unit)
@@ -195,6 +199,15 @@ impl Machine {
         let deadline = self.dependency_index.order.iter().filter_map(|id| self.deadline_of(*id)).min();
         let (cached, known) = (self.units_deadline(), deadline.filter(|deadline| *deadline < NEVER));
         (cached != known).then(|| format!("the deadline is {known:?} and not {cached:?}"))
+    }
+}
+
+/// In a shutdown, any unit with `supervisor` before `position` may have waited for the one there.
+#[cold]
+#[inline(never)]
+fn queue_earlier(due: &mut BitSet, position: usize, phase: &NodePhase) {
+    if phase.stops_units() {
+        (0..position).for_each(|earlier| due.add(earlier));
     }
 }
 

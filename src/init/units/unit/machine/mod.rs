@@ -20,6 +20,7 @@ pub(crate) mod runtimes;
 pub(crate) mod shutdown;
 pub(crate) mod state;
 pub(crate) mod stop_settings;
+mod supervisor_rules;
 pub(crate) mod transitions;
 pub(crate) mod watchdog;
 
@@ -108,6 +109,7 @@ impl Machine {
             Event::Exited { pid, how } => self.exited(now, pid, how),
             Event::Notify { unit, pid, kin, notices } => self.notified(now, unit, (pid, kin), notices),
             Event::Request(request) => self.requested(now, request),
+            Event::Shutdown(_) if self.ignores_shutdown_request() => {}
             Event::Shutdown(goal) => self.shut_down(now, goal),
             Event::Forwarded(signal) => self.forwarded(signal),
             Event::Swept { left } => self.swept(now, left),

@@ -104,6 +104,9 @@ impl Machine {
         let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let main = unit.main;
+        if unit.supervisor.is_some() {
+            runtime.history.previous_exit = runtime.last_exit;
+        }
         runtime.last_exit = Some(how);
         let exec_error = runtime.exec_error.take();
         let runs = matches!(runtime.state, State::Starting { .. } | State::Up { .. });
@@ -113,8 +116,11 @@ impl Machine {
         let keeps_tasks = unit.keeps_tasks && runs && matches!(how, ExitReason::Code(_)) && !forced;
         // Whether leftover processes must be handled. `kill = "main"` ignores them, unless the service may have
         // daemonized: then its daemon is searched for among them. A failed exec leaves none.
-        let handles_leftovers =
-            (unit.kill != Kill::Main || background) && !main && !keeps_tasks && exec_error.is_none();
+        let follows_others = match unit.supervisor {
+            Some(_) => unit.kill == Kill::Cgroup,
+            None => unit.kill != Kill::Main || background,
+        };
+        let handles_leftovers = follows_others && !main && !keeps_tasks && exec_error.is_none();
         let kills = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
         let scope = if runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
         let target = runtime.target(unit, pid);
@@ -168,6 +174,18 @@ impl Machine {
         let Some(unit) = self.unit(id) else { return };
         let policy = policy(unit, how, was_ready);
         let why = if was_ready { DownReason::Ended(how) } else { DownReason::EarlyEnd(how) };
+        let (policy, why) = match unit.supervisor.as_ref().map(|rules| rules.start_time) {
+            Some(start_time) if let Some((_, runtime)) = self.unit_mut(id) => {
+                if was_ready && now.since(runtime.last_start) >= start_time {
+                    (runtime.failures, runtime.history.failed_starts) = (0, 0);
+                    (policy, why)
+                } else {
+                    (Policy::Retry, DownReason::EarlyEnd(how))
+                }
+            }
+            _ => (policy, why),
+        };
+
         if let Some(group) = leftovers {
             self.exited_with_leftovers(now, id, group, how, AfterStop { policy, why });
         } else if !self.begin_finish(now, id, how, Some(AfterStop { policy, why: why.clone() })) {
@@ -259,6 +277,9 @@ impl Machine {
         {
             return self.give_up(now, id, rule, why);
         }
+        if let Some(retries) = unit.supervisor.as_ref().map(|rules| rules.start_retries) {
+            return self.retry_as_supervisor(now, id, retries, why);
+        }
         let was_up = match why {
             DownReason::Ended(_) | DownReason::Watchdog(_) | DownReason::Lingered(_) | DownReason::Unhealthy(_) => {
                 runtime.ready_after.map_or(Duration::ZERO, |after| now.since(runtime.last_start + after))
@@ -311,7 +332,7 @@ impl Machine {
     }
 
     /// Enters `failed`. If the unit's `give-up` requires that, the node shuts down, too.
-    fn give_up(&mut self, now: Time, id: UnitId, rule: GiveUp, last: DownReason) {
+    pub(super) fn give_up(&mut self, now: Time, id: UnitId, rule: GiveUp, last: DownReason) {
         let goal = self.options.goal;
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let why = DownReason::GaveUp { after: rule.after, within: rule.within, last: Box::new(last) };

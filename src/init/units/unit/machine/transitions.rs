@@ -224,6 +224,7 @@ impl Machine {
             }
             NodePhase::Running => self.dependency_index.bound(id),
             _ if self.phase.forced() => return true,
+            _ if self.waits_for_later_group(id) => return false,
             _ => self.dependency_index.dependents(id),
         };
         before.iter().all(|other| self.runtime(*other).is_none_or(UnitRuntime::down))
@@ -394,7 +395,11 @@ impl Machine {
         runtime.deadline_extended = false;
         let main = stop.main;
         // If the process group did not get the stop signal before, only the main process is killed now.
-        let target = |pid| if asked || forced { runtime.target(unit, pid) } else { Target::Process(pid) };
+        let target = |pid| match &unit.supervisor {
+            Some(rules) if rules.kills_group && runtime.group.is_none() => Target::Group(pid),
+            _ if asked || forced => runtime.target(unit, pid),
+            _ => Target::Process(pid),
+        };
         let targets = [main.map(target), command.map(Target::Group)];
         let (all, others) = (unit.kills_cgroup(), unit.kill != Kill::Main && !unit.main);
         let group = main.map(|pid| runtime.group.unwrap_or(pid)).filter(|_| all || (others && !asked));
@@ -407,7 +412,9 @@ impl Machine {
             StopStep::FinishKilled(_) => messages::killing_finish(unit, forced),
             _ => messages::killing(unit, now.since(runtime.since), forced),
         };
-        self.killed |= in_shutdown;
+        // supervisord exits with 0 even if it had to kill a program.
+        let is_failure = in_shutdown && unit.supervisor.is_none();
+        self.killed |= is_failure;
         self.log(Level::Warning, text);
         for target in targets.into_iter().flatten() {
             self.queue.push_back(Action::Signal { target, signal: Signal::KILL });

@@ -89,6 +89,7 @@ impl Draft {
             ("pid-file", self.unit.attributes.pid_file.is_some()),
             ("health", self.unit.health.is_some()),
             ("reload-signal", self.unit.reload_signal.is_some()),
+            ("supervisor", self.unit.supervisor.is_some()),
             ("forward", !self.unit.forward.is_empty()),
         ] {
             if is_set {

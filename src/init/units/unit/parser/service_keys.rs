@@ -11,7 +11,7 @@ use super::draft::{Draft, Reference};
 use super::size;
 use super::value::{Field, Value, integer};
 use crate::jobs::Schedule;
-use crate::unit::{Backoff, ExitRule, GiveUp, GiveUpAction, Log, When};
+use crate::unit::{Backoff, ExitRule, GiveUp, GiveUpAction, Log, Supervisor, When};
 use base::{Signal, duration, signal, suggest};
 
 /// Parses a list of unit names. After a wrong name, the others are still checked.
@@ -260,6 +260,31 @@ pub(crate) fn give_up(field: &mut Field<'_>, draft: &mut Draft) {
         }
     }
     draft.unit.give_up = Some(rule);
+}
+
+/// Parses `supervisor`.
+pub(crate) fn supervisor(field: &mut Field<'_>, draft: &mut Draft) {
+    let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
+    let mut rules = Supervisor::default();
+    for (name, value) in parts {
+        match name.get_ref().as_ref() {
+            "start-time" => match value.get_ref().as_str().and_then(duration::parse) {
+                Some(span) => rules.start_time = span,
+                None => field.refuse(value, "start-time is not a duration", format!("write {}", duration::SYNTAX_HINT)),
+            },
+            "start-retries" => match integer(value) {
+                Some(number) => rules.start_retries = number,
+                None => field.refuse(value, "start-retries is not a number of retries", "write a number such as 3"),
+            },
+            "kill-group" => match value.get_ref().as_bool() {
+                Some(kills) => rules.kills_group = kills,
+                None => field.refuse(value, "kill-group is none of its values", "write true or false"),
+            },
+            "stop-group" => rules.stop_group = field.text_at(value).map(str::to_owned),
+            other => field.unknown(value, "word", other, &["start-time", "start-retries", "kill-group", "stop-group"]),
+        }
+    }
+    draft.unit.supervisor = Some(Box::new(rules));
 }
 
 /// The smallest size. `logd` writes up to this much at once, so a smaller file would be rotated at every write.

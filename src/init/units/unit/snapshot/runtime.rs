@@ -68,7 +68,13 @@ record! {
         extended: defaulted "watchdog-spared",
     }
     RequestCounts { taken: defaulted "taken", refused: defaulted "refused", refusal: defaulted "refusal", }
-    History { milestones: flat, last_success: defaulted "last-success", last: list "history", }
+    History {
+        milestones: flat,
+        last_success: defaulted "last-success",
+        failed_starts: defaulted "failed-starts",
+        previous_exit: defaulted "previous-exit",
+        last: list "history",
+    }
     Milestones { waiting: defaulted "first-waiting", starting: defaulted "first-starting", ready: defaulted "first-ready", }
     Transition { at: required "at", state: required "state", pid: defaulted "pid", why: defaulted "why", }
 }

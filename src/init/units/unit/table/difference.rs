@@ -131,6 +131,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
         run_at_start,
         time_zone,
         keeps_tasks,
+        supervisor,
         enabled,
         description,
         main: _,
@@ -183,6 +184,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("time-zone", InPlace, time_zone, &new.time_zone);
     found.compare("enabled", InPlace, enabled, &new.enabled);
     found.compare("description", InPlace, description, &new.description);
+    found.compare("supervisor", InPlace, supervisor, &new.supervisor);
 }
 
 /// Compares the keys that are applied between fork and exec. All of them need a restart.
@@ -278,6 +280,7 @@ mod tests {
         ("time-zone", "type = \"oneshot\"\nschedule = \"@daily\"\ntime-zone = \"UTC\"", true),
         ("enabled", "enabled = false", false),
         ("description", "description = \"x\"", false),
+        ("supervisor", "supervisor = {}", false),
     ];
 
     #[test]

@@ -11,12 +11,13 @@ pub(crate) mod graph;
 pub(crate) mod log;
 pub(crate) mod readiness;
 pub(crate) mod signal_forwarding;
+pub(crate) mod supervisor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::named_enum::named;
-use super::{Attributes, GiveUp, Health, Log, Ready};
+use super::{Attributes, GiveUp, Health, Log, Ready, Supervisor};
 use base::signal::Signal;
 use cgroup::{Knob, Setting};
 pub use give_up::Backoff;
@@ -122,6 +123,8 @@ pub struct Unit {
     pub time_zone: Option<String>,
     /// Not a key: the processes that a run leaves behind continue, as under cron. True for a job without `kill`.
     pub keeps_tasks: bool,
+    /// `supervisor`.
+    pub supervisor: Option<Box<Supervisor>>,
     /// `enabled`.
     pub enabled: bool,
     /// `description`.
@@ -169,6 +172,7 @@ impl Unit {
             run_at_start: false,
             time_zone: None,
             keeps_tasks: false,
+            supervisor: None,
             enabled: true,
             description: String::new(),
             main: false,

@@ -1,0 +1,226 @@
+//! Derives Supervisor's events from PID 1's status documents. A document has the last transitions of each unit, so a
+//! state is also reported if it was too short for any document to show it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::control::{Process, State};
+use crate::plan::{Plan, Program};
+use crate::server::Level;
+use base::signal;
+use units::control::Status;
+use units::control::status::HistoryEntry;
+use units::unit::{ExitReason, UnitState};
+
+/// The periods of the ticks, in seconds.
+pub const TICK_SECONDS: [u64; 3] = [5, 60, 3600];
+
+/// An event for listeners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Its type, such as `TICK_5`.
+    pub name: String,
+    /// The text after its header.
+    pub payload: String,
+    /// The line that supervisord logs for it.
+    pub line: Option<(Level, String)>,
+}
+
+impl Event {
+    /// An event that is not logged.
+    pub fn new(name: &str, payload: String) -> Event {
+        Event { name: name.to_owned(), payload, line: None }
+    }
+}
+
+/// Whether a listener for `kind` gets events of the type `name`.
+pub fn is_kind_of(name: &str, kind: &str) -> bool {
+    kind == "EVENT" || name.strip_prefix(kind).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+}
+
+/// The ticks between two Unix times in seconds.
+pub fn ticks(before: u64, now: u64) -> impl Iterator<Item = Event> {
+    let due = TICK_SECONDS.into_iter().filter(move |period| before / period != now / period);
+    due.map(move |period| Event::new(&format!("TICK_{period}"), format!("when:{}", now - now % period)))
+}
+
+/// The time from `status` until the next program has run for `startsecs`. PID 1 writes no document for that.
+pub fn next_running(plan: &Plan, status: &Status) -> Option<Duration> {
+    let processes = plan.programs.iter().filter_map(|program| Process::find(program, status));
+    let missing = processes.filter(|process| process.unit.state == UnitState::Up).map(|process| process.missing_ms());
+    missing.filter(|ms| *ms > 0).min().map(Duration::from_millis)
+}
+
+/// Remembers what has been reported.
+#[derive(Default)]
+pub struct Observer {
+    groups: BTreeSet<String>,
+    /// Whether PID 1 shuts down; `None` before the first document.
+    is_stopping: Option<bool>,
+    /// By the name of the unit and the time of its first start, which tells it from an earlier unit of that name.
+    runs: BTreeMap<(String, u64), Run>,
+}
+
+impl Observer {
+    /// The events since the last call, in their order.
+    pub fn observe(&mut self, plan: &Plan, status: &Status) -> Vec<Event> {
+        let programs = || plan.programs.iter().filter(|program| program.priority.is_some());
+        let groups: BTreeSet<String> = programs().map(|program| program.group.clone()).collect();
+        let of_group = |name, group| Event::new(name, format!("groupname:{group}\n"));
+        let removed = self.groups.difference(&groups).map(|group| of_group("PROCESS_GROUP_REMOVED", group));
+        let added = groups.difference(&self.groups).map(|group| of_group("PROCESS_GROUP_ADDED", group));
+        let mut events: Vec<Event> = removed.chain(added).collect();
+        self.groups = groups;
+
+        let is_stopping = status.goal.is_some();
+        if self.is_stopping != Some(is_stopping) {
+            let name = if is_stopping { "SUPERVISOR_STATE_CHANGE_STOPPING" } else { "SUPERVISOR_STATE_CHANGE_RUNNING" };
+            let line = (!is_stopping).then(|| (Level::Info, format!("supervisord started with pid {}", status.pid)));
+            events.push(Event { line, ..Event::new(name, String::new()) });
+            self.is_stopping = Some(is_stopping);
+        }
+
+        let mut changes = Vec::new();
+        let mut former = std::mem::take(&mut self.runs);
+        for process in programs().filter_map(|program| Process::find(program, status)) {
+            let Some(first_start) = process.unit.first_start_us else { continue };
+            let key = (process.unit.name.clone(), first_start);
+            let mut run = former.remove(&key).unwrap_or_default();
+            run.follow(process, status.written, &mut changes);
+            self.runs.insert(key, run);
+        }
+        changes.sort_by_key(|(at, _)| *at);
+        events.extend(changes.into_iter().map(|(_, event)| event));
+        events
+    }
+}
+
+/// The last known start of a program. Its times are in milliseconds.
+#[derive(Default)]
+struct Run {
+    /// Counts from 1.
+    number: u32,
+    started: u64,
+    pid: i32,
+    reported: Vec<State>,
+    /// The last reported state, also of an earlier run.
+    state: Option<State>,
+    /// The failed starts in a row.
+    tries: u32,
+}
+
+/// Whether `entry` follows an exit that was not requested.
+fn is_exit(entry: &HistoryEntry) -> bool {
+    matches!(entry.state, UnitState::Backoff | UnitState::Failed | UnitState::Done)
+}
+
+impl Run {
+    /// Adds the unreported changes of `process` to `changes`, each with its time.
+    fn follow(&mut self, process: Process<'_>, now: u64, changes: &mut Vec<(u64, Event)>) {
+        let unit = process.unit;
+        let runs: Vec<_> = unit.history.chunk_by(|_, next| next.state != UnitState::Starting).collect();
+        for (index, entries) in runs.iter().enumerate() {
+            let later = &runs[index + 1..];
+            let number = unit.restarts.saturating_add(1).saturating_sub(later.len() as u32);
+            if number > self.number && entries[0].state == UnitState::Starting {
+                *self = Run { number, started: entries[0].at, state: self.state, tries: self.tries, ..Run::default() };
+            }
+            if number != self.number || number == 0 {
+                continue;
+            }
+
+            let present = unit.pid.filter(|_| later.is_empty());
+            self.pid = entries.iter().find_map(|entry| entry.pid).or(present).unwrap_or(self.pid);
+            let has_failed = (!later.iter().copied().flatten().any(is_exit)).then_some(unit.failed_starts.is_some());
+            let is_last_exit = later.len() <= usize::from(unit.pid.is_some() || unit.state == UnitState::Starting);
+            let exit = if is_last_exit { unit.last_exit } else { unit.previous_exit };
+            for (at, state) in self.states(process.program, entries, has_failed, now) {
+                if !self.reported.contains(&state) {
+                    changes.push((at, self.report(process.program, state, exit)));
+                }
+            }
+        }
+    }
+
+    /// The states of this run so far. `has_failed` is PID 1's verdict on its start, unless a later one has replaced that.
+    fn states(
+        &self,
+        program: &Program,
+        entries: &[HistoryEntry],
+        has_failed: Option<bool>,
+        now: u64,
+    ) -> Vec<(u64, State)> {
+        let is_idle = |entry: &&HistoryEntry| matches!(entry.state, UnitState::Off | UnitState::Waiting);
+        let is_stop = |entry: &HistoryEntry| entry.state == UnitState::Stopping && entry.pid.is_some();
+        let end = entries.iter().find(|entry| is_exit(entry) || is_stop(entry) || is_idle(entry));
+        let idle = entries.iter().find(is_idle);
+        let due = self.started + u64::from(program.start_seconds) * 1000;
+        let has_lasted = self.reported.contains(&State::Running)
+            || entries.iter().any(|entry| entry.state == UnitState::Up) && end.map_or(now, |end| end.at) >= due;
+
+        let mut states = vec![(self.started, State::Starting)];
+        match end {
+            Some(end)
+                if is_exit(end) && has_failed.unwrap_or(!has_lasted) || self.reported.contains(&State::Backoff) =>
+            {
+                states.push((end.at, State::Backoff));
+                match (end.state, idle) {
+                    (UnitState::Failed, _) => states.push((end.at, State::Fatal)),
+                    (_, Some(idle)) if idle.state == UnitState::Off => states.push((idle.at, State::Stopped)),
+                    _ => {}
+                }
+            }
+            Some(end) if !is_stop(end) && !self.reported.contains(&State::Stopping) => {
+                states.extend([(due.min(end.at), State::Running), (end.at, State::Exited)]);
+            }
+            _ => {
+                states.extend(has_lasted.then_some((due, State::Running)));
+                states.extend(end.map(|end| (end.at, State::Stopping)));
+                states.extend(idle.map(|idle| (idle.at, State::Stopped)));
+            }
+        }
+        states
+    }
+
+    /// Records that `program` has entered `state`, and returns the event.
+    fn report(&mut self, program: &Program, state: State, exit: Option<ExitReason>) -> Event {
+        let from = self.state.replace(state).unwrap_or(State::Stopped).name();
+        self.reported.push(state);
+        self.tries = match state {
+            State::Backoff => self.tries.saturating_add(1),
+            State::Starting => self.tries,
+            _ => 0,
+        };
+
+        let Program { name, group, exit_codes, start_seconds, .. } = program;
+        let (exit, is_expected) = match exit {
+            Some(ExitReason::Code(code)) => (format!("exit status {code}"), exit_codes.contains(&code)),
+            Some(ExitReason::Signal { signal, .. }) => (format!("terminated by SIG{}", signal::name(signal)), false),
+            other => (other.unwrap_or(ExitReason::Lost).notation(), false),
+        };
+        let details = match state {
+            State::Starting | State::Backoff => format!(" tries:{}", self.tries),
+            State::Exited => format!(" expected:{} pid:{}", u8::from(is_expected), self.pid),
+            State::Running | State::Stopping | State::Stopped => format!(" pid:{}", self.pid),
+            State::Fatal => String::new(),
+        };
+        let line = match state {
+            State::Starting => (Level::Info, format!("spawned: '{name}' with pid {}", self.pid)),
+            State::Running => {
+                let reason = format!("process has stayed up for > than {start_seconds} seconds (startsecs)");
+                (Level::Info, format!("success: {name} entered RUNNING state, {reason}"))
+            }
+            State::Exited if is_expected => (Level::Info, format!("exited: {name} ({exit}; expected)")),
+            State::Exited | State::Backoff => (Level::Warn, format!("exited: {name} ({exit}; not expected)")),
+            State::Stopping => (Level::Info, format!("waiting for {name} to stop")),
+            State::Stopped => {
+                (if is_expected { Level::Info } else { Level::Warn }, format!("stopped: {name} ({exit})"))
+            }
+            State::Fatal => {
+                (Level::Info, format!("gave up: {name} entered FATAL state, too many start retries too quickly"))
+            }
+        };
+        let payload = format!("processname:{name} groupname:{group} from_state:{from}{details}");
+        Event { name: format!("PROCESS_STATE_{}", state.name()), payload, line: Some(line) }
+    }
+}

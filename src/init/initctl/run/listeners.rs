@@ -1,0 +1,190 @@
+//! Feeds event listeners by Supervisor's protocol.
+//!
+//! A listener is a unit, so its parent is the init, which it may signal. At each start, `initctl launch` creates two
+//! FIFOs, and names them to the server through a private socket. The socket itself would not do, because scripts open
+//! `/dev/stdin`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use log::warn;
+
+use super::log_files::create_fifo;
+use import::plan::Plan;
+use import::server::Pool;
+use import::supervisor::events::{Event, is_kind_of};
+use sys::descriptor;
+
+/// The name of the socket in the private directory.
+pub(super) const SOCKET: &str = "events";
+/// The longest line or result that is read from a listener.
+const MAX_ANSWER_BYTES: u64 = 64 << 10;
+
+/// The FIFOs for the stdin and the stdout of the listener `pid`.
+fn fifos(directory: &Path, pid: u32) -> [PathBuf; 2] {
+    ["in", "out"].map(|end| directory.join(format!("{pid}.{end}")))
+}
+
+/// Opens one end of a FIFO, without waiting for the other.
+fn open_end(path: &Path, writes: bool) -> io::Result<File> {
+    let file = File::options().read(!writes).write(writes).custom_flags(libc::O_NONBLOCK).open(path)?;
+    descriptor::clear_status_flags(file.as_raw_fd())?;
+    Ok(file)
+}
+
+/// Makes this process a listener of `pool`. Returns its stdin and its stdout.
+pub(super) fn join(directory: &Path, pool: &str) -> io::Result<(File, File)> {
+    let mut server = UnixStream::connect(directory.join(SOCKET))?;
+    let pid = std::process::id();
+    let paths = fifos(directory, pid);
+    paths.iter().try_for_each(|path| create_fifo(path))?;
+    let _reader = open_end(&paths[1], false)?;
+    let ends = (open_end(&paths[0], false)?, open_end(&paths[1], true)?);
+
+    let joined = writeln!(server, "{pid} {pool}").and_then(|()| server.read_exact(&mut [0]));
+    paths.iter().try_for_each(fs::remove_file)?;
+    joined.map(|()| ends)
+}
+
+/// The events that wait for listeners.
+#[derive(Default)]
+pub(super) struct Pools {
+    state: Mutex<State>,
+    has_changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    identifier: String,
+    serial: u64,
+    queues: BTreeMap<String, Queue>,
+}
+
+struct Queue {
+    pool: Pool,
+    serial: u64,
+    /// The header and the payload of each event.
+    messages: VecDeque<String>,
+}
+
+impl Pools {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the pools of `plan`. Those that exist keep their events.
+    pub fn configure(&self, plan: &Plan) {
+        let mut state = self.lock();
+        state.identifier.clone_from(&plan.server.identifier);
+        state.queues.retain(|name, _| plan.has_group(name));
+        for (name, pool) in plan.programs.iter().filter_map(|program| Some((&program.group, program.pool.as_ref()?))) {
+            let new = Queue { pool: pool.clone(), serial: 0, messages: VecDeque::new() };
+            state.queues.entry(name.clone()).or_insert(new).pool.clone_from(pool);
+        }
+    }
+
+    /// Queues `events` for the pools that ask for them.
+    pub fn publish(&self, events: &[Event]) {
+        let State { identifier, serial, queues } = &mut *self.lock();
+        // Events come in batches, which no listener could have taken yet. So only older ones count against the limit.
+        for (name, queue) in queues.iter_mut() {
+            let excess = queue.messages.len().saturating_sub(queue.pool.capacity as usize);
+            if excess > 0 && events.iter().any(|event| queue.wants(event)) {
+                warn!("the listener {name} is behind, and loses {excess} events; raise its buffer_size");
+                queue.messages.drain(..excess);
+            }
+        }
+
+        for event @ Event { name, payload, .. } in events {
+            for (pool, queue) in queues.iter_mut().filter(|(_, queue)| queue.wants(event)) {
+                let source =
+                    format!("ver:3.0 server:{identifier} serial:{serial} pool:{pool} poolserial:{}", queue.serial);
+                queue.messages.push_back(format!("{source} eventname:{name} len:{}\n{payload}", payload.len()));
+                queue.serial += 1;
+            }
+            *serial += 1;
+        }
+        self.has_changed.notify_all();
+    }
+
+    /// Waits for the next event of `pool`. Returns `None` once the listener has closed `answers`.
+    fn next(&self, pool: &str, answers: &File) -> Option<String> {
+        let mut state = self.lock();
+        while !descriptor::is_at_eof(answers) {
+            if let Some(message) = state.queues.get_mut(pool).and_then(|queue| queue.messages.pop_front()) {
+                return Some(message);
+            }
+            state = self.has_changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
+        None
+    }
+
+    /// Answers [`join`], and feeds that listener until it exits.
+    pub fn feed(&self, directory: &Path, mut launcher: UnixStream) -> io::Result<()> {
+        let greeting = line(&mut BufReader::new(&launcher))?;
+        let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
+        let paths = fifos(directory, pid.parse().map_err(io::Error::other)?);
+        let mut events = open_end(&paths[0], true)?;
+        let mut answers = BufReader::new(open_end(&paths[1], false)?);
+        launcher.write_all(b"\n")?;
+
+        match self.converse(pool, &mut events, &mut answers) {
+            Err(cause) if cause.kind() == io::ErrorKind::InvalidData => {
+                warn!("the listener {pool} gets no more events: {cause}; make it write other text to stderr");
+                io::copy(&mut answers, &mut io::stderr()).map(drop)
+            }
+            result => result,
+        }
+    }
+
+    fn converse(&self, pool: &str, events: &mut File, answers: &mut BufReader<File>) -> io::Result<()> {
+        loop {
+            let ready = line(answers)?;
+            if ready != "READY" {
+                return Err(unexpected(&ready, "READY"));
+            }
+            let Some(message) = self.next(pool, answers.get_ref()) else { return Ok(()) };
+
+            let outcome = events.write_all(message.as_bytes()).and_then(|()| is_accepted(answers));
+            if !matches!(outcome, Ok(true))
+                && let Some(queue) = self.lock().queues.get_mut(pool)
+            {
+                queue.messages.push_front(message);
+                self.has_changed.notify_all();
+            }
+            outcome?;
+        }
+    }
+}
+
+impl Queue {
+    fn wants(&self, event: &Event) -> bool {
+        self.pool.events.iter().any(|kind| is_kind_of(&event.name, kind))
+    }
+}
+
+fn line(reader: &mut impl BufRead) -> io::Result<String> {
+    let mut text = String::new();
+    match reader.take(MAX_ANSWER_BYTES).read_line(&mut text)? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(text.trim_end().to_owned()),
+    }
+}
+
+fn unexpected(text: &str, expected: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("it has written \"{text:.80}\" instead of {expected}"))
+}
+
+/// Reads a result. Returns whether it is `OK`.
+fn is_accepted(answers: &mut BufReader<File>) -> io::Result<bool> {
+    let header = line(answers)?;
+    let length = header.strip_prefix("RESULT ").and_then(|length| length.parse().ok());
+    let length = length.filter(|length| *length <= MAX_ANSWER_BYTES).ok_or_else(|| unexpected(&header, "RESULT"))?;
+    Ok(io::read_to_string(answers.take(length))? == "OK")
+}

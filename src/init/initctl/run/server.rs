@@ -1,0 +1,364 @@
+//! `initctl supervisor-server`: the unit that serves supervisord's sockets, feeds its listeners and writes its log.
+//!
+//! The main thread follows PID 1's status. Each client and each listener has a thread, so none holds up another.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use log::warn;
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
+use nix::sys::time::TimeVal;
+use serde_json::Value;
+
+use super::http::{self, Accept, BAD_REQUEST, NOT_FOUND};
+use super::launch::report_ready;
+use super::listeners::{self, Pools};
+use super::log_files::Writer;
+use super::methods::{self, Parameters};
+use super::record::Record;
+use super::session::{Session, time_offset};
+use crate::exit_code::{Error, FAILURE, OK};
+use crate::readers::status_document::{Document, age};
+use crate::target::Target;
+use base::logging::reason;
+use import::plan::Plan;
+use import::server::{Address, Level, Login};
+use import::supervisor::events::{Event, Observer, TICK_SECONDS, is_kind_of, next_running, ticks};
+use import::supervisor::xml_rpc::{self, Code, Fault};
+use sys::{Wait, process};
+use units::control::Status;
+use units::logs::line::stamp;
+
+/// The connections of one socket. A further one replaces the oldest that is not being answered.
+const MAX_CONNECTIONS: usize = 64;
+/// How long a client may leave a response unread.
+const WRITE_TIMEOUT: TimeVal = TimeVal::new(5, 0);
+/// The pause after a failed accept, which is a lack of descriptors or memory.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// After this time without a change, the memory that only the start needed is returned.
+const TRIM_DELAY: Duration = Duration::from_secs(1);
+
+/// What the threads share.
+struct Server {
+    target: Target,
+    directory: PathBuf,
+    /// The sockets that are open.
+    addresses: Vec<Address>,
+    pools: Pools,
+    journal: Mutex<Journal>,
+    /// Each call holds this for reading, and the exit waits for them.
+    calls: RwLock<()>,
+}
+
+/// Turns status documents into events and lines of the log.
+struct Journal {
+    plan: Plan,
+    /// The generation of the table for which `plan` was read.
+    generation: Option<u64>,
+    observer: Observer,
+    log: Option<Writer>,
+    /// Whether an earlier server has reported what the next document has.
+    is_repeated: bool,
+}
+
+struct Connection {
+    stream: File,
+    is_answered: AtomicBool,
+}
+
+/// Runs the server for the private `directory`. Returns only after a failure.
+pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
+    let unable = |cause: io::Error| Error::new(FAILURE, format!("unable to serve: {}", reason(&cause)));
+    let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGHUP]);
+    signals.thread_block().map_err(|errno| unable(errno.into()))?;
+    let plan = Record::read(&directory)?.plan;
+    let is_repeated = fs::remove_file(directory.join(listeners::SOCKET)).is_ok();
+    let launchers = UnixListener::bind(directory.join(listeners::SOCKET)).map_err(unable)?;
+
+    let mut sockets = Vec::new();
+    for socket in &plan.server.sockets {
+        match http::listen(socket) {
+            Ok(accept) => sockets.push((socket.clone(), accept)),
+            Err(cause) => warn!(
+                "unable to open {}: {}; there is no XML-RPC, and supervisorctl works only for root and this user",
+                socket.address.url(),
+                reason(&cause)
+            ),
+        }
+    }
+    report_ready();
+
+    let server: &Server = Box::leak(Box::new(Server {
+        target: Target { pid: Some(process::parent()), root: Some("/".into()) },
+        directory,
+        addresses: sockets.iter().map(|(socket, _)| socket.address.clone()).collect(),
+        pools: Pools::default(),
+        journal: Mutex::new(Journal { plan, generation: None, observer: Observer::default(), log: None, is_repeated }),
+        calls: RwLock::new(()),
+    }));
+    let document = server.first_document()?;
+    for (socket, accept) in sockets {
+        spawn(move || server.accept(&accept, socket.login)).map_err(unable)?;
+    }
+    spawn(move || server.accept_listeners(&launchers)).map_err(unable)?;
+    spawn(move || server.handle_signals(signals)).map_err(unable)?;
+    server.follow(&document)
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    thread::Builder::new().spawn(work).map(drop)
+}
+
+/// Waits for the next document, but at most for `limit`. Only the main thread has the stack that the trim expects.
+fn wait_for_change(document: &Document, limit: Option<Duration>) -> io::Result<bool> {
+    if limit.is_some_and(|limit| limit <= TRIM_DELAY) {
+        return document.wait_for_change(limit);
+    }
+    let began = Instant::now();
+    if document.wait_for_change(Some(TRIM_DELAY))? || began.elapsed() < TRIM_DELAY {
+        return Ok(true);
+    }
+    sys::memory::trim();
+    document.wait_for_change(limit.map(|limit| limit - TRIM_DELAY))
+}
+
+fn unix_time() -> Duration {
+    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+impl Server {
+    fn session(&self) -> Result<Session, Error> {
+        Session::open(self.target.clone(), &self.directory, false)
+    }
+
+    /// Waits for the status document. PID 1 creates its directory only after it has started the first units.
+    fn first_document(&self) -> Result<Document, Error> {
+        let open = || Document::open(&self.target).and_then(|document| document.refresh().map(|()| document));
+        for milliseconds in [10, 50, 200, 1000, 4000] {
+            match open() {
+                Ok(document) => return Ok(document),
+                Err(_) => thread::sleep(Duration::from_millis(milliseconds)),
+            }
+        }
+        open()
+    }
+
+    /// Reports each change of a program, and the ticks.
+    fn follow(&self, document: &Document) -> Result<u8, Error> {
+        let mut last_tick = unix_time().as_secs();
+        loop {
+            let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+            let status = document.read()?.status;
+            if journal.generation != Some(status.generation) {
+                let plan = Record::read(&self.directory)?.plan;
+                if plan.server.sockets != journal.plan.server.sockets {
+                    // PID 1 starts a new server, which opens the new sockets.
+                    self.exit();
+                }
+                self.pools.configure(&plan);
+                journal.log = plan.server.log.clone().map(Writer::new);
+                (journal.plan, journal.generation) = (plan, Some(status.generation));
+            }
+            let now = unix_time();
+            let mut events = journal.observe(&status);
+            events.extend(ticks(last_tick, now.as_secs()));
+            last_tick = now.as_secs();
+            self.pools.publish(&events);
+
+            let mut kinds =
+                journal.plan.programs.iter().flat_map(|program| &program.pool).flat_map(|pool| &pool.events);
+            let has_ticks = kinds.any(|kind| kind == "EVENT" || is_kind_of(kind, "TICK"));
+            let tick = has_ticks.then(|| Duration::from_secs((last_tick + 1).next_multiple_of(TICK_SECONDS[0])) - now);
+            let has_readers =
+                journal.log.is_some() || journal.plan.programs.iter().any(|program| program.pool.is_some());
+            let running = next_running(&journal.plan, &status).filter(|_| has_readers);
+            let running = running.map(|time| time.saturating_sub(age(&status)));
+            drop(journal);
+            if running.is_some_and(|time| time.is_zero()) && document.refresh().is_ok() {
+                continue;
+            }
+            let waited = wait_for_change(document, tick.into_iter().chain(running).min());
+            waited.map_err(|cause| Error::new(FAILURE, format!("unable to follow PID 1: {}", reason(&cause))))?;
+        }
+    }
+
+    fn handle_signals(&'static self, signals: SigSet) {
+        while signals.wait() == Ok(Signal::SIGHUP) {
+            self.reload();
+        }
+        // The log still lacks the last stops.
+        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        if journal.log.is_some()
+            && let Ok(status) = self.session().and_then(|session| session.current())
+        {
+            journal.observe(&status);
+        }
+        self.exit();
+    }
+
+    /// Completes the running calls, removes the sockets, and exits.
+    fn exit(&self) -> ! {
+        let _calls = self.calls.write();
+        for address in &self.addresses {
+            if let Address::Unix(path) = address {
+                drop(fs::remove_file(path));
+            }
+        }
+        process::exit(OK)
+    }
+
+    fn reload(&self) {
+        let _call = self.calls.read();
+        if let Err(fault) = self.session().map_err(Fault::from).and_then(|session| session.reload()) {
+            warn!("unable to reload: {}", fault.detail);
+        }
+    }
+
+    fn accept_listeners(&'static self, launchers: &UnixListener) {
+        for launcher in launchers.incoming() {
+            // An error of `feed` is the exit of the listener, which PID 1 reports.
+            if launcher.and_then(|launcher| spawn(|| drop(self.pools.feed(&self.directory, launcher)))).is_err() {
+                thread::sleep(ACCEPT_PAUSE);
+            }
+        }
+    }
+
+    fn accept(&'static self, accept: &Accept, login: Option<Login>) {
+        let mut open: Vec<Weak<Connection>> = Vec::new();
+        loop {
+            let Ok(stream) = accept().map(File::from) else {
+                thread::sleep(ACCEPT_PAUSE);
+                continue;
+            };
+            let _ = setsockopt(&stream, sockopt::SendTimeout, &WRITE_TIMEOUT);
+
+            open.retain(|connection| connection.strong_count() > 0);
+            if open.len() >= MAX_CONNECTIONS {
+                let is_idle =
+                    |one: &Weak<Connection>| one.upgrade().is_none_or(|one| !one.is_answered.load(Ordering::Relaxed));
+                let Some(oldest) = open.iter().position(is_idle) else {
+                    http::refuse(&stream, "503 Service Unavailable");
+                    continue;
+                };
+                if let Some(oldest) = open.remove(oldest).upgrade() {
+                    let _ = shutdown(oldest.stream.as_raw_fd(), Shutdown::Both);
+                }
+            }
+
+            let connection = Arc::new(Connection { stream, is_answered: AtomicBool::new(false) });
+            open.push(Arc::downgrade(&connection));
+            let login = login.clone();
+            // Without a thread, the connection is closed.
+            drop(spawn(move || {
+                if let Err(Some(status)) = self.serve(&connection, login.as_ref()) {
+                    http::refuse(&connection.stream, status);
+                }
+            }));
+        }
+    }
+
+    /// Answers the requests of a connection. The error is that of [`http::read_request`].
+    fn serve(&'static self, connection: &Connection, login: Option<&Login>) -> Result<(), Option<&'static str>> {
+        let mut reader = BufReader::new(&connection.stream);
+        loop {
+            let request = http::read_request(&mut reader, login)?;
+            let Some(body) = request.body.filter(|_| request.path.starts_with("/RPC2")) else {
+                return self.follow_log(&connection.stream, &request.path).ok_or(Some(NOT_FOUND));
+            };
+            let (method, parameters) = xml_rpc::parse(&body).map_err(|_| BAD_REQUEST)?;
+
+            let _call = self.calls.read();
+            connection.is_answered.store(true, Ordering::Relaxed);
+            let result = match (method.as_str(), &parameters[..]) {
+                ("system.multicall", [Value::Array(calls)]) => {
+                    Ok(calls.iter().map(|call| self.part_of_multicall(call)).collect())
+                }
+                _ => self.call(&method, &parameters),
+            };
+            if http::respond(&connection.stream, &xml_rpc::response(&result)).is_err() || request.is_last {
+                return Ok(());
+            }
+            connection.is_answered.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Unlike the standard, Supervisor does not wrap each result in an array.
+    fn part_of_multicall(&'static self, call: &Value) -> Value {
+        let parameters = call["params"].as_array().map_or(&[][..], Vec::as_slice);
+        self.call(call["methodName"].as_str().unwrap_or_default(), parameters).unwrap_or_else(|fault| fault.value())
+    }
+
+    fn call(&'static self, method: &str, parameters: &[Value]) -> Result<Value, Fault> {
+        let mut parameters = Parameters(parameters.iter());
+        match method {
+            "supervisor.restart" => {
+                self.session()?.new_plan()?;
+                // Requests that come during a reload merge into one pending signal.
+                sys::signal::send(process::own_pid(), libc::SIGHUP).map_err(|errno| Code::FAILED.of(errno))?;
+            }
+            "supervisor.sendRemoteCommEvent" => {
+                let payload = format!("type:{}\n{}", parameters.text()?, parameters.text()?);
+                self.pools.publish(&[Event::new("REMOTE_COMMUNICATION", payload)]);
+            }
+            _ => return methods::call(&self.session()?, method, parameters),
+        }
+        Ok(true.into())
+    }
+
+    /// Serves `tail -f` of Supervisor's client until that hangs up. Returns `None` if `path` names no log.
+    fn follow_log(&self, stream: &File, path: &str) -> Option<()> {
+        let session = self.session().ok()?;
+        let log = match path.split('/').collect::<Vec<_>>()[..] {
+            ["", "mainlogtail"] => session.main_log()?,
+            ["", "logtail", name] | ["", "logtail", name, "stdout"] => {
+                session.log(methods::one(&session, name).ok()?, 0)?
+            }
+            ["", "logtail", name, "stderr"] => session.log(methods::one(&session, name).ok()?, 1)?,
+            _ => return None,
+        };
+        let send = |bytes: &[u8]| { stream }.write_all(bytes).is_ok();
+        send(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain;charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n");
+        drop(log.follow(&|text| {
+            let mut wait = Wait::default();
+            wait.add(stream.as_raw_fd());
+            // Supervisor's client sends empty lines after its request.
+            let has_left = wait.sleep(Some(Duration::ZERO)) == Ok(true)
+                && sys::descriptor::read_once(stream, &mut [0; 64]).unwrap_or(0) == 0;
+            !has_left
+                && (text.is_empty() || send(&[format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()))
+        }));
+        Some(())
+    }
+}
+
+impl Journal {
+    /// Logs what has happened until `status`, and returns the events.
+    fn observe(&mut self, status: &Status) -> Vec<Event> {
+        let events = self.observer.observe(&self.plan, status);
+        if self.is_repeated {
+            self.is_repeated = false;
+            return Vec::new();
+        }
+
+        if let Some(log) = self.log.as_mut().filter(|_| !events.is_empty()) {
+            let time = stamp(status.written.saturating_add_signed(time_offset(status) * 1000));
+            let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
+            let lines = events.iter().flat_map(|event| &event.line);
+            for (level, text) in lines.filter(|(level, _)| *level <= self.plan.server.level) {
+                log.write(
+                    format!("{time} {} {text}\n", if *level == Level::Warn { "WARN" } else { "INFO" }).as_bytes(),
+                );
+            }
+        }
+        events
+    }
+}
