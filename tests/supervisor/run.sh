@@ -296,14 +296,107 @@ socket() {
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
     prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
 
-    local silent call='<methodCall><methodName>supervisor.getAllProcessInfo</methodName></methodCall>'
+    local silent
     for _ in {1..100}; do
         exec {silent}<>/dev/tcp/127.0.0.1/9001
         printf POST >&"$silent"
     done
     prints '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
     prints '^HTTP/1.1 400' post 3 '<a>'
-    prints '<string>RUNNING<' post ${#call} "$call"
+    prints '<string>RUNNING<' call supervisor.getAllProcessInfo
+}
+
+# `call METHOD [VALUE...]` sends a call, and prints the response.
+call() {
+    local body
+    body="<methodCall><methodName>$1</methodName><params>$(printf '<param><value>%s</value></param>' "${@:2}")</params></methodCall>"
+    post ${#body} "$body"
+}
+
+# Writes s.conf: the port of `post`, and then the standard input.
+with_port() {
+    ip link set lo up
+    { printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' && cat; } >s.conf
+}
+
+# This program ignores TERM once it has written the file `up`.
+stubborn='[program:a]
+command=sh -c "trap \"\" TERM; echo $$ >up; exec cat"
+startsecs=0
+stopwaitsecs=600'
+
+# A call that waits holds up neither its repetition nor a new password.
+long_call() {
+    with_port <<<"$stubborn"
+    supervisord -c s.conf
+    has up .
+    call supervisor.stopProcess a >/dev/null &
+    is a STOPPING
+    prints NOT_RUNNING call supervisor.stopProcess a
+
+    sed -i s/password=b/password=c/ s.conf
+    initctl reload
+    within 30 prints STOPPING as 12346 http://127.0.0.1:9001 -u a -p c status
+    prints '^HTTP/1.1 401' call supervisor.getState
+}
+
+# Both requests are small, but would take much memory if they were longer.
+costly_calls() {
+    with_port <<<$'[supervisord]\nlogfile=log\n[program:a]\ncommand=cat'
+    seq 300000 >log
+    supervisord -c s.conf
+    local read='<value><struct><member><name>methodName</name><value>supervisor.readLog</value></member><member>
+        <name>params</name><value><array><data><value>0</value><value>0</value></data></array></value></member></struct></value>'
+    call system.multicall "<array><data>$read$read$read</data></array>" >out
+    [ "$(grep -cx 300000 out) $(grep -c 'too large' out)" = '2 1' ]
+    prints '^HTTP/1.1 400' call supervisor.getState '<string xmlns:a="'{1..17}'"/>'
+    prints RUNNING call supervisor.getState 'xmlns:a='{1..17}
+}
+
+crash_during_reload() {
+    with_port <<<"$stubborn"
+    supervisord -c s.conf
+    has up .
+    kill -HUP "$(supervisorctl pid)"
+    is a STOPPING
+    kill -KILL "$(initctl status | awk '$1 == "supervisor-server" { print $3 }')"
+    within 30 prints STOPPING call supervisor.getProcessInfo a
+    kill -KILL "$(<up)"
+    is a RUNNING
+}
+
+# Nobody reads the container's output, one program makes it non-blocking, and a listener takes no events.
+full_output() {
+    with_port <<'END'
+[program:lines]
+command=sh -c 'until [ -e flagged ]; do sleep 0.1; done; echo $$ >pid; exec seq -f %%063g 50000'
+stdout_logfile=/dev/stdout
+startsecs=0
+autorestart=false
+[program:node]
+command=sh -c 'dd oflag=nonblock count=0 status=none && touch flagged; exec cat'
+stdout_logfile=/dev/stdout
+[eventlistener:l]
+command=sleep 1000
+events=REMOTE_COMMUNICATION
+buffer_size=1
+END
+    supervisord -n -s -c s.conf 2>&1 | { within 120 test -e go && cat >out; } &
+    has pid .
+    has "/proc/$(<pid)/stat" '(seq) S'
+    for _ in 1 2 3; do prints '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
+    touch go
+    has out 050000
+}
+
+# Root needs no password under another name of a socket. Without its lock, the init is known by its name.
+other_names() {
+    with_port <<<$'[unix_http_server]\nfile=sock\nusername=a\npassword=b\n[program:a]\ncommand=cat'
+    ln -s app /run/link
+    supervisord -c s.conf
+    for url in http://localhost:9001 unix:///run/link/sock; do supervisorctl -s $url status; done
+    rm /run/cluster-os/notify/lock
+    initctl stop --wait a
 }
 
 reload_by_a_program() {
@@ -384,7 +477,7 @@ case ${1:-} in
     if unshare -pf --mount-proc --net true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
-            reload_by_a_program crontab_and_procfile; do
+            long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile; do
             check "$name" "$0" --isolated "$name"
         done
     else

@@ -220,8 +220,10 @@ impl Plan {
             }
             if self.server.has_work() || self.programs.iter().any(|program| program.pool.is_some()) {
                 let exec = list([initctl, SERVER, directory]);
+                // A reload has its own process group. If it ended with the server, the programs would stay stopped.
                 units.push(format!(
-                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nforward = [\"HUP\"]\n"
+                    "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nforward = [\"HUP\"]\n\
+                     kill = \"group\"\n"
                 ));
                 helpers.push(SERVER);
             }

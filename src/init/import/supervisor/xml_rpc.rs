@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 /// The deepest level of an element. Values are read recursively.
 const MAX_DEPTH: usize = 64;
+/// The most elements that may declare a namespace. For each of them, the parser copies all that are in scope.
+const MAX_DECLARATIONS: usize = 16;
 
 /// The kind of a [`Fault`]: its number and its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +76,11 @@ impl Fault {
 /// # Errors
 /// What is wrong with the text.
 pub fn parse(text: &str) -> Result<(String, Vec<Value>), String> {
+    let has_attributes = |tag: &&str| tag.chars().take_while(|letter| *letter != '>').any(|letter| letter == '=');
+    if text.split('<').filter(has_attributes).filter(|tag| tag.contains("xmlns")).count() > MAX_DECLARATIONS {
+        return Err("it declares too many namespaces".to_owned());
+    }
+
     let document = Document::parse(text.trim_start()).map_err(|cause| cause.to_string())?;
     let root = document.root_element();
 

@@ -10,18 +10,20 @@ pub(crate) fn read_proc(pid: i32, name: &str) -> io::Result<String> {
     Ok(text)
 }
 
-/// Whether the process name of `pid` is `clusteros-init`.
+/// Whether `pid` is `clusteros-init`.
 pub(crate) fn is_clusteros_init(pid: i32) -> io::Result<bool> {
     Ok(has_init_name(&read_proc(pid, "status")?))
 }
 
-/// Whether `proc_status`, the text of `/proc/PID/status`, names the program `clusteros-init`.
+/// Whether `proc_status`, the text of `/proc/PID/status`, names the program `clusteros-init`. Under the name
+/// `supervisord`, its option `--units` tells it from the real one.
 pub(crate) fn has_init_name(proc_status: &str) -> bool {
-    proc_status
-        .lines()
-        .next()
-        .and_then(|line| line.strip_prefix("Name:"))
-        .is_some_and(|name| name.trim() == "clusteros-init")
+    let field = |name: &str| proc_status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    let arguments = || read_proc(field("Pid:")?.parse().ok()?, "cmdline").ok();
+    match field("Name:") {
+        Some("supervisord") => arguments().is_some_and(|text| text.contains("\0--units\0")),
+        name => name == Some("clusteros-init"),
+    }
 }
 
 /// Whether `pid` blocks or catches `signal`, so that the signal does not kill it.

@@ -3,10 +3,12 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::lchown;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, UnixAddr};
 use nix::sys::stat::{Mode, umask};
 
 use import::host::parent;
@@ -41,6 +43,20 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(IpAddr::V4(address), port))
 }
 
+/// Whether a client of `address` means the server on `own`. For example, `/var/run` is usually a link to `/run`.
+pub(super) fn leads_to(address: &Address, own: &Address) -> bool {
+    let real = |path: &str| Some(fs::canonicalize(parent(path)).ok()?.join(Path::new(path).file_name()?));
+    match (address, own) {
+        _ if address == own => true,
+        (Address::Unix(path), Address::Unix(own)) => real(path).is_some_and(|path| Some(path) == real(own)),
+        (Address::Tcp(host, port), Address::Tcp(own, own_port)) if port == own_port => {
+            let ips = [host, own].map(|host| resolve(host, *port).map(|address| address.ip()));
+            matches!(ips, [Ok(ip), Ok(own)] if ip == own || ip.is_loopback() && own.is_unspecified())
+        }
+        _ => false,
+    }
+}
+
 /// Whether a server listens on `address`.
 pub(super) fn is_in_use(address: &Address) -> bool {
     match address {
@@ -65,12 +81,17 @@ pub(super) fn listen(socket: &Socket) -> io::Result<Accept> {
     drop(fs::create_dir_all(parent(path)));
     drop(fs::remove_file(path));
 
+    let listener = socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     // The file has its mode from the start. A later chmod would follow a link that has replaced it.
     let mask = umask(Mode::from_bits_truncate(!socket.mode & 0o777));
-    let listener = UnixListener::bind(path);
+    let bound = UnixAddr::new(path.as_str()).and_then(|address| socket::bind(listener.as_raw_fd(), &address));
     umask(mask);
-    let listener = listener?;
+    bound?;
+
+    // Until the file has its owner, the mode applies to our own group, so nobody may connect yet.
     socket.owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), group))?;
+    socket::listen(&listener, Backlog::MAXCONN)?;
+    let listener = UnixListener::from(listener);
     Ok(Box::new(move || Ok(listener.accept()?.0.into())))
 }
 

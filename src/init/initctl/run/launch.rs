@@ -4,7 +4,7 @@
 //! from one that has exited with 127.
 
 use std::fs::File;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::process::Command;
 use std::{env, io};
 
 use log::warn;
-use nix::unistd::{AccessFlags, access, dup2_stderr};
+use nix::unistd::{AccessFlags, access, dup2_stderr, dup2_stdout};
 
 use super::account::become_user;
 use super::listeners;
@@ -39,6 +39,9 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
         Ok(pipe) => _ = command.stdin(pipe),
         Err(cause) => warn!("unable to open a pipe in /proc: {}; stdin is /dev/null", reason(&cause)),
     }
+    // Node.js makes its output non-blocking. A program that shared that flag would lose lines to a slow reader.
+    let _ = reopened(libc::STDOUT_FILENO).map(dup2_stdout);
+    let _ = reopened(libc::STDERR_FILENO).map(dup2_stderr);
     let open = |path| open_sink(path).map_err(|cause| unable(FAILURE, "open", path, cause));
     if let Some(path) = stdout {
         command.stdout(open(path)?);
@@ -60,6 +63,11 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     // The message belongs into the container's output.
     let _ = own_errors.map(dup2_stderr);
     Err(unable(NOT_FOUND, "execute", program, cause))
+}
+
+/// The stream behind `fd`, with flags of its own. A socket, and a pipe of another user, cannot be opened again.
+fn reopened(fd: RawFd) -> Option<OwnedFd> {
+    descriptor::reopen_for_writing(fd).ok().filter(|own| descriptor::clear_status_flags(own.as_raw_fd()).is_ok())
 }
 
 /// Opens `path` as the output of a program.

@@ -16,10 +16,11 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use log::warn;
 
 use super::log_files::create_fifo;
+use base::text::printable;
 use import::plan::Plan;
 use import::server::Pool;
 use import::supervisor::events::{Event, is_kind_of};
-use sys::descriptor;
+use sys::descriptor::{self, SharedFileKind};
 
 /// The name of the socket in the private directory.
 pub(super) const SOCKET: &str = "events";
@@ -96,7 +97,9 @@ impl Pools {
         for (name, queue) in queues.iter_mut() {
             let excess = queue.messages.len().saturating_sub(queue.pool.capacity as usize);
             if excess > 0 && events.iter().any(|event| queue.wants(event)) {
-                warn!("the listener {name} is behind, and loses {excess} events; raise its buffer_size");
+                warn_without_waiting(&format!(
+                    "the listener {name} is behind, and loses {excess} events; raise its buffer_size"
+                ));
                 queue.messages.drain(..excess);
             }
         }
@@ -167,6 +170,12 @@ impl Queue {
     fn wants(&self, event: &Event) -> bool {
         self.pool.events.iter().any(|kind| is_kind_of(&event.name, kind))
     }
+}
+
+/// Logs `text`, unless the container's output is full. Waiting for that would hold up the events of all pools.
+fn warn_without_waiting(text: &str) {
+    let line = format!("initctl: warning: {}\n", printable(text));
+    let _ = SharedFileKind::of(libc::STDERR_FILENO).write(libc::STDERR_FILENO, line.as_bytes());
 }
 
 fn line(reader: &mut impl BufRead) -> io::Result<String> {

@@ -10,7 +10,7 @@ use super::session::{Outcomes, Session, by_name, clear, clear_logs, time_offset}
 use super::supervisord::VERSION;
 use super::tail::Log;
 use import::plan::Program;
-use import::supervisor::control::{Change, Selector, changes};
+use import::supervisor::control::{Change, Process, Selector, State, changes};
 use import::supervisor::xml_rpc::{Code, Fault};
 
 /// The method by which our `supervisorctl` has the server perform a line.
@@ -163,7 +163,7 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
     let programs = select(session, selector)?;
     let outcomes: Outcomes<'_> = match method.split(char::is_uppercase).next() {
         Some("start") => session.start(programs, parameters.waits())?,
-        Some("stop") => session.stop(programs, parameters.waits())?,
+        Some("stop") => stop(session, programs, parameters.waits())?,
         Some("signal") => session.signal(programs, &parameters.word()?)?,
         Some("clear") => clear_logs(programs),
         _ => return Err(Code::UNKNOWN_METHOD.of("")),
@@ -181,6 +181,18 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
         Some(json!({ "name": program.name, "group": program.group, "status": code.0, "description": description }))
     };
     Ok(outcomes.into_iter().filter_map(describe).collect())
+}
+
+/// As in Supervisor, a program that is stopping counts as not running. So repeated calls do not use up the connections.
+fn stop<'a>(session: &Session, programs: Vec<&'a Program>, waits: bool) -> Result<Outcomes<'a>, Fault> {
+    let status = session.current()?;
+    let is_stopping =
+        |program: &&Program| Process::find(program, &status).is_some_and(|process| process.state() == State::Stopping);
+    let (stopping, others): (Vec<_>, _) = programs.into_iter().partition(is_stopping);
+
+    let mut outcomes = if others.is_empty() { Vec::new() } else { session.stop(others, waits)? };
+    outcomes.extend(stopping.into_iter().map(|program| (program, Err(Code::NOT_RUNNING))));
+    Ok(outcomes)
 }
 
 /// Reads at an offset, which counts from the end if it is negative. A length of 0 stands for all.

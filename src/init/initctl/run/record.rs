@@ -10,6 +10,7 @@ use nix::unistd::{geteuid, mkdtemp};
 use serde::{Deserialize, Serialize};
 
 use super::account::become_user;
+use super::http::leads_to;
 use super::translation::{read_all, table, translate};
 use crate::exit_code::{Error, FAILURE};
 use crate::readers::status_document::Document;
@@ -79,7 +80,7 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
         let is_foreign = directory.symlink_metadata().ok()?.uid() != geteuid().as_raw();
         let record: Record = serde_json::from_str(&read_text(&directory.join(RECORD), libc::O_NOFOLLOW).ok()?).ok()?;
         let sockets = &record.plan.server.sockets;
-        let is_named = sockets.iter().any(|socket| Some(&socket.address) == address)
+        let is_named = sockets.iter().any(|socket| address.is_some_and(|address| leads_to(address, &socket.address)))
             || file.is_some() && record.files.iter().any(|own| fs::canonicalize(own).ok() == file);
         let distance = ancestors.iter().position(|pid| Some(*pid) == target.pid).unwrap_or(usize::MAX);
         let rank = (!is_named, distance, is_foreign && target.pid != Some(1), target.pid);

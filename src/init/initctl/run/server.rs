@@ -41,6 +41,10 @@ use units::logs::line::stamp;
 const MAX_CONNECTIONS: usize = 64;
 /// How long a client may leave a response unread.
 const WRITE_TIMEOUT: TimeVal = TimeVal::new(5, 0);
+/// How long the exit waits for running calls. No new call is answered meanwhile.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Once the results of a `system.multicall` have this size, its further calls fail.
+const MAX_MULTICALL_BYTES: usize = 4 << 20;
 /// The pause after a failed accept, which is a lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -153,7 +157,7 @@ impl Server {
     }
 
     /// Reports each change of a program, and the ticks.
-    fn follow(&self, document: &Document) -> Result<u8, Error> {
+    fn follow(&'static self, document: &Document) -> Result<u8, Error> {
         let mut last_tick = unix_time().as_secs();
         loop {
             let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
@@ -205,9 +209,18 @@ impl Server {
         self.exit();
     }
 
-    /// Completes the running calls, removes the sockets, and exits.
-    fn exit(&self) -> ! {
-        let _calls = self.calls.write();
+    /// Exits after the running calls. That time is limited, because a call may wait for all of `startsecs`.
+    fn exit(&'static self) -> ! {
+        let timer = spawn(|| {
+            thread::sleep(EXIT_TIMEOUT);
+            self.exit_now();
+        });
+        let _calls = timer.is_ok().then(|| self.calls.write());
+        self.exit_now()
+    }
+
+    /// Removes the sockets, and exits.
+    fn exit_now(&self) -> ! {
         for address in &self.addresses {
             if let Address::Unix(path) = address {
                 drop(fs::remove_file(path));
@@ -271,17 +284,17 @@ impl Server {
         let mut reader = BufReader::new(&connection.stream);
         loop {
             let request = http::read_request(&mut reader, login)?;
+            // During an exit this blocks, so a replaced password opens nothing.
+            let call = self.calls.read();
             let Some(body) = request.body.filter(|_| request.path.starts_with("/RPC2")) else {
+                drop(call);
                 return self.follow_log(&connection.stream, &request.path).ok_or(Some(NOT_FOUND));
             };
             let (method, parameters) = xml_rpc::parse(&body).map_err(|_| BAD_REQUEST)?;
 
-            let _call = self.calls.read();
             connection.is_answered.store(true, Ordering::Relaxed);
             let result = match (method.as_str(), &parameters[..]) {
-                ("system.multicall", [Value::Array(calls)]) => {
-                    Ok(calls.iter().map(|call| self.part_of_multicall(call)).collect())
-                }
+                ("system.multicall", [Value::Array(calls)]) => Ok(self.multicall(calls)),
                 _ => self.call(&method, &parameters),
             };
             if http::respond(&connection.stream, &xml_rpc::response(&result)).is_err() || request.is_last {
@@ -292,9 +305,19 @@ impl Server {
     }
 
     /// Unlike the standard, Supervisor does not wrap each result in an array.
-    fn part_of_multicall(&'static self, call: &Value) -> Value {
-        let parameters = call["params"].as_array().map_or(&[][..], Vec::as_slice);
-        self.call(call["methodName"].as_str().unwrap_or_default(), parameters).unwrap_or_else(|fault| fault.value())
+    fn multicall(&'static self, calls: &[Value]) -> Value {
+        let mut bytes = 0;
+        let perform = |call: &Value| {
+            if bytes >= MAX_MULTICALL_BYTES {
+                return Code::FAILED.of("the results are too large; send fewer calls at once").value();
+            }
+            let parameters = call["params"].as_array().map_or(&[][..], Vec::as_slice);
+            let result = self.call(call["methodName"].as_str().unwrap_or_default(), parameters);
+            let value = result.unwrap_or_else(|fault| fault.value());
+            bytes += value.to_string().len();
+            value
+        };
+        calls.iter().map(perform).collect()
     }
 
     fn call(&'static self, method: &str, parameters: &[Value]) -> Result<Value, Fault> {
